@@ -1,6 +1,5 @@
 //! `firewall`: accepts a pod's packets in the host's FORWARD chain, and drops packets from other
-//! pods if an ingress policy is configured. This file contains the sequence of steps of each
-//! command.
+//! pods if an ingress policy is configured. This file lays out the steps of each command.
 
 mod conf;
 mod firewalld;
@@ -38,7 +37,8 @@ impl Plugin for Firewall {
         Ok(previous.clone())
     }
 
-    /// Identifies the rules by the attachment, not by addresses: another pod may already have them.
+    /// Finds the rules by attachment rather than by address, because another pod may already be
+    /// reusing the addresses.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
         failures.record(records::remove(call, RulePlugin::Firewall));
@@ -57,8 +57,8 @@ impl Plugin for Firewall {
     fn check(&self, call: &Call) -> Result<()> {
         let previous = call.require_prev_result()?;
         let conf = FirewallConf::of(call)?;
-        // A pod that is older than this entry of the conflist has no rules. A missing ingress
-        // policy is still reported, since the operator relies on its protection.
+        // A pod created before this plugin was added to the conflist has no rules, which is fine. A
+        // missing ingress policy is still reported, since the operator relies on its protection.
         if conf.policy.is_none() && cni::is_gained_plugin(call, RulePlugin::Firewall.name()) {
             return Ok(());
         }
@@ -92,8 +92,9 @@ impl Plugin for Firewall {
     }
 }
 
-/// The steps of ADD. The record for a repair precedes all rules, and the ingress policy precedes
-/// those that accept packets. Each undo is pushed before its step, which can fail halfway.
+/// Runs the steps of ADD. The record is saved before any rule is written, and the ingress policy is
+/// applied before the accept rules. Each undo action is pushed before its step, because a step can
+/// fail halfway.
 fn add<'a>(
     call: &'a Call,
     conf: &FirewallConf,
@@ -127,7 +128,7 @@ fn add<'a>(
     firewalld::add(&mut nft, call, conf, &addresses)
 }
 
-/// Checks that our rules accept the pod's packets, or else the reference plugin's.
+/// Checks that the pod's packets are accepted, either by our rules or by the reference plugin's.
 fn check_forwarding(
     nft: &mut nft::Handle,
     call: &Call,
@@ -147,7 +148,7 @@ fn check_forwarding(
     own
 }
 
-/// Checks that our rules apply the policy, or else the reference plugin's.
+/// Checks that the policy is enforced, either by our rules or by the reference plugin's.
 fn check_policy(
     nft: &mut nft::Handle,
     call: &Call,
@@ -164,7 +165,8 @@ fn check_policy(
     if own.is_ok() || is_recorded(call) {
         return own;
     }
-    // The reference plugin takes the first interface for the bridge, even one in the pod.
+    // The reference plugin assumes that the first interface is the bridge, even if it is inside the
+    // pod.
     let Some(bridge) = previous.interfaces.first() else {
         return own;
     };
@@ -174,16 +176,16 @@ fn check_policy(
     own
 }
 
-/// Whether this plugin is known to have attached the pod. What the reference plugin has left for
-/// the same address or bridge then must not hide the loss of our rules.
+/// Whether a record shows that this plugin attached the pod. If so, leftover reference plugin rules
+/// for the same address or bridge must not hide the loss of our own.
 fn is_recorded(call: &Call) -> bool {
     let owner = rules::owner_comment(call);
     let mut records = records::list().unwrap_or_default().into_iter();
     records.any(|record| record.kind == RulePlugin::Firewall && record.owner == owner)
 }
 
-/// Adds the ingress policy of a recorded ADD to the `contents` that the table should have, for a
-/// repair. The other rules are outside of that table: see `restore`.
+/// Adds a recorded ADD's ingress policy to the table's desired `contents`, for a repair. The
+/// plugin's other rules live outside that table; see `restore`.
 ///
 /// # Errors
 /// If the configuration is invalid.
@@ -200,11 +202,11 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
     Ok(())
 }
 
-/// Adds the rules of a recorded ADD to FORWARD and to firewalld again, where they are missing.
-/// Returns whether any were missing.
+/// Restores a recorded ADD's missing FORWARD rules and firewalld sources. Returns whether any were
+/// missing.
 ///
 /// # Errors
-/// As for ADD.
+/// Same as ADD.
 pub fn restore(nft: &mut nft::Handle, call: &Call) -> Result<bool> {
     let conf = FirewallConf::of(call)?;
     let addresses = all_addresses(call.require_prev_result()?);
@@ -223,8 +225,8 @@ fn all_addresses(previous: &AddResult) -> Vec<IpAddr> {
     addresses.filter(|address| !address.is_loopback()).collect()
 }
 
-/// The addresses to which the ingress policy applies. Those of other interfaces count only if the
-/// attachment's has none, because they need not be unique on the host.
+/// The addresses that the ingress policy applies to. Other interfaces' addresses may not be unique
+/// on the host, so they are used only if the attachment's own interface has none.
 fn protected_addresses(call: &Call, previous: &AddResult) -> Vec<IpAddr> {
     let own = interface_addresses(call, previous);
     if own.is_empty() {

@@ -1,4 +1,4 @@
-//! `host-device`: moves a network device of the host into the pod, and back on DEL.
+//! `host-device`: moves one of the host's network devices into the pod, and back again on DEL.
 
 mod conf;
 mod host_network;
@@ -79,8 +79,8 @@ fn add<'a>(call: &'a Call, conf: &HostDeviceConf, undo: &mut Undo<'a>) -> Result
         }
         return Ok(result);
     };
-    // The move deletes the device's addresses and routes, so it waits for a successful allocation
-    // if it can.
+    // Moving the device deletes its addresses and routes, so allocate first unless the IPAM plugin
+    // needs the interface.
     let moves_first = builder.ipam.as_ref().is_some_and(Ipam::needs_interface);
     let network = if conf.use_interface_network || moves_first {
         Some(HostNetwork::save(&mut host, &device, undo)?)

@@ -1,4 +1,4 @@
-//! `ipvlan`: connects the pod to the network of the parent link, with the MAC of that link.
+//! `ipvlan`: connects the pod to the parent link's network, sharing the parent's MAC.
 
 use cni::{AddResult, Call, Error, Plugin, Result};
 use netlink::link::{Ipvlan as IpvlanLink, IpvlanMode, NewLink};
@@ -33,7 +33,7 @@ impl Plugin for Ipvlan {
         {
             conf.parent = Some(only_interface(previous)?);
         }
-        // In a chain, the addresses of the previous plugin are used if there is no `ipam`.
+        // In a chain without `ipam`, use the previous plugin's addresses.
         let has_ipam = ipam::is_configured(call)?;
         let addresses = previous.filter(|previous| !has_ipam && !previous.ips.is_empty());
         if addresses.is_none() {
@@ -73,8 +73,7 @@ impl Plugin for Ipvlan {
     }
 }
 
-/// The name and the value of the key `mode`. An absent key is read as empty, and selects the first
-/// of `MODES`.
+/// Parses `mode` and returns its entry in `MODES`. A missing or empty key selects the first entry.
 fn parse_mode(call: &Call) -> Result<(&'static str, IpvlanMode)> {
     let mode: String = call.conf.parse_key(&["mode"])?;
     MODES

@@ -9,8 +9,8 @@
 //!   as the comment on its nftables rules and set elements, and is also called their *owner* or
 //!   *mark*.
 //! - *The reference* is the plugin of the same name in github.com/containernetworking/plugins.
-//! - A *code* is a CNI error code ([`cni::Code`]). Kernel errors map to code 11 or 999, and `#
-//!   Errors` sections may omit them.
+//! - A *code* is a CNI error code ([`cni::Code`]). Kernel errors map to code 11 or 999, and a
+//!   function's list of errors may omit them.
 //! - The *generation* is a counter that changes with every nftables transaction, from any program.
 //!   A transaction can require the generation at which we read the ruleset. If the ruleset has
 //!   changed since, the transaction fails and we build it again.

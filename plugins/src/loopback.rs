@@ -8,7 +8,7 @@ use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
 use crate::shared::{interface, pod_netns};
 
-/// The plugin, which has no configuration keys.
+/// The `loopback` plugin. It has no configuration keys.
 #[derive(Debug)]
 pub struct Loopback;
 
@@ -39,7 +39,7 @@ impl Plugin for Loopback {
         if let Some(previous) = &call.conf.prev_result {
             return Ok(previous.clone());
         }
-        // One address per family, IPv4 first, as in the result of the reference plugin.
+        // Report one address per family, IPv4 first, like the reference plugin.
         let mut ips = Vec::new();
         for family in IpFamily::ALL {
             let first = addresses

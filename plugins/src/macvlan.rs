@@ -1,4 +1,4 @@
-//! `macvlan`: connects the pod to the network of the parent link, with its own MAC.
+//! `macvlan`: connects the pod to the parent link's network, with a MAC of its own.
 
 use cni::{AddResult, Call, Error, Plugin, Result};
 use netlink::Mac;
@@ -23,9 +23,9 @@ const MODES: [(&str, MacvlanMode); 4] = [
     ("passthru", MacvlanMode::Passthru),
 ];
 
-/// The keys that only this plugin has, validated.
+/// The validated macvlan-specific keys.
 struct MacvlanConf {
-    /// The name and the value of the key `mode`.
+    /// The entry in `MODES` selected by `mode`.
     mode: (&'static str, MacvlanMode),
     mac: Option<Mac>,
     /// Length of the broadcast queue, in packets; `None` for the kernel's default.
@@ -76,7 +76,7 @@ impl Plugin for Macvlan {
         let (_, mode) = macvlan.mode;
         let mac = match macvlan.mac {
             Some(mac) => ChildMac::Configured(mac),
-            // In passthru mode, a MAC would be set on the parent link, and remain there after DEL.
+            // In passthru mode, setting a MAC would change the parent link's MAC, even beyond DEL.
             None if mode == MacvlanMode::Passthru => ChildMac::Inherited,
             None => ChildMac::Derived,
         };

@@ -1,4 +1,4 @@
-//! The program `heddle-cni`. The library has its code.
+//! The `heddle-cni` binary. All of its logic is in the library.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! Work on the rules of all plugins: [`repair`] restores them after a reload of the firewall, and
-//! [`vanished`] removes those of pods that have ended without DEL.
+//! Maintenance that spans all plugins: [`repair`] restores their rules after a firewall reload, and
+//! [`vanished`] removes the rules of pods that went away without a DEL.
 
 pub mod repair;
 pub mod vanished;

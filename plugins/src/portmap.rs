@@ -1,12 +1,17 @@
-//! `portmap`: forwards ports of the host to a pod. This file contains the sequence of steps of each
-//! command; the rules are described in [`table`].
+//! `portmap`: forwards host ports to a pod. This file lays out the steps of each command; [`table`]
+//! describes the rules.
 //!
-//! Each host port has an element with its *target*, the pod's address and port; the *holder* of the
-//! port is the owner of that element. A *hairpin* element masquerades packets that come from the
-//! pod's own link, so that the reply returns through the host. With other than the default
-//! settings, a chain of the pod, its *policy*, decides that instead. A mapping is *on standby*,
-//! under a key that no packet matches, while another network of the same container holds its port.
-//! Two kinds of ports need more: [`early`] ones, and those that pods share ([`sharing`]).
+//! - Each host port has a map element that contains its *target*: the pod's address and port. The
+//!   attachment that owns this element is the port's *holder*.
+//! - A *hairpin* element masquerades packets that arrive from the pod's own link, so that replies
+//!   return through the host.
+//! - With non-default settings, a per-pod chain called the *policy* decides on masquerading
+//!   instead.
+//! - A mapping is *on standby* while another network of the same container holds its port. It is
+//!   then stored under a key that no packet matches.
+//!
+//! Two kinds of ports need extra handling: [`early`] ports, and ports that several pods share
+//! ([`sharing`]).
 
 mod add;
 mod check;
@@ -52,7 +57,8 @@ impl Plugin for Portmap {
             let recorded = early::with_order(call);
             plan.early = EarlyPorts::of(&recorded);
             undo::on_failure(|undo| {
-                // The record lets a repair restore the rules, and must exist before they do.
+                // Save the record first, so that a repair can restore the rules as soon as they
+                // exist.
                 records::save(&recorded, RulePlugin::Portmap, previous, undo);
                 add(call, &plan, undo)
             })?;
@@ -60,8 +66,8 @@ impl Plugin for Portmap {
         Ok(previous.clone())
     }
 
-    /// Identifies the mappings by the attachment: runtimes omit `portMappings` on DEL, or pass
-    /// other ones than on ADD.
+    /// Finds the mappings by attachment, because on DEL runtimes may omit `portMappings` or pass
+    /// different ones than on ADD.
     fn del(&self, call: &Call) -> Result<()> {
         let mut failures = Failures::default();
         failures.record(records::remove(call, RulePlugin::Portmap));
@@ -116,8 +122,8 @@ fn add<'a>(call: &'a Call, plan: &Plan, undo: &mut Undo<'a>) -> Result<()> {
     let lock = Lock::host_shared()?;
     let localhost_link = localhost::link_to_enable(plan)?;
     let added = add::add(call, plan, localhost_link);
-    // Code 7 means that nothing was added. After other errors the mappings can exist: the kernel's
-    // reply may be lost.
+    // Code 7 means that nothing was added. After any other error the mappings may exist, for
+    // example if the kernel's reply was lost.
     let is_refused = matches!(&added, Err(error) if error.code == Code::InvalidConfig);
     if !is_refused {
         undo.push("the port mappings", || {

@@ -53,7 +53,7 @@ impl Plugin for Ptp {
         let result = previous(call)?;
         let mut host = Handle::new().map_err(kernel)?;
         let (host_end, creator) = veth::require_host_end(&mut host, call)?;
-        // `prevResult` is that of the whole chain, and can have the addresses of other interfaces.
+        // `prevResult` covers the whole chain, so it may include other interfaces' addresses.
         let own = AddResult {
             ips: attachment_ips(call, result).cloned().collect(),
             ..AddResult::default()
@@ -64,7 +64,8 @@ impl Plugin for Ptp {
             up: true,
         };
         let (mut pod, eth) = compare(call, result, expected)?;
-        // The reference's `tuning` changes only the pod's end, so this needs a configured MTU.
+        // Compare the two ends only if an MTU is configured, because the reference `tuning` plugin
+        // changes just the pod's end.
         if conf.mtu.is_some() && creator == Creator::Heddle {
             veth::check_mtu(&host_end, &eth)?;
         }
@@ -163,13 +164,13 @@ fn add<'a>(
         pair.host_entry(mtu),
         interface::result_entry(call, Some(pair.container_mac), Some(mtu))?,
     ];
-    // These settings write nftables rules. The record lets a repair restore them, and must exist
-    // before they do.
+    // These settings write nftables rules. Save the record first, so that a repair can restore the
+    // rules as soon as they exist.
     if conf.source_check || conf.ip_masq {
         records::save(call, RulePlugin::Ptp, &result, undo);
     }
-    // The conntrack entries of an earlier pod with these addresses are deleted before the new pod
-    // can send.
+    // Delete conntrack entries left by an earlier pod with these addresses before the new pod can
+    // send.
     connections::delete_previous(
         call,
         &ipam,
@@ -181,7 +182,7 @@ fn add<'a>(
     if !ipam.needs_interface() {
         guard(&mut nft, call, conf, undo)?;
     }
-    // The host end is up already, so the last argument has nothing to connect.
+    // The host end is already up, so the `connect` callback has nothing to do.
     interface.configure(&mut pod, &result, || Ok(()))?;
     if conf.ip_masq {
         undo.push("the masquerade rules", || {
@@ -228,7 +229,7 @@ fn detach(call: &Call) -> Result<()> {
     failures.into_result()
 }
 
-/// Adds the rules of a recorded ADD to the `contents` that the table should have, for a repair.
+/// Adds a recorded ADD's rules to the table's desired `contents`, for a repair.
 ///
 /// # Errors
 /// If the configuration is invalid.

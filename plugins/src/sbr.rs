@@ -1,13 +1,13 @@
 //! `sbr`: source-based routing, so that replies leave through the interface on which the request
-//! arrived. This file contains the sequence of steps of each command.
+//! arrived. This file lays out the steps of each command.
 //!
-//! Each address gets a routing table, with the routes that its interface has in the main table, and
-//! a rule that selects the table. Added rules and routes have the protocol number
-//! [`plan::PROTOCOL`]. Routes that were moved from the main table keep their protocol number, so
-//! that DEL can identify them and move them back.
+//! Each address gets its own routing table, filled with its interface's routes from the main table,
+//! and a rule that selects that table. The rules and routes that we add carry the protocol number
+//! [`plan::PROTOCOL`]. Routes moved from the main table keep their original protocol number, so
+//! that DEL can recognize them and move them back.
 //!
-//! A *source hint* is a route to a subnet of the pod that stays in the main table, with the pod's
-//! address as its preferred source.
+//! A *source hint* is a route to one of the pod's subnets that stays in the main table, with the
+//! pod's address as its preferred source.
 
 mod conf;
 mod plan;
@@ -49,13 +49,13 @@ impl Plugin for Sbr {
         Ok(result.clone())
     }
 
-    /// Does nothing without the namespace, which contains all rules and routes.
+    /// Does nothing if the namespace is gone, since all rules and routes went with it.
     fn del(&self, call: &Call) -> Result<()> {
         let Some(netns) = pod_netns::open_if_exists(call)? else {
             return Ok(());
         };
         let _lock = Lock::container(&call.attachment)?;
-        // After a complete ADD, the rules name all tables, so no further ones are passed.
+        // After a complete ADD, the rules lead to every table, so we needn't pass extra ones.
         let had_rules = remove(call, &netns, &[])?;
         if had_rules {
             return Ok(());
@@ -133,8 +133,8 @@ fn add<'a>(
         .try_for_each(|hint| add_optional_route(&mut pod, hint))
 }
 
-/// Executes the requests one by one, and stops at the first error. The kernel executes a batch to
-/// its end.
+/// Executes the requests one by one, stopping at the first error. In a batch, the kernel would
+/// carry on with the rest.
 fn execute(pod: &mut Handle, requests: impl Iterator<Item = Request>) -> Result<()> {
     for request in requests {
         pod.execute(vec![request]).map_err(kernel)?;
@@ -142,8 +142,8 @@ fn execute(pod: &mut Handle, requests: impl Iterator<Item = Request>) -> Result<
     Ok(())
 }
 
-/// Adds a route that the call can do without: a source hint, or one that DEL returns to the main
-/// table. The kernel refuses, for example, a source address that is still tentative.
+/// Adds a non-essential route: a source hint, or a route that DEL moves back to the main table. If
+/// the kernel rejects it, for example because its source address is still tentative, we only warn.
 fn add_optional_route(pod: &mut Handle, route: &Route) -> Result<()> {
     match pod.execute(vec![route.add_path()]) {
         Err(error) if error.is_refusal() && !error.is_already_exists() => {
@@ -169,7 +169,7 @@ fn check_address(
         .map(|rule| rule.table)
         .filter(|table| conf.table.is_none_or(|it| it == 0 || it == *table))
         .collect();
-    // Other programs' rules are usually newer, and come first.
+    // Take the last match: other programs' rules are usually newer and so are listed first.
     let Some(table) = tables.last() else {
         return Err(check_failed(format!(
             "packets from {source} are not routed by source: `ip rule show from {source}` in the pod is empty"
@@ -182,8 +182,8 @@ fn check_address(
     let Some(gateway) = conf.gateway_for(ip) else {
         return Ok(());
     };
-    // Any default route will do: the reference plugin prefers an existing one to the gateway's, and
-    // the workload may replace it.
+    // Any default route will do. The reference plugin keeps an existing one instead of adding a
+    // route via the gateway, and the workload may replace it.
     let has_default_route = routes.iter().any(|route| {
         route.dst.prefix() == 0
             && route.dst.contains(source)

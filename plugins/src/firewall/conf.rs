@@ -1,4 +1,4 @@
-//! The configuration of firewall.
+//! The configuration of the `firewall` plugin.
 
 use cni::{Call, Error, Result, parse_cidr};
 use ipnetwork::IpNetwork;
@@ -7,13 +7,12 @@ use serde::Deserialize;
 /// firewalld's predefined zone that accepts all packets.
 const DEFAULT_ZONE: &str = "trusted";
 
-/// The administrator's chain if none is configured, as in the reference plugin.
+/// The default admin chain, same as the reference plugin's.
 pub const DEFAULT_ADMIN_CHAIN: &str = "CNI-ADMIN";
 
-/// Longest name of a chain in iptables (`XT_EXTENSION_MAXNAMELEN`, without the terminating zero).
+/// Maximum length of an iptables chain name (`XT_EXTENSION_MAXNAMELEN` minus the terminating NUL).
 const MAX_CHAIN_NAME: usize = 28;
 
-/// The validated keys.
 #[derive(Debug)]
 pub struct FirewallConf {
     /// `ingressPolicy`; `None` for `open`.
@@ -21,30 +20,30 @@ pub struct FirewallConf {
     /// `clusterCIDRs`: addresses of the pods on other nodes, to which the policy applies as well.
     pub cluster_cidrs: Vec<IpNetwork>,
     pub backend: Backend,
-    /// `iptablesAdminChainName`: a chain with the administrator's rules, which packets of pods pass
-    /// first.
+    /// `iptablesAdminChainName`: the chain for the administrator's own rules, which pod traffic
+    /// passes through first.
     pub admin_chain: Option<String>,
     /// `firewalldZone`: the zone for pods.
     pub zone: String,
 }
 
-/// Whether firewalld is configured in addition to the kernel's own tables.
+/// Whether to configure firewalld in addition to the kernel's tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backend {
-    /// If firewalld is running.
+    /// Configure firewalld if it is running.
     Auto,
-    /// Never.
+    /// Never configure firewalld.
     Nftables,
-    /// Always; it is an error if firewalld is not running.
+    /// Always configure firewalld, and fail if it is not running.
     Firewalld,
 }
 
-/// From which other pods new connections to the pod are dropped.
+/// Which other pods are barred from opening connections to the pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IngressPolicy {
-    /// Pods on other bridges that have pods with a policy.
+    /// Bars pods on other bridges, if any pod on such a bridge has an ingress policy.
     SameBridge,
-    /// Also pods on the same bridge.
+    /// Like `SameBridge`, but also bars pods on the same bridge.
     Isolated,
 }
 
@@ -71,7 +70,7 @@ impl FirewallConf {
             // Nomad configures the plugin once for each address family.
             "nftables" | "iptables" | "ip6tables" => Backend::Nftables,
             "firewalld" => Backend::Firewalld,
-            // As in the reference plugin.
+            // Like the reference plugin, fall back to detection.
             other => {
                 cni::warn(format_args!(
                     "heddle: \"backend\": {other:?} is unknown, so the backend is detected: use \"nftables\" or \"firewalld\", or remove the key"
@@ -121,7 +120,6 @@ impl FirewallConf {
         })
     }
 
-    /// The name of the administrator's chain.
     pub fn admin_chain_name(&self) -> &str {
         self.admin_chain.as_deref().unwrap_or(DEFAULT_ADMIN_CHAIN)
     }

@@ -1,7 +1,7 @@
 //! firewalld over D-Bus: makes the pod's addresses sources of a zone, so that firewalld forwards
 //! the packets that the zone accepts.
 //!
-//! firewalld does not know to which pod a source belongs, so `source_owners` records the
+//! firewalld doesn't know which pod a source belongs to, so `source_owners` records the
 //! attachment's label for each address.
 
 use std::io;
@@ -20,7 +20,8 @@ use crate::shared::rules;
 use crate::shared::{records, stale};
 
 const BUS_NAME: &str = "org.fedoraproject.FirewallD1";
-/// firewalld does not reply while it reloads, which can take a minute. kubelet gives up after two.
+/// firewalld doesn't reply while it reloads, which can take a minute. kubelet gives up after two
+/// minutes.
 const RUNTIME_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection to a running firewalld.
@@ -37,11 +38,11 @@ pub fn add(nft: &mut Handle, call: &Call, conf: &FirewallConf, addresses: &[IpAd
     }
 }
 
-/// Adds the pod's addresses to the zone again if one is missing, for a repair. Returns whether one
-/// was.
+/// Re-adds the pod's addresses to the zone during a repair, if any are missing. Returns whether any
+/// were missing.
 ///
 /// # Errors
-/// As for [`add`], and if the bus fails, so that the daemon tries again.
+/// Same as [`add`]. D-Bus failures are always reported, so that the daemon tries again.
 pub fn restore(
     nft: &mut Handle,
     call: &Call,
@@ -67,7 +68,7 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     remove_owned(nft, |label| label == owner)
 }
 
-/// Removes the addresses of the network's attachments that are no longer valid from their zone.
+/// Removes the addresses of the network's stale attachments from their zone.
 ///
 /// # Errors
 /// If firewalld is running but does not reply.
@@ -75,8 +76,8 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     remove_owned(nft, stale::mark_filter(call, identity::COMMENT_MAX))
 }
 
-/// Removes the addresses of the attachments for whose label `is_owned` is true from their zone, and
-/// then the records of their owners.
+/// Removes the addresses whose owner label satisfies `is_owned` from their zone, then deletes their
+/// ownership records.
 fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()> {
     let addresses = source_owners::addresses(nft, &is_owned)?;
     if addresses.is_empty() {
@@ -84,7 +85,7 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
     }
     let connected = match Firewalld::connect() {
         Ok(connected) => connected,
-        // A broken bus must not block the pod's deletion. The records stay for GC.
+        // A broken bus must not block the pod's deletion. Keep the ownership records for GC.
         Err(error) => {
             cni::warn(format_args!("heddle: {error}"));
             return Ok(());
@@ -108,7 +109,7 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
 /// Checks that the pod's addresses are in the zone, if `backend` requires it.
 ///
 /// # Errors
-/// Code 999 for the first address that is not.
+/// Code 999 for the first missing address.
 pub fn check(conf: &FirewallConf, addresses: &[IpAddr]) -> Result<()> {
     let Some(mut firewalld) = Firewalld::for_runtime(conf.backend)? else {
         return Ok(());
@@ -142,8 +143,8 @@ pub fn status(conf: &FirewallConf) -> Result<()> {
 }
 
 impl Firewalld {
-    /// As [`Self::for_backend`], for a call of the runtime: a failed detection counts as no
-    /// firewalld, and a busy firewalld gets time to reply.
+    /// Like [`Self::for_backend`], for calls from the container runtime. If detection fails,
+    /// firewalld is assumed not to be running. A busy firewalld gets extra time to reply.
     fn for_runtime(backend: Backend) -> Result<Option<Self>> {
         let mut firewalld = match Self::for_backend(backend) {
             Err(error) if backend == Backend::Auto => {
@@ -158,8 +159,8 @@ impl Firewalld {
         Ok(firewalld)
     }
 
-    /// Connects to firewalld. `None` if the backend does not include firewalld, or does not require
-    /// it and it is not running.
+    /// Connects to firewalld. Returns `None` if the backend never uses firewalld, or if firewalld
+    /// is optional and not running.
     fn for_backend(backend: Backend) -> Result<Option<Self>> {
         match backend {
             Backend::Nftables => Ok(None),
@@ -192,11 +193,11 @@ impl Firewalld {
     ) -> Result<()> {
         let owner = rules::owner_comment(call);
         for address in addresses {
-            // The owner is recorded first, so that DEL finds the source after an interrupted ADD.
+            // Record the owner first, so that DEL can find the source after an interrupted ADD.
             source_owners::record(nft, &owner, *address)?;
             let reply = self.call_zone("addSource", &[zone, &source(*address)])?;
             if let Some(error) = refusal(reply, zone, *address) {
-                // The address may be in another zone, from which DEL must not remove it.
+                // The address may belong to another zone, and DEL must not remove it from there.
                 source_owners::forget(nft, &owner, *address)?;
                 return Err(error);
             }
@@ -215,7 +216,8 @@ impl Firewalld {
         Ok(None)
     }
 
-    /// Calls a method of firewalld's interface for zones. An error of the method is a [`Reply`].
+    /// Calls a method on firewalld's zone interface. If the method itself fails, the error is
+    /// returned as a [`Reply`].
     fn call_zone(&mut self, member: &str, arguments: &[&str]) -> Result<Reply> {
         let method = Method {
             destination: BUS_NAME,
@@ -228,7 +230,7 @@ impl Firewalld {
     }
 }
 
-/// The error for a reply to `addSource`; `None` if the address is in the zone.
+/// Converts an `addSource` reply to an error. Returns `None` if the address is now in the zone.
 fn refusal(reply: Reply, zone: &str, address: IpAddr) -> Option<Error> {
     let Reply::Error { message, .. } = reply else {
         return None;

@@ -1,19 +1,19 @@
 //! Accepts a pod's packets in the FORWARD chain of `iptables`, whose policy Docker sets to DROP.
 //!
-//! A packet passes the base chains of all tables, and an `accept` in one does not override a `drop`
-//! in another. The pod's rules are therefore added to the table of `iptables` (its nftables
-//! variant), in separate chains, in a form that `iptables -S` can display. FORWARD is created if it
-//! is missing, because Docker may start after the pod. [`super::legacy`] does the same for
-//! `iptables-legacy`. Chains of firewalld and other programs are not changed.
+//! A packet traverses the base chains of every table, and an `accept` in one table doesn't override
+//! a `drop` in another. So the pod's rules have to go into the table that `iptables` (the nftables
+//! variant) uses. They get their own chains, in a form that `iptables -S` can display. We create
+//! FORWARD if it is missing, because Docker may start after the pod. [`super::legacy`] does the
+//! same for `iptables-legacy`. Chains owned by firewalld and other programs are left alone.
 //!
-//! FORWARD first jumps to `HEDDLE-FORWARD`, which accepts packets from the pod and replies to it,
-//! after the administrator's chain (`iptablesAdminChainName`). Last, it jumps to
-//! `HEDDLE-HOSTPORTS`, which accepts connections to published ports that no rule of the
-//! administrator has dropped.
+//! FORWARD's first rule jumps to `HEDDLE-FORWARD`, which runs the administrator's chain
+//! (`iptablesAdminChainName`) and then accepts packets from the pod and replies to it. FORWARD's
+//! last rule jumps to `HEDDLE-HOSTPORTS`, which accepts connections to published ports, unless one
+//! of the administrator's rules has already dropped them.
 //!
-//! The last DEL deletes the table, FORWARD and `CNI-ADMIN` only if ADD created them. Chain comments
-//! record that. The comments about the table and FORWARD are on our own chains, so that they
-//! disappear with them.
+//! The last DEL deletes the table, FORWARD and `CNI-ADMIN` only if ADD created them, which we
+//! record in chain comments. The comments about the table and FORWARD are attached to our own
+//! chains, so they disappear along with those chains.
 
 mod check;
 mod removal;
@@ -36,13 +36,13 @@ pub const FORWARD: &str = "FORWARD";
 const POD_CHAIN: &str = "HEDDLE-FORWARD";
 const HOST_PORT_CHAIN: &str = "HEDDLE-HOSTPORTS";
 const CHAINS: [&str; 2] = [POD_CHAIN, HOST_PORT_CHAIN];
-/// Comment of the rules in FORWARD that jump to [`CHAINS`].
+/// Comment on the FORWARD rules that jump to [`CHAINS`].
 const JUMP_COMMENT: &str = "heddle";
-/// Comment of [`CHAINS`] if ADD has also created the table and FORWARD.
+/// Comment on [`CHAINS`] if ADD also created the table and FORWARD.
 const CREATED_WITH_TABLE: &str = "created with the table";
-/// Comment of [`CHAINS`] if ADD has also created FORWARD, in an existing table.
+/// Comment on [`CHAINS`] if ADD also created FORWARD, but the table already existed.
 const CREATED_WITH_FORWARD: &str = "created with FORWARD";
-/// Comment of the default administrator's chain if ADD has created it.
+/// Comment on the default admin chain if ADD created it.
 const CREATED_FOR_ADMIN: &str = "for your own rules; removed with the last pod if empty";
 
 /// Accepts all packets from the pod, and packets to the pod that belong to a known connection or to
@@ -57,7 +57,7 @@ pub fn add(nft: &mut Handle, call: &Call, conf: &FirewallConf, addresses: &[IpAd
         }
         nft.commit_with_retry(table, |nft, transaction| {
             // Concurrent calls conflict only if they change the chains. If the last DEL deletes the
-            // chains meanwhile, the commit fails and is repeated.
+            // chains in the meantime, the commit fails and is retried.
             if !has_chains(nft, table, admin)? {
                 transaction.require_generation(nft.generation()?);
                 add_chains(nft, table, transaction)?;
@@ -82,8 +82,8 @@ fn has_chains(nft: &mut Handle, table: Table, admin: &str) -> netlink::Result<bo
         && nft.chain(table, admin)?.is_some())
 }
 
-/// Adds the missing chains and the jumps to them. The jump to [`HOST_PORT_CHAIN`] is moved behind
-/// rules that were appended to FORWARD in the meantime.
+/// Adds any missing chains and the jumps to them. If other rules have been appended to FORWARD,
+/// moves the jump to [`HOST_PORT_CHAIN`] back to the end.
 fn add_chains(
     nft: &mut Handle,
     table: Table,
@@ -96,7 +96,7 @@ fn add_chains(
             comment = Some(CREATED_WITH_TABLE);
             transaction.add_table();
         }
-        // As `iptables` creates it.
+        // Create the chain the way `iptables` would.
         transaction.add_base_chain(FORWARD, Hook::FORWARD);
     }
     for name in CHAINS {
@@ -120,8 +120,8 @@ fn add_chains(
     Ok(())
 }
 
-/// Adds the administrator's chain if it is missing. A configured one outlasts the pods: Nomad's
-/// users, for example, fill it while no job runs.
+/// Adds the administrator's chain if it is missing. An explicitly configured chain outlives the
+/// pods: Nomad users, for example, add rules to it while no job is running.
 fn add_admin_chain(
     nft: &mut Handle,
     table: Table,
@@ -146,7 +146,8 @@ fn delete_earlier_rules(
     let owner = rules::owner_comment(call);
     for chain in [HOST_PORT_CHAIN, POD_CHAIN] {
         let earlier = owned_rules(nft, table, chain, &owner)?;
-        // A first ADD saves the dump of the longer chain. A repair expects rules in either.
+        // If the short chain has no earlier rules, ADD skips dumping the longer one. A repair has
+        // to look in both.
         if earlier.is_empty() && call.command == Command::Add {
             break;
         }
@@ -157,8 +158,9 @@ fn delete_earlier_rules(
     Ok(())
 }
 
-/// The rules for one address of the pod, with their chains. Each address has its own jumps to the
-/// administrator's chain, so that the host's other forwarded traffic does not pass it.
+/// The rules for one of the pod's addresses, each paired with its chain. Every address gets its own
+/// jumps to the administrator's chain, so that the host's other forwarded traffic bypasses that
+/// chain.
 fn pod_rules(ip: IpAddr, admin: &str) -> [(&'static str, Expr); 5] {
     let to_pod = || Expr::iptables_destination(ip);
     let from_pod = || Expr::iptables_source(ip);
@@ -203,7 +205,7 @@ fn jumps_to(rule: &RuleHandle, chain: &str) -> bool {
     rule.comment.as_deref() == Some(JUMP_COMMENT) && rule.jump.as_deref() == Some(chain)
 }
 
-/// Each table with the addresses of its family.
+/// Pairs each table with the addresses of its family.
 pub fn by_table(addresses: &[IpAddr]) -> [(Table, Vec<IpAddr>); 2] {
     let ips_of = |family: IpFamily| -> Vec<IpAddr> {
         let ips = addresses.iter().copied();

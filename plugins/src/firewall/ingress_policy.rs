@@ -2,13 +2,13 @@
 //! which they arrive. With `clusterCIDRs`, this includes pods on other nodes. Other connections
 //! from outside the node are not affected.
 //!
-//! Frames between ports of one bridge pass the base chain only if
-//! `net.bridge.bridge-nf-call-iptables` is 1. The daemon's configuration therefore combines the
-//! policy `isolated` with `portIsolation` of `bridge`.
+//! Frames between ports of the same bridge reach the base chain only if
+//! `net.bridge.bridge-nf-call-iptables` is 1. The daemon's conflist therefore combines the
+//! `isolated` policy with the `bridge` plugin's `portIsolation`.
 //!
-//! The base chain `firewall` of `inet heddle_cni` looks up the destination address in a map; the
-//! element of a pod with a policy jumps to the chain of its bridge and policy. The set
-//! `firewall_bridges` contains all bridges that have such a chain.
+//! The `firewall` base chain in `inet heddle_cni` looks up the destination address in a verdict
+//! map. For a pod with a policy, the map jumps to the chain for that pod's bridge and policy. The
+//! `firewall_bridges` set lists every bridge that has such a chain.
 
 use std::net::IpAddr;
 
@@ -53,10 +53,12 @@ const MAPS: VerdictMaps = VerdictMaps {
     rules_per_chain: None,
 };
 
-/// The name of the pod's bridge. Without one, as after `ptp`, the pod's host link takes its place.
+/// Returns the name of the pod's bridge. If there is no bridge, as with `ptp`, the pod's host link
+/// stands in for it.
 ///
 /// # Errors
-/// Code 7 if `prevResult` contains no link of the host: the pod's packets bypass the host's rules.
+/// Code 7 if `prevResult` lists no host link, in which case the pod's packets bypass the host's
+/// rules.
 pub fn bridge(previous: &AddResult) -> Result<String> {
     let mut host = Handle::new().map_err(kernel)?;
     let mut first_link = None;
@@ -93,14 +95,14 @@ pub fn add(
     addresses: &[IpAddr],
 ) -> Result<()> {
     MAPS.add(nft, call, &entries(conf, policy, bridge, addresses))?;
-    // The bridge gets a transaction of its own, because an earlier pod has usually added it, which
-    // is no error.
+    // Add the bridge in a separate transaction: an earlier pod has usually added it already, and
+    // that error must not abort the rest.
     let mut transaction = Transaction::new(TABLE);
     transaction.add_elements(BRIDGES, &[Key::interface(bridge).into()]);
     ignore_existing(nft.commit(&transaction))
 }
 
-/// Describes what [`add`] adds.
+/// Adds the objects that [`add`] would write to `contents`, for a repair.
 pub fn describe(
     contents: &mut Contents,
     call: &Call,
@@ -113,7 +115,7 @@ pub fn describe(
     contents.want(BRIDGES, Key::interface(bridge).into(), None);
 }
 
-/// For each address, the element that jumps to the chain of the policy.
+/// Returns one map element per address, each jumping to the policy's chain.
 fn entries(
     conf: &FirewallConf,
     policy: IngressPolicy,
@@ -132,15 +134,14 @@ fn entries(
     addresses.iter().map(entry).collect()
 }
 
-/// Removes the policy of the attachment.
+/// Removes the attachment's policy.
 pub fn remove(nft: &mut nft::Handle, call: &Call) -> Result<()> {
-    // Without keys, all elements are searched for the attachment's: DEL need not have the
-    // addresses.
+    // DEL may not know the addresses, so pass no keys and search all elements by owner.
     MAPS.remove(nft, call, None)?;
     remove_unused_bridges(nft)
 }
 
-/// Removes the policies of the network's attachments that are no longer valid.
+/// Removes the policies of the network's stale attachments.
 pub fn gc(nft: &mut nft::Handle, call: &Call) -> Result<()> {
     MAPS.gc(nft, call)?;
     remove_unused_bridges(nft)
@@ -191,14 +192,14 @@ pub fn check(
     Ok(())
 }
 
-/// Removes bridges without a chain from the set.
+/// Removes bridges that no longer have a policy chain from the set.
 fn remove_unused_bridges(nft: &mut nft::Handle) -> Result<()> {
     let removed = nft.commit_with_retry(TABLE, |nft, transaction| {
         let generation = nft.generation()?;
         let chains = nft.chains(TABLE)?;
         let mut unused = Vec::new();
         for member in nft.elements(TABLE, BRIDGES)? {
-            // The name of a policy's chain ends with its bridge: see `chain`.
+            // A policy chain's name ends with the bridge's name; see `chain`.
             let suffix = format!("-{}", member.key.as_interface().unwrap_or_default());
             let is_used = chains
                 .iter()
@@ -214,14 +215,14 @@ fn remove_unused_bridges(nft: &mut nft::Handle) -> Result<()> {
         Ok(())
     });
     match removed {
-        // The concurrent call that changes the table removes them.
+        // Leave the cleanup to the concurrent call that is changing the table.
         Err(error) if error.is_concurrent_change() => Ok(()),
         outcome => outcome.map_err(kernel),
     }
 }
 
-/// The name of the chain of a policy and a bridge. The name depends on the rules, so that a new
-/// configuration uses a new chain.
+/// The chain name for a policy and a bridge. It depends on the rules, so a changed configuration
+/// gets a new chain.
 fn chain(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> String {
     let policy = match policy {
         IngressPolicy::SameBridge => "same-bridge",
@@ -236,8 +237,8 @@ fn chain(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> String {
     }
 }
 
-/// The rules of a policy's chain: they drop packets from all bridges with a policy and from the
-/// pods of other nodes. `same-bridge` first exempts the pod's own bridge.
+/// The rules in a policy chain. They drop packets from every bridge that has a policy, and from
+/// pods on other nodes. `same-bridge` exempts the pod's own bridge first.
 fn rules(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> Vec<Expr> {
     let mut rules = Vec::new();
     if policy == IngressPolicy::SameBridge {
@@ -252,7 +253,7 @@ fn rules(conf: &FirewallConf, policy: IngressPolicy, bridge: &str) -> Vec<Expr> 
     rules
 }
 
-/// The map and the key for an address of the pod.
+/// The map and key for one of the pod's addresses.
 fn key(address: IpAddr) -> (&'static str, Key) {
     let map = if address.is_ipv4() { IPV4 } else { IPV6 };
     (map, Key::from(address))

@@ -1,8 +1,8 @@
 //! Accepts a pod's packets in the FORWARD chain of `iptables-legacy`, which the kernel evaluates in
-//! addition to those of nftables. Nothing is done unless its table `filter` exists.
+//! addition to the nftables chains. Does nothing unless the legacy `filter` table exists.
 //!
-//! The rules are the same as in [`super::forward`], without separate chains. Their comment is the
-//! attachment's label, by which DEL and GC find them.
+//! The rules are the same as in [`super::forward`], but go directly into FORWARD. Each has the
+//! attachment's label as its comment, which is how DEL and GC find them.
 
 mod listing;
 mod program;
@@ -20,10 +20,10 @@ use crate::shared::error::Failures;
 use crate::shared::interface::check::check_failed;
 use crate::shared::{rules, stale};
 
-/// An empty chain that exists if ADD has created the default administrator's chain. Legacy chains
-/// cannot have comments.
+/// An empty chain whose presence means that ADD created the default admin chain. Legacy chains
+/// cannot carry comments.
 const MARKER_CHAIN: &str = "HEDDLE-CREATED-CNI-ADMIN";
-/// Concurrent calls create and delete the administrator's chain.
+/// Retries are needed because concurrent calls create and delete the admin chain.
 const MAX_RETRIES: usize = 3;
 const ACCEPTS_PER_ADDRESS: usize = 3;
 
@@ -42,7 +42,8 @@ pub fn add(call: &Call, conf: &FirewallConf, addresses: &[IpAddr]) -> Result<()>
     Ok(())
 }
 
-/// Looks for the administrator's chain only after a failure, which saves most calls a process.
+/// Tries to add the rules first, and checks for the admin chain only if that fails. This saves most
+/// calls from spawning an extra process.
 fn add_rules(family: &Legacy, conf: &FirewallConf, rules: &str) -> Result<()> {
     let mut outcome = family.restore(rules);
     let mut is_needed = false;
@@ -65,7 +66,7 @@ fn add_rules(family: &Legacy, conf: &FirewallConf, rules: &str) -> Result<()> {
     }
 }
 
-/// The input of `iptables-restore` that creates the administrator's chain, if it is missing.
+/// Returns `iptables-restore` input that creates the admin chain if it is missing.
 fn missing_chains(listing: &Listing, conf: &FirewallConf) -> String {
     let name = conf.admin_chain_name();
     if listing.has_chain(name) {
@@ -77,10 +78,10 @@ fn missing_chains(listing: &Listing, conf: &FirewallConf) -> String {
     }
 }
 
-/// The input of `iptables-restore` that adds the rules for one address, one in each line. The
-/// administrator's chain comes first, then packets from the pod and replies are accepted (`-I`).
-/// Connections to published ports are accepted last (`-A`), so that the administrator's rules in
-/// FORWARD can drop them.
+/// Returns `iptables-restore` input that adds the rules for one address. The jumps to the admin
+/// chain end up first, followed by the rules that accept packets from the pod and replies to it
+/// (`-I`). Connections to published ports are accepted last (`-A`), so that the administrator's
+/// rules in FORWARD can drop them.
 fn pod_rules(ip: IpAddr, owner: &str, admin: &str) -> String {
     let comment = format!("-m comment --comment \"{owner}\"");
     format!(
@@ -92,7 +93,7 @@ fn pod_rules(ip: IpAddr, owner: &str, admin: &str) -> String {
     )
 }
 
-/// Removes the rules of the attachment, and those for which `is_leftover` is true.
+/// Removes the attachment's rules, and any rules that satisfy `is_leftover`.
 ///
 /// # Errors
 /// Code 999 with the output of `iptables-restore`.
@@ -101,7 +102,7 @@ pub fn remove(call: &Call, is_leftover: impl Fn(&ListedRule) -> bool) -> Result<
     remove_where(|listed| label(listed) == Some(&owner) || is_leftover(listed))
 }
 
-/// Removes the rules of the network's attachments that are no longer valid.
+/// Removes the rules of the network's stale attachments.
 ///
 /// # Errors
 /// Code 999 with the output of `iptables-restore`.
@@ -120,15 +121,16 @@ fn remove_where(is_obsolete: impl Fn(&ListedRule) -> bool) -> Result<()> {
         let deletions: String = obsolete.iter().map(ListedRule::deletion).collect();
         failures.record(family.restore(&deletions));
         if listing.has_chain(MARKER_CHAIN) {
-            // This fails if a concurrent call has begun to use the chain, or has deleted it.
+            // This fails, harmlessly, if a concurrent call has started using the chain or has
+            // deleted it.
             let _ = family.restore(&unused_chains(&listing, &kept));
         }
     }
     failures.into_result()
 }
 
-/// The input of `iptables-restore` that deletes the chains that ADD has created, once no pod is
-/// left. The administrator's chain stays if it has rules, or if somebody else jumps to it.
+/// Returns `iptables-restore` input that deletes the chains ADD created, once no pod is left. The
+/// admin chain stays if it has rules or if someone else jumps to it.
 fn unused_chains(listing: &Listing, kept: &[ListedRule]) -> String {
     let users: Vec<_> = kept
         .iter()
@@ -147,8 +149,8 @@ fn unused_chains(listing: &Listing, kept: &[ListedRule]) -> String {
     }
 }
 
-/// Checks that the rules for the pod's addresses exist, if FORWARD can drop packets. The table may
-/// be younger than the pod.
+/// Checks that the rules for the pod's addresses exist. Missing rules matter only if FORWARD can
+/// drop packets, because the table may have been created after the pod.
 ///
 /// # Errors
 /// Code 999 if rules are missing.
@@ -172,14 +174,14 @@ pub fn check(call: &Call, addresses: &[IpAddr]) -> Result<()> {
     Ok(())
 }
 
-/// The table `filter` of an address family; `None` if it does not exist.
+/// The `filter` table of an address family, or `None` if it doesn't exist.
 pub fn listing(family: IpFamily) -> Option<Listing> {
     Legacy::in_use()
         .find(|legacy| legacy.address_family == family)?
         .listing()
 }
 
-/// The comment of a rule in FORWARD.
+/// A rule's comment, if the rule is in FORWARD.
 fn label<'a>(listed: &'a ListedRule) -> Option<&'a str> {
     let comment = listed.rule.comment.as_deref();
     comment.filter(|_| listed.chain == FORWARD)

@@ -1,9 +1,9 @@
-//! The rules that the reference plugin has created for a pod, in either variant of `iptables`.
+//! Handles the rules that the reference plugin created for a pod, in either variant of `iptables`.
 //!
-//! FORWARD jumps to `CNI-FORWARD`, which jumps to the administrator's chain and has two rules for
-//! each address. The rules contain only the address, so only a DEL with `prevResult` can remove
-//! them. An ingress policy consists of rules for the pod's bridge in two further chains. The chains
-//! are never removed.
+//! FORWARD jumps to `CNI-FORWARD`, which jumps to the admin chain and holds two rules per address.
+//! Only the address identifies these rules, so DEL needs `prevResult` to remove them. An ingress
+//! policy consists of rules for the pod's bridge in two more chains. The chains themselves are
+//! never removed.
 
 use std::net::IpAddr;
 
@@ -22,8 +22,7 @@ const SOURCE_CHAIN: &str = "CNI-ISOLATION-STAGE-1";
 const DESTINATION_CHAIN: &str = "CNI-ISOLATION-STAGE-2";
 const RULES_PER_ADDRESS: usize = 2;
 
-/// Removes the rules with an address from `prevResult` from nftables.
-/// It is not an error if there are no rules.
+/// Removes any nftables rules for the addresses in `prevResult`.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let addresses = reference::pod_addresses(call);
     if addresses.is_empty() {
@@ -38,7 +37,7 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     failures.into_result()
 }
 
-/// Whether a rule of `iptables-legacy` is the reference plugin's for an address from `prevResult`.
+/// Whether the reference plugin wrote this `iptables-legacy` rule for an address in `prevResult`.
 pub fn is_legacy_rule(call: &Call, listed: &ListedRule) -> bool {
     listed.chain == POD_CHAIN
         && reference::pod_addresses(call)
@@ -80,8 +79,8 @@ pub fn has_policy(
     })
 }
 
-/// Whether, for each family of `addresses`, `holds` is true in one variant of `iptables`. It gets
-/// the rules of `chains` and the family's addresses.
+/// Whether, for every address family in `addresses`, `holds` is true in at least one variant of
+/// `iptables`. `holds` receives the rules in `chains` and that family's addresses.
 fn holds_for_each_family<const N: usize>(
     nft: &mut Handle,
     addresses: &[IpAddr],
@@ -108,10 +107,12 @@ fn holds_for_each_family<const N: usize>(
     Ok(true)
 }
 
-/// Whether a rule has the form of the reference plugin's for this address. Administrators add their
-/// own to the same chain, with ports, other addresses, comments or another verdict.
+/// Whether a rule looks like one that the reference plugin wrote for this address. Administrators
+/// add their own rules to the same chain, but with ports, other addresses, comments or a different
+/// verdict.
 fn accepts(rule: &RuleHandle, address: &[u8]) -> bool {
-    // The verdict has an empty value, and nftables' own `ct state` compares with zero.
+    // Skip empty and all-zero values, which come from the verdict and from nftables' native `ct
+    // state` match.
     let values = rule.values.iter();
     let values = values.filter(|value| value.iter().any(|byte| *byte != 0));
     rule.accepts && rule.comment.is_none() && values.eq([address])

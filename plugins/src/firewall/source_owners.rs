@@ -1,6 +1,6 @@
-//! Records to which attachment each source of a firewalld zone belongs, because firewalld does not.
-//! The records are elements of two sets in the table `inet heddle_firewalld`, to which no rule
-//! refers; their comment is the owner.
+//! Tracks which attachment owns each source in a firewalld zone, since firewalld itself doesn't.
+//! Each record is an element in one of two sets in the `inet heddle_firewalld` table, with the
+//! owner as its comment. No rule refers to these sets.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,7 @@ const TABLE: Table = Table {
 const IPV4: &str = "sources4";
 const IPV6: &str = "sources6";
 
-/// Records `owner` for the address, and replaces an earlier owner.
+/// Records `owner` for the address, replacing any previous owner.
 pub fn record(nft: &mut Handle, owner: &str, address: IpAddr) -> Result<()> {
     let replace = |nft: &mut Handle| {
         nft.commit_with_retry(TABLE, |nft, transaction| {
@@ -31,7 +31,7 @@ pub fn record(nft: &mut Handle, owner: &str, address: IpAddr) -> Result<()> {
     outcome.map_err(kernel)
 }
 
-/// Fills the transaction of [`record`].
+/// Builds the transaction for [`record`].
 fn fill(
     nft: &mut Handle,
     transaction: &mut Transaction,
@@ -55,7 +55,7 @@ fn fill(
     Ok(())
 }
 
-/// The addresses of the owners for which `is_owned` is true.
+/// The addresses whose owner satisfies `is_owned`.
 pub fn addresses(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Vec<IpAddr>> {
     let (owned, _) = elements(nft, |element| has_owner(element, &is_owned)).map_err(kernel)?;
     Ok(owned
@@ -64,23 +64,23 @@ pub fn addresses(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Ve
         .collect())
 }
 
-/// Removes the records of the owners for which `is_owned` is true.
+/// Removes the records whose owner satisfies `is_owned`.
 pub fn remove(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()> {
     remove_where(nft, |element| has_owner(element, &is_owned))
 }
 
-/// Removes the record of one address of `owner`.
+/// Removes `owner`'s record for one address.
 pub fn forget(nft: &mut Handle, owner: &str, address: IpAddr) -> Result<()> {
     remove_where(nft, |element| {
         element.key.address() == Some(address) && has_owner(element, |label| label == owner)
     })
 }
 
-/// Removes the selected records, and the table after the last record.
+/// Removes the selected records, and deletes the table if none are left.
 fn remove_where(nft: &mut Handle, is_selected: impl Fn(&Element) -> bool) -> Result<()> {
     nft.commit_with_retry(TABLE, |nft, transaction| {
-        // The commit is repeated if the ruleset changes meanwhile, so that the table is not deleted
-        // with a new record.
+        // Retry if the ruleset changes in the meantime, so that we never delete a table that just
+        // gained a record.
         transaction.require_generation(nft.generation()?);
         let (owned, others) = elements(nft, &is_selected)?;
         if !owned.is_empty() && others.is_empty() {
@@ -97,7 +97,7 @@ fn remove_where(nft: &mut Handle, is_selected: impl Fn(&Element) -> bool) -> Res
 
 type Elements = Vec<(&'static str, Element)>;
 
-/// All elements with their sets: the selected ones, and the others.
+/// Returns all elements with their set names, split into selected and unselected.
 fn elements(
     nft: &mut Handle,
     is_selected: impl Fn(&Element) -> bool,

@@ -11,13 +11,12 @@ use crate::shared::keys::RawDns;
 /// interface.
 const USERSPACE_DRIVERS: [&str; 3] = ["vfio-pci", "uio_pci_generic", "igb_uio"];
 
-/// The validated configuration.
 #[derive(Debug)]
 pub struct HostDeviceConf {
     pub device: DeviceSelector,
     /// Give the pod the addresses, routes and rules that the device has on the host.
     pub use_interface_network: bool,
-    /// DNS settings that replace those of the IPAM plugin.
+    /// DNS settings that override the IPAM plugin's.
     pub dns: Option<Dns>,
 }
 
@@ -26,7 +25,7 @@ pub struct HostDeviceConf {
 pub enum DeviceSelector {
     Name(String),
     Mac(Mac),
-    /// The device's directory in `/sys`, and how the configuration refers to the device.
+    /// The device's directory in `/sys`, and the configured value that selected it (for messages).
     Sysfs(Device, String),
     /// A PCI device with a userspace driver: there is no network interface to move.
     Userspace,
@@ -77,8 +76,8 @@ impl HostDeviceConf {
     }
 }
 
-/// Uses the first key that is present, in the order of the reference plugin. `deviceID` overrides
-/// `pciBusID`.
+/// Selects the device by the first key that is set, in the same order as the reference plugin.
+/// `deviceID` overrides `pciBusID`.
 fn select_device(raw: Raw) -> Result<DeviceSelector> {
     let device_id = raw.runtime_config.device_id;
     let auxiliary = Device::auxiliary(&device_id);

@@ -20,12 +20,12 @@ const AUTOMATIC: [Option<u8>; 2] = [Some(2), Some(9)];
 pub struct HostNetwork {
     addresses: Vec<Address>,
     routes: Vec<Route>,
-    /// The rules that select a table of these routes for one of the addresses.
+    /// The routing rules that direct one of `addresses` to a table used by `routes`.
     rules: Vec<SourceRule>,
 }
 
 impl HostNetwork {
-    /// Reads the configuration of `device`, and restores it on the host if the ADD fails.
+    /// Reads `device`'s configuration, and registers an undo action that restores it if ADD fails.
     pub fn save(host: &mut Handle, device: &Link, undo: &mut Undo<'_>) -> Result<Self> {
         let network = Self::read(host, device)?;
         let saved = network.clone();
@@ -38,8 +38,8 @@ impl HostNetwork {
 
     fn read(host: &mut Handle, device: &Link) -> Result<Self> {
         let mut addresses = host.addresses(Some(device.index)).map_err(kernel)?;
-        // The kernel creates link-local and autoconfigured IPv6 addresses again. An IPv4 address
-        // from DHCP becomes permanent in the pod, as with the reference plugin.
+        // The kernel recreates link-local and autoconfigured IPv6 addresses by itself. An IPv4
+        // address from DHCP becomes permanent in the pod, as with the reference plugin.
         addresses.retain(|address| {
             let ip = address.network.ip();
             ip.is_ipv4() || (address.permanent && !is_ipv6_link_local(ip))
@@ -92,18 +92,19 @@ impl HostNetwork {
         })
     }
 
-    /// Adds the routes and rules in the pod, where the device has this name and its addresses.
+    /// Adds the routes and rules inside the pod. The device must already be there under `name`,
+    /// with its addresses.
     pub fn add_routing(&self, pod: &mut Handle, name: &str) -> Result<()> {
         let index = links::require(pod, name)?.index;
         let mut requests = self.route_requests(index);
         requests.extend(self.rules.iter().map(SourceRule::create));
-        // A rule may exist: DEL leaves the rules in the pod, as the reference does.
+        // A rule may already exist, because DEL leaves rules in the pod, like the reference plugin.
         pod.execute_ignoring(requests, netlink::Error::is_already_exists)
             .map_err(kernel)
     }
 
-    /// Gives the host's device of this name its addresses and routes back. Addresses that expire
-    /// are left to the DHCP client.
+    /// Restores the addresses and routes of the host device `name`. Addresses with a limited
+    /// lifetime are left to the DHCP client.
     fn restore(&self, name: &str) -> Result<()> {
         let mut host = Handle::new().map_err(kernel)?;
         let index = links::require(&mut host, name)?.index;

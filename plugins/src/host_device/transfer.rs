@@ -1,10 +1,10 @@
 //! Moves a device into the pod and back.
 //!
-//! While the device is in the pod, its alias contains its name on the host, in the format of the
-//! reference plugin, followed by its previous alias, if it had one. An alternative name, the
-//! *mark*, identifies the attachment. The kernel keeps both when the pod's network namespace is
-//! deleted and the device returns to the host, possibly under another name (`dev5`). DEL and GC
-//! then restore the original name.
+//! While the device is in the pod, its alias holds its name on the host (in the reference plugin's
+//! format), followed by its previous alias, if any. An alternative name, the *mark*, identifies the
+//! attachment. If the pod's network namespace is deleted, the kernel returns the device to the
+//! host, possibly under another name such as `dev5`, but keeps the alias and the mark. DEL and GC
+//! use them to restore the original name.
 
 use cni::{Attachment, Call, Code, Error, Result, identity};
 use netlink::netns::Netns;
@@ -42,7 +42,7 @@ pub fn find_device(host: &mut Handle, selector: &DeviceSelector) -> Result<Optio
     })
 }
 
-/// The first of the links with these names that exists.
+/// Returns the first of the named links that exists.
 fn first_link(host: &mut Handle, names: &[String]) -> Result<Option<Link>> {
     for name in names {
         if let Some(link) = host.link(name).map_err(kernel)? {
@@ -67,7 +67,7 @@ pub fn move_to_pod<'a>(
         Some(previous) => format!("{} {previous}", device.name),
         None => device.name.clone(),
     };
-    // The name matters more than the end of a long alias.
+    // Truncate an overlong alias at the end, which preserves the name.
     while alias.len() > identity::ALIAS_MAX {
         alias.pop();
     }
@@ -79,8 +79,9 @@ pub fn move_to_pod<'a>(
     let eth = links::require(&mut builder.pod, name)?;
     let mark = mark(&call.conf.name, &call.attachment);
     let request = link::add_alternative_name(eth.index, &mark);
-    // The pod works without the mark, but DEL then needs the pod's network namespace. Linux before
-    // 5.5 has no alternative names, and a device that missed its DEL still has the mark.
+    // The pod works without the mark, although DEL then needs the pod's network namespace. Two
+    // errors are expected: Linux before 5.5 has no alternative names, and a device that missed its
+    // DEL still carries the mark.
     if let Err(error) = builder.pod.execute(vec![request])
         && !error.is_unsupported()
         && !error.is_already_exists()
@@ -97,8 +98,8 @@ fn undo_move(call: &Call, before: &Link) -> Result<()> {
         return Ok(());
     };
     let mut pod = Handle::in_netns(&netns).map_err(kernel)?;
-    // The kernel moves the device before it renames it, so it may have either name. MAC and kind
-    // tell it from a link of the pod with that name.
+    // The kernel moves the device before renaming it, so it may have either name. Compare the MAC
+    // and kind to avoid mistaking one of the pod's own links for it.
     for name in [&call.attachment.ifname, &before.name] {
         let link = pod.link(name).map_err(kernel)?;
         if let Some(link) = link.filter(|link| link.mac == before.mac && link.kind == before.kind) {
@@ -106,7 +107,7 @@ fn undo_move(call: &Call, before: &Link) -> Result<()> {
         }
     }
     let mut host = Handle::new().map_err(kernel)?;
-    // A move sets the device down.
+    // Moving a device brings it down.
     match host.link(&before.name).map_err(kernel)? {
         Some(link) if before.up && !link.up => {
             host.execute(vec![link::set_up(link.index)]).map_err(kernel)
@@ -138,8 +139,8 @@ pub fn return_to_host(call: &Call) -> Result<()> {
     let mut host = Handle::new().map_err(kernel)?;
     match host.link_by_alternative_name(&own_mark) {
         Ok(Some(link)) => restore_name(&mut host, &link),
-        // The mark begins differently if the network was renamed, so all links are searched for its
-        // end.
+        // If the network was renamed, the mark has a different prefix, so search all links for its
+        // suffix.
         Ok(None) => {
             let links = host.links().map_err(kernel)?;
             let renamed = links
@@ -153,8 +154,8 @@ pub fn return_to_host(call: &Call) -> Result<()> {
     }
 }
 
-/// Restores the names of devices that the kernel returned to the host, if their attachment to the
-/// call's network was removed.
+/// Restores the names of devices that the kernel returned to the host, if their attachment to this
+/// network is stale.
 pub fn gc(call: &Call) -> Result<()> {
     let network = &call.conf.name;
     let valid: Vec<_> = call
@@ -195,7 +196,8 @@ fn restore_name(host: &mut Handle, link: &Link) -> Result<()> {
 
 /// Moves a device from the pod to the host, with this name and alias.
 fn move_to_host(pod: &mut Handle, link: &Link, name: &str, alias: Option<&str>) -> Result<()> {
-    // The name is checked first, because the kernel reports a name in use only after the move.
+    // Check the name first, because the kernel reports a name conflict only after moving the
+    // device.
     let mut host = Handle::new().map_err(kernel)?;
     if host.link(name).map_err(kernel)?.is_some() {
         return match pod.link_by_index(link.index).map_err(kernel)? {
@@ -252,8 +254,8 @@ fn network_prefix(network: &str) -> String {
     format!("{MARK_PREFIX}{}-", identity::digest(network, 16))
 }
 
-/// Splits the alias of a device in a pod into its name and its alias on the host. `None` if the
-/// alias does not begin with an interface name, and so is not from this plugin.
+/// Splits the alias of a device in a pod into the name and alias that it had on the host. Returns
+/// `None` if the alias doesn't start with an interface name, and so wasn't set by this plugin.
 fn parse_alias(alias: &str) -> Option<(&str, Option<&str>)> {
     let (name, previous) = match alias.split_once(' ') {
         Some((name, previous)) => (name, Some(previous)),

@@ -1,9 +1,9 @@
-//! Restores the rules of all running pods after another program has removed or changed them, as a
-//! reload of the firewall does. The repair also removes the rules of pods that no longer exist,
-//! which a saved ruleset brings back. The daemon calls it, and so does `heddle-cni repair`.
+//! Restores the rules of all running pods after another program removes or changes them, as happens
+//! on a firewall reload. Also removes the rules of pods that no longer exist, which a saved ruleset
+//! can bring back. Used by the daemon and by `heddle-cni repair`.
 //!
-//! Each plugin describes its rules from the records of ADD, or for pods without a record from the
-//! runtime's cache. A comparison with the kernel then gives one transaction for each table.
+//! Each plugin reconstructs its rules from the ADD records, or from the runtime's cache for pods
+//! without a record. Comparing them with the kernel's state yields one transaction per table.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -21,16 +21,16 @@ use crate::shared::shared_table::{BRIDGE_TABLE, TABLE, owner_comment};
 use crate::shared::{rules, source_check};
 use crate::{bridge, firewall, portmap, ptp};
 
-/// The tables of the plugins. The source check comes first, because the isolation of pods rests on
+/// The plugins' tables. The one with the source check comes first, because pod isolation depends on
 /// it.
 pub const TABLES: [Table; 2] = [BRIDGE_TABLE, TABLE];
 
-/// What a repair has done.
+/// The result of a repair.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The objects that were written.
     pub restored: Vec<String>,
-    /// Why the rules of single pods could not be restored.
+    /// Errors for individual pods whose rules could not be restored.
     pub failures: Vec<Error>,
 }
 
@@ -40,7 +40,7 @@ impl Outcome {
         self.failures.extend(other.failures);
     }
 
-    /// The objects that were written.
+    /// Returns the objects that were written.
     ///
     /// # Errors
     /// All failures, if there are any.
@@ -52,8 +52,8 @@ impl Outcome {
         failures.into_result().map(|()| self.restored)
     }
 
-    /// Records the failure of one attachment, unless another table or an earlier attempt has
-    /// recorded it.
+    /// Records an attachment's failure, unless it was already recorded for another table or by an
+    /// earlier attempt.
     fn record_failure(&mut self, owner: &str, error: &Error) {
         let failure = Error::new(error.code, format!("{owner}: {error}"));
         if !self.failures.contains(&failure) {
@@ -65,17 +65,17 @@ impl Outcome {
 /// Repairs the [`TABLES`]. Nothing is written if they are correct.
 ///
 /// # Errors
-/// If a table or the directory of the records cannot be read, or a table cannot be written.
+/// If a table or the records directory cannot be read, or a table cannot be written.
 pub fn tables() -> Result<Outcome> {
     let mut nft = rules::open()?;
     let mut outcome = Outcome::default();
-    // The source check of an earlier release is converted first, which also fills in the sets that
-    // its pods lack.
+    // First convert a source check written by an earlier release. This also populates the sets that
+    // its pods are missing.
     source_check::upgrade(&mut nft).map_err(kernel)?;
     for (table, family) in TABLES.into_iter().zip(["bridge", "inet"]) {
         let filled = repair_table(&mut nft, table, &mut outcome);
-        // A failure is expected on a kernel without nftables for bridges: ADD has not written the
-        // optional source check either.
+        // This is expected to fail on a kernel without nftables bridge support, where ADD skipped
+        // the optional source check too.
         if table == BRIDGE_TABLE && filled.is_err() && source_check::is_unavailable() {
             continue;
         }
@@ -93,10 +93,9 @@ pub fn tables() -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Repairs one table, and adds the failures of single pods to `outcome`. Returns whether the table
-/// was written.
+/// Repairs one table, adding per-pod failures to `outcome`. Returns whether the table was written.
 ///
-/// The outer error is that of nftables; the inner one means that the attachments cannot be read.
+/// The outer error comes from nftables; the inner one means that the attachments could not be read.
 fn repair_table(
     nft: &mut Handle,
     table: Table,
@@ -115,8 +114,7 @@ fn repair_table(
     })
 }
 
-/// Repairs what the plugin `firewall` has added to the chain FORWARD of iptables and to the zones
-/// of firewalld.
+/// Repairs what the `firewall` plugin added to the iptables FORWARD chain and to firewalld's zones.
 pub fn host_firewalls() -> Outcome {
     let mut outcome = Outcome::default();
     if let Err(error) = repair_host_firewalls(&mut outcome) {
@@ -134,7 +132,8 @@ fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
     let links = HostLinks::read()?;
     let mut nft = rules::open()?;
     for record in records {
-        // A record is skipped while ADD writes it, after DEL, and if the pod's host links are gone.
+        // Skip a record if ADD is still writing it, DEL has removed it, or the pod's host links are
+        // gone.
         let restored = record.read().and_then(|call| match call {
             Some(call) if links.has_all_of(&call) => firewall::restore(&mut nft, &call),
             _ => Ok(false),
@@ -154,7 +153,7 @@ fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
 struct Attachments {
     links: HostLinks,
     records: Vec<AddRecord>,
-    /// The calls for the running attachments without records.
+    /// Cached calls for running attachments that have no record.
     cached: Vec<(RulePlugin, Call)>,
     /// The labels of the attachments that have a record or are running.
     labels: HashSet<String>,
@@ -163,8 +162,8 @@ struct Attachments {
 impl Attachments {
     /// Reads the host's links, the records, and the runtime's cache.
     fn read() -> Result<Self> {
-        // ADD creates the link before the record, so in this order no new pod seems to have
-        // vanished.
+        // ADD creates the link before the record. Reading them in the opposite order ensures that a
+        // new pod is never mistaken for a vanished one.
         let mut records = records::list()?;
         let links = HostLinks::read()?;
         records.retain(|record| !record.has_lost_its_link(&links));
@@ -173,12 +172,12 @@ impl Attachments {
         let mut cached = Vec::new();
         for call in cached_calls(Path::new(CACHE_DIR)) {
             if !links.has_all_of(&call) {
-                // The pod has ended without DEL.
+                // The pod went away without a DEL.
                 continue;
             }
             let owner = owner_comment(&call);
-            // With a record of the plugin that has created the link, all other plugins have saved
-            // theirs.
+            // If the plugin that created the link (`bridge` or `ptp`) saved a record, so did the
+            // rest of the chain.
             let is_recorded = |kind: &RulePlugin| {
                 let mut own = records.iter().filter(|record| record.owner == owner);
                 own.any(|record| {
@@ -202,7 +201,7 @@ impl Attachments {
         self.labels.contains(label) || self.links.has_attachment(label)
     }
 
-    /// Fills the transaction that makes the table correct.
+    /// Builds the transaction that brings the table to its desired state.
     fn restore(
         &self,
         nft: &mut Handle,
@@ -212,8 +211,8 @@ impl Attachments {
     ) -> netlink::Result<()> {
         let mut contents = Contents::read(nft, table, |label| self.exists(label))?;
         for record in &self.records {
-            // A record is skipped while ADD writes it, after DEL, and if the pod's host links are
-            // gone.
+            // Skip a record if ADD is still writing it, DEL has removed it, or the pod's host links
+            // are gone.
             let described = record.read().and_then(|call| match call {
                 Some(call) if self.links.has_all_of(&call) => {
                     self.describe(record.kind, &call, &mut contents)
@@ -233,8 +232,8 @@ impl Attachments {
         Ok(())
     }
 
-    /// Lets the plugin of a call describe its rules. Only `bridge` has rules in the table for
-    /// bridges.
+    /// Has the call's plugin add its rules to `contents`. Only `bridge` has rules in the
+    /// bridge-family table.
     fn describe(&self, kind: RulePlugin, call: &Call, contents: &mut Contents) -> Result<()> {
         match kind {
             RulePlugin::Bridge => bridge::describe(call, &self.links, contents),
@@ -246,8 +245,8 @@ impl Attachments {
     }
 }
 
-/// The plugin of a cached call, if it is one of ours. A standard name counts if the attachment has
-/// a link of ours.
+/// The plugin that handled a cached call, if it is one of ours. A name without the `heddle-` prefix
+/// counts only if we created the attachment's link.
 fn own_plugin(call: &Call, links: &HostLinks) -> Option<RulePlugin> {
     let name = match call.conf.plugin_type.strip_prefix("heddle-") {
         Some(name) => name,

@@ -1,4 +1,5 @@
-//! Removes the rules of pods that have ended without DEL, before another pod uses their address.
+//! Removes the rules of pods that went away without a DEL, before another pod reuses their
+//! addresses.
 //!
 //! k3s' scripts kill all pods and delete their leases, and most runtimes never call GC.
 
@@ -13,8 +14,8 @@ use crate::shared::records::{self, AddRecord, RulePlugin};
 use crate::shared::shared_table::owner_comment;
 use crate::shared::{mac_spoof, masquerade, rules, source_check};
 
-/// Removes the rules and records of all vanished pods, and returns whether it has succeeded. The
-/// pod of `call` works in any case, so a failure is only a warning.
+/// Removes the rules and records of all vanished pods, and returns whether that succeeded. A
+/// failure is only a warning, because the calling pod works regardless.
 pub fn remove_rules(call: &Call) -> bool {
     let removed = remove_all_except(&owner_comment(call));
     if let Err(error) = &removed {
@@ -25,8 +26,8 @@ pub fn remove_rules(call: &Call) -> bool {
     removed.is_ok()
 }
 
-/// A chained plugin whose ADD first calls [`remove_rules`], unless our `bridge` or `ptp` has done
-/// that.
+/// Wraps a chained plugin so that its ADD first calls [`remove_rules`], unless our `bridge` or
+/// `ptp` already did.
 #[derive(Debug)]
 pub struct AfterCleanup<P>(pub P);
 
@@ -65,7 +66,8 @@ fn remove_all_except(own: &str) -> Result<()> {
     if records.is_empty() {
         return Ok(());
     }
-    // ADD creates the link before the record, so in this order no new pod seems to have vanished.
+    // ADD creates the link before the record. Reading them in the opposite order ensures that a new
+    // pod is never mistaken for a vanished one.
     let links = HostLinks::read()?;
     let mut failures = Failures::default();
     for record in records.iter().filter(|record| record.has_vanished(&links)) {
@@ -82,7 +84,8 @@ fn remove(record: &AddRecord) -> Result<()> {
     let Some(mut call) = record.read()? else {
         return Ok(());
     };
-    // Namespace and addresses may have new owners. Without them, DEL goes by the label alone.
+    // The namespace and addresses may belong to another pod by now. Clear them, so that DEL goes by
+    // the label alone.
     call.netns = None;
     call.conf.prev_result = None;
     match record.kind {

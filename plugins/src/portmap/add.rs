@@ -15,12 +15,13 @@ use crate::shared::error::kernel;
 use crate::shared::shared_table::TABLE;
 use crate::shared::{records, rules};
 
-/// How many times an ADD removes the mappings of an earlier ADD of the same attachment.
+/// How many times ADD tries to replace the mappings left by an earlier ADD of the same attachment.
 const MAX_REPLACEMENTS: usize = 20;
 
-/// Adds the plan, and the table and fixed chains if they do not exist. Mappings of an earlier ADD
-/// of the same attachment are replaced. A host port that another network of the same container has
-/// is added on standby. `localhost_link` gets its [`localhost::guard`].
+/// Writes the plan, creating the table and fixed chains if necessary and replacing the mappings
+/// from any earlier ADD of this attachment. A host port held by another network of the same
+/// container is added on standby. If `localhost_link` is given, its [`localhost::guard`] is added
+/// too.
 ///
 /// # Errors
 /// Code 7 if another container has one of the host ports; code 11 if other calls for the same
@@ -40,9 +41,9 @@ pub fn add(call: &Call, plan: &Plan, localhost_link: Option<&str>) -> Result<()>
                 return Ok(());
             }
             Ok(FillOutcome::Exists) => {}
-            // A host port is taken: by a container that is gone, by another network of this
-            // container, by an earlier ADD of this attachment, or by another container, for which
-            // `find_displaced` fails unless their conditions are disjoint.
+            // A host port is taken. The holder may be a container that is gone, another network of
+            // this container, an earlier ADD of this attachment, or another container. In the last
+            // case `find_displaced` fails unless their conditions are disjoint.
             Err(error) if error.is_already_exists() => {
                 remove_unknown_holders(&mut nft, plan)?;
                 remove_orphaned_early_ports(&mut nft).map_err(kernel)?;
@@ -50,7 +51,7 @@ pub fn add(call: &Call, plan: &Plan, localhost_link: Option<&str>) -> Result<()>
             }
             Err(error) => return Err(kernel(error)),
         }
-        // What an earlier ADD of this attachment has left is removed before the next attempt.
+        // Before retrying, remove anything left by an earlier ADD of this attachment.
         remove_owned(&mut nft, |label| label == plan.owner)?;
     }
     Err(Error::new(
@@ -66,7 +67,7 @@ pub fn add(call: &Call, plan: &Plan, localhost_link: Option<&str>) -> Result<()>
 #[derive(Debug, Default)]
 pub struct Displaced<'a> {
     pub standby: Vec<&'a HostPort>,
-    /// Those on standby that get packets nevertheless: see [`sharing`].
+    /// The standby entries that still receive packets; see [`sharing`].
     pub guests: Vec<&'a HostPort>,
 }
 
@@ -86,8 +87,8 @@ fn reject_ports_of_guests(nft: &mut Handle, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// Removes the mappings of containers that have one of the host ports, but do not exist: they have
-/// ended without DEL, or a saved ruleset has brought their mappings back.
+/// Removes the mappings of containers that hold one of the plan's host ports but no longer exist.
+/// Either they exited without a DEL, or a saved ruleset brought their mappings back.
 fn remove_unknown_holders(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut known = HashSet::new();
     for entry in &plan.entries {
@@ -107,7 +108,7 @@ fn remove_unknown_holders(nft: &mut Handle, plan: &Plan) -> Result<()> {
 
 enum FillOutcome {
     Added,
-    /// The chain of an earlier ADD exists; the transaction is empty.
+    /// A policy chain from an earlier ADD still exists, so nothing was added to the transaction.
     Exists,
 }
 
@@ -162,8 +163,8 @@ fn fill(
     Ok(FillOutcome::Added)
 }
 
-/// Finds a chain that all pods share. If it is missing, the transaction fails after any other one,
-/// which may have created it.
+/// Looks up a chain that all pods share. If it is missing, pins the transaction to the current
+/// generation, because a concurrent transaction might create it.
 fn find_shared_chain(
     nft: &mut Handle,
     transaction: &mut Transaction,
@@ -194,7 +195,7 @@ fn add_chain(transaction: &mut Transaction, name: &str, rules: Vec<Expr>) {
     }
 }
 
-/// The elements for these entries of the plan, by set.
+/// The elements for these plan entries, grouped by set.
 pub fn elements(
     plan: &Plan,
     entries: &[&HostPort],
@@ -204,8 +205,8 @@ pub fn elements(
         .iter()
         .map(|entry| (location(entry, standby), *entry))
         .collect();
-    // Mappings of one port on several host addresses have the same key on standby. The first one is
-    // kept.
+    // On standby, mappings of the same port on different host addresses share a key. Keep the
+    // first.
     let mut seen = HashSet::new();
     located.retain(|&(location, _)| seen.insert((location.maps.targets, &location.key)));
     let mut by_set: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -242,7 +243,7 @@ pub fn elements(
     by_set
 }
 
-/// Maps and key of an entry, depending on whether it is on standby.
+/// The entry's standby location if it is in `standby`, otherwise its active location.
 fn location<'a>(entry: &'a HostPort, standby: &[&HostPort]) -> &'a Location {
     // `standby` refers to entries of the same plan, so they are compared by identity.
     let is_on_standby = standby.iter().any(|other| std::ptr::eq(*other, entry));
@@ -280,7 +281,7 @@ pub fn holder(nft: &mut Handle, entry: &HostPort) -> Result<Option<String>> {
 }
 
 impl<'a> Displaced<'a> {
-    /// Adds an entry whose host port the attachment `holder` has. Returns false if the two conflict.
+    /// Adds an entry whose host port is held by `holder`. Returns false if the two conflict.
     pub fn add(
         &mut self,
         plan: &Plan,

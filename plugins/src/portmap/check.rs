@@ -106,7 +106,7 @@ fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// The error of CHECK, with the command that lists the object of this kind and name.
+/// Builds a CHECK error that includes the `nft` command for listing the affected object.
 fn differs(message: String, kind: &str, name: &str) -> Error {
     check_failed(format!(
         "{message}: see `nft list {kind} inet {NAME} {name}`"

@@ -1,5 +1,5 @@
-//! Parser for `conditionsV4` and `conditionsV6`: further conditions for packets to host ports, in
-//! the syntax of `nft` or, where the meaning is the same, of `iptables`.
+//! Parses `conditionsV4` and `conditionsV6`, which restrict the packets that host ports apply to.
+//! Accepts `nft` syntax, and `iptables` syntax where it means the same.
 
 mod clause;
 
@@ -10,15 +10,16 @@ use netlink::nft::{Expr, Op};
 
 use self::clause::{Clause, Term};
 
-/// Each value of a set becomes a rule, and several sets multiply.
+/// Caps the number of rules: each value in a set becomes a rule, and multiple sets yield every
+/// combination.
 const MAX_RULES: usize = 256;
 
-/// A packet meets the conditions if it matches no exclusion, and one of the alternatives.
+/// A packet meets the conditions if it matches none of the exclusions and at least one alternative.
 #[derive(Debug)]
 pub struct Conditions {
     pub exclusions: Vec<Expr>,
     pub alternatives: Vec<Expr>,
-    /// The same conditions as they were written. A packet must match all of them.
+    /// The same conditions in their original form. A packet must match all of them.
     clauses: Vec<Clause>,
 }
 
@@ -48,7 +49,7 @@ fn is_exclusion(clause: &Clause) -> bool {
 /// Parses the conditions of one address family. `None` if there are none.
 ///
 /// # Errors
-/// Code 7 with the supported syntax for anything else.
+/// Code 7 for unsupported syntax. The message lists what is supported.
 pub fn parse(key: &str, arguments: &[String], family: IpFamily) -> Result<Option<Conditions>> {
     let text = arguments.join(" ").replace('{', " { ").replace('}', " } ");
     if text.trim().is_empty() {
@@ -148,8 +149,7 @@ impl Parser<'_> {
         )))
     }
 
-    /// Parses the field of a condition in the syntax of nft, such as `ip saddr`, and returns its
-    /// last word.
+    /// Parses a field in nft syntax, such as `ip saddr`, and returns its last word.
     fn nft_field<'t>(
         &self,
         token: &'t str,
@@ -186,7 +186,7 @@ impl Parser<'_> {
         rest.next().ok_or_else(|| self.error("the end"))
     }
 
-    /// Parses the value of a field, which has its name in nft.
+    /// Parses a value for `field`, which is given by its nft name.
     fn term(&self, field: &str, value: &str) -> Result<Term> {
         let error = || self.error(value);
 
@@ -215,7 +215,7 @@ impl Parser<'_> {
             // The only other field is `iifname`.
             _ => {
                 let name = value.trim_matches('"');
-                // As in nft (`wan*`) and iptables (`wan+`).
+                // A trailing wildcard, in nft (`wan*`) or iptables (`wan+`) syntax.
                 let prefix = name.strip_suffix(['*', '+']);
                 cni::check_interface_name(prefix.unwrap_or(name)).map_err(|_| error())?;
                 Ok(match prefix {
@@ -241,7 +241,7 @@ impl Parser<'_> {
     }
 }
 
-/// nft's name for the field that an option of iptables compares.
+/// Maps an iptables option to nft's name for the same field.
 fn iptables_field(option: &str) -> Option<&'static str> {
     match option {
         "-s" | "--source" | "--src" => Some("saddr"),

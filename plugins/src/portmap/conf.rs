@@ -8,21 +8,20 @@ use serde::Deserialize;
 
 use super::condition::{self, Conditions};
 
-/// Default of `markMasqBit`, as in the reference: mark 0x2000.
+/// The default `markMasqBit` (mark 0x2000), same as the reference plugin's.
 pub const DEFAULT_MARK_BIT: u8 = 13;
 
-/// The validated keys.
 #[derive(Debug)]
 pub struct PortmapConf {
     /// Masquerade packets from the pod's own link and from 127.0.0.0/8.
     pub snat: bool,
     /// Masquerade all packets to host ports.
     pub masq_all: bool,
-    /// Bit of the packet mark that selects packets for masquerading, 0 to 31.
+    /// The packet mark bit (0 to 31) that selects packets for masquerading.
     pub mark_bit: u8,
-    /// Ports that the node itself uses, such as those of the daemon.
+    /// Ports that the node itself uses, such as the daemon's.
     pub reserved_ports: Vec<(Protocol, u16)>,
-    /// The conditions for IPv4 and IPv6. Only a call that maps a port parses them.
+    /// The unparsed conditions for IPv4 and IPv6. They are parsed only if the call maps a port.
     conditions: [Vec<String>; 2],
 }
 
@@ -100,8 +99,8 @@ impl PortmapConf {
         })
     }
 
-    /// The conditions for the packets of an address family; `None` if the mappings apply to all of
-    /// them.
+    /// The conditions for one address family, or `None` if the mappings apply to all of its
+    /// packets.
     ///
     /// # Errors
     /// Code 7 if they cannot be translated.
@@ -123,13 +122,13 @@ impl Mapping {
         self.host_ip.is_none_or(|ip| IpFamily::of(ip) == family)
     }
 
-    /// The host address, except for `0.0.0.0` and `::`, which mean all addresses of their family.
+    /// The host address, or `None` if there is none or it is a wildcard (`0.0.0.0` or `::`).
     pub fn specific_host_ip(&self) -> Option<IpAddr> {
         self.host_ip.filter(|ip| !ip.is_unspecified())
     }
 }
 
-/// The port mappings of the runtime (capability `portMappings`).
+/// The port mappings that the runtime passes through the `portMappings` capability.
 ///
 /// # Errors
 /// Code 7 for an invalid port, protocol or address.
@@ -183,7 +182,7 @@ fn port(key: &str, number: i64) -> Result<u16> {
     }
 }
 
-/// The protocol of this name, in any case; the empty name is that of the default.
+/// Parses a protocol name case-insensitively. An empty name selects the default protocol.
 fn parse_protocol(name: &str) -> Option<Protocol> {
     if name.is_empty() {
         Some(Protocol::default())

@@ -1,5 +1,5 @@
-//! Deletes conntrack entries of UDP flows that a change of the mappings makes invalid. Established
-//! flows are not looked up in the NAT table again, so they would go on to their old destination.
+//! Deletes the conntrack entries of UDP flows that a mapping change invalidates. Established flows
+//! bypass the NAT table, so they would otherwise keep going to their old destination.
 //!
 //! TCP and SCTP do not need this: a new connection is looked up, and an old one ends with its pod.
 //! As with the reference plugin, a failure is only a warning: the mappings work for new flows.
@@ -21,7 +21,7 @@ struct UdpMapping {
     target: (IpAddr, u16),
 }
 
-/// Deletes flows to the new host ports that have another destination: another pod, or the host
+/// Deletes flows to the new host ports that currently go elsewhere: to another pod, or to the host
 /// itself.
 pub fn delete_conflicting(plan: &Plan) {
     warn_on_failure(try_delete_conflicting(plan));
@@ -39,8 +39,8 @@ fn try_delete_conflicting(plan: &Plan) -> netlink::Result<()> {
     let addresses = netlink::Handle::new()?.addresses(None)?;
     let is_local =
         |ip: IpAddr| ip.is_loopback() || addresses.iter().any(|address| address.network.ip() == ip);
-    // A mapping without a host address applies to all addresses of the host, but not to flows to
-    // the same port of other machines.
+    // A mapping without a host address covers all of the host's addresses, but not flows to the
+    // same port on other machines.
     delete(&mappings, |mapping, flow| {
         destination(flow) != mapping.target
             && (mapping.host.is_some() || is_local(flow.original.destination))
@@ -85,8 +85,8 @@ fn destination(flow: &Connection) -> (IpAddr, u16) {
 
 /// Deletes the flows to the host ports of `mappings` for which `is_invalid` is true.
 ///
-/// The flows are listed only once for each address family: the kernel walks its whole connection
-/// table for this.
+/// Dumps the flows only once per address family, because each dump walks the kernel's entire
+/// connection table.
 fn delete(
     mappings: &[UdpMapping],
     is_invalid: impl Fn(&UdpMapping, &Connection) -> bool,
@@ -99,7 +99,7 @@ fn delete(
         let Some(first) = mappings.first() else {
             continue;
         };
-        // The kernel can filter by one port. With several, all UDP flows are listed.
+        // The kernel can filter on only one port. With several, list all UDP flows.
         let is_single_port = mappings.iter().all(|mapping| mapping.port == first.port);
         let port = is_single_port.then_some(first.port);
         let mut handle = Handle::new()?;

@@ -1,4 +1,4 @@
-//! The host ports of a recorded ADD, for [`crate::repair`].
+//! Reconstructs the host ports of a recorded ADD for [`crate::repair`].
 
 use cni::{Call, Error, Result};
 use netlink::nft::Key;
@@ -10,11 +10,12 @@ use super::sharing::{self, Rivals};
 use super::table::{self, LOCALNET_LINKS, PREROUTING};
 use crate::shared::contents::Contents;
 
-/// Describes the mappings of the attachment. The container that has a host port keeps it.
+/// Adds the attachment's mappings to `contents`. A host port stays with the container that
+/// currently holds it.
 ///
 /// # Errors
-/// If the configuration is invalid, or if another container has taken a host port while it was
-/// missing. The other ports are described.
+/// If the configuration is invalid, or if another container took a host port while its mapping was
+/// missing. In that case the remaining ports are still added.
 pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
     let Some(mut plan) = Plan::of(call, call.require_prev_result()?)? else {
         return Ok(());
@@ -38,7 +39,7 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
         }
         entries.push(entry);
     }
-    // All shared sets and chains are defined once, under the name of this one.
+    // All shared sets and chains are defined together, keyed by this chain's name.
     contents.define(PREROUTING, table::create);
     if plan.early != EarlyPorts::None {
         contents.define(early::PREROUTING, early::create);
@@ -58,7 +59,7 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
     for policy in &plan.policies {
         contents.define_chain(&policy.chain, &policy.rules);
     }
-    // `route_localnet` has stayed enabled, so the link needs its guard again.
+    // `route_localnet` is still enabled, so the link's guard has to be restored.
     if let Some(link) = &plan.localhost_link {
         contents.want(LOCALNET_LINKS, Key::interface(link).into(), None);
     }

@@ -1,11 +1,13 @@
-//! Early ports: host ports that precede the NAT rules of other programs.
+//! Early ports: host ports that take precedence over other programs' NAT rules.
 //!
-//! Host ports normally follow those rules, so that Services and the administrator's rules win, as
-//! with the reference plugin. But Docker and podman have their own rules for the same ports, which
-//! lead to another interface of the container. Their drivers therefore ask for early ports, which
-//! are also elements of sets that two earlier base chains consult. So are the ports of a
-//! container that joins a second network: nerdctl and podman 4 publish them on each network, and
-//! requests must enter through the last one, whose default route carries the replies.
+//! Host ports normally come after those rules, so that Services and the administrator's rules win,
+//! as with the reference plugin. But Docker and podman write their own rules for the same ports,
+//! pointing to a different interface of the container, so our drivers for them request early ports.
+//! An early port is also listed in a set that two higher-priority base chains consult.
+//!
+//! A container that joins a second network gets early ports too. nerdctl and podman 4 publish ports
+//! on every network, and requests must enter through the last one, whose default route carries the
+//! replies.
 
 use std::borrow::Cow;
 use std::num::NonZeroU8;
@@ -24,19 +26,20 @@ use crate::shared::records::{self, RulePlugin};
 /// The early base chains. If the first one exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "portmap-early-prerouting";
 pub const OUTPUT: &str = "portmap-early-output";
-/// Set of the DNS ports that podman's containers have published on all addresses. With podman's
-/// `dns_bind_port`, netavark redirects this port of its bridges to its own DNS server, and those
-/// queries must reach that rule first.
+/// The set of DNS ports that podman containers publish on all addresses. With podman's
+/// `dns_bind_port`, netavark redirects this port on its bridges to its own DNS server, and those
+/// queries must reach netavark's rule first.
 pub const PODMAN_DNS: &str = "hostport_podman_dns";
 
 const DNS_PORT: u16 = 53;
 const PODMAN_BRIDGE_PREFIX: &str = "podman";
-/// The Docker driver of every release starts its container ids with this.
+/// Every release of our Docker driver starts its container ids with this prefix.
 const DOCKER_ID_PREFIX: &str = "docker-";
-/// The value of [`EARLY_PORTS`] in the record of a call whose ports could be mistaken for early ones.
+/// The [`EARLY_PORTS`] value recorded for a call whose ports could otherwise be mistaken for early
+/// ones.
 const EARLY_NONE: &str = "none";
 
-/// The ports that the caller wants early.
+/// Which ports the caller wants to be early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlyPorts {
     None,
@@ -53,7 +56,8 @@ impl EarlyPorts {
         call.args.value(EARLY_PORTS).map_or(Self::None, Self::parse)
     }
 
-    /// The same for a recorded call. Records before 0.6.0 lack [`EARLY_PORTS`].
+    /// Like [`Self::of`], for a recorded call. Records written before 0.6.0 lack [`EARLY_PORTS`],
+    /// so the value has to be inferred.
     pub fn of_recorded(call: &Call) -> Self {
         if !is_undecided(call) {
             Self::of(call)
@@ -89,8 +93,8 @@ impl EarlyPorts {
     }
 }
 
-/// The call with the order that ADD applies and records. The order is explicit wherever
-/// [`EarlyPorts::of_recorded`] would otherwise guess wrong.
+/// Returns the call as ADD should apply and record it. [`EARLY_PORTS`] is added to its arguments
+/// wherever [`EarlyPorts::of_recorded`] would otherwise guess wrong.
 pub fn with_order(call: &Call) -> Cow<'_, Call> {
     if !is_undecided(call) {
         return Cow::Borrowed(call);
@@ -112,8 +116,8 @@ pub fn with_order(call: &Call) -> Cow<'_, Call> {
     })
 }
 
-/// Whether the caller is neither one of our drivers, which state the order, nor Kubernetes, whose
-/// Services always come first.
+/// Whether it is up to us to decide if the ports are early. Our own drivers say so explicitly, and
+/// with Kubernetes, Services always come first.
 fn is_undecided(call: &Call) -> bool {
     !call.attachment.container_id.starts_with(DOCKER_ID_PREFIX)
         && call.args.value(EARLY_PORTS).is_none()
@@ -125,23 +129,24 @@ fn is_from_podman(call: &Call) -> bool {
     call.args.value("K8S_POD_NAME").is_some()
 }
 
-/// Runtimes number a container's interfaces from `eth0`.
+/// Whether this is `eth1` or higher. Runtimes number a container's interfaces from `eth0`.
 fn is_further_interface(call: &Call) -> bool {
     let number = call.attachment.ifname.strip_prefix("eth");
     number.is_some_and(|number| number.parse::<NonZeroU8>().is_ok())
 }
 
-/// Whether the attachment may have the source check, which drops replies from another network's
-/// address. Such an attachment has a record, and finding that is cheaper than entering a namespace.
+/// Whether the attachment may have a source check, which would drop replies sent from another
+/// network's address. Such attachments always have a record, and looking for it is cheaper than
+/// entering a namespace.
 fn may_check_sources(call: &Call) -> bool {
     [RulePlugin::Bridge, RulePlugin::Ptp]
         .into_iter()
         .any(|plugin| records::exists(call, plugin))
 }
 
-/// Whether the container has several veth pairs. The interface's number doesn't tell, because
-/// nerdctl attaches its networks concurrently. portmap otherwise works without the container's
-/// namespace, so a failure counts as one network.
+/// Whether the container has several veth pairs. We can't go by the interface number, because
+/// nerdctl attaches networks concurrently. portmap doesn't otherwise need the container's
+/// namespace, so any failure counts as a single network.
 fn has_another_network(call: &Call) -> bool {
     let count_veths = || {
         let netns = pod_netns::open(call).ok()?;
@@ -176,7 +181,7 @@ pub fn create(transaction: &mut Transaction) {
     }
 }
 
-/// Leaves the queries that podman's containers send to their gateway to the later chains.
+/// Lets DNS queries from podman containers to their gateway fall through to the later chains.
 fn skip_podman_dns(family: IpFamily) -> Expr {
     let is_published = Concatenation::new(family, &[KeyPart::Protocol, KeyPart::Port]);
     Expr::input_interface_prefix(PODMAN_BRIDGE_PREFIX, Op::Equal)

@@ -1,9 +1,10 @@
-//! Exempts the Services of kube-proxy's mode `ipvs` from the host ports.
+//! Keeps host ports from capturing Service traffic when kube-proxy runs in `ipvs` mode.
 //!
-//! In that mode, the addresses of Services are local, on the link `kube-ipvs0`, and IPVS takes
-//! their packets only after destination NAT. kube-proxy's `ACCEPT` in iptables protects them from
-//! the reference plugin, but ends no chain of another table. So two sets have the Services whose
-//! port is also a host port. Each ADD updates them, and the daemon follows later Services.
+//! In that mode, Service addresses are local addresses on the `kube-ipvs0` link, and IPVS sees
+//! their packets only after destination NAT. kube-proxy's `ACCEPT` rule in iptables protects them
+//! from the reference plugin, but has no effect on chains in our table. So we keep two sets of the
+//! Services whose port is also a host port. Every ADD updates the sets, and the daemon picks up
+//! Services created later.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,22 +19,23 @@ use crate::shared::error::{io_error, kernel};
 use crate::shared::rules;
 use crate::shared::shared_table::TABLE;
 
-/// The link that has the addresses of the Services.
+/// The link that holds the Service addresses.
 const IPVS_LINK: &str = "kube-ipvs0";
 const IPVS_TABLE: &str = "/proc/thread-self/net/ip_vs";
 
-/// The number of a protocol, and a port.
+/// A protocol number and a port.
 type Port = (u8, u16);
 type Service = (IpAddr, Port);
 
-/// Exempts the current Services of IPVS from the host ports. Nothing is written if they are exempt.
+/// Exempts the current IPVS Services from the host ports. Writes nothing if the sets are up to
+/// date.
 pub fn exempt_ipvs_services() -> Result<()> {
     let addresses = service_addresses().map_err(kernel)?;
     update_sets(&mut rules::open()?, &addresses)
 }
 
-/// The same for ADD, which on a node without IPVS need not look for former Services. The pod's
-/// ports work in any case, so a failure is only a warning.
+/// Like [`exempt_ipvs_services`], for ADD. On a node without IPVS, it doesn't bother looking for
+/// stale entries. The pod's ports work regardless, so a failure is only a warning.
 pub(super) fn exempt_after_add(nft: &mut Handle) {
     let exempted = match service_addresses() {
         Ok(addresses) if addresses.is_empty() => Ok(()),
@@ -49,7 +51,8 @@ pub(super) fn exempt_after_add(nft: &mut Handle) {
 
 fn update_sets(nft: &mut Handle, addresses: &[IpAddr]) -> Result<()> {
     let prerouting = nft.chain(TABLE, PREROUTING).map_err(kernel)?;
-    // With another priority, the table is an earlier release's, which may lack the sets.
+    // A different priority means that an earlier release wrote the table, so the sets may not
+    // exist.
     if !prerouting.is_some_and(|chain| table::is_late(&chain)) {
         return Ok(());
     }
@@ -138,8 +141,8 @@ fn host_ports(nft: &mut Handle) -> netlink::Result<HashSet<Port>> {
     Ok(ports)
 }
 
-/// The `listed` Services that have one of the `ports`. An address for which IPVS lists none is
-/// exempt with all ports, since those of its Service are unknown.
+/// Returns the `listed` Services that use one of `ports`. If IPVS lists no Service for an address,
+/// its ports are unknown, so the address is exempted on all of `ports`.
 fn exempt(addresses: &[IpAddr], listed: &[Service], ports: &HashSet<Port>) -> Vec<Service> {
     let mut exempt = listed.to_vec();
     exempt.retain(|(_, port)| ports.contains(port));

@@ -1,7 +1,7 @@
-//! Host ports on 127.0.0.1. The kernel routes packets with such addresses to other links only if
-//! `route_localnet` is enabled, and then also accepts them from the network (CVE-2020-8558). A rule
-//! therefore drops them on the same link: it is added before the sysctl is enabled, and removed
-//! after it is disabled.
+//! Host ports on 127.0.0.1. The kernel routes packets with loopback addresses over other links only
+//! if `route_localnet` is enabled, but then also accepts such packets from the network
+//! (CVE-2020-8558). A guard rule drops them on that link. It is added before the sysctl is enabled,
+//! and removed only after the sysctl is disabled.
 
 use cni::Result;
 use netlink::nft::{Handle, Key, Transaction};
@@ -13,8 +13,8 @@ use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
 use crate::shared::shared_table::TABLE;
 
-/// The pod's link, if it needs [`guard`] and [`enable`]. If `route_localnet` is enabled already,
-/// the link has its guard, or another program manages it.
+/// Returns the pod's link if it needs [`guard`] and [`enable`]. If `route_localnet` is already on,
+/// either the link already has its guard or another program manages it.
 pub fn link_to_enable(plan: &Plan) -> Result<Option<&str>> {
     match &plan.localhost_link {
         Some(link) if !is_enabled(link).map_err(kernel)? => Ok(Some(link)),

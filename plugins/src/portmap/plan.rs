@@ -1,4 +1,4 @@
-//! Converts the port mappings of an attachment to the elements and chains that it has in the table.
+//! Converts an attachment's port mappings into nftables elements and chains.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use crate::shared::rules;
 /// The host ports of one attachment.
 #[derive(Debug)]
 pub struct Plan {
-    /// The comment of all elements of the attachment.
+    /// The comment on all of the attachment's elements.
     pub owner: String,
     /// One entry for each mapping, host address and address family.
     pub entries: Vec<HostPort>,
@@ -35,17 +35,17 @@ pub struct Plan {
 
 #[derive(Debug)]
 pub struct HostPort {
-    /// Where the host port's elements are while it is in force.
+    /// Where the elements are stored while the mapping is active.
     pub active: Location,
-    /// Where its elements are while another network of the same container has the host port: see
-    /// [`Location::standby`].
+    /// Where the elements are stored while another network of the same container holds the host
+    /// port; see [`Location::standby`].
     pub standby: Location,
     /// The pod's address and port.
     pub target: (IpAddr, u16),
     /// The link through which the host reaches the pod: packets that arrive on it are masqueraded.
     /// `None` if a policy decides this, or without `snat`.
     pub hairpin_link: Option<String>,
-    /// The port in messages, such as `80/tcp of 192.0.2.1`.
+    /// How error messages refer to the port, such as `80/tcp of 192.0.2.1`.
     pub name: String,
 }
 
@@ -102,7 +102,7 @@ impl Plan {
         if entries.is_empty() {
             return Ok(None);
         }
-        // Only IPv4 can route packets of the loopback address to another link.
+        // Only IPv4 can route loopback traffic over another link.
         let [localhost_link, _] = links;
         Ok(Some(Self {
             owner,
@@ -195,7 +195,7 @@ fn entry(mapping: &Mapping, address: IpAddr, hairpin_link: Option<String>) -> Ho
     }
 }
 
-/// Keeps the first entry for each host port, which is also the one that wins with the reference
+/// Keeps only the first entry for each host port. The first one also wins with the reference
 /// plugin.
 fn remove_duplicates(entries: &mut Vec<HostPort>) {
     let mut seen = HashSet::new();
@@ -214,9 +214,9 @@ fn mark_rule(conf: &PortmapConf, link: Option<&str>) -> Option<Expr> {
     }
 }
 
-/// The policy for one address family; `None` if it would be empty. The policy marks packets for
-/// masquerading, and accepts packets that do not match the conditions, so that no mapping applies
-/// to them.
+/// Builds the policy for one address family, or returns `None` if it would be empty. The policy
+/// marks packets for masquerading, and lets packets that fail the conditions skip translation by
+/// accepting them.
 fn policy(
     owner: &str,
     family: IpFamily,
@@ -225,7 +225,7 @@ fn policy(
 ) -> Option<Policy> {
     let mut rules = Vec::new();
     if let Some(conditions) = &conditions {
-        // `accept` ends the base chain before the translation, and a return continues with it.
+        // `accept` leaves the base chain before the translation; `return` carries on to it.
         for exclusion in &conditions.exclusions {
             rules.push(exclusion.clone().then(Expr::accept()));
         }

@@ -1,7 +1,7 @@
-//! Removes the port mappings that the reference plugin created for a pod. In the tables `nat` of
-//! `iptables` (its nftables variant) each container has a chain; in the tables `cni_hostport` of
-//! its nftables backend, the comment of each rule is the container's id. Objects that all pods
-//! share remain.
+//! Removes the port mappings that the reference plugin created for a pod. With iptables-nft, each
+//! container has its own chain in the `nat` tables. With the nftables backend, the rules are in the
+//! `cni_hostport` tables and carry the container id as their comment. Objects shared by all pods
+//! are left in place.
 
 mod check;
 
@@ -12,16 +12,16 @@ pub use self::check::check;
 use crate::shared::error::{Failures, kernel};
 use crate::shared::reference;
 
-/// The chain of the table `nat` that jumps to the containers' chains.
+/// The chain in the `nat` table that jumps to the per-container chains.
 const DNAT_CHAIN: &str = "CNI-HOSTPORT-DNAT";
 const CHAIN_PREFIX: &str = "CNI-DN-";
 const CHAIN_DIGITS: usize = 21;
-/// The chains of the table `cni_hostport` that contain rules of containers.
+/// The chains in the `cni_hostport` table that hold per-container rules.
 const HOSTPORT_CHAINS: [&str; 3] = ["hostports", "hostip_hostports", MASQUERADE_CHAIN];
 const MASQUERADE_CHAIN: &str = "masquerading";
 
-/// Removes the mappings of the attachment's container in this network, or in all networks if it
-/// [ends](ends_pod). It is not an error if there are no mappings.
+/// Removes the container's mappings in this network, or in all networks if this DEL [ends the
+/// pod](ends_pod). It is not an error if there are none.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let chain = chain_name(&call.conf.name, &call.attachment);
     let id_comment = format!("\" id: \"{}\"", call.attachment.container_id);
@@ -46,8 +46,8 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     failures.into_result()
 }
 
-/// Removes the chains of the network's containers that are no longer valid. Rules in `cni_hostport`
-/// do not contain the network, so that only DEL removes them.
+/// Removes the chains of the network's stale containers. Rules in `cni_hostport` don't name their
+/// network, so only DEL can remove them.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     let network = &call.conf.name;
     let valid = call.conf.valid_attachments.as_deref().unwrap_or_default();
@@ -55,7 +55,7 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
         .iter()
         .map(|attachment| chain_name(network, attachment))
         .collect();
-    // The name of a chain is a hash, so only the comment of the jump tells its network.
+    // A chain's name is a hash, so only the comment on the jump reveals its network.
     let network_comment = format!("dnat name: \"{network}\" id: \"");
     let is_stale = |rule: &RuleHandle| {
         let comment = rule.comment.as_deref().unwrap_or_default();
@@ -72,13 +72,15 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     failures.into_result()
 }
 
-/// Whether this DEL ends a Kubernetes pod. containerd sends it to the current network, even if a
-/// former one attached the pod. After any other DEL, the container may live on in other networks.
+/// Whether this DEL tears down a Kubernetes pod. containerd sends that DEL to the current network,
+/// even if the pod was attached under an earlier one. After any other DEL, the container may live
+/// on in other networks.
 fn ends_pod(call: &Call) -> bool {
     is_for_kubernetes(call) && call.attachment.ifname == "eth0"
 }
 
-/// cri-dockerd passes no UID, and podman passes `K8S_POD_NAME` too.
+/// Looks for the pod's UID or namespace. cri-dockerd passes no UID, and `K8S_POD_NAME` proves
+/// nothing, because podman passes it too.
 pub fn is_for_kubernetes(call: &Call) -> bool {
     let mut keys = ["K8S_POD_UID", "K8S_POD_NAMESPACE"].iter();
     keys.any(|key| call.args.value(key).is_some())
@@ -88,8 +90,9 @@ fn chain_name(network: &str, attachment: &Attachment) -> String {
     reference::object_name(CHAIN_PREFIX, CHAIN_DIGITS, network, attachment)
 }
 
-/// Removes the rules with the container's id. If the runtime passes `prevResult`, only those with
-/// an address from it: a container that lives on can have mappings in other networks.
+/// Removes the rules that carry the container's id. If the container may live on with mappings in
+/// other networks, only rules for the addresses in `prevResult` are removed, provided the runtime
+/// passed any.
 fn remove_hostport_rules(nft: &mut Handle, table: Table, call: &Call) -> Result<()> {
     let addresses = reference::pod_addresses(call);
     let is_own = |rule: &RuleHandle| {

@@ -1,5 +1,5 @@
-//! Removes the host ports of attachments, which the comment of each element identifies, and the
-//! table's part for host ports after the last one.
+//! Removes attachments' host ports, identified by the comment on each element. Once the last host
+//! port is gone, also removes the shared chains and maps.
 
 use std::collections::HashSet;
 use std::io::ErrorKind;
@@ -27,23 +27,22 @@ pub struct Removal {
     survivor: Option<Location>,
 }
 
-/// Removes the host ports of the attachment and returns them.
-/// It is not an error if the attachment has no host ports.
+/// Removes the attachment's host ports, if any, and returns them.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<Vec<Removed>> {
     let owner = rules::owner_comment(call);
     remove_and_clean_up(nft, |label| label == owner)
 }
 
-/// Removes the host ports of the network's attachments that are no longer valid, and returns them.
+/// Removes the host ports of the network's stale attachments, and returns them.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<Vec<Removed>> {
     remove_and_clean_up(nft, stale::mark_filter(call, identity::COMMENT_MAX))
 }
 
-/// [`remove_owned`], and then the table's part for host ports if no mapping remains.
+/// Runs [`remove_owned`], then deletes the shared objects if no mapping remains.
 fn remove_and_clean_up(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Vec<Removed>> {
     let Removal { removed, survivor } = remove_owned(nft, is_owned)?;
-    // The test follows the removal's transaction: within it, two concurrent calls each see the
-    // elements of the other.
+    // Check only after the removal is committed. Inside the transaction, two concurrent calls would
+    // each still see the other's elements.
     if is_unused(nft, survivor).map_err(kernel)? {
         delete_shared_objects(nft)?;
     }
@@ -58,7 +57,7 @@ fn is_unused(nft: &mut Handle, survivor: Option<Location>) -> netlink::Result<bo
     {
         return Ok(false);
     }
-    // The chain `LOOKUPS` exists exactly if the shared objects do.
+    // The `LOOKUPS` chain exists if and only if the shared objects do.
     Ok(nft.chain(TABLE, LOOKUPS)?.is_some() && is_empty(nft)?)
 }
 
@@ -74,8 +73,8 @@ fn is_empty(nft: &mut Handle) -> netlink::Result<bool> {
 
 /// Deletes all objects for host ports if there are no mappings, and disables `route_localnet`.
 fn delete_shared_objects(nft: &mut Handle) -> Result<()> {
-    // No mapping is added while this lock is held. One may have been added before, so the table is
-    // examined again.
+    // No mapping can be added while we hold this lock. One may have been added just before we took
+    // it, so check again.
     let _lock = Lock::host_exclusive()?;
     if !is_empty(nft).map_err(kernel)? {
         return Ok(());
@@ -101,14 +100,14 @@ fn delete_shared_objects(nft: &mut Handle) -> Result<()> {
         Ok(())
     });
     match deleted {
-        // The concurrent call that changes the table deletes it.
+        // Leave the cleanup to the concurrent call that is changing the table.
         Err(error) if error.is_concurrent_change() => Ok(()),
         outcome => outcome.map_err(kernel),
     }
 }
 
-/// Removes the elements, rules and chains of the owners for which `is_owned` is true. A mapping on
-/// standby for one of the host ports replaces it.
+/// Removes the elements, rules and chains whose owner satisfies `is_owned`. If a mapping is on
+/// standby for a removed host port, it takes over.
 pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<Removal> {
     nft.commit_with_retry(TABLE, |nft, transaction| {
         if nft.chain(TABLE, LOOKUPS)?.is_none() {
@@ -151,8 +150,8 @@ pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result
     .map_err(kernel)
 }
 
-/// Removes the early ports that have no mapping. Before 0.6.0, DEL didn't know their sets, so a
-/// temporary return to such a release leaves them behind.
+/// Removes early ports that have no mapping. Before 0.6.0, DEL didn't know about the early sets, so
+/// a temporary downgrade can leave elements behind.
 pub fn remove_orphaned_early_ports(nft: &mut Handle) -> netlink::Result<()> {
     nft.commit_with_retry(TABLE, |nft, transaction| {
         let generation = nft.generation()?;
@@ -216,8 +215,8 @@ fn list(
         .collect())
 }
 
-/// For each removed host port, moves the elements of a mapping that is on standby for it to that
-/// port's key. `others` are the elements that remain.
+/// Hands each removed host port to a mapping that is on standby for it, by moving that mapping's
+/// elements to the port's key. `others` are the elements that remain.
 fn activate_standby(transaction: &mut Transaction, removed: &[SetElement], others: &[SetElement]) {
     let mut moved = HashSet::new();
     let targets = removed
@@ -267,7 +266,7 @@ impl SetElement {
         }
     }
 
-    /// Set and key of this element after the mapping has replaced `target`.
+    /// The set and key that this element moves to when its mapping takes over from `target`.
     fn location_at(&self, target: &Self) -> (&'static str, Key) {
         let maps = target.maps;
         let key = &target.element.key;
@@ -289,8 +288,8 @@ impl SetElement {
         }
     }
 
-    /// Whether this is the target of a mapping on standby with the family, protocol, port and
-    /// container of `target`.
+    /// Whether this is the target element of a standby mapping with the same family, protocol, port
+    /// and container as `target`.
     fn is_standby_for(&self, target: &Self) -> bool {
         let service = |item: &Self| {
             let (_, protocol, port) = item.element.key.as_service()?;

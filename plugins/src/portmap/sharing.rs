@@ -1,8 +1,9 @@
-//! One host port for several pods whose conditions are disjoint, such as `-i eth0` and `-i eth1`.
+//! Lets several pods share a host port if their conditions are disjoint, such as `-i eth0` and `-i
+//! eth1`.
 //!
-//! A map has one target for each port, so only the first pod holds the port. The others are
-//! *guests*: their elements are on standby, and rules in a chain of their own translate their
-//! packets. The kernel doesn't tell a pod's conditions, so they come from the record of its ADD.
+//! A map has only one target per port, so only the first pod holds the port. The others are
+//! *guests*: their elements are on standby, and rules in a separate chain translate their packets.
+//! We can't read a pod's conditions back from the kernel, so they come from its ADD record.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -26,7 +27,7 @@ const LOCK_FILE: &str = "port-conditions.lock";
 /// Keeps two concurrent calls from becoming guests with overlapping conditions.
 ///
 /// # Errors
-/// As [`Lock::exclusive`].
+/// Same as [`Lock::exclusive`].
 pub fn lock(plan: &Plan) -> Result<Option<Lock>> {
     let mut policies = plan.policies.iter();
     if policies.any(|policy| policy.conditions.is_some()) {
@@ -51,8 +52,8 @@ impl Rivals {
         other.is_some_and(|other| own.is_disjoint_from(other))
     }
 
-    /// Fails with code 7 if a guest would get some of the plan's packets. The port's holder may be
-    /// gone, so a free key proves nothing.
+    /// Fails with code 7 if `guest` would receive some of the plan's packets. A port can have
+    /// guests even though its key is free, because the holder may have left.
     pub fn reject_overlap(&mut self, guest: &str, plan: &Plan) -> Result<()> {
         for entry in &plan.entries {
             let has_port = self.plan(guest).is_some_and(|other| {
@@ -66,7 +67,7 @@ impl Rivals {
         Ok(())
     }
 
-    /// `None` without a valid record.
+    /// Returns `owner`'s plan, or `None` if it has no valid record.
     fn plan(&mut self, owner: &str) -> Option<&Plan> {
         let read = || {
             let record = AddRecord {
@@ -80,7 +81,7 @@ impl Rivals {
     }
 }
 
-/// The refusal of a host port that the attachment with the label `owner` has.
+/// The error for a host port that is already used by the attachment labelled `owner`.
 pub fn port_in_use(entry: &HostPort, owner: &str) -> Error {
     let owner = match identity::parse_label(owner) {
         Some((network, attachment)) => {
@@ -100,7 +101,7 @@ pub fn guests(nft: &mut Handle) -> netlink::Result<BTreeSet<String>> {
     Ok(rules.filter_map(|rule| rule.comment).collect())
 }
 
-/// Deletes the rules of the guests for which `is_owned` is true.
+/// Deletes the rules of the guests whose label satisfies `is_owned`.
 pub fn remove(
     nft: &mut Handle,
     transaction: &mut Transaction,
@@ -115,15 +116,16 @@ pub fn remove(
 }
 
 fn rules(nft: &mut Handle) -> netlink::Result<Vec<RuleHandle>> {
-    // Any concurrent transaction interrupts a dump, but not this query.
+    // Look up the chain first: unlike a dump, this query can't be interrupted by a concurrent
+    // transaction.
     if nft.chain(TABLE, GUESTS)?.is_none() {
         return Ok(Vec::new());
     }
     nft.rule_handles(TABLE, GUESTS)
 }
 
-/// Creates the chains. They follow those of the holders, so that a mapping for one host address
-/// still wins over a guest's for all addresses.
+/// Creates the guest chains. They run after the holders' chains, so a mapping for a specific host
+/// address still beats a guest's mapping for all addresses.
 pub fn create(transaction: &mut Transaction) {
     let bases = [
         (
@@ -133,8 +135,8 @@ pub fn create(transaction: &mut Transaction) {
         ),
         (OUTPUT, Hook::DNAT_OUTPUT, table::skip_outgoing_loopback()),
     ];
-    // Earlier releases delete unknown chains in the order of their creation, so the chains that
-    // jump come first.
+    // Earlier releases delete unknown chains in creation order, so create the chains that jump
+    // before their target.
     for (name, hook, _) in &bases {
         transaction.add_base_chain(name, hook.shifted(2));
     }
@@ -146,7 +148,7 @@ pub fn create(transaction: &mut Transaction) {
     }
 }
 
-/// Adds the rules for the entries for which the plan is a guest.
+/// Adds the guest rules for `entries`, the plan's ports that another pod holds.
 pub fn add_rules(transaction: &mut Transaction, plan: &Plan, entries: &[&HostPort]) {
     for entry in entries {
         for rule in rules_for(plan, entry).unwrap_or_default() {
@@ -155,7 +157,7 @@ pub fn add_rules(transaction: &mut Transaction, plan: &Plan, entries: &[&HostPor
     }
 }
 
-/// `None` for an entry without conditions, which is never a guest.
+/// Returns `None` for an entry without conditions, which can never be a guest.
 fn rules_for(plan: &Plan, entry: &HostPort) -> Option<Vec<Expr>> {
     let policy = plan.policy(entry.active.maps)?;
     let (host_ip, protocol, port) = entry.active.key.as_service()?;

@@ -1,19 +1,18 @@
 //! Chains, sets and maps for host ports in the table `inet heddle_cni`. These objects are the same
 //! on every node.
 //!
-//! Packets for a local address pass the chain `hostports`. That chain looks up protocol and
-//! destination port, first together with the destination address (for mappings with a `hostIP`),
-//! then without. Each lookup has three steps:
+//! Packets for a local address go through the `hostports` chain. It looks up the protocol and
+//! destination port twice: first together with the destination address (for mappings with a
+//! `hostIP`), then without it. Each lookup has three steps:
 //!
-//! 1. The map of policies, for pods with other than the default settings: the chain of the pod
-//!    marks the packet for masquerading, or accepts it without translation.
-//! 2. The set of hairpins, which also contains the input interface: a packet that returns to the
-//!    link from which it came is marked for masquerading.
-//! 3. The map of targets: destination NAT to the pod's address and port.
+//! 1. The policy map, for pods with non-default settings: the pod's chain marks the packet for
+//!    masquerading, or accepts it without translation.
+//! 2. The hairpin set, whose key also includes the input interface: a packet that will go back out
+//!    of the link it came from is marked for masquerading.
+//! 3. The target map: destination NAT to the pod's address and port.
 //!
-//! The cost of a packet and of an ADD is therefore independent of the number of mappings. Only
-//! policies jump to chains, because the kernel validates all jumps of a table whenever one is
-//! added.
+//! So neither the per-packet cost nor the cost of ADD depends on the number of mappings. Only
+//! policies use jumps, because the kernel revalidates all of a table's jumps whenever one is added.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -29,15 +28,15 @@ use crate::shared::subnet::LOOPBACK_V4;
 
 /// Base chain for packets from other links. If it exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "hostports_prerouting";
-/// Base chain for packets of the host itself.
+/// Base chain for packets sent by the host itself.
 pub const OUTPUT: &str = "hostports_output";
-/// The base chains with which 0.5.0 put all IPv4 ports first on podman hosts.
+/// The base chains that 0.5.0 used to make all IPv4 ports early on podman hosts.
 const RETIRED_CHAINS: [&str; 2] = ["portmap-ipv4-prerouting", "portmap-ipv4-output"];
-/// The base chains follow the NAT rules of other programs. With the standard priority, the newer
-/// chain would win.
+/// Our base chains run just after other programs' NAT rules. At the standard priority, whichever
+/// chain was created last would win.
 const PREROUTING_HOOK: Hook = Hook::DNAT_PREROUTING.shifted(1);
 const OUTPUT_HOOK: Hook = Hook::DNAT_OUTPUT.shifted(1);
-/// The number of rules that older releases have written to [`OUTPUT`], and at least to
+/// The number of rules that older releases wrote to [`OUTPUT`]. They wrote at least as many to
 /// [`PREROUTING`].
 const EARLIER_RULES: usize = 1;
 /// The chain with the lookups.
@@ -52,8 +51,8 @@ const CHAIN_PREFIX: &str = "portmap-";
 /// Sets of the addresses and ports that IPVS serves, for IPv4 and IPv6: see [`super::ipvs`].
 pub const IPVS_SERVICES: [&str; 2] = ["hostport_services4", "hostport_services6"];
 
-/// The maps for the host ports of one address family, either on all addresses of the host or on a
-/// given one.
+/// The maps for one address family's host ports: either the ports bound to a specific host address,
+/// or the ports bound to all addresses.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PortMaps {
     /// The type of the keys.
@@ -62,9 +61,9 @@ pub struct PortMaps {
     pub targets: &'static str,
     /// Verdict map from host port to the chain of the pod's policy.
     pub policies: &'static str,
-    /// Set of host ports with the link on which their pod is.
+    /// Set of host ports, each paired with the link that leads to its pod.
     pub hairpins: &'static str,
-    /// Set of the [`early`] ports. The first one creates it.
+    /// Set of [`early`] ports. Created when the first early port is added.
     pub early: &'static str,
 }
 
@@ -79,7 +78,7 @@ impl PortMaps {
     }
 }
 
-/// All maps in the order of the lookups.
+/// All maps, in lookup order.
 pub const PORT_MAPS: [PortMaps; 4] = [
     PortMaps {
         service: ServiceKey {
@@ -131,7 +130,7 @@ pub struct Location {
 }
 
 impl Location {
-    /// A port on all addresses that the host has in one family.
+    /// A port on all of the host's addresses in one family.
     pub fn on_all_addresses(family: IpFamily, protocol: u8, port: u16) -> Self {
         let [_, ipv4, _, ipv6] = &PORT_MAPS;
         Self {
@@ -149,9 +148,9 @@ impl Location {
         }
     }
 
-    /// A mapping on standby: another network of the same container has the host port. The key
-    /// contains the pod's address, which no packet for the host has. When the other mapping is
-    /// removed, this one replaces it.
+    /// The location of a mapping that is on standby because another network of the same container
+    /// holds the host port. The key contains the pod's address, so it never matches a packet
+    /// addressed to the host. When the other mapping is removed, this one takes over.
     pub fn standby(target: IpAddr, protocol: u8, port: u16) -> Self {
         Self::on_address(target, protocol, port)
     }
@@ -212,8 +211,8 @@ fn add_ipvs_sets(transaction: &mut Transaction) {
     transaction.add_set(ipv6, Type::Ipv6Service);
 }
 
-/// Rewrites the chains if they lack rules. Their priority stays: only a repair changes it, because
-/// only a repair knows which ports of the running containers are early.
+/// Rewrites the chains if an older release wrote them with fewer rules. Their priority is left to a
+/// repair, because only a repair knows which of the running containers' ports are early.
 pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo, output: &ChainInfo) {
     // The use count of a base chain is the number of its rules.
     if prerouting.uses.min(output.uses) as usize > EARLIER_RULES {
@@ -231,13 +230,13 @@ pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo, output: &C
     }
 }
 
-/// Whether the chain [`PREROUTING`] follows the NAT rules of other programs.
+/// Whether the [`PREROUTING`] chain runs after other programs' NAT rules.
 pub fn is_late(prerouting: &ChainInfo) -> bool {
     prerouting.priority == PREROUTING_HOOK.priority()
 }
 
-/// Deletes the base chains of 0.5.0 that [`early`] ports replace, and returns whether there were
-/// any. A repair must have added those ports first.
+/// Deletes the 0.5.0 base chains that [`early`] ports replace, and returns whether any existed. A
+/// repair must have added the early ports first.
 pub fn delete_retired_chains(nft: &mut Handle) -> netlink::Result<bool> {
     nft.commit_with_retry(TABLE, |nft, transaction| {
         for name in RETIRED_CHAINS {
@@ -249,7 +248,8 @@ pub fn delete_retired_chains(nft: &mut Handle) -> netlink::Result<bool> {
     })
 }
 
-/// The number of rules that a fixed chain has with every release, if it has `current` ones today.
+/// The minimum number of rules that any release writes to a fixed chain, given that this release
+/// writes `current`.
 pub fn least_rules(chain: &str, current: usize) -> usize {
     match chain {
         PREROUTING | OUTPUT => EARLIER_RULES,
@@ -266,7 +266,8 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
         .flat_map(|maps| [maps.targets, maps.policies, maps.hairpins])
         .collect();
     sets.push(LOCALNET_LINKS);
-    // The table of an earlier release lacks these sets, and deleting a missing one would fail.
+    // A table written by an earlier release lacks these sets, and deleting a missing set would
+    // fail, so create them first.
     if chains.iter().any(|chain| chain.name == LOOKUPS) {
         add_ipvs_sets(transaction);
     }
@@ -344,7 +345,7 @@ pub fn fixed_chains() -> [(&'static str, Option<Hook>, Vec<Expr>); 5] {
     ]
 }
 
-/// The first rule at the prerouting hook: no packet for a loopback address is translated.
+/// The first prerouting rule, which exempts packets for loopback addresses from translation.
 ///
 /// Another machine can send packets for 127.0.0.0/8, which the kernel drops only after this hook,
 /// and only if they are not translated. The kernel drops packets for ::1 earlier (`ip6_rcv_core`,
@@ -353,7 +354,7 @@ pub fn skip_incoming_loopback() -> Expr {
     Expr::destination(LOOPBACK_V4, Op::Equal).then(Expr::accept())
 }
 
-/// The first rule at the output hook: no packet for ::1 is translated.
+/// The first output rule, which exempts packets for ::1 from translation.
 ///
 /// IPv6 has no `route_localnet`, so a translated connection to ::1 would hang. Untranslated, it is
 /// refused, and the client tries 127.0.0.1.

@@ -6,16 +6,15 @@ use serde::Deserialize;
 use crate::shared::ipam;
 use crate::shared::keys::{self, RawDns};
 
-/// The validated configuration.
 #[derive(Debug)]
 pub struct PtpConf {
     /// Masquerade packets to addresses outside the pod's own subnet.
     pub ip_masq: bool,
-    /// Drop packets whose source is not an address of the pod.
+    /// Drop packets whose source is not one of the pod's addresses.
     pub source_check: bool,
-    /// MTU in bytes; `None` for that of the uplink.
+    /// MTU in bytes. `None` means the uplink's MTU.
     pub mtu: Option<u32>,
-    /// DNS settings that replace those of the IPAM plugin.
+    /// DNS settings that override the IPAM plugin's.
     pub dns: Option<Dns>,
 }
 

@@ -1,5 +1,5 @@
-//! The host end of the veth pair: it has the gateway addresses, and a route to each address of the
-//! pod.
+//! The host end of the veth pair, which holds the gateway addresses and a route to each of the
+//! pod's addresses.
 
 use std::net::IpAddr;
 
@@ -12,10 +12,10 @@ use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
 use crate::shared::{forwarding, links, subnet};
 
-/// Sets the gateways that the IPAM plugin did not return to the first address of the subnet.
+/// Where the IPAM plugin returned no gateway, uses the subnet's first host address.
 ///
 /// # Errors
-/// Code 7 if the pod has the only possible gateway address itself.
+/// Code 7 if there is no gateway address other than the pod's own.
 pub fn choose_gateways(result: &mut AddResult) -> Result<()> {
     for ip in &mut result.ips {
         let gateway = ip.gateway.or_else(|| {
@@ -83,8 +83,8 @@ pub fn configure(host: &mut Handle, name: &str, result: &AddResult) -> Result<()
     Ok(())
 }
 
-/// The name and alias of the link through which the host has a route to `destination`. `None` also
-/// after an error of the kernel, because the result only improves a message.
+/// The name and alias of the link that the host's route to `destination` uses. Kernel errors also
+/// yield `None`, since the result is only used in an error message.
 fn link_of_route(host: &mut Handle, destination: IpNetwork) -> Option<String> {
     let routes = host.routes(RouteFilter::default()).ok()?;
     let route = routes.iter().find(|route| route.dst == destination)?;
@@ -95,7 +95,7 @@ fn link_of_route(host: &mut Handle, destination: IpNetwork) -> Option<String> {
     })
 }
 
-/// The error for a route to the pod that the host already has through another link.
+/// The error returned when the host already routes the pod's address through another link.
 fn route_exists(host: &mut Handle, route: &Route) -> Error {
     let link = link_of_route(host, route.dst).unwrap_or_else(|| "another link".to_owned());
     Error::new(

@@ -1,8 +1,9 @@
-//! `sourceCheck`: drops packets from a pod whose source is not an address of the pod.
+//! `sourceCheck`: drops packets that a pod sends from an address that isn't its own.
 //!
-//! The host has a route to each address of a pod. A packet from the host end of a pod is dropped if
-//! the route to its source does not use this link. The pod is alone on the link, so that forged
-//! ARP, neighbour and router advertisements have no effect on others.
+//! This is a reverse path check. The host has a route to each of a pod's addresses, and a packet
+//! arriving on the pod's host end is dropped unless the route to its source uses that link. The pod
+//! is alone on its link, so forged ARP, neighbour and router advertisements can't affect other
+//! pods.
 
 use std::net::Ipv6Addr;
 
@@ -32,18 +33,18 @@ const MAPS: VerdictMaps = VerdictMaps {
     rules_per_chain: Some(2),
 };
 
-/// Drops packets of the attachment with another source than its addresses.
+/// Adds the source check for the attachment.
 pub fn add(nft: &mut Handle, call: &Call) -> Result<()> {
     MAPS.add(nft, call, &[entry(call)])
 }
 
-/// Describes what [`add`] adds.
+/// Adds the objects that [`add`] would write to `contents`, for a repair.
 pub fn describe(contents: &mut Contents, call: &Call) {
     MAPS.describe(contents, call, &[entry(call)]);
 }
 
 fn entry(call: &Call) -> JumpEntry {
-    // The source of duplicate address detection (RFC 4862, section 5.4.2).
+    // Duplicate address detection uses `::` as its source (RFC 4862, section 5.4.2).
     let unspecified = IpNetwork::from(std::net::IpAddr::from(Ipv6Addr::UNSPECIFIED));
     JumpEntry {
         map: LINKS,
@@ -60,20 +61,20 @@ fn key(call: &Call) -> Key {
     Key::interface(&identity::host_link_name(&call.attachment))
 }
 
-/// Removes the check of the attachment.
+/// Removes the attachment's source check.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     MAPS.remove(nft, call, Some(&[(LINKS, key(call))]))
 }
 
-/// Removes the checks of removed attachments to the call's network.
+/// Removes the source checks of the network's stale attachments.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     MAPS.gc(nft, call)
 }
 
-/// Checks that the packets of the attachment are checked.
+/// Verifies that the source check applies to the attachment.
 ///
 /// # Errors
-/// Code 999 if they are not.
+/// Code 999 if it does not.
 pub fn check(nft: &mut Handle, call: &Call) -> Result<()> {
     let is_checked = MAPS.contains(nft, call, LINKS, &key(call))?;
     if is_checked {

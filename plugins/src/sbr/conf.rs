@@ -1,4 +1,4 @@
-//! The configuration of sbr.
+//! The configuration of the `sbr` plugin.
 
 use std::net::IpAddr;
 
@@ -7,13 +7,12 @@ use serde::Deserialize;
 
 use crate::shared::subnet::same_family;
 
-/// The validated keys.
 #[derive(Debug)]
 pub struct SbrConf {
-    /// An existing routing table, whose routes sbr does not change. `None`: a separate table for
-    /// each address. For 0, the kernel selects an empty table; it accepts that only for IPv4.
+    /// An existing routing table to use; sbr leaves its routes alone. `None` gives each address its
+    /// own table. With 0, the kernel picks an empty table, which it supports only for IPv4.
     pub table: Option<u32>,
-    /// Gateways that replace those of IPAM, at most one of each address family.
+    /// Gateways that override the IPAM plugin's, at most one per address family.
     gateways: Vec<IpAddr>,
     /// Whether the main table keeps the routes to the pod's subnets, with the pod's address as the
     /// preferred source.

@@ -12,7 +12,7 @@ use crate::shared::subnet::{self, ANY_V4, ANY_V6};
 /// Protocol number (`RTPROT_…`) of the rules and routes, the same as the daemon's.
 pub const PROTOCOL: u8 = 176;
 
-/// The first table that is used if it is free, to avoid the numbers that administrators usually
+/// The lowest table number that we use, chosen to avoid the numbers that administrators usually
 /// assign.
 pub const FIRST_TABLE: u32 = 100;
 
@@ -20,7 +20,7 @@ pub const FIRST_TABLE: u32 = 100;
 /// (`IP6_RT_PRIO_USER`, 1024).
 const PREFERRED_METRIC: u32 = 512;
 
-/// The changes of an ADD.
+/// The changes that an ADD will make.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Routes to add. A route in the main table is a source hint.
@@ -134,7 +134,8 @@ fn table_routes(
             dev: Some(dev),
             table: Some(table),
             protocol: Some(PROTOCOL),
-            // Of two default routes, IPv4 uses the one that was added last, but IPv6 uses both.
+            // Given two default routes, IPv4 uses the one added last, but IPv6 uses both, so ours
+            // needs a better metric.
             priority: (!default_gateways.is_empty() && any.is_ipv6()).then_some(PREFERRED_METRIC),
             // The gateway can be outside the subnet, for example with a /32 address.
             onlink: gateway.is_some_and(|gateway| !ip.address.contains(gateway)),
@@ -151,9 +152,9 @@ fn is_movable(route: &Route, dev: u32) -> bool {
     route.dev == Some(dev) && route.table == Some(MAIN_TABLE) && !is_link_local
 }
 
-/// Whether packets from `ip` use a route: it is that of its subnet, or its gateway is in the
-/// subnet. A route that is related to none of the interface's addresses is used by packets from all
-/// of them.
+/// Whether packets from `ip` should use this route: either it is the route to `ip`'s subnet, or its
+/// gateway is in that subnet. A route that is unrelated to all of the interface's addresses applies
+/// to all of them.
 fn applies_to(route: &Route, ip: &IpConfig, ips: &[&IpConfig]) -> bool {
     let is_related = |ip: &IpConfig| match (route.gw, route.src) {
         (Some(gw), _) => ip.address.contains(gw),

@@ -11,14 +11,14 @@ use crate::shared::error::{ignore_missing, kernel};
 use crate::shared::interface::check::attachment_ips;
 use crate::shared::subnet;
 
-/// `RTPROT_UNSPEC`, which the rules of the reference plugin have.
+/// `RTPROT_UNSPEC`, the protocol of the reference plugin's rules.
 const UNSPECIFIED_PROTOCOL: u8 = 0;
 /// `RT_TABLE_DEFAULT`, the first of the kernel's own tables.
 const DEFAULT_TABLE: u32 = 253;
 
-/// Deletes the rules and routes that this plugin has added for the attachment, and moves the other
-/// routes back. `tables` are tables that may have no rule, after an incomplete ADD. Returns whether
-/// there were rules.
+/// Deletes the rules and routes that this plugin added for the attachment, and moves the other
+/// routes back to the main table. `tables` lists extra tables that an incomplete ADD may have left
+/// without a rule. Returns whether there were any rules.
 pub fn remove(call: &Call, netns: &Netns, tables: &[u32]) -> Result<bool> {
     let mut pod = Handle::in_netns(netns).map_err(kernel)?;
     let eth = pod.link(&call.attachment.ifname).map_err(kernel)?;
@@ -33,8 +33,8 @@ pub fn remove(call: &Call, netns: &Netns, tables: &[u32]) -> Result<bool> {
         ..RouteFilter::default()
     };
     let routes = pod.routes(through_eth).map_err(kernel)?;
-    // The attachment's tables are those of its rules and of the routes that sbr has added; an
-    // interrupted call may have left only one of the two.
+    // Collect tables from both our rules and our routes, because an interrupted call may have left
+    // only one or the other.
     let from_rules = rules.iter().map(|rule| rule.table);
     let from_routes = routes
         .iter()
@@ -66,13 +66,14 @@ pub fn remove_reference_rules(call: &Call, netns: &Netns) -> Result<()> {
     delete_rules(&mut pod, &rules)
 }
 
-/// The key `table`. DEL must succeed with an invalid value, so that counts as absent.
+/// The `table` key. DEL must succeed even if the value is invalid, so an invalid value counts as
+/// absent.
 fn configured_table(call: &Call) -> Option<u32> {
     call.conf.parse_key(&["table"]).unwrap_or_default()
 }
 
-/// The rules for single addresses of the attachment's interface, and for those that no interface of
-/// the pod has any more.
+/// The single-address rules whose address is on the attachment's interface, or is no longer on any
+/// of the pod's interfaces.
 fn attachment_rules(pod: &mut Handle, call: &Call, eth: Option<&Link>) -> Result<Vec<SourceRule>> {
     let addresses = pod.addresses(None).map_err(kernel)?;
     let result = call.conf.prev_result.as_ref();
@@ -81,8 +82,9 @@ fn attachment_rules(pod: &mut Handle, call: &Call, eth: Option<&Link>) -> Result
         let mut addresses = addresses.iter();
         match addresses.find(|address| address.network.ip() == ip) {
             Some(address) => eth.is_some_and(|eth| eth.index == address.index),
-            // No interface has the address any more. Our rules are known by their protocol number;
-            // those of the reference have none, so `prevResult` must name the address.
+            // No interface has the address any more. We recognize our own rules by their protocol
+            // number. The reference plugin's rules have none, so their address must appear in
+            // `prevResult`.
             None => {
                 rule.protocol == Some(PROTOCOL)
                     || result.is_some_and(|result| {
@@ -102,8 +104,8 @@ fn delete_rules(pod: &mut Handle, rules: &[SourceRule]) -> Result<()> {
         .try_for_each(|rule| ignore_missing(pod.execute(vec![rule.delete()])))
 }
 
-/// Moves the routes in `tables` that came from the main table back to it, and deletes those that
-/// sbr added.
+/// Moves routes in `tables` back to the main table if they came from there, and deletes the routes
+/// that sbr added.
 fn restore_routes(pod: &mut Handle, routes: Vec<Route>, tables: &[u32]) -> Result<()> {
     let (added, mut moved): (Vec<_>, Vec<_>) = routes
         .into_iter()

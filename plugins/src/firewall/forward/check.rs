@@ -1,4 +1,4 @@
-//! Finds missing rules of a pod, for CHECK and for a repair.
+//! Detects whether any of a pod's rules are missing, for CHECK and for repairs.
 
 use std::net::IpAddr;
 
@@ -11,8 +11,8 @@ use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
 use crate::shared::rules;
 
-/// The numbers of an attachment's rules in one table. Rules in a chain that FORWARD does not jump
-/// to are not counted.
+/// How many rules of each kind an attachment has in one table. Rules don't count if FORWARD doesn't
+/// jump to their chain.
 #[derive(Debug, Default)]
 struct RuleCounts {
     admin_jumps: usize,
@@ -61,8 +61,8 @@ pub fn is_complete(nft: &mut Handle, call: &Call, addresses: &[IpAddr]) -> Resul
     Ok(true)
 }
 
-/// Whether FORWARD is missing, or as good as missing. 0.1.0 build 1 added no rules without FORWARD,
-/// which a later pod may have created.
+/// Whether FORWARD is missing or cannot drop anything. Build 1 of 0.1.0 added no rules if FORWARD
+/// was missing, and a later pod may have created the chain since.
 fn accepts_all(nft: &mut Handle, table: Table) -> netlink::Result<bool> {
     let Some(forward) = nft.chain(table, FORWARD)? else {
         return Ok(true);

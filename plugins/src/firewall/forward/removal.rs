@@ -1,4 +1,5 @@
-//! Removes the rules of attachments, and with the last of them what ADD has created around them.
+//! Removes attachments' rules. Removing the last ones also removes the chains and table that ADD
+//! created.
 
 use cni::{Call, Result, identity};
 use netlink::nft::{ChainInfo, Handle, Table, Transaction};
@@ -10,7 +11,7 @@ use super::{
 use crate::shared::error::{ignore_missing, kernel};
 use crate::shared::{rules, stale};
 
-/// Removes the rules of the attachment.
+/// Removes the attachment's rules.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let owner = rules::owner_comment(call);
     TABLES
@@ -18,7 +19,7 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
         .try_for_each(|table| remove_from(nft, table, &|label| label == owner))
 }
 
-/// Removes the rules of the network's attachments that are no longer valid.
+/// Removes the rules of the network's stale attachments.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     let is_stale = stale::mark_filter(call, identity::COMMENT_MAX);
     TABLES
@@ -26,8 +27,7 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
         .try_for_each(|table| remove_from(nft, table, &is_stale))
 }
 
-/// Removes the rules of the attachments for whose label `is_owned` is true, and the chains that
-/// become empty.
+/// Removes the rules whose owner label satisfies `is_owned`, and any chains that become empty.
 pub fn remove_from(nft: &mut Handle, table: Table, is_owned: &dyn Fn(&str) -> bool) -> Result<()> {
     loop {
         let removed = nft.commit_with_retry(table, |nft, transaction| {
@@ -35,26 +35,27 @@ pub fn remove_from(nft: &mut Handle, table: Table, is_owned: &dyn Fn(&str) -> bo
             Ok(!transaction.is_empty())
         });
         let is_changed = match removed {
-            // Other programs change the ruleset all the time.
+            // Other programs keep changing the ruleset, so the retries didn't get through.
             Err(error) if error.is_concurrent_change() => {
                 return remove_one_by_one(nft, table, is_owned);
             }
             removed => removed.map_err(kernel)?,
         };
-        // Two concurrent calls each see the other's rules, and keep the chain.
+        // Two concurrent calls can each see the other's rules and both keep the chain, so check
+        // again.
         if !is_changed || !has_empty_chain(nft, table).map_err(kernel)? {
             return Ok(());
         }
     }
 }
 
-/// Whether one of [`CHAINS`] has no use but the jump from FORWARD.
+/// Whether one of [`CHAINS`] is empty, so that the jump from FORWARD is its only use.
 fn has_empty_chain(nft: &mut Handle, table: Table) -> netlink::Result<bool> {
     let chains = nft.chains(table)?;
     Ok(chains.iter().any(|chain| is_own(chain) && chain.uses <= 1))
 }
 
-/// Deletes the rules, and each chain that is empty without them.
+/// Deletes the owned rules, and any chain that this leaves empty.
 fn fill_removal(
     nft: &mut Handle,
     table: Table,
@@ -96,8 +97,8 @@ fn fill_removal(
     }
 }
 
-/// Deletes those of the `remaining` chains that ADD has created and nobody else uses, and then the
-/// table on the same conditions. `origin` is the comment of [`CHAINS`].
+/// Deletes the `remaining` chains that ADD created and nobody else uses, then the table under the
+/// same conditions. `origin` is the comment on [`CHAINS`].
 fn delete_created(
     nft: &mut Handle,
     table: Table,
@@ -127,8 +128,8 @@ fn delete_created(
     Ok(())
 }
 
-/// Removes each rule in a transaction that does not depend on the rest of the ruleset, and keeps
-/// the chains.
+/// Removes each rule in its own transaction, which doesn't depend on the rest of the ruleset. The
+/// chains are left in place.
 fn remove_one_by_one(
     nft: &mut Handle,
     table: Table,

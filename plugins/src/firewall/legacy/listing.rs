@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use netlink::nft::RuleHandle;
 
-/// The table `filter`, as `iptables-save` prints it.
+/// The `filter` table, as printed by `iptables-save`.
 #[derive(Debug)]
 pub struct Listing(String);
 
@@ -13,7 +13,7 @@ pub struct Listing(String);
 #[derive(Debug)]
 pub struct ListedRule<'a> {
     pub chain: &'a str,
-    /// The rule in the form in which nftables lists it, without a handle.
+    /// The rule, converted to our nftables representation. It has no handle.
     pub rule: RuleHandle,
     /// The line without `-A`.
     text: &'a str,
@@ -50,12 +50,12 @@ impl Listing {
 }
 
 impl<'a> ListedRule<'a> {
-    /// The input of `iptables-restore` that deletes the rule.
+    /// Returns `iptables-restore` input that deletes the rule.
     pub fn deletion(&self) -> String {
         format!("-D {}\n", self.text)
     }
 
-    /// Of a comment, only the first word is read: labels have no spaces.
+    /// Reads only the first word of a comment, since labels contain no spaces.
     fn parse(line: &'a str) -> Option<Self> {
         let text = line.strip_prefix("-A ")?;
         let words: Vec<&str> = text.split_whitespace().collect();
@@ -82,7 +82,7 @@ impl<'a> ListedRule<'a> {
     }
 }
 
-/// An address as in [`RuleHandle::values`].
+/// An address's bytes, in the form used by [`RuleHandle::values`].
 pub fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),

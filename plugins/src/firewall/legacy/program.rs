@@ -1,4 +1,5 @@
-//! Runs `iptables-legacy`. The kernel only replaces whole tables, in a binary format.
+//! Runs the `iptables-legacy` tools. The kernel's own interface can only replace whole tables, in a
+//! binary format.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -13,7 +14,7 @@ use super::listing::Listing;
 #[derive(Debug)]
 pub struct Legacy {
     pub program: &'static str,
-    /// Lists the tables that exist.
+    /// The `/proc` file that lists the existing tables.
     tables: &'static str,
     pub address_family: IpFamily,
 }
@@ -32,8 +33,8 @@ static FAMILIES: [Legacy; 2] = [
 ];
 
 impl Legacy {
-    /// The families whose table `filter` exists. The kernel's list is missing without the module,
-    /// and a process that cannot read the list cannot change the table either.
+    /// The families whose `filter` table exists. An unreadable list counts as empty: either the
+    /// kernel module isn't loaded, or this process couldn't change the table anyway.
     pub fn in_use() -> impl Iterator<Item = &'static Self> {
         FAMILIES.iter().filter(|family| {
             fs::read_to_string(family.tables)
@@ -41,8 +42,8 @@ impl Legacy {
         })
     }
 
-    /// The table `filter`; `None` if the program is missing or fails. The host cannot be using that
-    /// program for its own rules then.
+    /// Lists the `filter` table. Returns `None` if the binary is missing or fails, in which case
+    /// the host cannot be using it for its own rules.
     pub fn listing(&self) -> Option<Listing> {
         match self.run("save", &["-t", "filter"], "") {
             Ok(saved) => saved.map(Listing::new),
@@ -53,8 +54,8 @@ impl Legacy {
         }
     }
 
-    /// Applies changes to the table `filter`, all or none. Like the reference plugin, it waits for
-    /// the xtables lock until the runtime gives up.
+    /// Applies changes to the `filter` table atomically. Like the reference plugin, we wait for the
+    /// xtables lock until the runtime gives up.
     pub fn restore(&self, changes: &str) -> Result<()> {
         if changes.is_empty() {
             return Ok(());
@@ -64,17 +65,17 @@ impl Legacy {
             .map(drop)
     }
 
-    /// The output of `iptables-legacy-ACTION`, or of `iptables-ACTION` on hosts that have only the
-    /// old variant. `None` without either: the table belongs to a container then, such as
-    /// kube-proxy, which does not drop packets of pods.
+    /// Runs `iptables-legacy-ACTION`, or `iptables-ACTION` on hosts that have only the old variant,
+    /// and returns its output. Returns `None` if neither is installed. The table then belongs to a
+    /// container such as kube-proxy, which doesn't drop pod traffic.
     fn run(&self, action: &str, arguments: &[&str], input: &str) -> Result<Option<String>> {
         let legacy = format!("{}-legacy-{action}", self.program);
         if let Some(output) = execute(&legacy, arguments, input)? {
             return Ok(Some(output));
         }
         let common = format!("{}-{action}", self.program);
-        // The common name may be the nftables variant, which says so in its version, and has other
-        // tables.
+        // Plain `iptables` may be the nftables variant, which uses different tables. Its version
+        // string gives it away.
         match execute(&common, &["--version"], "")? {
             Some(version) if !version.contains("nf_tables") => execute(&common, arguments, input),
             _ => Ok(None),
@@ -100,7 +101,7 @@ fn execute(name: &str, arguments: &[&str], input: &str) -> Result<Option<String>
         started => started.map_err(|error| failed(error.to_string()))?,
     };
     if let Some(mut stdin) = process.stdin.take() {
-        // If the program has already ended, its output contains the cause.
+        // If the process has already exited, its stderr says why.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = process

@@ -1,10 +1,10 @@
-//! One condition of `conditionsV4` or `conditionsV6`: its expressions, and which others it rules
-//! out.
+//! A single condition from `conditionsV4` or `conditionsV6`: how it translates to nftables
+//! expressions, and whether it can overlap with another.
 
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Op};
 
-/// A field of a packet with one value.
+/// A packet field and one value to compare it with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Term {
     Source(IpNetwork),
@@ -15,8 +15,8 @@ pub enum Term {
     InterfacePrefix(String),
 }
 
-/// Matches the packets that have one of the terms, or with [`Op::NotEqual`] none of them. All terms
-/// are about the same field.
+/// Matches packets that match any of the terms or, with [`Op::NotEqual`], none of them. All terms
+/// refer to the same field.
 #[derive(Clone, Debug)]
 pub struct Clause {
     pub op: Op,
@@ -35,7 +35,7 @@ impl Term {
         }
     }
 
-    /// Whether each packet with the term `other` has this one too.
+    /// Whether every packet that matches `other` also matches this term.
     fn contains(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Source(own), Self::Source(other))
@@ -49,7 +49,7 @@ impl Term {
         }
     }
 
-    /// Whether no packet has both terms. Two prefixes are either nested or disjoint.
+    /// Whether no packet can match both terms. Two prefixes are always either nested or disjoint.
     fn is_disjoint_from(&self, other: &Self) -> bool {
         self.field() == other.field() && !self.contains(other) && !other.contains(self)
     }

@@ -14,7 +14,7 @@ use crate::portmap::plan::pod_addresses;
 use crate::shared::interface::check::check_failed;
 use crate::shared::{reference, rules};
 
-/// The base chains of iptables, and those of the nftables backend.
+/// The base chains used by iptables and by the nftables backend, respectively.
 const BASE_CHAINS: [[&str; 2]; 2] = [["PREROUTING", "OUTPUT"], ["prerouting", "output"]];
 
 /// Checks the reference plugin's rules for the attachment. Returns false if there are none.
@@ -85,7 +85,8 @@ impl Owner<'_> {
         rule.chain == self.chain || rule.comment == self.container_id
     }
 
-    /// Whether both base chains reach a rule of the container that translates the mapping.
+    /// Whether the container has a DNAT rule for the mapping that is reachable from both base
+    /// chains.
     fn leads_to_pod(&self, rules: &[NatRule], mapping: &Mapping, pod: IpAddr) -> bool {
         let target = SocketAddr::new(pod, mapping.container_port);
         let translation = rules.iter().find(|rule| {
