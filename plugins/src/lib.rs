@@ -8,6 +8,8 @@
 //!   `heddle/<network>/<container id>/<ifname>`. The label is stored as the alias of its links and
 //!   as the comment on its nftables rules and set elements, and is also called their *owner* or
 //!   *mark*.
+//! - An attachment is *stale* if it is missing from the list of valid ones that the runtime passes
+//!   to GC.
 //! - *The reference* is the plugin of the same name in github.com/containernetworking/plugins.
 //! - A *code* is a CNI error code ([`cni::Code`]). Kernel errors map to code 11 or 999, and a
 //!   function's list of errors may omit them.

@@ -1,4 +1,4 @@
-//! The parts that several plugins use. None of them imports a plugin.
+//! Code shared by several plugins. Nothing here imports a plugin.
 //!
 //! - `keys`, `error`, `undo`, `call_metrics`: parse common keys, convert errors, revert a failed
 //!   ADD, count calls
@@ -6,20 +6,21 @@
 //! - `pod_netns`, `interface`: open the pod's network namespace; configure and check the container
 //!   interface
 //! - `veth`: veth pairs, for `bridge` and `ptp`
-//! - `pod_link`, `child_link`: links without a host end; those of them that need a parent link
+//! - `pod_link`, `child_link`: links without a host end, and the ones that need a parent link
 //! - `lan_mac`: a pod's MAC on a LAN that other hosts share
 //! - `uplink`, `forwarding`, `subnet`, `routing_table`: default route, IP forwarding, address
 //!   arithmetic, table numbers
 //! - `links`, `link_removal`: operations on links; deletion by a second process
-//! - `rules`, `shared_table`, `masquerade`, `mac_spoof`, `source_check`: nftables rules with an
-//!   owner, and three uses of them
+//! - `rules`, `shared_table`, `masquerade`, `mac_spoof`, `source_check`: per-attachment nftables
+//!   rules, and three features built on them
 //! - `lock`, `stale`: lock between concurrent calls; detect leftovers in GC
-//! - `host_links`: tell whether a pod still exists
-//! - `reuse`, `features`: remove what the previous pod with an address left; probe the kernel for
-//!   STATUS
-//! - `reference`: remove what the plugins of containernetworking left behind
-//! - `new_pod`: wait for the NetworkPolicies of a new pod
-//! - `records`, `contents`: store each ADD with rules; the content that a repair gives a table
+//! - `host_links`: find out whether a pod still exists
+//! - `reuse`: clean up after an address's previous pod
+//! - `features`: probe the kernel for STATUS
+//! - `reference`: remove what the reference plugins left behind
+//! - `new_pod`: wait for a new pod's NetworkPolicies
+//! - `records`, `contents`: record each ADD that writes rules; compute a table's desired content
+//!   for a repair
 
 pub mod call_metrics;
 pub mod child_link;

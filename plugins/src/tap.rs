@@ -19,7 +19,6 @@ pub struct Tap;
 /// The kernel's link kind for TAP devices.
 const KIND: &str = "tun";
 
-/// The validated configuration.
 #[derive(Debug)]
 struct TapConf {
     /// In bytes; `None` for the kernel's default, 1500.
@@ -27,13 +26,13 @@ struct TapConf {
     mac: Option<Mac>,
     /// Whether the program can open several queues, one per thread.
     multi_queue: bool,
-    /// User id and group id that may use the device without `CAP_NET_ADMIN`; `None` for all.
+    /// The user and group that may use the device without `CAP_NET_ADMIN`. `None` allows any.
     owner: Option<u32>,
     group: Option<u32>,
     selinux_label: Option<String>,
-    /// The bridge in the pod of which the device becomes a port.
+    /// A bridge inside the pod to attach the device to.
     bridge: Option<String>,
-    /// DNS settings that replace those of the IPAM plugin.
+    /// DNS settings that override the IPAM plugin's.
     dns: Option<Dns>,
 }
 
@@ -110,8 +109,8 @@ impl Plugin for Tap {
 
 fn add<'a>(call: &'a Call, conf: &TapConf, undo: &mut Undo<'a>) -> Result<AddResult> {
     let mut builder = PodLinkBuilder::open(call)?;
-    // `/dev/net/tun` opens an existing device of the same name instead of failing. The lock
-    // prevents that two concurrent calls both find the name unused.
+    // `/dev/net/tun` opens an existing device with the same name instead of failing. The lock keeps
+    // two concurrent calls from both finding the name unused.
     let lock = Lock::container(&call.attachment)?;
     builder.require_unused_name()?;
     let device = tap::Tap {

@@ -1,6 +1,5 @@
-//! `tuning`: changes sysctls of the pod's network namespace and settings of its interface. ADD
-//! saves the previous values, and DEL restores them. This file contains the sequence of steps of
-//! each command.
+//! `tuning`: changes sysctls in the pod's network namespace and settings on its interface. ADD
+//! saves the previous values, and DEL restores them. This file lays out the steps of each command.
 
 mod backup;
 mod conf;
@@ -33,7 +32,7 @@ impl Plugin for Tuning {
         }
         let netns = pod_netns::open(call)?;
         let host_end = undo::on_failure(|undo| add(call, &conf, &netns, undo))?;
-        // Some plugins omit `sandbox`; then the name decides.
+        // Some plugins omit `sandbox`, in which case we match by name alone.
         let has_sandboxes = result.interfaces.iter().any(|it| it.sandbox.is_some());
         for interface in &mut result.interfaces {
             let is_pod_end = interface.name == call.attachment.ifname
@@ -61,12 +60,13 @@ impl Plugin for Tuning {
             // An incomplete file may exist.
             return Backup::remove(&dir, &call.attachment);
         };
-        // If the namespace exists but cannot be opened, DEL fails before it removes the backup,
-        // which a repeated DEL needs.
+        // If the namespace exists but cannot be opened, fail before removing the backup, so that a
+        // repeated DEL can still use it.
         let netns = pod_netns::open_if_exists(call)?;
         let restore = || restore(&backup, netns.as_ref(), &call.attachment.ifname);
-        // A failure such as ENOMEM can be temporary. A lasting one must not block the pod's
-        // deletion: the parent of a macvlan, for example, may have a smaller MTU by now.
+        // Retry once, since a failure such as ENOMEM can be temporary. A persistent failure must
+        // not block the pod's deletion: a macvlan's parent, for example, may have a smaller MTU by
+        // now.
         if let Err(error) = restore().or_else(|_| restore()) {
             cni::warn(format_args!(
                 "heddle: cannot restore the previous settings: {error}"
@@ -87,7 +87,8 @@ impl Plugin for Tuning {
         let Some(mtu) = conf.link.mtu else {
             return Ok(());
         };
-        // Only the backup tells whether ADD has changed the host end. The reference plugin doesn't.
+        // Only the backup shows whether ADD changed the host end. The reference plugin never
+        // changes it.
         let backup = Backup::load(&conf.data_dir, &call.attachment)?;
         match backup.and_then(|backup| backup.host_end) {
             Some(host_end) => link::check_host_end(&host_end, mtu),
@@ -123,7 +124,8 @@ fn add<'a>(
     let host_end = link::save(netns, ifname, &conf.link, &mut backup)?;
     // The backup is on disk before any change, so that DEL can also revert an interrupted ADD.
     match backup.write(&dir, &call.attachment) {
-        // Sysctls end with the pod's namespace, so the reference plugin doesn't save them.
+        // Sysctls go away with the pod's namespace, and the reference plugin doesn't even save
+        // them, so only warn.
         Err(error) if conf.link == LinkConf::default() => cni::warn(format_args!(
             "heddle: DEL will not restore the sysctls: {error}"
         )),
@@ -140,7 +142,7 @@ fn add<'a>(
     Ok(host_end)
 }
 
-/// Restores the saved settings: those in the pod if it still exists, and the host end's MTU.
+/// Restores the host end's MTU and, if the pod still exists, the saved settings inside it.
 fn restore(backup: &Backup, netns: Option<&Netns>, ifname: &str) -> Result<()> {
     let mut failures = Failures::default();
     if let Some(netns) = netns {

@@ -1,5 +1,5 @@
-//! `vrf`: puts the pod's interface into a VRF, so that its packets use only the routing table of
-//! the VRF. This file contains the sequence of steps of each command.
+//! `vrf`: puts the pod's interface into a VRF, so that its packets use only the VRF's routing
+//! table. This file lays out the steps of each command.
 
 mod member;
 
@@ -24,14 +24,14 @@ pub struct Vrf;
 
 const KIND: &str = "vrf";
 
-/// Alias of VRFs that this plugin created. Only such VRFs are deleted with their last member.
+/// Marks VRFs that this plugin created. Only those are deleted when their last member leaves.
 const ALIAS: &str = "heddle";
 
-/// The validated keys.
 #[derive(Debug)]
 struct Conf {
     name: String,
-    /// The routing table of the VRF; `None` for that of an existing VRF, or an unused one.
+    /// The VRF's routing table. `None` keeps an existing VRF's table, or picks an unused one for a
+    /// new VRF.
     table: Option<u32>,
 }
 
@@ -72,8 +72,8 @@ impl Plugin for Vrf {
         Ok(result.clone())
     }
 
-    /// Does nothing without the namespace, which contains the VRF. The interface leaves the
-    /// configured VRF, or one that this plugin has created.
+    /// Takes the interface out of its VRF, if that is the configured VRF or one that this plugin
+    /// created. Does nothing if the namespace is gone, since the VRF went with it.
     fn del(&self, call: &Call) -> Result<()> {
         let Some(netns) = pod_netns::open_if_exists(call)? else {
             return Ok(());
@@ -158,11 +158,11 @@ fn add<'a>(call: &'a Call, conf: &'a Conf, netns: &'a Netns, undo: &mut Undo<'a>
     }
     let vrf = find_or_create(&mut pod, conf, netns, undo)?;
     if eth.master == Some(vrf.index) {
-        // The ADD is repeated.
+        // A repeated ADD: the interface is already in the VRF.
         return Ok(());
     }
-    // The interface is in no VRF yet. The move deletes its addresses and routes, so they are read
-    // first, also for the undo.
+    // The interface is not in a VRF yet. Moving it deletes its addresses and routes, so read them
+    // first. The undo step needs them too.
     let member = Member::read(&mut pod, &eth, None)?;
     let before = member.clone();
     undo.push("the interface's routes", move || {
@@ -172,7 +172,7 @@ fn add<'a>(call: &'a Call, conf: &'a Conf, netns: &'a Netns, undo: &mut Undo<'a>
     member.set_vrf(&mut pod, Some(&vrf))
 }
 
-/// The configured VRF, which is created if the pod has no link of its name.
+/// Returns the configured VRF, creating it if the pod has no link with that name.
 fn find_or_create<'a>(
     pod: &mut Handle,
     conf: &'a Conf,
@@ -201,7 +201,7 @@ fn find_or_create<'a>(
     if matches!(&created, Err(error) if error.is_unknown_link_kind()) {
         return Err(unsupported_kind(KIND, Code::Internal));
     }
-    // The VRF may exist although the request for its alias has failed.
+    // The VRF may have been created even though setting its alias failed.
     undo.push("the VRF", move || {
         let mut pod = Handle::in_netns(netns).map_err(kernel)?;
         remove_if_unused(&mut pod, &conf.name)

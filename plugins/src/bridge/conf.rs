@@ -298,8 +298,8 @@ impl BridgeConf {
         }
     }
 
-    /// The address, if any, that the bridge needs in order to be the gateway for `ip`. A gateway of
-    /// 0.0.0.0 needs none: it only makes the pod's routes on-link.
+    /// The address, if any, that the bridge needs as the gateway for `ip`. The gateway 0.0.0.0
+    /// needs none: it only makes the pod's routes on-link.
     pub fn bridge_address_for(&self, ip: &cni::IpConfig) -> Option<IpAddr> {
         let gateway = self.gateway_of(ip).filter(|_| self.is_gateway)?;
         let is_usable = !gateway.is_unspecified() && subnet::same_family(gateway, ip.address.ip());

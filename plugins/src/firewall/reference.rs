@@ -111,8 +111,8 @@ fn holds_for_each_family<const N: usize>(
 /// add their own rules to the same chain, but with ports, other addresses, comments or a different
 /// verdict.
 fn accepts(rule: &RuleHandle, address: &[u8]) -> bool {
-    // Skip empty and all-zero values, which come from the verdict and from nftables' native `ct
-    // state` match.
+    // Skip empty and all-zero values. They come from the verdict, and from the `ct state` match in
+    // native nftables rules.
     let values = rule.values.iter();
     let values = values.filter(|value| value.iter().any(|byte| *byte != 0));
     rule.accepts && rule.comment.is_none() && values.eq([address])

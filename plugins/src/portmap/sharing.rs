@@ -1,5 +1,4 @@
-//! Lets several pods share a host port if their conditions are disjoint, such as `-i eth0` and `-i
-//! eth1`.
+//! Lets pods share a host port if their conditions are disjoint, such as `-i eth0` and `-i eth1`.
 //!
 //! A map has only one target per port, so only the first pod holds the port. The others are
 //! *guests*: their elements are on standby, and rules in a separate chain translate their packets.

@@ -17,8 +17,9 @@ pub struct Timer {
 }
 
 impl Timer {
-    /// Starts the measurement. `None` if the daemon does not collect metrics, or without a measured
-    /// command: VERSION is not measured, and the plugin itself reports a missing or invalid one.
+    /// Starts the timer. Returns `None` if the daemon isn't collecting metrics or the command isn't
+    /// one that we measure. That covers VERSION, and a missing or invalid command, which the plugin
+    /// itself reports.
     pub fn start() -> Option<Self> {
         let command = env::var("CNI_COMMAND").ok()?;
         let is_measured = ["ADD", "DEL", "CHECK", "GC", "STATUS"].contains(&command.as_str());

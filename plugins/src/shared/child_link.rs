@@ -1,5 +1,5 @@
-//! What `macvlan`, `ipvlan` and `vlan` share: a link in the pod that sends and receives through a
-//! parent link (configuration key `master`), which is on the host or in the pod.
+//! Code shared by `macvlan`, `ipvlan` and `vlan`: a link in the pod that sends and receives through
+//! a parent link (configuration key `master`). The parent is on the host or in the pod.
 
 use cni::{AddResult, Call, Code, Dns, Error, Result};
 use netlink::link::NewLink;
@@ -17,12 +17,12 @@ use crate::shared::{lan_mac, uplink};
 /// The common configuration keys, validated.
 #[derive(Debug)]
 pub struct ChildLinkConf {
-    /// Name of the parent link; `None` for the link of the default route.
+    /// The parent link's name. `None` means the default route's link.
     pub parent: Option<String>,
-    /// MTU in bytes; `None` for that of the parent link.
+    /// MTU in bytes. `None` means the parent link's MTU.
     mtu: Option<u32>,
     parent_netns: LinkNetns,
-    /// DNS settings that replace those of the IPAM plugin.
+    /// DNS settings that override the IPAM plugin's.
     dns: Option<Dns>,
 }
 
@@ -50,7 +50,7 @@ pub enum ChildMac {
     /// The kernel copies the parent's MAC.
     Inherited,
     Configured(Mac),
-    /// The same for each ADD of the attachment.
+    /// Derived from the attachment, so every ADD yields the same MAC.
     Derived,
 }
 
@@ -79,12 +79,12 @@ impl ChildLinkConf {
         })
     }
 
-    /// Creates and configures the link. Its addresses are those of `previous`, or allocated if that
-    /// is `None`.
+    /// Creates and configures the link. Uses the addresses in `previous` if given, and allocates
+    /// new ones otherwise.
     ///
     /// # Errors
-    /// Code 7 if the parent link does not exist or its MTU is less than `mtu`; otherwise as for
-    /// [`PodLinkBuilder`].
+    /// Code 7 if the parent link doesn't exist or its MTU is less than `mtu`. See
+    /// [`PodLinkBuilder`] for other errors.
     pub fn add<'a, F: FnOnce(NewLink<'_>) -> Request>(
         &self,
         call: &'a Call,
@@ -130,8 +130,7 @@ impl ChildLinkConf {
         builder.configure(result, self.dns.as_ref())
     }
 
-    /// Compares the link with `prevResult`. Returns it for the checks that are specific to a
-    /// plugin.
+    /// Compares the link with `prevResult`, and returns it for plugin-specific checks.
     ///
     /// # Errors
     /// Code 999 for the first difference.
@@ -142,8 +141,8 @@ impl ChildLinkConf {
             up: true,
         };
         let (mut pod, eth) = compare(call, previous(call)?, expected)?;
-        // Without `master`, the parent is the link of the default route at the time of ADD, which
-        // may have changed.
+        // Without `master`, the parent was whichever link had the default route during ADD. That
+        // may have changed since, so we can't check it.
         if self.parent.is_some() {
             let parent = match self.parent_netns {
                 LinkNetns::Pod => self.find_parent(&mut pod),
@@ -194,9 +193,9 @@ impl ChildLinkConf {
     }
 }
 
-/// The index of the link on which the kernel creates a link of this kind. It does not stack
-/// macvlans or ipvlans, but uses the parent's own parent (`macvlan_common_newlink`,
-/// `ipvlan_link_new`).
+/// The index of the link that the kernel actually uses as the parent. It doesn't stack a macvlan on
+/// a macvlan or an ipvlan on an ipvlan, but uses the parent's own parent instead
+/// (`macvlan_common_newlink`, `ipvlan_link_new`).
 fn lower_index(kind: &str, parent: &Link) -> Option<u32> {
     match (kind, parent.kind.as_deref()) {
         ("macvlan", Some("macvlan" | "macvtap")) | ("ipvlan", Some("ipvlan" | "ipvtap")) => {

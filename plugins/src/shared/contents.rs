@@ -1,14 +1,14 @@
-//! The content that one table of the plugins should have, and the transaction that restores it.
+//! The desired content of one of the plugins' tables, and the transaction that restores it.
 //!
-//! Each feature describes its attachments to a [`Contents`], with the functions that its ADD uses.
-//! The table can also have elements of attachments without a description, whose plugin was of an
-//! earlier release. Such elements stay while their attachment exists.
+//! Each feature adds its attachments' objects to a [`Contents`], using the same functions as its
+//! ADD. The table may also contain *undescribed* elements, which belong to attachments set up by an
+//! earlier release. Those are kept as long as their attachment exists.
 
 use std::collections::{HashMap, HashSet};
 
 use netlink::nft::{Element, Expr, Fingerprint, Handle, Key, Table, Transaction};
 
-/// The set and the key of an element.
+/// An element's set name and key.
 type Place = (String, Key);
 
 /// An element that the table should have.
@@ -18,26 +18,26 @@ struct WantedElement {
     note: Option<Vec<u8>>,
 }
 
-/// The wanted and the existing content of a table.
+/// A table's desired and actual content.
 #[derive(Debug)]
 pub struct Contents {
     table: Table,
-    /// Creates the wanted sets, chains and rules in a missing table.
+    /// A transaction that would create the desired sets, chains and rules from scratch.
     definitions: Transaction,
     /// The names for which [`Self::define`] has been called.
     defined: HashSet<String>,
     wanted: HashMap<Place, WantedElement>,
     /// The sets, chains and rules that the table has.
     existing: Fingerprint,
-    /// The existing elements whose attachment exists, or that belong to none.
+    /// Existing elements whose attachment still exists, or that don't belong to any attachment.
     valid: HashMap<Place, Element>,
-    /// The other existing elements.
+    /// Existing elements whose attachment is gone.
     stale: Vec<Place>,
 }
 
 impl Contents {
-    /// Reads the table. Nothing is wanted yet. `exists` says whether the attachment with a label
-    /// exists.
+    /// Reads the table's actual content; the desired content starts out empty. `exists` reports
+    /// whether the attachment with a given label exists.
     pub fn read(
         nft: &mut Handle,
         table: Table,
@@ -46,7 +46,8 @@ impl Contents {
         let existing = nft.definitions(table)?;
         let mut valid = HashMap::new();
         let mut stale = Vec::new();
-        // Rules fill the dynamic sets, whose elements belong to no attachment and need no repair.
+        // Skip dynamic sets: rules populate them, so their elements have no owner and need no
+        // repair.
         for set in existing
             .set_names()
             .filter(|set| !existing.is_dynamic_set(set))
@@ -71,12 +72,12 @@ impl Contents {
         })
     }
 
-    /// The table. A feature describes itself only to the one that it uses.
+    /// The table being described. Features use this to skip tables in which they have no rules.
     pub fn table(&self) -> Table {
         self.table
     }
 
-    /// Adds the objects that `create` creates, unless they have been added under this name.
+    /// Adds the objects that `create` creates, unless `name` has already been defined.
     pub fn define(&mut self, name: &str, create: impl FnOnce(&mut Transaction)) {
         let is_new = self.defined.insert(name.to_owned());
         if is_new {
@@ -84,7 +85,7 @@ impl Contents {
         }
     }
 
-    /// Adds a regular chain with these rules, unless it has been added.
+    /// Adds a regular chain with these rules, unless it has already been defined.
     pub fn define_chain(&mut self, name: &str, rules: &[Expr]) {
         self.define(name, |transaction| {
             transaction.add_regular_chain(name);
@@ -94,7 +95,7 @@ impl Contents {
         });
     }
 
-    /// Adds an element, unless its key is wanted already.
+    /// Adds a desired element. If one with the same key was already added, the first one wins.
     pub fn want(&mut self, set: &str, element: Element, note: Option<&[u8]>) {
         let place = (set.to_owned(), element.key.clone());
         self.wanted.entry(place).or_insert(WantedElement {
@@ -103,7 +104,7 @@ impl Contents {
         });
     }
 
-    /// The label of the attachment that has a key, or will get it.
+    /// The label of the attachment that holds a key, or that will hold it after the repair.
     pub fn holder(&self, set: &str, key: &Key) -> Option<&str> {
         let place = (set.to_owned(), key.clone());
         let wanted = self.wanted.get(&place).map(|wanted| &wanted.element);
@@ -113,7 +114,8 @@ impl Contents {
             .as_deref()
     }
 
-    /// Whether the table has an element of an existing attachment that no feature has described.
+    /// Whether the table contains an element that belongs to a live attachment but that no feature
+    /// has described.
     fn has_undescribed_elements(&self) -> bool {
         self.valid
             .iter()
@@ -136,10 +138,10 @@ impl Contents {
         has_definitions && self.stale.is_empty() && self.wanted.iter().all(is_present)
     }
 
-    /// Fills the transaction that makes the table correct. The transaction stays empty if the table
-    /// is correct.
+    /// Builds the transaction that brings the table to its desired state. The transaction stays
+    /// empty if nothing needs to change.
     ///
-    /// The table is replaced, unless that would lose undescribed elements: then it is changed in
+    /// Normally the table is replaced. If that would lose undescribed elements, it is updated in
     /// place.
     pub fn restore(mut self, transaction: &mut Transaction) {
         let has_undescribed = self.has_undescribed_elements();
@@ -147,8 +149,8 @@ impl Contents {
             return;
         }
         if !has_undescribed {
-            // A new table also has nothing that another program has added. The table is added
-            // first, because the deletion of a missing one would fail.
+            // Recreating the table also discards anything that other programs added. Add it first,
+            // because deleting a missing table would fail.
             transaction.add_table();
             transaction.delete_table();
             self.existing = Fingerprint::default();

@@ -1,5 +1,4 @@
-//! Conversion of kernel and file errors into CNI errors, and collection of the errors of DEL and
-//! GC.
+//! Converts kernel and file errors into CNI errors, and collects errors during DEL and GC.
 
 use std::io;
 use std::path::Path;
@@ -36,7 +35,7 @@ pub fn new_link(kind: &str, error: netlink::Error) -> Error {
     }
 }
 
-/// Converts the error of a sysctl that every kernel with IPv6 has.
+/// Converts an error from a sysctl that exists on every kernel with IPv6.
 pub fn ipv6_sysctl(error: netlink::Error) -> Error {
     if error.is_not_found() {
         Error::invalid_config(
@@ -76,7 +75,7 @@ pub fn ignore_existing(result: netlink::Result<()>) -> Result<()> {
     }
 }
 
-/// The errors of a DEL or GC, which continue with the next step when one fails.
+/// Collects errors during a DEL or GC, which carry on with the next step when one fails.
 #[derive(Debug, Default)]
 pub struct Failures(Vec<Error>);
 

@@ -1,7 +1,7 @@
 //! STATUS: whether the kernel has the features that a configuration needs.
 //!
-//! A runtime calls STATUS every few seconds, and a probe creates a network namespace. The features
-//! that were found are therefore noted in a file, which lasts until the next boot.
+//! Runtimes call STATUS every few seconds, and each probe creates a network namespace. So we cache
+//! the features we find in a file that lasts until the next boot.
 
 use std::io::Write;
 
@@ -11,15 +11,15 @@ use netlink::features::{self, Feature};
 
 use crate::shared::lock;
 
-/// The names of the features that are present, one in each line.
+/// The cache file, which lists the features known to be present, one per line.
 const FILE: &str = "features";
 
-/// Checks that the kernel has the `needed` features. Succeeds also if they cannot be probed.
+/// Checks that the kernel has the `needed` features. Also succeeds if they cannot be probed.
 ///
 /// # Errors
 /// Code 50 for the first feature that the kernel does not have.
 pub fn require(needed: &[Feature]) -> Result<()> {
-    // The file is only a cache: the features that cannot be read from it are probed.
+    // The file is only a cache. If we can't read it, we simply probe.
     let mut file = lock::open_file(FILE).ok();
     let mut bytes = Vec::new();
     if let Some(file) = &mut file {
@@ -31,7 +31,8 @@ pub fn require(needed: &[Feature]) -> Result<()> {
     if unknown.is_empty() {
         return Ok(());
     }
-    // Without a probe, for example for lack of privileges, ADD reports a missing feature itself.
+    // If we can't probe, for example for lack of privileges, leave it to ADD to report a missing
+    // feature.
     let Some(missing) = features::missing(&unknown) else {
         return Ok(());
     };
@@ -41,7 +42,7 @@ pub fn require(needed: &[Feature]) -> Result<()> {
     }
     if let Some(file) = &mut file {
         let lines = unknown.iter().flat_map(|feature| [feature.name, "\n"]);
-        // Without the note, the next call probes again.
+        // If this write fails, the next call just probes again.
         let _ = file.write_all(lines.collect::<String>().as_bytes());
     }
     Ok(())

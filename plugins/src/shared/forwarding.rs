@@ -1,6 +1,6 @@
-//! IP forwarding on the host. Plugins never disable it again, because other software may depend on
-//! it. A plugin records that it has enabled forwarding, so that `heddle install --uninstall` can
-//! restore the node.
+//! IP forwarding on the host. The plugins never turn it back off, because other software may depend
+//! on it. They do record that they enabled it, so that `heddle install --uninstall` can restore the
+//! original setting.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -13,7 +13,8 @@ use netlink::sysctl;
 use crate::shared::error::{ipv6_sysctl, kernel};
 use crate::shared::lock;
 
-/// One sysctl in each line, which was 0 before. `commands/installer/src/node.rs` reads it.
+/// Lists the sysctls that we changed from 0, one per line. Read by
+/// `commands/installer/src/node.rs`.
 const RECORD: &str = "/run/heddle-cni/forwarding";
 
 /// Enables forwarding for the address families of `addresses`.
@@ -31,15 +32,15 @@ pub fn enable(addresses: &[IpNetwork]) -> Result<()> {
             IpFamily::Ipv6 => ipv6_sysctl(error),
         })?;
         if was_disabled {
-            // Without the record, forwarding only stays enabled when the plugins are removed.
+            // If this fails, forwarding merely stays enabled after the plugins are uninstalled.
             let _ = record(key);
         }
     }
     Ok(())
 }
 
-/// Enables forwarding only for the IPv4 packets that arrive on an interface of ours. The setting
-/// ends with the interface.
+/// Enables forwarding only for IPv4 packets that arrive on one of our interfaces. The setting goes
+/// away with the interface.
 pub fn enable_from(interface: &str) -> Result<()> {
     let key = format!("net/ipv4/conf/{interface}/forwarding");
     sysctl::ensure(&key, "1").map(drop).map_err(kernel)

@@ -1,6 +1,6 @@
-//! The links of the host, by which the plugins tell whether a pod still exists.
+//! A snapshot of the host's links, used to find out whether a pod still exists.
 //!
-//! Callers ask once for each pod of the host, so no question goes through all links.
+//! Callers query it once per pod, so the links are indexed and no query scans them all.
 
 use std::collections::{HashMap, HashSet};
 
@@ -24,7 +24,7 @@ impl HostLinks {
     }
 
     fn new(links: Vec<Link>) -> Self {
-        // The `ifb` of the plugin `bandwidth` has the label too, but outlasts the pod.
+        // The `bandwidth` plugin's `ifb` carries the label too, but outlives the pod.
         let attachments = links
             .iter()
             .filter(|link| is_veth(link))
@@ -41,25 +41,25 @@ impl HostLinks {
         self.by_name.get(name)
     }
 
-    /// Whether the attachment with this label has a host link of ours.
+    /// Whether we have a host link for the attachment with this label.
     pub fn has_attachment(&self, label: &str) -> bool {
         AttachmentKey::of(label).is_some_and(|key| self.attachments.contains(&key))
     }
 
-    /// Whether the links on the host that the result of a recorded call names exist. The links are
-    /// gone if the pod has ended without DEL, and in another network namespace that shares the
-    /// directory of the records.
+    /// Whether all host links named in a recorded call's result exist. They are missing if the pod
+    /// went away without a DEL, or if we are running in another network namespace that shares the
+    /// records directory.
     pub fn has_all_of(&self, call: &Call) -> bool {
         names_in_result(call).all(|name| self.by_name.contains_key(name))
     }
 
-    /// Whether one of the links that the result of a recorded call names exists, and is a veth.
+    /// Whether any host link named in a recorded call's result exists and is a veth.
     pub fn has_veth_of(&self, call: &Call) -> bool {
         names_in_result(call).any(|name| self.get(name).is_some_and(is_veth))
     }
 }
 
-/// Whether the previous result of a call names a veth pair of our `bridge` or `ptp`.
+/// Whether the call's `prevResult` names a veth pair created by our `bridge` or `ptp`.
 pub fn has_own_veth(call: &Call) -> bool {
     let own = identity::host_link_name(&call.attachment);
     names_in_result(call).any(|name| name == own)
@@ -85,7 +85,7 @@ mod tests {
 
     use super::*;
 
-    /// The name of the network is so long that a comment has hashes, and an alias has none.
+    /// The network name is long enough to be hashed in a comment, but not in an alias.
     fn label(container: usize, max: usize) -> String {
         let attachment = Attachment {
             container_id: format!("{container:064x}"),

@@ -44,21 +44,23 @@ pub struct ContainerInterface<'a> {
     pub name: &'a str,
     /// New MAC; `None` keeps the current one.
     pub mac: Option<Mac>,
-    /// The key `enabledad`.
+    /// The `enabledad` key.
     pub duplicate_address_detection: bool,
-    /// Reach the other addresses of the pod's own subnet through the gateway, too.
+    /// Route traffic to the pod's own subnet through the gateway too.
     pub subnet_via_gateway: bool,
     /// Do not let IPv6 configure itself from router advertisements.
     pub ignore_router_advertisements: bool,
-    /// Announce the addresses when the interface comes up: they may have belonged to a pod with
-    /// another MAC until now.
+    /// Announce the addresses when the interface comes up, in case they previously belonged to a
+    /// pod with a different MAC.
     pub announce: bool,
 }
 
 impl ContainerInterface<'_> {
-    /// Adds the addresses and routes of `result`, brings `lo` and the interface up, calls
-    /// `connect`, and waits until the addresses are usable. `pod` is a handle in the pod's
-    /// namespace. `connect` completes the path to other hosts. Returns the index of the interface.
+    /// Adds the addresses and routes in `result`, brings up `lo` and the interface, calls
+    /// `connect`, and waits until the addresses are usable. Returns the interface's index.
+    ///
+    /// `pod` is a handle in the pod's namespace. `connect` completes the path to other hosts, for
+    /// example by bringing up the bridge port.
     ///
     /// # Errors
     /// The kernel's error for the first request that fails.
@@ -81,7 +83,7 @@ impl ContainerInterface<'_> {
                     Ok(())
                 }
             };
-            // The sysctls below `net` are those of the calling thread's namespace.
+            // Sysctls under `net` apply to the calling thread's namespace.
             self.netns.run(set_sysctls).map_err(kernel)??;
         }
         let batch = self.requests(index, result)?;
@@ -104,8 +106,8 @@ impl ContainerInterface<'_> {
             // The on-link route that the kernel adds with an address would bypass the gateway.
             noprefixroute: self.subnet_via_gateway,
         };
-        // Nomad runs only the plugins of the network, and without lo a pod cannot even reach its
-        // own address.
+        // Nomad runs only the network's own plugins, so nothing else brings up `lo`. Without it, a
+        // pod can't even reach its own address.
         let mut batch = vec![link::set_up(LOOPBACK_INDEX)];
         if self.announce {
             batch.push(link::enable_arp_notify(index));
@@ -124,7 +126,8 @@ impl ContainerInterface<'_> {
         let mut routes = routes(index, result);
         reject_duplicates(&routes)?;
         if self.subnet_via_gateway {
-            // The subnet has no on-link route, by which the kernel would accept another router.
+            // There is no on-link route to the subnet, so the kernel accepts another router in it
+            // only with `onlink`.
             for route in &mut routes {
                 route.onlink = route.gw.is_some_and(|gw| is_other_router(result, gw));
             }
@@ -154,13 +157,14 @@ impl ContainerInterface<'_> {
     }
 }
 
-/// Keeps IPv6 on an interface of the calling thread's namespace from configuring itself.
+/// Stops an interface in the calling thread's namespace from autoconfiguring IPv6 from router
+/// advertisements.
 pub fn ignore_router_advertisements(name: &str) -> Result<()> {
     // A kernel without IPv6 lacks the sysctl.
     ignore_missing(sysctl::set(&format!("net/ipv6/conf/{name}/accept_ra"), "0"))
 }
 
-/// Converts the error of [`ContainerInterface::requests`].
+/// Converts an error from executing [`ContainerInterface::requests`], adding advice where possible.
 fn configuration_error(error: netlink::Error) -> Error {
     let kind = error.errno().map(|errno| io::Error::from(errno).kind());
     let advice = match kind {
@@ -175,14 +179,14 @@ fn configuration_error(error: netlink::Error) -> Error {
     Error::invalid_config(format!("{error}: {advice}"))
 }
 
-/// Whether `next_hop` is in one of the pod's subnets, but is none of its gateways.
+/// Whether `next_hop` is in one of the pod's subnets without being one of its gateways.
 fn is_other_router(result: &AddResult, next_hop: IpAddr) -> bool {
     let is_in_subnet = result.ips.iter().any(|ip| ip.address.contains(next_hop));
     is_in_subnet && result.ips.iter().all(|ip| ip.gateway != Some(next_hop))
 }
 
-/// Fails with code 7 if a route occurs twice, for which the kernel would only report that it
-/// exists.
+/// Fails with code 7 if a route is listed twice. The kernel would only give an unhelpful "already
+/// exists" error.
 fn reject_duplicates(routes: &[route::Route]) -> Result<()> {
     let mut repeated = routes.iter().enumerate();
     match repeated.find(|(index, route)| routes[..*index].contains(route)) {
@@ -194,7 +198,7 @@ fn reject_duplicates(routes: &[route::Route]) -> Result<()> {
     }
 }
 
-/// On-link routes to the gateways, and routes through them to the subnets of the pod's addresses.
+/// Returns on-link routes to the gateways, and routes to the pod's subnets through those gateways.
 pub fn gateway_routes(index: u32, result: &AddResult) -> Vec<route::Route> {
     let addresses: Vec<_> = result
         .ips
@@ -225,8 +229,9 @@ pub fn gateway_routes(index: u32, result: &AddResult) -> Vec<route::Route> {
     routes
 }
 
-/// The routes of `result` for the kernel. A route without a gateway uses the first gateway of its
-/// address family; it is on-link if there is none, or if its scope is `link` or narrower.
+/// Converts the routes in `result` to kernel routes. A route without a gateway uses the first
+/// gateway of its address family. It stays on-link if there is no such gateway, or if its scope is
+/// `link` or narrower.
 fn routes(index: u32, result: &AddResult) -> Vec<route::Route> {
     result
         .routes

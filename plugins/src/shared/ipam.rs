@@ -1,5 +1,5 @@
-//! Calls the network's IPAM plugin: in this process if it is one of Heddle's, as a separate program
-//! otherwise.
+//! Calls the network's IPAM plugin: in-process if it is one of Heddle's, otherwise as a child
+//! process.
 //!
 //! [`check`], [`del_with`], [`gc`] and [`status`] do nothing for a network without `ipam`. These
 //! functions read only `ipam.type`, so that DEL and GC work with a configuration that ADD would
@@ -14,8 +14,8 @@ use cni::{AddResult, Call, Command, Error, Plugin, Result, delegate};
 use crate::shared::error::Failures;
 use crate::shared::undo::Undo;
 
-/// Types of plugins that are not IPAM plugins. As `ipam`, they would delegate to each other without
-/// end.
+/// The plugin types that are not IPAM plugins. Configured as `ipam`, they would delegate to each
+/// other forever.
 pub const INTERFACE_PLUGINS: &[&str] = &[
     "bandwidth",
     "bridge",
@@ -37,7 +37,7 @@ pub const INTERFACE_PLUGINS: &[&str] = &[
 #[derive(Clone)]
 pub enum Ipam {
     Bundled(Bundled),
-    /// Another executable in `CNI_PATH`, by its type.
+    /// An external binary in `CNI_PATH`, identified by its type.
     Executable(String),
 }
 
@@ -66,8 +66,9 @@ impl Bundled {
 }
 
 impl Ipam {
-    /// The plugin that `ipam.type` names; `None` if the network has no `ipam`. A bundled plugin is
-    /// used if `CNI_PATH` contains no executable of that name, or this executable or a copy of it.
+    /// Returns the plugin named by `ipam.type`, or `None` if the network has no `ipam`. A bundled
+    /// plugin runs in-process if `CNI_PATH` has no binary of that name, or if that binary is this
+    /// one or a copy of it.
     ///
     /// # Errors
     /// Code 7 if the plugin is neither bundled nor in `CNI_PATH`, or is not an IPAM plugin.
@@ -96,29 +97,29 @@ impl Ipam {
     /// The plugin that `ipam.type` names.
     ///
     /// # Errors
-    /// As for [`from_conf`](Self::from_conf); code 7 if the network has no `ipam`.
+    /// Same as [`from_conf`](Self::from_conf), and code 7 if the network has no `ipam`.
     pub fn required(call: &Call) -> Result<Self> {
         Self::from_conf(call)?.ok_or_else(missing)
     }
 
-    /// Whether it is the bundled `host-local`, whose leases can be read.
+    /// Whether this is the bundled `host-local`, whose leases we can read.
     pub fn has_leases(&self) -> bool {
         matches!(self, Self::Bundled(Bundled::HostLocal))
     }
 
-    /// Whether the plugin must find the interface in the pod and connected at ADD, as `dhcp`
-    /// does. `host-local` and `static` never use it, whoever provides the executable.
+    /// Whether the plugin needs the interface to be in the pod and connected during ADD, as `dhcp`
+    /// does. `host-local` and `static` never use the interface, whoever provides the binary.
     pub fn needs_interface(&self) -> bool {
         matches!(self, Self::Executable(name) if Bundled::named(name).is_none())
     }
 
-    /// Whether the plugin sends its release from the pod's interface.
+    /// Whether the plugin releases its lease by sending a packet from the pod's interface.
     fn releases_through_interface(&self) -> bool {
         matches!(self, Self::Executable(name) if name.contains("dhcp"))
     }
 
-    /// Allocates the attachment's addresses and assigns them to the entry `interface` of the
-    /// result. The addresses are released if the ADD fails later.
+    /// Allocates the attachment's addresses and assigns them to the result's interface at index
+    /// `interface`. The addresses are released if ADD fails later.
     ///
     /// # Errors
     /// The plugin's error; code 7 if it returns no address.
@@ -138,7 +139,7 @@ impl Ipam {
         Ok(result)
     }
 
-    /// As [`allocate`](Self::allocate), but accepts a result without addresses.
+    /// Like [`allocate`](Self::allocate), but accepts a result without addresses.
     pub fn add<'a>(
         &self,
         call: &'a Call,
@@ -147,8 +148,9 @@ impl Ipam {
     ) -> Result<AddResult> {
         let release = move || del(call);
         let mut result = match self {
-            // A bundled plugin leaves nothing behind when it fails. DEL after a failure would be
-            // wrong: the reason may be an existing lease of the same attachment, which has to stay.
+            // A bundled plugin leaves nothing behind when it fails. Running DEL would even be
+            // harmful: the ADD may have failed because this attachment already has a lease, which
+            // must be kept.
             Self::Bundled(bundled) => {
                 let result = bundled.plugin().add(call)?;
                 undo.push("the IPAM allocation", release);
@@ -201,11 +203,11 @@ pub fn check(call: &Call) -> Result<()> {
     }
 }
 
-/// DEL of an attachment: releases its addresses, and calls `detach`, which removes its interface.
-/// Each step runs even if the other fails.
+/// Handles DEL for an attachment: calls `detach` to remove its interface, and releases its
+/// addresses. Each step runs even if the other fails.
 ///
-/// The interface goes first, so that no other pod gets an address that is still in use. Only a DHCP
-/// client has to come before it.
+/// The interface is removed first, so that no other pod gets an address that is still in use. The
+/// exception is DHCP, which needs the interface to send its release.
 pub fn del_with(call: &Call, detach: impl FnOnce() -> Result<()>) -> Result<()> {
     let mut failures = Failures::default();
     match for_cleanup(call) {
@@ -226,12 +228,12 @@ pub fn del_with(call: &Call, detach: impl FnOnce() -> Result<()>) -> Result<()> 
     failures.into_result()
 }
 
-/// DEL of the IPAM plugin, which releases the addresses.
+/// Runs the IPAM plugin's DEL, which releases the addresses.
 fn del(call: &Call) -> Result<()> {
     for_cleanup(call)?.map_or(Ok(()), |ipam| ipam.release(call))
 }
 
-/// GC of the IPAM plugin, which releases the addresses of removed attachments.
+/// Runs the IPAM plugin's GC, which releases the addresses of stale attachments.
 pub fn gc(call: &Call) -> Result<()> {
     match for_cleanup(call)? {
         None => Ok(()),
@@ -271,13 +273,13 @@ fn is_interface_plugin(name: &str) -> bool {
     INTERFACE_PLUGINS.contains(&without_prefix(name))
 }
 
-/// The standard name of a plugin: each of Heddle's is also installed as `heddle-<type>`.
+/// Returns a plugin's standard name. Heddle's plugins are also installed as `heddle-<type>`.
 fn without_prefix(name: &str) -> &str {
     name.strip_prefix("heddle-").unwrap_or(name)
 }
 
-/// Whether `path` is this program, or a copy of it. False if that cannot be determined: the file is
-/// then executed, which is only slower.
+/// Whether `path` is this binary or a copy of it. Returns false if we can't tell, which is safe:
+/// executing the file is merely slower.
 fn is_this_executable(path: &Path) -> bool {
     match (outline(path), outline(Path::new("/proc/self/exe"))) {
         (Ok(found), Ok(own)) => found == own,
@@ -285,8 +287,8 @@ fn is_this_executable(path: &Path) -> bool {
     }
 }
 
-/// The size of a program and its ELF headers, which have the entry point and the size of each
-/// segment.
+/// A cheap fingerprint of a binary: its size and its ELF headers, which include the entry point and
+/// the size of each segment.
 fn outline(program: &Path) -> io::Result<(u64, [u8; 1024])> {
     let mut file = File::open(program)?;
     let mut headers = [0; 1024];

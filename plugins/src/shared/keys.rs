@@ -4,7 +4,7 @@ use cni::{Call, Code, Dns, Error, Result};
 use netlink::Mac;
 use serde::Deserialize;
 
-/// The key in `CNI_ARGS` by which a pod requests an exemption from the source check.
+/// The `CNI_ARGS` key that a pod uses to request an exemption from the source check.
 pub const ALLOWED_SOURCES: &str = "ALLOWED_SOURCES";
 
 /// Smallest MTU for IPv4, in bytes (RFC 791; `ETH_MIN_MTU` in the kernel).
@@ -12,7 +12,7 @@ const MIN_MTU: i64 = 68;
 /// Largest MTU of an Ethernet device, in bytes (`ETH_MAX_MTU`, include/uapi/linux/if_ether.h).
 pub const MAX_MTU: i64 = 65_535;
 
-/// `dns`, which distinguishes missing fields from empty lists.
+/// The `dns` key, parsed so that missing fields can be distinguished from empty lists.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct RawDns {
@@ -23,8 +23,8 @@ pub struct RawDns {
 }
 
 impl RawDns {
-    /// The DNS settings that replace those of the IPAM plugin; `None` if no field is present. An
-    /// empty list counts as present, and an empty `domain` does not, as for the reference plugins.
+    /// The DNS settings that override the IPAM plugin's, or `None` if no field is set. As with the
+    /// reference plugins, an empty list counts as set but an empty `domain` does not.
     pub fn replacement(self) -> Option<Dns> {
         let domain = self.domain.filter(|domain| !domain.is_empty());
         let is_present = self.nameservers.is_some()
@@ -67,7 +67,7 @@ pub fn mtu(value: i64, automatic: &str) -> Result<Option<u32>> {
 /// A place that may contain a MAC address, with its value.
 #[derive(Debug)]
 pub enum MacSource {
-    /// The key of the configuration with this path.
+    /// A configuration key, identified by its path.
     Key(&'static str, Option<String>),
     CniArgs(Option<String>),
 }
@@ -107,7 +107,8 @@ pub fn mac<const N: usize>(sources: [MacSource; N]) -> Result<Option<Mac>> {
 /// The value of `MAC` in `CNI_ARGS`.
 ///
 /// # Errors
-/// Code 4 for unknown arguments. Those of the IPAM plugin and of the source check are accepted.
+/// Code 4 for unknown arguments. Arguments meant for the IPAM plugin or the source check are
+/// accepted.
 pub fn mac_from_cni_args(call: &Call) -> Result<MacSource> {
     let mut args = call
         .args

@@ -1,4 +1,4 @@
-//! The MAC of a pod that may share a LAN with the pods of other hosts.
+//! Chooses the MAC for a pod that may share a LAN with pods on other hosts.
 
 use cni::{Call, identity};
 use netlink::Mac;
@@ -7,9 +7,9 @@ use crate::shared::ipam::Ipam;
 
 /// Derives the MAC from the attachment. `host_mac` belongs to the link that leads to the LAN.
 ///
-/// A container ID that comes from a name can repeat on another host, so `host_mac` is part of the
-/// input for such IDs. The exception is a pod that may use DHCP, through the IPAM plugin or its own
-/// client: a reservation on the server depends on its MAC.
+/// A container ID that is based on a name can recur on another host, so for such IDs we mix in
+/// `host_mac`. The exception is a pod that may use DHCP, through the IPAM plugin or its own client,
+/// because a reservation on the DHCP server depends on its MAC.
 pub fn derive(call: &Call, ipam: Option<&Ipam>, host_mac: Option<Mac>) -> Mac {
     let may_repeat = !is_random_id(&call.attachment.container_id);
     let may_use_dhcp = ipam.is_none_or(Ipam::needs_interface);
@@ -20,8 +20,8 @@ pub fn derive(call: &Call, ipam: Option<&Ipam>, host_mac: Option<Mac>) -> Mac {
     Mac::from(identity::mac(&call.attachment, &end))
 }
 
-/// Whether a container ID is a UUID or at least 128 bits in hex, as podman, nerdctl, Nomad and the
-/// Kubernetes runtimes generate them.
+/// Whether a container ID is a UUID or at least 128 bits of hex, like the IDs that podman, nerdctl,
+/// Nomad and the Kubernetes runtimes generate.
 fn is_random_id(id: &str) -> bool {
     let digits = id.replace('-', "");
     digits.len() >= 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())

@@ -10,8 +10,8 @@ use netlink::{Handle, Link, sysctl};
 use crate::shared::error::{Failures, kernel};
 use crate::shared::link_removal;
 
-/// Time until a worker of the kernel must have completed a new address or link. A worker takes
-/// microseconds, or seconds if many pods start at once.
+/// How long to wait for a kernel worker to finish setting up a new address or link. This normally
+/// takes microseconds, but can take seconds when many pods start at once.
 pub const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a link that an earlier step of the same call created.
@@ -46,18 +46,18 @@ pub fn disable_ipv6_autoconfiguration(name: &str) {
     try_set_ipv6(name, "accept_dad", "0");
 }
 
-/// Waits until the kernel accepts packets to new addresses of a link. Otherwise the first IPv6
-/// connections of a pod could fail. The calling thread must be in the namespace of `handle`.
+/// Waits until the kernel accepts packets for a link's new addresses. Otherwise a pod's first IPv6
+/// connections could fail. The calling thread must be in `handle`'s namespace.
 ///
 /// # Errors
-/// Code 11 if it does not within 20 seconds.
+/// Code 11 if that takes more than 20 seconds.
 pub fn wait_for_addresses(
     handle: &mut Handle,
     index: u32,
     addresses: impl IntoIterator<Item = IpAddr>,
 ) -> Result<()> {
     for address in addresses {
-        // IPv4 addresses are complete when the kernel acknowledges them.
+        // IPv4 addresses are usable as soon as the kernel acknowledges them.
         let IpAddr::V6(address) = address else {
             continue;
         };
@@ -74,13 +74,13 @@ pub fn wait_for_addresses(
     Ok(())
 }
 
-/// Waits until the link `name` in `netns`, which has just got its carrier, can send. Otherwise the
-/// first packets of a pod could be lost.
+/// Waits until the link `name` in `netns`, which has just gained carrier, is able to send.
+/// Otherwise a pod's first packets could be lost.
 ///
 /// # Errors
-/// Code 11 if it cannot within 20 seconds.
+/// Code 11 if that takes more than 20 seconds.
 pub fn wait_until_operational(handle: &mut Handle, netns: &Netns, name: &str) -> Result<()> {
-    // Since Linux 6.8, this query does the work that is pending for the link (`rtnl_getlink`,
+    // Since Linux 6.8, this query also runs any pending work for the link (`rtnl_getlink`,
     // net/core/rtnetlink.c).
     if require(handle, name)?.operational {
         return Ok(());

@@ -1,15 +1,16 @@
 //! Locks between concurrent plugin calls: `flock(2)` on files that only root can open.
 //!
-//! Any process that can open a file can lock it, even without write permission. The locks are
-//! therefore not on an object such as `/proc/self/ns/net`, with which an unprivileged process could
-//! block all calls. The kernel releases them when the process exits.
+//! Any process that can open a file can lock it, even without write permission. So we don't lock an
+//! object such as `/proc/self/ns/net`, which would let an unprivileged process block every call.
+//! The kernel releases the locks when the process exits.
 //!
-//! An ADD holds the lock of the host shared from finding the bridge until its port is attached, so
-//! that no other call deletes the bridge in between. A call that creates or deletes a bridge holds
-//! it exclusively.
+//! ADD holds the *host lock* in shared mode from looking up the bridge until its port is attached,
+//! so that no other call deletes the bridge in between. A call that creates or deletes a bridge
+//! holds the host lock exclusively.
 //!
-//! A call that cannot open a lock file continues without the lock, as the reference plugins always
-//! do. For example, a rootless runtime's `/run` can contain a link to root's directory.
+//! A call that cannot open a lock file carries on without the lock, as the reference plugins always
+//! do. This happens, for example, if a rootless runtime's `/run` contains a link to root's
+//! directory.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -30,8 +31,8 @@ const DIRECTORY_MODE: u32 = 0o700;
 /// 30 ms, so this allows 4,000 DELs per second.
 const DELETION_SLOTS: u32 = 128;
 
-/// The first pods of a node take the exclusive lock one after the other, and after a reboot there
-/// are hundreds.
+/// This is generous because a node's first pods take the exclusive lock one after another, and
+/// after a reboot there can be hundreds of them.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Released when dropped.
@@ -42,7 +43,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Prevents other calls from taking the exclusive lock of the host.
+    /// Takes the host lock in shared mode.
     ///
     /// # Errors
     /// Code 11 if the lock is not available within a minute.
@@ -50,10 +51,10 @@ impl Lock {
         Self::acquire(HOST_FILE, LockMode::Shared)
     }
 
-    /// Prevents other calls from locking this file of the directory.
+    /// Takes an exclusive lock on the named file in the lock directory.
     ///
     /// # Errors
-    /// As for [`Lock::host_shared`].
+    /// Same as [`Lock::host_shared`].
     pub fn exclusive(file: &str) -> Result<Self> {
         Self::acquire(file, LockMode::Exclusive)
     }
@@ -63,19 +64,19 @@ impl Lock {
         self.file
     }
 
-    /// Prevents other calls from taking the lock of the host at all.
+    /// Takes the host lock exclusively.
     ///
     /// # Errors
-    /// As for [`Lock::host_shared`].
+    /// Same as [`Lock::host_shared`].
     pub fn host_exclusive() -> Result<Self> {
         Self::exclusive(HOST_FILE)
     }
 
-    /// Prevents concurrent changes in the network namespace of the attachment's container. Some
-    /// containers share a lock, which bounds the number of files.
+    /// Serializes changes to the network namespace of the attachment's container. Containers are
+    /// hashed onto a fixed set of locks, which bounds the number of files.
     ///
     /// # Errors
-    /// As for [`Lock::host_shared`].
+    /// Same as [`Lock::host_shared`].
     pub fn container(attachment: &Attachment) -> Result<Self> {
         // One hexadecimal digit of the hash gives 16 files.
         let file = format!(
@@ -85,7 +86,7 @@ impl Lock {
         Self::exclusive(&file)
     }
 
-    /// Opens a file of the directory, and waits for its lock.
+    /// Opens a file in the lock directory and waits for its lock.
     fn acquire(file: &str, mode: LockMode) -> Result<Self> {
         let path = Path::new(DIRECTORY).join(file);
         match open(&path).and_then(|file| files::lock(file, mode, LOCK_TIMEOUT, || None)) {
@@ -103,9 +104,9 @@ impl Lock {
     }
 }
 
-/// Takes one of a limited number of locks, which is released when the file and its duplicates in
-/// other processes are closed. `None` if all are taken. `first` is the number of the one to try
-/// first. A lock that cannot be opened counts as taken: the caller works without one.
+/// Takes one of a fixed number of slot locks, starting the search at slot `first`. The lock is held
+/// until the file is closed in every process that shares it. Returns `None` if all slots are taken.
+/// A slot that cannot be opened counts as taken, since the caller can do without one.
 pub fn deletion_slot(first: u32) -> Option<File> {
     (0..DELETION_SLOTS).find_map(|offset| {
         let number = first.wrapping_add(offset) % DELETION_SLOTS;
@@ -114,18 +115,18 @@ pub fn deletion_slot(first: u32) -> Option<File> {
     })
 }
 
-/// Opens a file of the directory for reading and writing, and creates it if it is missing.
+/// Opens a file in the lock directory for reading and writing, creating it if necessary.
 pub fn open_file(name: &str) -> io::Result<File> {
     open(&Path::new(DIRECTORY).join(name))
 }
 
-/// Removes a file of the directory.
+/// Removes a file from the lock directory.
 pub fn remove_file(name: &str) -> io::Result<()> {
     files::remove(&Path::new(DIRECTORY).join(name))
 }
 
-/// Opens a lock file. Creates the directory only if it is missing, which is the case once after
-/// each boot.
+/// Opens a lock file. Creates the directory only if it turns out to be missing, which happens once
+/// per boot.
 fn open(path: &Path) -> io::Result<File> {
     match files::open_lock(path, FILE_MODE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -136,7 +137,7 @@ fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Creates the directory, unless it exists.
+/// Creates the lock directory if it doesn't exist.
 pub fn create_directory() -> io::Result<()> {
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(DIRECTORY_MODE);

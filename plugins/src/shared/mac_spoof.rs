@@ -28,7 +28,7 @@ const MAPS: VerdictMaps = VerdictMaps {
         key: Type::InterfaceName,
         rule: Expr::input_interface_vmap,
     }],
-    // A port's chain has the name of the port, which begins like that.
+    // A port's chain is named after the port, and port names start with this prefix.
     chain_prefix: "veth",
     rules_per_chain: Some(2),
 };
@@ -38,7 +38,7 @@ pub fn add(nft: &mut Handle, call: &Call, mac: Mac) -> Result<()> {
     MAPS.add(nft, call, &[entry(call, mac)])
 }
 
-/// Describes what [`add`] adds.
+/// Adds the objects that [`add`] would write to `contents`, for a repair.
 pub fn describe(contents: &mut Contents, call: &Call, mac: Mac) {
     MAPS.describe(contents, call, &[entry(call, mac)]);
 }
@@ -62,7 +62,7 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     MAPS.remove(nft, call, Some(&[(PORTS, key)]))
 }
 
-/// Deletes the rules of removed attachments to the call's network.
+/// Deletes the rules of the network's stale attachments.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     MAPS.gc(nft, call)
 }

@@ -1,9 +1,9 @@
 //! `ipMasq`: packets that a pod sends outside its own subnet get the host's address as their
 //! source.
 //!
-//! The base chain of `inet heddle_cni` looks up the source address in `masq4` or `masq6`. The
-//! element of a pod jumps to the chain of its network and subnet, which excludes the subnet itself,
-//! multicast, broadcast and link-local destinations, and masquerades all other packets.
+//! The base chain in `inet heddle_cni` looks up the source address in `masq4` or `masq6`. A pod's
+//! element jumps to the chain for its network and subnet. That chain masquerades everything except
+//! packets to the subnet itself and to multicast, broadcast and link-local destinations.
 
 mod reference;
 
@@ -44,7 +44,7 @@ const MAPS: VerdictMaps = VerdictMaps {
     rules_per_chain: Some(3),
 };
 
-/// Masquerades packets from `addresses`. The prefix length of each address is that of its subnet.
+/// Masquerades packets from `addresses`. Each address must carry its subnet's prefix length.
 ///
 /// # Errors
 /// Code 4 if another existing pod has one of the addresses.
@@ -52,7 +52,7 @@ pub fn add(nft: &mut Handle, call: &Call, addresses: &[IpNetwork]) -> Result<()>
     MAPS.add(nft, call, &entries(call, addresses))
 }
 
-/// Describes what [`add`] adds.
+/// Adds the objects that [`add`] would write to `contents`, for a repair.
 pub fn describe(contents: &mut Contents, call: &Call, addresses: &[IpNetwork]) {
     MAPS.describe(contents, call, &entries(call, addresses));
 }
@@ -64,10 +64,10 @@ fn entries(call: &Call, addresses: &[IpNetwork]) -> Vec<JumpEntry> {
         .collect()
 }
 
-/// Removes the masquerading of the attachment, whether or not `ipMasq` is still configured,
-/// including the rules that the reference plugin created.
+/// Removes the attachment's masquerading rules, including any that the reference plugin created,
+/// whether or not `ipMasq` is still configured.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
-    // Without `prevResult`, there are no keys, and all elements are searched for the attachment's.
+    // Without `prevResult` we don't know the keys, so all elements are searched by owner.
     let previous = call.conf.prev_result.as_ref();
     let keys: Option<Vec<_>> =
         previous.map(|result| result.ips.iter().map(|ip| key(ip.address)).collect());
@@ -77,7 +77,7 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     failures.into_result()
 }
 
-/// Removes the masquerading of the network's attachments that are no longer valid.
+/// Removes the masquerading rules of the network's stale attachments.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     let mut failures = Failures::default();
     failures.record(MAPS.gc(nft, call));
@@ -87,7 +87,8 @@ pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     failures.into_result()
 }
 
-/// Checks that packets from all `addresses` are masqueraded, by the rules of the pod's `creator`.
+/// Checks that packets from all `addresses` are masqueraded. `creator` determines whose rules to
+/// look for.
 ///
 /// # Errors
 /// Code 999 for the first address that is not.
@@ -113,14 +114,14 @@ fn check_element(nft: &mut Handle, call: &Call, address: IpNetwork) -> Result<()
     )))
 }
 
-/// The map and the key for an address of the pod.
+/// The map and key for one of the pod's addresses.
 fn key(address: IpNetwork) -> (&'static str, Key) {
     let map = if address.is_ipv4() { IPV4 } else { IPV6 };
     (map, Key::from(address.ip()))
 }
 
-/// The element for one address of a pod, with the chain that all pods of its network and subnet
-/// share.
+/// The element for one of a pod's addresses, along with the chain shared by all pods in the same
+/// network and subnet.
 fn entry(network: &str, address: IpNetwork) -> JumpEntry {
     let subnet = subnet::of(address);
     let (map, key) = key(address);

@@ -1,4 +1,4 @@
-//! Reports a new pod to the daemon, which returns when the NetworkPolicies for it are in force
+//! Reports a new pod to the daemon, which replies once the pod's NetworkPolicies are applied
 //! (configuration key `policySocket`).
 
 use std::path::Path;
@@ -12,21 +12,21 @@ use serde_json::json;
 /// The `CNI_ARGS` that identify a pod in Kubernetes.
 const IDENTITY: [&str; 3] = ["K8S_POD_UID", "K8S_POD_NAMESPACE", "K8S_POD_NAME"];
 
-/// Whether the bridge must not forward frames between the ports of pods, because netfilter would
-/// not see them. If netfilter sees them, isolated ports would drop packets to Services
-/// (`overlay-daemon/src/policy/ports.rs`).
+/// Whether pod ports must be isolated from each other, because netfilter would not see the frames
+/// bridged between them. If netfilter does see bridged frames, isolation must stay off, or it would
+/// drop packets to Services (`overlay-daemon/src/policy/ports.rs`).
 pub fn needs_isolated_port() -> bool {
-    // The sysctl is missing without `br_netfilter`. After any other error too, isolation is the
-    // safe choice.
+    // The sysctl is missing without `br_netfilter`. Isolation is also the safe choice after any
+    // other error.
     let value = sysctl::get("net/bridge/bridge-nf-call-iptables");
     !value.is_ok_and(|value| value == "1")
 }
 
-/// Sends the addresses of the pod to the daemon and waits until its policies are in force.
+/// Sends the pod's addresses to the daemon and waits until its policies are applied.
 ///
 /// # Errors
-/// Code 11 if the daemon stays away for [`POD_PATIENCE`], or if the policies are not in force
-/// within that time: the runtime tries again.
+/// Code 11, so that the runtime retries, if the daemon is unreachable for [`POD_PATIENCE`] or
+/// doesn't apply the policies within that time.
 pub fn await_policies(socket: &Path, call: &Call, addresses: &[IpNetwork]) -> Result<()> {
     // Without Kubernetes, the arguments can contain anything. If they cannot be parsed, the pod has
     // no identity.

@@ -13,7 +13,7 @@ use crate::shared::ipam::{self, Ipam};
 use crate::shared::undo::Undo;
 use crate::shared::{link_removal, links, pod_netns};
 
-/// Prefix of the alternative names by which `host-device` identifies a device's attachment.
+/// Prefix of the alternative names that `host-device` uses to identify a device's attachment.
 pub const MARK_PREFIX: &str = "heddle-";
 
 /// The steps of an ADD that creates such an interface, in this order: [`open`](Self::open),
@@ -31,7 +31,7 @@ pub struct PodLinkBuilder<'a> {
 /// The network namespace in which a link is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkNetns {
-    /// The host's namespace, because the parent link is there. The link is moved to the pod.
+    /// The host's namespace, where the parent link is. The new link is then moved to the pod.
     Host,
     Pod,
 }
@@ -57,7 +57,7 @@ impl<'a> PodLinkBuilder<'a> {
     /// Checks that the pod has no interface of this name yet.
     ///
     /// # Errors
-    /// Code 4 if it has.
+    /// Code 4 if the name is taken.
     pub fn require_unused_name(&mut self) -> Result<()> {
         let name = &self.call.attachment.ifname;
         match self.pod.link(name).map_err(kernel)? {
@@ -89,8 +89,8 @@ impl<'a> PodLinkBuilder<'a> {
                 self.pod
                     .execute(vec![request(new), link::set_alias_by_name(name, &mark)])
             }
-            // The host may have a link of the final name itself, so the link is renamed after the
-            // move.
+            // The host may have its own link with the final name, so use a temporary name and
+            // rename the link after the move.
             LinkNetns::Host => {
                 let new = NewLink {
                     name: &temporary_name,
@@ -103,7 +103,7 @@ impl<'a> PodLinkBuilder<'a> {
         match result {
             Err(error) if error.is_already_exists() => {
                 self.require_unused_name()?;
-                // The name is free, so the conflict is one of VLANs (`vlan_check_real_dev`,
+                // The name is free, so it must be the VLAN ID that is taken (`vlan_check_real_dev`,
                 // net/8021q/vlan.c).
                 return Err(Error::invalid_config(format!(
                     "{error}: each VLAN of a parent link can have only one link, which another pod or the host uses: choose another \"vlanId\" or \"master\", or connect the pods by a bridge"
@@ -112,13 +112,14 @@ impl<'a> PodLinkBuilder<'a> {
             Err(error) if error.is_unknown_link_kind() => {
                 return Err(unsupported_kind(kind, Code::Internal));
             }
-            // `is_busy` also covers errors without an errno, which are not a refusal of the kernel.
+            // Require an errno, because `is_busy` also covers errors that didn't come from the
+            // kernel.
             Err(error) if error.errno().is_some() && error.is_busy() => {
                 return Err(Error::invalid_config(format!(
                     "{error}: the parent link is a port of a bridge or bond, or is used exclusively by another link: choose another \"master\""
                 )));
             }
-            // The link may exist although a later request of the batch has failed.
+            // The link may have been created even though a later request in the batch failed.
             Err(error) => {
                 undo.push("the pod's link", move || delete(call, kind));
                 return Err(kernel(error));
@@ -133,8 +134,8 @@ impl<'a> PodLinkBuilder<'a> {
         Ok(())
     }
 
-    /// Marks a link that was created in the pod by other means, and deletes it if the ADD fails.
-    /// Returns its index.
+    /// Marks a link that was created in the pod by other means, and arranges for it to be deleted
+    /// if ADD fails. Returns its index.
     pub fn adopt_link(&mut self, kind: &'static str, undo: &mut Undo<'a>) -> Result<u32> {
         let call = self.call;
         undo.push("the pod's link", move || delete(call, kind));
@@ -146,11 +147,11 @@ impl<'a> PodLinkBuilder<'a> {
 
     /// Allocates the addresses; returns an empty result if the network has no IPAM plugin.
     ///
-    /// The link is still down, because the kernel announces only the addresses that it has when it
-    /// comes up. `dhcp` brings it up itself.
+    /// The link is still down at this point, because the kernel announces only the addresses that a
+    /// link has when it comes up. `dhcp` brings the link up itself.
     ///
     /// # Errors
-    /// As for [`Ipam::allocate`].
+    /// Same as [`Ipam::allocate`].
     pub fn allocate(&self, undo: &mut Undo<'a>) -> Result<AddResult> {
         match &self.ipam {
             // The link is the only entry of the result's `interfaces`, and so has index 0.
@@ -177,7 +178,7 @@ impl<'a> PodLinkBuilder<'a> {
                 announce: true,
                 mac: None,
             };
-            // There is no host end that the last argument would have to connect.
+            // There is no host end, so the `connect` callback has nothing to do.
             interface.configure(&mut self.pod, &result, || Ok(()))?;
         }
         let link = links::require(&mut self.pod, name)?;
@@ -193,7 +194,8 @@ impl<'a> PodLinkBuilder<'a> {
     }
 }
 
-/// DEL of a plugin that creates links of this kind: deletes the link and releases the addresses.
+/// Handles DEL for a plugin that creates links of this kind: deletes the link and releases the
+/// addresses.
 ///
 /// # Errors
 /// Everything that could not be removed. Missing objects are not an error.
@@ -201,15 +203,15 @@ pub fn del(call: &Call, kind: &str) -> Result<()> {
     ipam::del_with(call, || delete(call, kind))
 }
 
-/// Whether `host-device` has moved the link to the pod, and has to return it.
+/// Whether `host-device` moved the link into the pod, and so has to move it back.
 fn is_host_device(link: &Link) -> bool {
     let mut names = link.alternative_names.iter();
     names.any(|name| name.starts_with(MARK_PREFIX))
 }
 
-/// Deletes the pod's link if it has the attachment's mark, also if the network was renamed since
-/// ADD. A link without a mark is deleted if it is of this kind: the reference plugins set none, and
-/// the workload may have changed the alias.
+/// Deletes the pod's link if it carries the attachment's mark, even if the network was renamed
+/// since ADD. An unmarked link is deleted if it is of this kind, because the reference plugins set
+/// no mark and the workload may have changed the alias.
 fn delete(call: &Call, kind: &str) -> Result<()> {
     let Some(netns) = pod_netns::open_if_exists(call)? else {
         return Ok(());
@@ -261,8 +263,8 @@ fn mark(call: &Call) -> String {
     identity::label(&call.conf.name, &call.attachment, identity::ALIAS_MAX)
 }
 
-/// The link's name until it is in the pod's namespace. It is `temp` with the hash of the attachment
-/// that a veth host end has after `veth`.
+/// The link's name until it has moved into the pod: the attachment's host link name, with `temp` in
+/// place of `veth`.
 fn temporary_name(call: &Call) -> String {
     identity::host_link_name(&call.attachment).replacen("veth", "temp", 1)
 }

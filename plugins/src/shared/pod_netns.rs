@@ -11,7 +11,7 @@ use crate::shared::error::kernel;
 ///
 /// # Errors
 /// Code 4 if `CNI_NETNS` is missing. Code 8 if it is not a network namespace, or if it is the
-/// plugin's own one and `CNI_NETNS_OVERRIDE` is not set.
+/// plugin's own namespace and `CNI_NETNS_OVERRIDE` is not set.
 pub fn open(call: &Call) -> Result<Netns> {
     let path = path(call)?;
     let netns = Netns::open(path).map_err(|error| {
@@ -20,7 +20,7 @@ pub fn open(call: &Call) -> Result<Netns> {
             format!("CNI_NETNS {}: {error}", path.display()),
         )
     })?;
-    // For the other commands, the cni crate has checked this before it called the plugin.
+    // For the other commands, the `cni` crate checks this before calling the plugin.
     if call.command == Command::Check && !call.netns_override && is_own(&netns)? {
         return Err(Error::new(
             Code::InvalidNetns,

@@ -1,12 +1,13 @@
-//! The record of each ADD that has written rules, from which [`crate::repair`] computes them again.
-//! Records end with the boot, as the rules do.
+//! Records each ADD that writes rules, so that [`crate::repair`] can reconstruct them. Like the
+//! rules, records don't survive a reboot.
 //!
-//! ADD saves the record before it writes the rules, and DEL removes it first. Only the guards that
-//! precede an external IPAM plugin have no record yet; a repair keeps them by the pod's link.
+//! ADD saves the record before writing the rules, and DEL removes it before deleting them. The only
+//! rules without a record are the provisional guards added before an external IPAM plugin runs. A
+//! repair keeps those as long as the pod's link exists.
 //!
-//! The file name is the attachment's label with `:` for `/`, a dot, and the [`RulePlugin`]. The
-//! content is a JSON object with `containerId`, `ifname`, `netns`, `args` (`CNI_ARGS`), `conf` (the
-//! plugin's configuration) and `result` (in version 1.1.0 of CNI).
+//! The file name is the attachment's label with each `/` replaced by `:`, followed by a dot and the
+//! [`RulePlugin`]. The content is a JSON object with `containerId`, `ifname`, `netns`, `args`
+//! (`CNI_ARGS`), `conf` (the plugin's configuration) and `result` (in CNI 1.1.0 format).
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind, Write};
@@ -31,7 +32,8 @@ const DIRECTORY: &str = "/run/heddle-cni/rules";
 /// See [`needs_repair`].
 static NEEDS_REPAIR: AtomicBool = AtomicBool::new(false);
 
-/// The command that runs a repair, for messages. The plugins' directory is not on the PATH.
+/// The repair command to suggest in messages. It includes the full path, because the plugin
+/// directory is not on the PATH.
 pub fn repair_command() -> String {
     let plugin = std::env::current_exe().unwrap_or_default();
     format!("{} repair", plugin.with_file_name("heddle-cni").display())
@@ -62,12 +64,12 @@ impl RulePlugin {
 
 #[derive(Debug)]
 pub struct AddRecord {
-    /// The label of the attachment.
+    /// The attachment's label.
     pub owner: String,
     pub kind: RulePlugin,
 }
 
-/// The file of a record. The struct borrows the values, because each ADD writes it.
+/// The content of a record file. Borrows its values to avoid copying them on every ADD.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Content<'a> {
@@ -113,9 +115,10 @@ fn write(path: &Path, call: &Call, result: &AddResult) -> io::Result<()> {
     file.write_all(&serde_json::to_vec(&content)?)
 }
 
-/// Creates the directory, which is below `/run`. Of concurrent calls, only one does.
+/// Creates the records directory under `/run`. If several calls race, only one creates it.
 fn create_directory() -> io::Result<()> {
-    // No ADD of this boot writes rules before the directory exists.
+    // Look first: no ADD writes rules before the directory exists, so any table we find now is left
+    // over from earlier.
     let has_tables = may_have_tables();
     lock::create_directory()?;
     match DirBuilder::new().mode(0o700).create(DIRECTORY) {
@@ -126,13 +129,14 @@ fn create_directory() -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a table of the plugins exists; true if the kernel does not tell.
+/// Whether any of the plugins' tables exists. Assumes so if the query fails.
 fn may_have_tables() -> bool {
     let tables = nft::Handle::new().and_then(|mut nft| nft.tables_among(&[TABLE, BRIDGE_TABLE]));
     !tables.is_ok_and(|tables| tables.is_empty())
 }
 
-/// Whether the runtime's cache has a pod that still runs. A repair restores its rules from there.
+/// Whether the runtime's cache lists a pod that is still running, whose rules a repair can restore
+/// from that cache.
 fn has_cached_pods() -> bool {
     let calls = cached_calls(Path::new(CACHE_DIR));
     let is_running = |links: HostLinks| {
@@ -143,8 +147,8 @@ fn has_cached_pods() -> bool {
     !calls.is_empty() && HostLinks::read().is_ok_and(is_running)
 }
 
-/// Whether this process has saved the first record since the boot, and has found tables or pods
-/// from before it.
+/// Whether this process saved the first record since boot, and found tables or pods that predate
+/// it.
 pub fn needs_repair() -> bool {
     NEEDS_REPAIR.load(Ordering::Relaxed)
 }
@@ -162,7 +166,7 @@ pub fn remove(call: &Call, kind: RulePlugin) -> Result<()> {
     remove_file(&path(&owner_comment(call), kind))
 }
 
-/// Removes the records of the network's attachments that are no longer valid.
+/// Removes the records of the network's stale attachments.
 ///
 /// # Errors
 /// Code 5 if one cannot be removed.
@@ -181,8 +185,8 @@ pub fn gc(call: &Call, kind: RulePlugin) -> Result<()> {
 
 fn remove_file(path: &Path) -> Result<()> {
     match files::remove(path) {
-        // A read-only file system returns its error also for a missing file, so an error counts
-        // only if the file remains.
+        // A read-only file system reports an error even for a missing file, so fail only if the
+        // file is still there.
         Err(error) if path.exists() => Err(io_error("remove", path, &error)),
         _ => Ok(()),
     }
@@ -217,7 +221,7 @@ fn read_directory() -> io::Result<Vec<AddRecord>> {
     };
     let mut records = Vec::new();
     for entry in entries {
-        // A file with another name is no record.
+        // Ignore files whose names don't match the record format.
         records.extend(parse(entry?));
     }
     records.sort_by(|one, other| one.owner.cmp(&other.owner));
@@ -225,7 +229,8 @@ fn read_directory() -> io::Result<Vec<AddRecord>> {
 }
 
 impl AddRecord {
-    /// The recorded call. `None` while ADD writes the file, and after DEL.
+    /// Reads the recorded call. Returns `None` if ADD is still writing the file or DEL has removed
+    /// it.
     ///
     /// # Errors
     /// If the file cannot be read, or is invalid.
@@ -252,8 +257,8 @@ impl AddRecord {
         Ok(Some(call))
     }
 
-    /// Whether the pod had a veth pair of ours, which `links` lack. An unreadable record proves
-    /// nothing.
+    /// Whether we created a veth pair for the pod and it is missing from `links`. Returns false if
+    /// the record is unreadable.
     pub fn has_lost_its_link(&self, links: &HostLinks) -> bool {
         if links.has_attachment(&self.owner) {
             return false;
@@ -261,8 +266,8 @@ impl AddRecord {
         matches!(self.read(), Ok(Some(call)) if has_own_veth(&call) && !links.has_all_of(&call))
     }
 
-    /// Whether the pod has ended without DEL. With another program's link, only the loss of its
-    /// namespace proves that, which the daemon cannot see from its container.
+    /// Whether the pod went away without a DEL. If another program created its link, the only proof
+    /// is that its namespace is gone, which the daemon cannot see from inside its container.
     pub fn has_vanished(&self, links: &HostLinks) -> bool {
         if links.has_attachment(&self.owner) {
             return false;
@@ -284,9 +289,9 @@ impl AddRecord {
     }
 }
 
-/// Whether the attachment with this label may exist: it has a current record, or a host link. An
-/// attachment of a release without records that has another program's link is known only to the
-/// runtime, so its cache is the last resort.
+/// Whether the attachment with this label may still exist, judging by its record or its host link.
+/// As a last resort we check the runtime's cache: only the runtime knows about an attachment that
+/// predates records and uses another program's link.
 pub fn is_known(label: &str) -> Result<bool> {
     let record = |kind| AddRecord {
         owner: label.to_owned(),
@@ -309,8 +314,8 @@ pub fn is_known(label: &str) -> Result<bool> {
         .any(|call| owner_comment(call) == label && links.has_all_of(call)))
 }
 
-/// The file of a record. The name can be converted back, because no part of a label contains a
-/// colon.
+/// The path of a record file. The label can be recovered from the name, because labels never
+/// contain colons.
 fn path(owner: &str, kind: RulePlugin) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{}.{}", owner.replace('/', ":"), kind.name()))
 }

@@ -1,6 +1,6 @@
-//! Removal of what the reference plugins (github.com/containernetworking/plugins) left behind for a
-//! pod that they attached. Each plugin's own part is in its `reference.rs`; this file contains what
-//! they share.
+//! Shared helpers for cleaning up after pods that the reference plugins
+//! (github.com/containernetworking/plugins) attached. The plugin-specific parts are in each
+//! plugin's `reference.rs`.
 
 use std::net::IpAddr;
 
@@ -25,8 +25,9 @@ pub const fn tables(name: &'static str) -> [Table; 2] {
     ]
 }
 
-/// The name of a chain or link of the reference plugins: `prefix` and the first `digits` hex digits
-/// of a hash of network and container id (`MustFormatHashWithPrefix` in pkg/utils/utils.go).
+/// The name that the reference plugins give a chain or link: `prefix`, then the first `digits` hex
+/// digits of a hash of the network and container id (`MustFormatHashWithPrefix` in
+/// pkg/utils/utils.go).
 pub fn object_name(prefix: &str, digits: usize, network: &str, attachment: &Attachment) -> String {
     let input = format!("{network}{}", attachment.container_id);
     format!("{prefix}{}", sha512_hex(&input, digits))
@@ -46,14 +47,14 @@ pub fn sha512_hex(text: &str, digits: usize) -> String {
     hash
 }
 
-/// The pod's addresses according to `prevResult`, as nftables rules contain them; empty without
+/// The pod's addresses from `prevResult`, as the raw bytes found in nftables rules. Empty without
 /// `prevResult`.
 pub fn pod_addresses(call: &Call) -> Vec<Vec<u8>> {
     let ips = call.conf.prev_result.iter().flat_map(|result| &result.ips);
     ips.map(|ip| octets(ip.address.ip())).collect()
 }
 
-/// An address as nftables rules contain it.
+/// An address as the raw bytes found in nftables rules.
 pub fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),

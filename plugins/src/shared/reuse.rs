@@ -1,7 +1,7 @@
-//! An address that had another pod starts clean: the new pod inherits no rules, no conntrack
-//! entries, and not the MAC that its neighbours know.
+//! Gives a reused address a clean start: the new pod inherits no rules, no conntrack entries and no
+//! stale MAC in its neighbours' caches.
 //!
-//! ADD does all of it, because the DEL of the previous pod may not have run.
+//! All of this happens in ADD, because the previous pod's DEL may never have run.
 
 mod address_flags;
 mod clean_addresses;

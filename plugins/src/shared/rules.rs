@@ -1,10 +1,9 @@
-//! nftables rules of attachments, selected by verdict maps.
+//! Per-attachment nftables rules, dispatched through verdict maps.
 //!
-//! A base chain looks up each packet in verdict maps. The element of an attachment jumps to a chain
-//! with the rules, which all attachments with the same rules share, and has the attachment's label
-//! as its comment. The number of rules that a packet passes therefore does not depend on the number
-//! of pods. A chain is removed with the last element that jumps to it, and the table with its last
-//! chain.
+//! A base chain looks up each packet in verdict maps. An attachment's element carries its label as
+//! a comment, and jumps to a chain shared by all attachments that need the same rules. The number
+//! of rules that a packet traverses is therefore independent of the number of pods. A chain is
+//! removed along with the last element that jumps to it, and the table along with its last chain.
 
 mod removal;
 
@@ -16,7 +15,7 @@ use crate::shared::error::kernel;
 pub use crate::shared::shared_table::owner_comment;
 use crate::shared::stale;
 
-/// How many times an ADD removes elements of deleted attachments that have the same key.
+/// How many times ADD tries to replace conflicting elements left by deleted attachments.
 const MAX_REPLACEMENTS: usize = 20;
 
 /// A base chain with its verdict maps, and the chains to which their elements jump.
@@ -25,16 +24,16 @@ pub struct VerdictMaps {
     pub table: Table,
     pub base_chain: &'static str,
     pub hook: Hook,
-    /// Rules of the base chain before the lookups.
+    /// Rules that go before the lookups in the base chain.
     pub first_rules: &'static [fn() -> Expr],
     /// Sets that rules refer to.
     pub sets: &'static [Set],
     /// The maps, in the order of the lookups.
     pub maps: &'static [Map],
-    /// Prefix of the names of the chains to which elements jump.
+    /// Name prefix of the chains that elements jump to.
     pub chain_prefix: &'static str,
-    /// Number of rules in each of these chains: a chain whose use count is not higher is unused.
-    /// `None` if it varies; the rules are then counted.
+    /// The number of rules in each of those chains, or `None` if it varies and has to be counted. A
+    /// chain is unused if its use count is no higher than this.
     pub rules_per_chain: Option<u32>,
 }
 
@@ -60,7 +59,7 @@ pub struct JumpEntry {
     pub map: &'static str,
     pub key: Key,
     pub chain: String,
-    /// Rules of the chain, which are the same for all entries with this chain.
+    /// The chain's rules. All entries that name the same chain must have the same rules.
     pub rules: Vec<Expr>,
 }
 
@@ -80,8 +79,8 @@ impl LazyHandle {
     }
 }
 
-/// Opens a netfilter socket. Use one for the whole call: the kernel closes such a socket under the
-/// lock that all transactions take, after a wait of several milliseconds.
+/// Opens a netfilter socket. Reuse it for the whole call: closing one takes several milliseconds,
+/// and involves the kernel lock that all transactions need.
 ///
 /// # Errors
 /// If the kernel does not support netfilter netlink.
@@ -94,8 +93,8 @@ pub fn open() -> Result<Handle> {
     })
 }
 
-/// As [`open`], for DEL and GC. `None` if the kernel does not support netfilter netlink, and so has
-/// no rules to remove.
+/// Like [`open`], for DEL and GC. Returns `None` if the kernel doesn't support netfilter netlink,
+/// in which case there are no rules to remove.
 pub fn open_if_supported() -> Result<Option<Handle>> {
     match Handle::of_plugin() {
         Err(error) if error.is_unsupported() => Ok(None),
@@ -145,8 +144,8 @@ impl VerdictMaps {
         }
     }
 
-    /// Adds what `add` would write to the `contents` that a table should have, for a repair. Does
-    /// nothing for the contents of another table.
+    /// Adds the objects that `add` would write to a table's desired `contents`, for a repair. Does
+    /// nothing if `contents` is for a different table.
     pub fn describe(&self, contents: &mut Contents, call: &Call, entries: &[JumpEntry]) {
         if contents.table() != self.table {
             return;
@@ -159,8 +158,8 @@ impl VerdictMaps {
         }
     }
 
-    /// Removes the elements of the attachment. `keys` are the maps and keys that it can have; with
-    /// `None` all elements are searched. It is not an error if the attachment has no elements.
+    /// Removes the attachment's elements, if any. `keys` lists the maps and keys to look at; `None`
+    /// searches all elements.
     pub fn remove(
         &self,
         nft: &mut Handle,
@@ -178,7 +177,7 @@ impl VerdictMaps {
         })
     }
 
-    /// Removes the elements of the network's attachments that are no longer valid.
+    /// Removes the elements of the network's stale attachments.
     pub fn gc(&self, nft: &mut Handle, call: &Call) -> Result<()> {
         let is_stale = stale::mark_filter(call, identity::COMMENT_MAX);
         self.remove_elements(nft, |nft| {
@@ -202,8 +201,8 @@ impl VerdictMaps {
         Ok(found.is_some_and(|element| element.comment == Some(owner)))
     }
 
-    /// Adds the chains of `entries` that do not exist to the transaction, and the base chain with
-    /// its maps if that is missing too.
+    /// Adds any missing chains for `entries` to the transaction, along with the base chain and its
+    /// maps if those are missing too.
     fn create_missing_chains(
         &self,
         nft: &mut Handle,
@@ -213,8 +212,8 @@ impl VerdictMaps {
         if missing_chains(nft, self.table, entries)?.is_empty() {
             return Ok(());
         }
-        // The chains are read again after the generation. Otherwise two calls could both add the
-        // rules of a new chain.
+        // Look up the chains again after reading the generation. Otherwise two calls could both add
+        // a new chain's rules.
         transaction.require_generation(nft.generation()?);
         let missing = missing_chains(nft, self.table, entries)?;
         if nft.chain(self.table, self.base_chain)?.is_none() {
@@ -245,9 +244,9 @@ impl VerdictMaps {
         }
     }
 
-    /// Removes elements with the keys of `entries` that belong to `owner` or to attachments that no
-    /// longer exist. Fails with code 4, without a change, if another existing attachment has one of
-    /// the keys.
+    /// Removes elements that conflict with `entries`, provided they belong to `owner` or to
+    /// attachments that no longer exist. Fails with code 4, changing nothing, if another live
+    /// attachment has one of the keys.
     fn remove_replaceable(
         &self,
         nft: &mut Handle,
@@ -272,8 +271,7 @@ impl VerdictMaps {
         }
         self.remove_elements(nft, |nft| {
             let mut elements = self.find(nft, &keys)?;
-            // A concurrent call may have replaced an element since it was examined, and that one
-            // stays.
+            // Leave an element alone if a concurrent call has replaced it since we examined it.
             elements.retain(|element| conflicts.contains(element));
             Ok(elements)
         })
@@ -304,7 +302,7 @@ impl VerdictMaps {
     }
 }
 
-/// The first entry for each chain that does not exist.
+/// Returns one entry for each chain that doesn't exist yet.
 fn missing_chains<'a>(
     nft: &mut Handle,
     table: Table,
@@ -337,8 +335,8 @@ impl JumpEntry {
     }
 }
 
-/// Whether the attachment that a comment names still has its host link. `true` if the comment
-/// contains only a hash of the container id, from which the name of the link cannot be derived.
+/// Whether the attachment with this label still has its host link. Returns `true` if the label
+/// holds only a hash of the container id, since we can't derive the link's name from that.
 fn exists(label: &str) -> Result<bool> {
     let Some((network, attachment)) = identity::parse_label(label) else {
         return Ok(true);

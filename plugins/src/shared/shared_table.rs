@@ -1,5 +1,5 @@
-//! The nftables table that several features share: each feature deletes its own part, the last one
-//! the table.
+//! The nftables table that several features share. Each feature deletes its own part, and the last
+//! one deletes the table.
 
 use cni::{Call, identity};
 use netlink::nft::{ChainInfo, Family, Table, Transaction};
@@ -54,9 +54,9 @@ impl TablePart<'_> {
             transaction.delete_table();
             return;
         }
-        // The kernel refuses to delete an object in use, so users are deleted before what they use:
-        // fixed chains, their sets and maps, the chains that map elements jump to, and the sets of
-        // those chains.
+        // The kernel refuses to delete an object that is in use, so delete in dependency order: the
+        // fixed chains, their sets and maps, the chains that map elements jump to, and finally
+        // those chains' sets.
         for name in self.chains {
             if own.iter().any(|chain| chain.name == *name) {
                 transaction.delete_chain(name);

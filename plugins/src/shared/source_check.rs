@@ -1,15 +1,15 @@
-//! `sourceCheck`: drops frames from a pod whose source is not an address of the pod.
+//! `sourceCheck`: drops frames that a pod sends from an address that isn't its own.
 //!
-//! All pods share the rules in [`table`], and each one has elements in their sets. The cost of a
-//! packet does not depend on the number of pods. Frames are dropped before the bridge learns their
-//! MAC, so that a pod cannot fill its forwarding database. A pod can request other sources: see
-//! [`Exemption`].
+//! All pods share the rules in [`table`], and each pod has elements in the sets that those rules
+//! consult, so the per-packet cost is independent of the number of pods. Frames are dropped before
+//! the bridge learns their MAC, which keeps a pod from filling the bridge's forwarding database. A
+//! pod can ask to use additional sources; see [`Exemption`].
 //!
 //! A new interface sends about five IPv6 frames for duplicate address detection and MLD snooping,
-//! and the bridge copies each of them to all ports. These frames are dropped for quiet ports.
+//! and the bridge floods each one to all ports. On *quiet* ports, these frames are dropped.
 //!
-//! A *note* is stored with a port's element, and has what DEL needs to compute the keys of the
-//! others.
+//! A *note* stored with a port's element holds what DEL needs to compute the keys of the port's
+//! other elements.
 
 mod exemption;
 mod note;
@@ -60,12 +60,13 @@ pub struct PodSources<'a> {
 pub struct PortOptions {
     /// Drop the frames for duplicate address detection and MLD snooping.
     pub is_quiet: bool,
-    /// Drop link-local addresses that are not derived from the MAC, because a router has such an
-    /// address.
+    /// Drop link-local sources that are not derived from the port's MAC, because a router may be
+    /// using such an address.
     pub is_strict: bool,
 }
 
-/// Drops frames from the attachment's port with other sources.
+/// Adds the source check, which drops frames from the attachment's port unless they come from
+/// `sources`.
 pub fn add(
     nft: &mut Handle,
     call: &Call,
@@ -74,12 +75,13 @@ pub fn add(
     enforcement: Enforcement,
 ) -> Result<()> {
     if sources.exemption.is_unchecked {
-        // An attachment of the same name that was not deleted may have left elements.
+        // An earlier attachment with the same name may have missed its DEL and left elements
+        // behind.
         return remove(nft, call);
     }
     let objects = PortObjects::new(call, sources, options);
     match objects.commit(nft) {
-        // The elements are those of an attachment of the same name that was not deleted.
+        // The elements were left by an earlier attachment with the same name that missed its DEL.
         Err(error) if error.is_already_exists() => {
             remove(nft, call)?;
             objects.commit(nft).map_err(kernel)
@@ -91,7 +93,7 @@ pub fn add(
     }
 }
 
-/// Describes what [`add`] adds.
+/// Adds the objects that [`add`] would write to `contents`, for a repair.
 pub fn describe(contents: &mut Contents, call: &Call, sources: &PodSources, options: PortOptions) {
     if contents.table() != TABLE || sources.exemption.is_unchecked {
         return;
@@ -164,8 +166,8 @@ impl<'a> PortObjects<'a> {
     }
 }
 
-/// Whether the kernel is known to have no nftables for bridges. False if the probe fails, so that
-/// the caller reports its own error. The probe waits for an RCU grace period.
+/// Whether the kernel is known to lack nftables support for bridges. Returns false if the probe
+/// fails, so that the caller reports its original error. The probe waits for an RCU grace period.
 pub fn is_unavailable() -> bool {
     matches!(features::has_bridge_filter(), Ok(false))
 }
@@ -197,7 +199,7 @@ impl PodSources<'_> {
         macs
     }
 
-    /// The elements that ADD creates, except for that of the ranges: set and key.
+    /// The set and key of every element that ADD creates, except the one for ranges.
     fn all_keys(&self, port: &str, options: PortOptions) -> Vec<(&'static str, Key)> {
         let mut keys = self.keys(port);
         // The pod may advertise each of its IPv6 sources as the target of a neighbour
@@ -216,7 +218,7 @@ impl PodSources<'_> {
         keys
     }
 
-    /// The elements that the attachments of all releases have: set and key.
+    /// The set and key of the elements that every release creates for an attachment.
     fn keys(&self, port: &str) -> Vec<(&'static str, Key)> {
         let mut keys = vec![(PORTS, Key::interface(port))];
         let macs = self.macs();
@@ -239,7 +241,7 @@ fn link_local(mac: Mac) -> Ipv6Addr {
     Ipv6Addr::from((0xfe80 << 112) | u128::from(identifier))
 }
 
-/// Removes the elements of the attachment.
+/// Removes the attachment's elements.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let owner = rules::owner_comment(call);
     if nft.chain(TABLE, BASE_CHAIN).map_err(kernel)?.is_none() {
@@ -252,9 +254,9 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     remove_owned(nft, |label| label == owner)
 }
 
-/// Removes the elements that the attachment's [`Note`] names, or all objects if it is the last one.
-/// The cost does not depend on the number of pods. Returns false without a change if there is no
-/// note, if an element is missing, or after a conflict with another call.
+/// Removes the elements listed in the attachment's [`Note`], or all of the source check's objects
+/// if this is the last attachment. The cost is independent of the number of pods. Returns false,
+/// changing nothing, if there is no note, an element is missing, or another call conflicts.
 fn remove_noted(nft: &mut Handle, call: &Call, owner: &str) -> netlink::Result<bool> {
     let port = identity::host_link_name(&call.attachment);
     let port_key = Key::interface(&port);
@@ -264,8 +266,8 @@ fn remove_noted(nft: &mut Handle, call: &Call, owner: &str) -> netlink::Result<b
         return Ok(false);
     };
     let generation = nft.generation()?;
-    // The first message of a listing is enough to tell whether there is another port. Only closing
-    // its socket ends a listing early, so it gets one of its own.
+    // The first message of a dump is enough to see whether there is another port. The only way to
+    // abort a dump is to close its socket, so use a separate one.
     let some_ports = Handle::new()?.into_first_elements(TABLE, PORTS)?;
     let mut transaction = Transaction::new(TABLE);
     let is_last_port = matches!(&some_ports[..], [only] if only.key == port_key);
@@ -283,12 +285,13 @@ fn remove_noted(nft: &mut Handle, call: &Call, owner: &str) -> netlink::Result<b
     }
 }
 
-/// Removes the elements of removed attachments to the call's network.
+/// Removes the elements of the network's stale attachments.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     remove_owned(nft, stale::mark_filter(call, identity::COMMENT_MAX))
 }
 
-/// Removes elements and range chains by their owner, and all objects after the last one.
+/// Removes the elements and range chains whose owner satisfies `is_owned`. If no elements remain,
+/// removes the shared objects too.
 fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()> {
     nft.commit_with_retry(TABLE, |nft, transaction| {
         if nft.chain(TABLE, BASE_CHAIN)?.is_none() {
@@ -317,7 +320,7 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
         if !is_used {
             transaction.require_generation(generation);
             let mut chains = nft.chains(TABLE)?;
-            // The transaction deletes these chains already.
+            // The transaction already deletes these chains.
             chains.retain(|chain| !range_chains.contains(&chain.name));
             table::delete(transaction, &chains);
         }
@@ -326,7 +329,7 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
     .map_err(kernel)
 }
 
-/// Checks that the frames of the attachment's port are checked.
+/// Verifies that the source check applies to the attachment's port.
 ///
 /// # Errors
 /// Code 999 for the first missing element.
@@ -336,8 +339,8 @@ pub fn check(call: &Call, sources: &PodSources, enforcement: Enforcement) -> Res
     }
     let mut nft = rules::open()?;
     let port = identity::host_link_name(&call.attachment);
-    // An earlier release may have attached the pod, so only the elements of all releases are
-    // required.
+    // An earlier release may have attached the pod, so require only the elements that every release
+    // creates.
     let mut keys = sources.keys(&port);
     if !sources.exemption.ranges.is_empty() {
         keys.push((RANGES, Key::interface(&port)));
@@ -346,8 +349,8 @@ pub fn check(call: &Call, sources: &PodSources, enforcement: Enforcement) -> Res
         if nft.element(TABLE, set, &key).map_err(kernel)?.is_some() {
             continue;
         }
-        // ADD has skipped an optional check on such a kernel. The port's element is then the first
-        // one that is missing.
+        // ADD skips an optional check on a kernel that can't support it. In that case the port's
+        // element is the first one that we find missing.
         if enforcement == Enforcement::Optional && set == PORTS && is_unavailable() {
             return Ok(());
         }

@@ -1,14 +1,15 @@
-//! Detection of leftovers in GC: kernel objects that carry the mark of a removed attachment.
+//! Detects leftovers during GC: kernel objects marked with the label of a *stale* attachment, one
+//! that the runtime no longer lists as valid.
 //!
-//! Plugins get a GC only if the runtime has passed the list of valid attachments.
+//! GC reaches the plugins only if the runtime passed the list of valid attachments.
 
 use std::collections::HashSet;
 
 use cni::{Call, identity};
 
-/// Returns a predicate that is true for marks of attachments to the call's network that are not in
-/// `cni.dev/valid-attachments`. `max` is the size limit of the marks: [`identity::ALIAS_MAX`] or
-/// [`identity::COMMENT_MAX`].
+/// Returns a predicate that matches the marks of stale attachments: ones in the call's network that
+/// are missing from `cni.dev/valid-attachments`. `max` is the marks' length limit,
+/// [`identity::ALIAS_MAX`] or [`identity::COMMENT_MAX`].
 pub fn mark_filter(call: &Call, max: usize) -> impl Fn(&str) -> bool + use<> {
     let network = call.conf.name.clone();
     let valid: HashSet<String> = call

@@ -29,8 +29,8 @@ impl<'a> Undo<'a> {
         self.steps.push((what, Box::new(step)));
     }
 
-    /// Runs all steps, the last one first, and returns `cause` with the failures of undo steps in
-    /// its `details`.
+    /// Runs all steps in reverse order, and returns `cause` with any undo failures added to its
+    /// `details`.
     fn run(self, mut cause: Error) -> Error {
         for (what, step) in self.steps.into_iter().rev() {
             if let Err(error) = step() {

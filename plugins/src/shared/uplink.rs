@@ -1,4 +1,4 @@
-//! The uplink: the link of the host's default route.
+//! The uplink: the link that carries the host's default route.
 
 use cni::{AddResult, Result};
 use netlink::route::MAIN_TABLE;
@@ -30,7 +30,7 @@ pub fn link(handle: &mut Handle) -> Result<Option<Link>> {
     }
 }
 
-/// The MTU of the uplink, in bytes: the default for pods, because larger packets would be
+/// The uplink's MTU in bytes. This is the default for pods, because larger packets would be
 /// fragmented or dropped.
 pub fn mtu(handle: &mut Handle) -> Result<u32> {
     let mtu = link(handle)?.map(|uplink| uplink.mtu);
@@ -39,7 +39,7 @@ pub fn mtu(handle: &mut Handle) -> Result<u32> {
     Ok(usable.unwrap_or(FALLBACK_MTU))
 }
 
-/// Whether an interface with this MTU cannot have the addresses of `result`.
+/// Whether `result` has an IPv6 address and `mtu` is too small for IPv6.
 pub fn is_too_small(mtu: u32, result: &AddResult) -> bool {
     mtu < MIN_IPV6_MTU && result.ips.iter().any(|ip| ip.address.is_ipv6())
 }

@@ -1,5 +1,5 @@
-//! veth pairs, for `bridge` and `ptp`. Name and alias of the host end are derived from the
-//! attachment, so DEL and GC find it without stored state.
+//! veth pairs, for `bridge` and `ptp`. The host end's name and alias are derived from the
+//! attachment, so DEL and GC can find it without stored state.
 
 use cni::identity::{self, AttachmentKey};
 use cni::{Attachment, Call, Code, Error, Interface, Result};
@@ -12,7 +12,7 @@ use crate::shared::interface::check::check_failed;
 use crate::shared::undo::Undo;
 use crate::shared::{link_removal, links, pod_netns, stale};
 
-/// Whose plugin attached a pod.
+/// Which implementation attached a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Creator {
     Heddle,
@@ -20,7 +20,6 @@ pub enum Creator {
     Reference,
 }
 
-/// The settings of a new pair.
 #[derive(Clone, Copy, Debug)]
 pub struct VethSettings {
     /// MTU of both ends, in bytes.
@@ -33,7 +32,6 @@ pub struct VethSettings {
     pub master: Option<u32>,
 }
 
-/// A created pair.
 #[derive(Debug)]
 pub struct VethPair {
     pub host_name: String,
@@ -53,9 +51,9 @@ impl VethPair {
     }
 }
 
-/// Creates the pair, still down, with the container end in `netns`. `set_alias` makes the request
-/// that sets the alias of the host end, given its name and the alias: the kernel ignores the alias
-/// in the message that creates a link.
+/// Creates the pair, still down, with the container end in `netns`. The kernel ignores an alias in
+/// the message that creates a link, so `set_alias` builds a separate request from the host end's
+/// name and alias.
 ///
 /// # Errors
 /// Code 4 if the attachment already exists; otherwise the kernel's error.
@@ -95,7 +93,7 @@ pub fn create<'a>(
         Err(error) if error.is_already_exists() => {
             return Err(already_attached(call, &pair.host_name));
         }
-        // The pair may exist although the request for the alias has failed.
+        // The pair may have been created even though setting the alias failed.
         Err(error) => {
             undo.push("the veth pair", || delete_by_host_end(call).map(drop));
             return Err(new_link("veth", error));
@@ -104,8 +102,8 @@ pub fn create<'a>(
     Ok(pair)
 }
 
-/// Sets the MTU of both ends of a pair, unless the pod has been deleted meanwhile. The host end is
-/// last, so that the next ADD finishes an interrupted change.
+/// Sets the MTU on both ends of a pair, ignoring ends that have been deleted in the meantime. The
+/// host end goes last, so that the next ADD completes an interrupted change.
 pub fn set_mtu(host: &mut Handle, host_end: &Link, netns: &Netns, mtu: u32) -> Result<()> {
     let mut pod = Handle::in_netns(netns).map_err(kernel)?;
     if let Some(index) = host_end.peer_index {
@@ -119,7 +117,7 @@ pub fn alias(network: &str, attachment: &Attachment) -> String {
     identity::label(network, attachment, identity::ALIAS_MAX)
 }
 
-/// The attachment's host end; `None` if it does not exist or has another alias.
+/// The attachment's host end, or `None` if it doesn't exist or has a different alias.
 pub fn host_end(host: &mut Handle, call: &Call) -> Result<Option<Link>> {
     let name = identity::host_link_name(&call.attachment);
     let alias = alias(&call.conf.name, &call.attachment);
@@ -133,7 +131,7 @@ pub fn host_end(host: &mut Handle, call: &Call) -> Result<Option<Link>> {
 pub fn peer(pod: &mut Handle, ifname: &str, host: &mut Handle) -> Result<Option<Link>> {
     let is_veth = |link: &Link| link.kind.as_deref() == Some("veth");
     let container_end = pod.link(ifname).map_err(kernel)?.filter(is_veth);
-    // Without the id of another namespace, both ends are in the pod.
+    // If the peer has no namespace id, both ends are in the pod.
     let Some(container_end) = container_end.filter(|link| link.peer_netns_id.is_some()) else {
         return Ok(None);
     };
@@ -146,8 +144,8 @@ pub fn peer(pod: &mut Handle, ifname: &str, host: &mut Handle) -> Result<Option<
     Ok(host_end.filter(|link| is_veth(link) && link.peer_index == Some(container_end.index)))
 }
 
-/// The attachment's host end, for CHECK. Unlike [`host_end`], this also finds a pair of the
-/// reference plugins, and accepts an alias that another program has set.
+/// Finds the attachment's host end for CHECK. Unlike [`host_end`], this also finds pairs that the
+/// reference plugins created, and tolerates an alias set by another program.
 ///
 /// # Errors
 /// Code 999 if the link does not exist, or has another attachment's label.
@@ -222,7 +220,7 @@ fn delete_by_host_end(call: &Call) -> Result<bool> {
     }
 }
 
-/// Deletes the pairs of removed attachments to the call's network.
+/// Deletes the veth pairs of the network's stale attachments.
 pub fn gc(call: &Call) -> Result<()> {
     let is_stale = stale::mark_filter(call, identity::ALIAS_MAX);
     let all = Handle::new()

@@ -1,5 +1,5 @@
-//! The previous values of a pod's settings: one file for each attachment, with the path and format
-//! of the reference, so that each implementation can restore what the other has changed.
+//! Saves the previous values of a pod's settings, one file per attachment. The path and format
+//! match the reference plugin's, so either implementation can restore what the other changed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::conf::is_pod_sysctl;
 use crate::shared::error::{Failures, io_error};
 
-/// Previous values; `None` for settings that were not changed. The reference does not have the keys
-/// `hostEnd` to `ifname`.
+/// The previous values, with `None` for settings that were not changed. The keys from `hostEnd`
+/// through `ifname` are our own additions to the reference plugin's format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Backup {
@@ -55,7 +55,7 @@ pub struct HostEnd {
 }
 
 impl Backup {
-    /// A backup without values.
+    /// Creates an empty backup.
     pub fn new(network: &str, attachment: &Attachment) -> Self {
         Self {
             network: network.to_owned(),
@@ -79,8 +79,9 @@ impl Backup {
         }
     }
 
-    /// Parses a file; `None` if it is damaged. Sysctls that ADD cannot have changed are dropped:
-    /// otherwise a user who can write the file could change those of the host.
+    /// Parses a file, returning `None` if it is damaged. Sysctls that ADD could not have changed
+    /// are dropped, so that a user who can write the file cannot use it to change the host's
+    /// sysctls.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let mut backup: Self = serde_json::from_slice(bytes).ok()?;
         backup.sysctl.retain(|path, _| is_pod_sysctl(path));
@@ -110,8 +111,8 @@ impl Backup {
         remove(&path(dir, attachment))
     }
 
-    /// Removes the files of the network's attachments that are not in `valid`. Files of the
-    /// reference remain, because they do not contain the network.
+    /// Removes the files of the network's attachments that are not in `valid`. The reference
+    /// plugin's files are kept, because they don't name their network.
     ///
     /// # Errors
     /// Code 5 if a file cannot be read or removed, after all files have been tried.
@@ -165,14 +166,14 @@ fn path(dir: &Path, attachment: &Attachment) -> PathBuf {
 
 fn remove(path: &Path) -> Result<()> {
     match files::remove(path) {
-        // A read-only file system returns its error also for a missing file.
+        // A read-only file system reports an error even for a missing file.
         Err(error) if path.exists() => Err(io_error("remove", path, &error)),
         _ => Ok(()),
     }
 }
 
-/// Whether a file is missing or belongs to another user, as root's do for a rootless runtime. In
-/// either case this user's ADD has not written it.
+/// Whether a file is missing or belongs to another user, as when a rootless runtime finds root's
+/// files. Either way, this user's ADD didn't write it.
 fn is_unavailable(error: &io::Error) -> bool {
     files::is_missing(error) || error.kind() == io::ErrorKind::PermissionDenied
 }

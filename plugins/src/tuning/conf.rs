@@ -15,7 +15,6 @@ use crate::shared::keys::{self, MacSource};
 
 const DEFAULT_DATA_DIR: &str = "/run/cni/tuning";
 
-/// The validated keys.
 #[derive(Debug)]
 pub struct TuningConf {
     /// Sysctls of the pod's network namespace.
@@ -26,7 +25,7 @@ pub struct TuningConf {
     pub data_dir: PathBuf,
 }
 
-/// Settings of an interface; those that are `None` are not changed.
+/// Interface settings. `None` leaves a setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkConf {
     pub mac: Option<Mac>,
@@ -74,7 +73,7 @@ impl TuningConf {
             keys::mac_from_cni_args(call)?,
             MacSource::Key("mac", keys.mac),
         ])?;
-        // `args.cni` overrides the configuration, also if it writes a key in another form.
+        // `args.cni` overrides the configuration, even if it spells a key differently.
         let mut sysctls = parse_sysctls(keys.sysctl, ifname)?;
         let overriding = parse_sysctls(args.sysctl, ifname)?;
         sysctls.retain(|sysctl| !overriding.iter().any(|other| other.path == sysctl.path));
@@ -92,14 +91,14 @@ impl TuningConf {
         })
     }
 
-    /// Whether no setting is to be changed.
+    /// Whether there is nothing to change.
     pub fn is_empty(&self) -> bool {
         self.sysctls.is_empty() && self.link == LinkConf::default()
     }
 }
 
-/// Parses the key `sysctl`. Rejects two keys for one setting, such as `net.core.somaxconn` and
-/// `net/core/somaxconn`, with different values.
+/// Parses the `sysctl` key. Fails if two spellings of one setting, such as `net.core.somaxconn` and
+/// `net/core/somaxconn`, have different values.
 fn parse_sysctls(keys: Option<BTreeMap<String, String>>, ifname: &str) -> Result<Vec<Sysctl>> {
     let mut sysctls: Vec<Sysctl> = Vec::new();
     for (key, value) in keys.unwrap_or_default() {

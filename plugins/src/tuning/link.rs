@@ -1,6 +1,5 @@
-//! Settings of the pod's interface: saving, changing, restoring and checking them. The MTU is set
-//! on both ends of a veth pair, because packets larger than that of the receiving end would be
-//! dropped.
+//! Saves, changes, restores and checks the settings of the pod's interface. The MTU is set on both
+//! ends of a veth pair, because packets that exceed the receiving end's MTU are dropped.
 
 use cni::{Code, Error, Result};
 use netlink::netns::Netns;
@@ -117,7 +116,7 @@ pub fn restore(netns: &Netns, ifname: &str, saved: &Backup) -> Result<()> {
         .map_err(kernel)
 }
 
-/// The new values of those settings that are changed.
+/// The settings to change. `None` leaves a setting as it is.
 struct Changes {
     mac: Option<Mac>,
     mtu: Option<u32>,
@@ -143,7 +142,7 @@ impl Changes {
     }
 }
 
-/// Restores the MTU of the host end. The function does not require the pod's network namespace.
+/// Restores the host end's MTU. Works without the pod's network namespace.
 pub fn restore_host_end(saved: &Backup) -> Result<()> {
     let Some(end) = &saved.host_end else {
         return Ok(());
@@ -156,8 +155,8 @@ pub fn restore_host_end(saved: &Backup) -> Result<()> {
     }
 }
 
-/// Sets the MTU of the host end, and keeps that of its bridge: by default, a bridge has the
-/// smallest MTU of its ports, which would also apply to other pods.
+/// Sets the host end's MTU without changing its bridge's. By default a bridge takes the smallest
+/// MTU among its ports, which would affect other pods.
 fn set_host_mtu(host: &mut Handle, link: &Link, mtu: u32) -> Result<()> {
     let bridge = |host: &mut Handle| match link.master {
         Some(index) => host.link_by_index(index).map_err(kernel),
@@ -222,7 +221,7 @@ pub fn check(netns: &Netns, ifname: &str, conf: &LinkConf) -> Result<()> {
 /// Checks that the host end has the configured MTU.
 ///
 /// # Errors
-/// Code 999 if it has another one.
+/// Code 999 if the MTU differs.
 pub fn check_host_end(end: &HostEnd, mtu: u32) -> Result<()> {
     let mut host = Handle::new().map_err(kernel)?;
     match host.link_by_index(end.index).map_err(kernel)? {

@@ -1,5 +1,5 @@
-//! Sysctls of the pod: saving, changing, restoring and checking them, and the administrator's list
-//! of allowed keys.
+//! Saves, changes, restores and checks the pod's sysctls, and enforces the administrator's
+//! allowlist.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,8 +15,8 @@ use super::conf::Sysctl;
 use crate::shared::error::{Failures, ignore_missing, io_error, kernel};
 use crate::shared::interface::check::check_failed;
 
-/// One regular expression per line. If the file exists, each key must match one of them. The
-/// reference has the same file.
+/// One regular expression per line. If the file exists, every key must match one of them. The
+/// reference plugin reads the same file.
 const ALLOWLIST: &str = "/etc/cni/tuning/allowlist.conf";
 
 /// Checks the keys against the allowlist.
@@ -42,7 +42,8 @@ pub fn check_allowed(sysctls: &[Sysctl]) -> Result<()> {
     Ok(())
 }
 
-/// Whether a line of the allowlist matches the key. Lines after the first match may be invalid.
+/// Whether any line of the allowlist matches the key. Lines after the first match are not
+/// validated.
 fn is_listed(key: &str, list: &str) -> Result<bool> {
     for line in list.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let pattern = Regex::new(line).map_err(|error| {
@@ -78,7 +79,7 @@ pub fn save(netns: &Netns, sysctls: &[Sysctl], backup: &mut Backup) -> Result<()
 pub fn apply(netns: &Netns, sysctls: &[Sysctl]) -> Result<()> {
     for_each(netns, sysctls, |sysctl| {
         let written = sysctl::set(&sysctl.path, &sysctl.value);
-        // A setting may be read-only.
+        // A read-only setting is fine if it already has the right value.
         let has_value = || sysctl::get(&sysctl.path).is_ok_and(|it| is_equal(&it, &sysctl.value));
         if written.is_err() && has_value() {
             return Ok(());
@@ -151,8 +152,8 @@ fn for_each<'a>(
     netns.run(run).map_err(kernel)?
 }
 
-/// The current value if it differs from the configured one. `None` also for a setting that cannot
-/// be read: one that triggers an action, such as `net.ipv4.route.flush`, or an unset
+/// Returns the current value if it differs from the configured one. Also returns `None` for an
+/// unreadable setting: one that triggers an action, such as `net.ipv4.route.flush`, or an unset
 /// `stable_secret`.
 fn other_value(sysctl: &Sysctl) -> netlink::Result<Option<String>> {
     match sysctl::get(&sysctl.path) {

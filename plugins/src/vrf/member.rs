@@ -1,6 +1,6 @@
-//! Moves an interface into or out of a VRF. The kernel sets the interface down and up for this
-//! (drivers/net/vrf.c, `cycle_netdev`), which deletes its routes and IPv6 addresses; they are added
-//! again.
+//! Moves an interface into or out of a VRF. The kernel takes the interface down and up again to do
+//! this (drivers/net/vrf.c, `cycle_netdev`), which deletes its routes and IPv6 addresses, so we add
+//! them back.
 
 use cni::Result;
 use ipnetwork::IpNetwork;
@@ -13,7 +13,7 @@ use crate::shared::subnet::is_ipv6_link_local;
 /// `RTPROT_KERNEL`: routes that the kernel adds with an address.
 const KERNEL_PROTOCOL: u8 = 2;
 
-/// An interface with the addresses and routes that it keeps.
+/// An interface, with the addresses and routes to preserve across the move.
 #[derive(Clone, Debug)]
 pub struct Member {
     index: u32,
@@ -22,8 +22,8 @@ pub struct Member {
 }
 
 impl Member {
-    /// Reads the addresses and routes of an interface. `table` is that of its current VRF; `None`
-    /// without one.
+    /// Reads an interface's addresses and routes. `table` is its current VRF's table, or `None` if
+    /// it is not in a VRF.
     pub fn read(pod: &mut Handle, eth: &Link, table: Option<u32>) -> Result<Self> {
         let addresses = pod.addresses(Some(eth.index)).map_err(kernel)?;
         let filter = RouteFilter {
@@ -66,7 +66,7 @@ impl Member {
         for request in addresses {
             ignore_existing(pod.execute(vec![request]))?;
         }
-        // The field `vrf` of a VRF is its routing table.
+        // A VRF link's `vrf` field is its routing table.
         let table = vrf.map_or(Some(MAIN_TABLE), |vrf| vrf.vrf);
         for route in &self.routes {
             let route = Route {

@@ -1,8 +1,9 @@
-//! CHECK of the container interface. Each difference is reported with the command that corrects it.
+//! CHECK for the container interface. Each difference is reported with the command that corrects
+//! it.
 //!
-//! CHECK changes nothing, and tolerates what other software may legitimately change, because some
-//! runtimes destroy a pod that fails it: `tcpdump` enables promiscuous mode, `tuning` sets another
-//! MTU, `sbr` moves routes to another table, and a VPN client takes over the default route.
+//! CHECK changes nothing. Some runtimes destroy a pod that fails it, so it tolerates legitimate
+//! changes by other software: `tcpdump` enabling promiscuous mode, `tuning` setting a different
+//! MTU, `sbr` moving routes to another table, or a VPN client taking over the default route.
 
 use cni::{AddResult, Call, Code, Error, Interface, IpConfig, Result};
 use netlink::{Handle, Link, Route, RouteFilter};
@@ -10,7 +11,7 @@ use netlink::{Handle, Link, Route, RouteFilter};
 use crate::shared::error::kernel;
 use crate::shared::{pod_netns, subnet};
 
-/// Expected properties of the interface that `prevResult` does not contain.
+/// What to expect of the interface, beyond what `prevResult` says.
 #[derive(Clone, Copy, Debug)]
 pub struct Expected<'a> {
     /// Link kind; `None` accepts any.
@@ -29,8 +30,8 @@ pub fn previous(call: &Call) -> Result<&AddResult> {
     })
 }
 
-/// Compares the interface, its addresses and its routes with `result`. Returns the interface and a
-/// handle in the pod's namespace, for the checks that are specific to a plugin.
+/// Compares the interface, its addresses and its routes with `result`. Returns a handle in the
+/// pod's namespace and the interface, for plugin-specific checks.
 ///
 /// # Errors
 /// Code 999 for the first difference.
@@ -82,16 +83,16 @@ fn check_addresses(call: &Call, pod: &mut Handle, eth: &Link, result: &AddResult
     }
 }
 
-/// Checks the routes to the subnets of the interface's addresses, and the routes of `result`.
+/// Checks the routes to the interface's subnets, and the routes listed in `result`.
 fn check_routes(call: &Call, pod: &mut Handle, result: &AddResult) -> Result<()> {
     let mut expected: Vec<Route> = attachment_ips(call, result)
         .filter(|ip| !subnet::is_host(ip.address))
         .map(|ip| Route::to(subnet::of(ip.address)))
         .collect();
     expected.extend(result.routes.iter().map(|route| Route {
-        // Any default route will do, as for the reference plugins.
+        // Like the reference plugins, accept any default route.
         gw: route.gw.filter(|_| route.dst.prefix() > 0),
-        // The table 0 stands for the default.
+        // Table 0 means the default table.
         table: route.table.filter(|table| *table != 0),
         ..Route::to(route.dst)
     }));
@@ -124,8 +125,9 @@ pub fn require_routes(pod: &mut Handle, expected: &[Route]) -> Result<()> {
     }
 }
 
-/// The addresses of `result` on the attachment's own interface, without those of interfaces that
-/// other plugins of the chain created. Some plugins omit `sandbox`; then the name decides.
+/// The addresses in `result` that are on the attachment's own interface, as opposed to interfaces
+/// that other plugins in the chain created. Some plugins omit `sandbox`, in which case we match by
+/// name alone.
 pub fn attachment_ips<'a>(
     call: &'a Call,
     result: &'a AddResult,
@@ -133,7 +135,7 @@ pub fn attachment_ips<'a>(
     let has_sandboxes = result.interfaces.iter().any(is_in_sandbox);
     result.ips.iter().filter(move |ip| {
         let Some(entry) = ip.interface.and_then(|index| result.interfaces.get(index)) else {
-            // An address without an interface counts as one of the attachment.
+            // An address that names no interface is assumed to be the attachment's.
             return true;
         };
         entry.name == call.attachment.ifname && (is_in_sandbox(entry) || !has_sandboxes)

@@ -1,17 +1,17 @@
-//! Whether a process that outlives the plugin is collected when it ends.
+//! Determines whether a process that outlives the plugin will be reaped when it exits.
 //!
-//! The kernel gives an orphan to the nearest ancestor that is a subreaper, or else to process 1
-//! (`find_new_reaper`, kernel/exit.c). If that process waits only for the children that it has
-//! started, the orphan stays a zombie. The kernel shows neither which process is a subreaper nor
-//! what it waits for, and an experiment would leave a zombie itself. So all ancestors that could
-//! inherit the orphan must be known by name.
+//! The kernel reparents an orphan to its nearest subreaper ancestor, or else to PID 1
+//! (`find_new_reaper`, kernel/exit.c). If that process waits only for children it started itself,
+//! the orphan stays a zombie. The kernel doesn't reveal which processes are subreapers or what they
+//! wait for, and trying it out could itself leave a zombie. So we have to recognize, by name, every
+//! ancestor that could inherit the orphan.
 
 use std::{env, fs, process};
 
-/// With the value `1`, the caller of the plugin states that orphans are collected. Any other value
-/// means that they are not.
+/// Lets the plugin's caller override the detection: `1` means that orphans are reaped, and any
+/// other value means that they are not.
 const VARIABLE: &str = "HEDDLE_CNI_ORPHANS_COLLECTED";
-/// Programs that collect all orphans as process 1, or as a subreaper.
+/// Programs that reap all orphans when they run as PID 1 or as a subreaper.
 const INIT_SYSTEMS: [&str; 11] = [
     "systemd",
     "init",
@@ -25,8 +25,8 @@ const INIT_SYSTEMS: [&str; 11] = [
     "conmon",
     "containerd-shim",
 ];
-/// Programs that do not make themselves a subreaper: container runtimes, and what starts them. As
-/// process 1, they may leave zombies.
+/// Programs that never become subreapers: container runtimes and the programs that launch them. As
+/// PID 1, they may leave zombies.
 const CALLERS: [&str; 36] = [
     "containerd",
     "crio",
@@ -65,7 +65,7 @@ const CALLERS: [&str; 36] = [
     "sshd",
     "sshd-session",
 ];
-/// Limits the search if processes end and their ids are reused meanwhile.
+/// Bounds the search, in case processes exit and their PIDs are reused while we walk the tree.
 const MAX_ANCESTORS: usize = 32;
 
 /// The fields of `/proc/PID/stat` that identify a process (proc_pid_stat(5)).
@@ -78,22 +78,22 @@ struct Process {
     parent: u32,
 }
 
-/// Whether an orphan of this process is certain to be collected.
+/// Whether an orphan of this process is certain to be reaped.
 pub fn are_collected() -> bool {
     if let Some(value) = env::var_os(VARIABLE) {
         return value == "1";
     }
-    // The ids differ if `/proc` belongs to another PID namespace, which has another process 1.
+    // The PIDs differ if `/proc` belongs to another PID namespace, which has a different PID 1.
     let own = Process::read("self").filter(|own| own.id == process::id());
     own.is_some_and(|own| ancestors_collect(own.parent, |id| Process::read(&id.to_string())))
 }
 
-/// Whether process 1 is an init system, and `parent` and all its other ancestors are known
-/// programs. `read` returns the process with an id.
+/// Whether PID 1 is an init system, and every process from `parent` up to it is a known program.
+/// `read` looks up a process by PID.
 fn ancestors_collect(parent: u32, read: impl Fn(u32) -> Option<Process>) -> bool {
     let mut next = parent;
     for _ in 0..MAX_ANCESTORS {
-        // The parent 0 is outside of the PID namespace, whose process 1 then inherits the orphan.
+        // A parent of 0 is outside our PID namespace, so the namespace's PID 1 inherits the orphan.
         let Some(ancestor) = read(next.max(1)) else {
             return false;
         };
@@ -110,8 +110,8 @@ fn ancestors_collect(parent: u32, read: impl Fn(u32) -> Option<Process>) -> bool
 }
 
 impl Process {
-    /// `None` if the process cannot be read. Orphans then count as not collected, which is the safe
-    /// assumption.
+    /// Returns `None` if the process cannot be read. We then assume that orphans are not reaped,
+    /// which is the safe choice.
     fn read(id: &str) -> Option<Self> {
         Self::parse(&fs::read_to_string(format!("/proc/{id}/stat")).ok()?)
     }
@@ -133,7 +133,7 @@ impl Process {
 mod tests {
     use super::*;
 
-    /// `names` begins with process 1; each one is the parent of the next.
+    /// `names` starts with PID 1, and each process is the parent of the next.
     fn collects(names: &[&str], parent: u32) -> bool {
         ancestors_collect(parent, |id| {
             let name = names.get(id as usize - 1)?;

@@ -1,5 +1,6 @@
-//! The reference plugin's `macspoofchk` rules in the table `bridge nat`. A rule in PREROUTING jumps
-//! to the port's chain, and that one to a chain that compares the MAC (pkg/link/spoofcheck.go).
+//! The reference plugin's `macspoofchk` rules in the `bridge nat` table. A rule in PREROUTING jumps
+//! to the port's chain, which in turn jumps to a chain that compares the MAC
+//! (pkg/link/spoofcheck.go).
 
 use cni::{Call, Result};
 use netlink::nft::{Family, Handle, Table};
@@ -16,7 +17,7 @@ const PREROUTING: &str = "PREROUTING";
 /// `NFT_CHAIN_MAXNAMELEN`, without the terminating zero.
 const MAX_CHAIN_NAME: usize = 255;
 
-/// Checks that the attachment's frames pass its chains.
+/// Checks that the jumps to both of the attachment's chains exist.
 ///
 /// # Errors
 /// Code 999 if they do not.
@@ -36,7 +37,7 @@ pub fn check(call: &Call) -> Result<()> {
 /// Removes the attachment's rules and chains, if it has any.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let [port_chain, mac_chain] = chains(call);
-    // The kernel would reject the query for such a name.
+    // No chain can have a name this long, and the kernel would reject the query.
     if mac_chain.len() > MAX_CHAIN_NAME {
         return Ok(());
     }
@@ -56,7 +57,7 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     .map_err(kernel)
 }
 
-/// The names of the port's chain and of the MAC's.
+/// The names of the port chain and the MAC chain.
 fn chains(call: &Call) -> [String; 2] {
     let attachment = &call.attachment;
     let port_chain = format!(

@@ -1,7 +1,7 @@
-//! Checks and removes the masquerading rules that the reference plugins created for a pod. In the
-//! tables `nat` of `iptables` (its nftables variant) each container has a chain, to which rules in
-//! POSTROUTING jump; in the table `cni_plugins_masquerade` each address has a rule. Objects that
-//! all pods share remain.
+//! Checks and removes the masquerading rules that the reference plugins created for a pod. With
+//! iptables-nft, each container has its own chain in the `nat` tables, reached from rules in
+//! POSTROUTING. With the nftables backend, each address has a rule in the `cni_plugins_masquerade`
+//! table. Objects shared by all pods are left in place.
 
 use std::fs;
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ const NFTABLES: Table = Table {
     name: "cni_plugins_masquerade",
 };
 const NFTABLES_CHAIN: &str = "masq_checks";
-/// The length of each of the two hashes with which a comment in that chain begins.
+/// Comments in that chain start with two hashes, each of this length.
 const COMMENT_DIGITS: usize = 16;
 
 /// Checks that one of the reference's backends masquerades this address of the attachment.
@@ -56,14 +56,13 @@ pub fn check(nft: &mut Handle, call: &Call, address: IpAddr) -> Result<()> {
     )))
 }
 
-/// Whether `iptables-legacy` has a table `nat` for this family.
+/// Whether `iptables-legacy` has a `nat` table for this family.
 fn has_legacy_table(family: IpFamily) -> bool {
     let list = family.choose("/proc/net/ip_tables_names", "/proc/net/ip6_tables_names");
     fs::read_to_string(list).is_ok_and(|names| names.lines().any(|name| name == "nat"))
 }
 
-/// Removes the rules of the attachment.
-/// It is not an error if there are no rules.
+/// Removes the attachment's rules, if any.
 pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     let network = &call.conf.name;
     let chain = chain_name(network, &call.attachment);
@@ -93,11 +92,11 @@ pub fn gc(nft: &mut Handle, network: &str, valid: &[Attachment]) -> Result<()> {
         .iter()
         .map(|attachment| chain_name(network, attachment))
         .collect();
-    // The name of a chain is a hash, so only the comment of the jump tells its network.
+    // A chain's name is a hash, so only the comment on the jump reveals its network.
     let network_comment = format!("name: \"{network}\" id: \"");
     let is_stale = |rule: &RuleHandle| {
         let comment = rule.comment.as_deref().unwrap_or_default();
-        // Other plugins of the reference use chains with the same prefix.
+        // Other reference plugins use chains with the same prefix.
         let is_container_chain = |chain: &String| {
             reference::is_object_name(chain, CHAIN_PREFIX, CHAIN_DIGITS)
                 && !valid_chains.contains(chain)
@@ -130,7 +129,7 @@ fn chain_name(network: &str, attachment: &Attachment) -> String {
     reference::object_name(CHAIN_PREFIX, CHAIN_DIGITS, network, attachment)
 }
 
-/// The start of the comments of an attachment's rules in [`NFTABLES`].
+/// The comment prefix that identifies an attachment's rules in [`NFTABLES`].
 fn comment_prefix(network: &str, attachment: &Attachment) -> String {
     let Attachment {
         container_id,

@@ -1,7 +1,7 @@
 //! A file below `/run` with one flag for each address.
 //!
-//! The file has a tag, the flags, and an optional appendix. The number of flags is fixed: addresses
-//! of one family with the same last 16 bits share one. A flag that was never written is not set.
+//! The file holds a tag, the flags and an optional appendix. The number of flags is fixed, so
+//! addresses in the same family that end in the same 16 bits share a flag. Flags start out clear.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -17,13 +17,13 @@ const APPENDIX_OFFSET: u64 = (TAG + 2 * FLAGS_PER_FAMILY) as u64;
 pub struct AddressFlags(File);
 
 impl AddressFlags {
-    /// `None` if the file may be another one under this name, which writes would change. The
-    /// callers work without flags.
+    /// Returns `None` for a hard link or a special file, since our writes could then clobber
+    /// something else. Callers can do without the flags.
     pub fn new(file: File) -> Option<Self> {
         cni::in_place::require_own(&file).ok().map(|_| Self(file))
     }
 
-    /// Changes the flag of an address and returns its previous value.
+    /// Sets or clears an address's flag, and returns its previous value.
     pub fn replace(&self, address: IpAddr, is_set: bool) -> io::Result<bool> {
         let offset = (TAG + index(address)) as u64;
         // A read beyond the end of the file leaves the byte at 0.
@@ -43,8 +43,8 @@ impl AddressFlags {
         Ok(found == tag.as_bytes())
     }
 
-    /// What [`Self::set_all_except`] has stored behind the flags. Releases up to 0.4.0 store
-    /// nothing.
+    /// The data that [`Self::set_all_except`] stored after the flags. Releases up to 0.4.0 stored
+    /// none.
     pub fn appendix(&self) -> io::Result<Vec<u8>> {
         let mut file = &self.0;
         file.seek(SeekFrom::Start(APPENDIX_OFFSET))?;
@@ -53,8 +53,8 @@ impl AddressFlags {
         Ok(appendix)
     }
 
-    /// Sets all flags except those of `addresses`, and replaces the appendix. The tag is written
-    /// last, so that it is missing after a failure.
+    /// Sets every flag except the ones for `addresses`, and replaces the appendix. The tag is
+    /// written last, so that a failed write leaves the file without a valid tag.
     pub fn set_all_except(
         &self,
         addresses: impl Iterator<Item = IpAddr>,

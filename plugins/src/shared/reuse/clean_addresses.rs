@@ -1,11 +1,13 @@
-//! The notes of the last walk through the conntrack entries, which spare other calls their own.
+//! Caches the findings of the last *walk* (a full scan of the conntrack table), so that other calls
+//! can skip theirs.
 //!
-//! The notes are a file with one *flag* for each address, which is set if the address is *clean*:
-//! it had neither an entry nor a lease, and no pod has taken it since.
+//! These *notes* are a file with one *flag* per address. The flag is set if the address is *clean*:
+//! it had neither a conntrack entry nor a lease, and no pod has taken it since.
 //!
-//! When many pods start at once, most of them have their lease before the first walk, and so no
-//! flag. A walk that began after a pod got its lease has seen all that the previous pod has left.
-//! The notes therefore also say when the walk began, and which leased addresses had no entry.
+//! When many pods start at once, most get their lease before the first walk, so their addresses are
+//! not flagged as clean. But a walk that started after a pod got its lease has seen everything the
+//! previous pod left behind. So the notes also record when the walk started, and which leased
+//! addresses had no entries.
 
 use std::collections::HashSet;
 use std::io;
@@ -19,31 +21,34 @@ use super::address_flags::{AddressFlags, TAG};
 use crate::shared::lock::{self, Lock};
 use crate::shared::subnet;
 
-/// The locked file with the notes of a network. Some networks share one, which bounds the number of
-/// files.
+/// A network's notes file, locked. Networks are hashed onto a fixed set of files, which bounds
+/// their number.
 pub struct CleanAddresses {
     flags: AddressFlags,
     /// Identifies the network and the subnets for which the notes are valid.
     tag: String,
 }
 
-/// What is left to do for the addresses of a new pod.
+/// The cleanup that a new pod's addresses still need.
 pub enum Remainder {
     Nothing,
-    /// A walk since the lease has removed the rules of vanished pods, but found conntrack entries.
+    /// Only delete the conntrack entries. A walk since the lease found some, but has already
+    /// removed the rules of vanished pods.
     Entries,
-    /// The caller walks, and other calls wait for its notes. `None` without a usable file.
+    /// The caller must do a full walk while other calls wait for its notes. Holds `None` if there
+    /// is no usable notes file.
     Walk(Option<CleanAddresses>),
 }
 
-/// The start of a walk.
+/// The leases and the time at the start of a walk.
 pub struct WalkStart {
     leased: HashSet<IpAddr>,
-    /// Read after the leases, so that it follows the moments at which their pods got them.
+    /// Read after the leases, so it is later than the moment when any of them was granted.
     time: Duration,
 }
 
-/// Marks the addresses as used. `leased_at` is a time after the pod has leased them.
+/// Marks the addresses as used, and returns the cleanup they need. `leased_at` is any time after
+/// the pod leased them.
 pub fn take(call: &Call, addresses: &[IpNetwork], leased_at: Option<Duration>) -> Remainder {
     let mut subject = call.conf.name.clone();
     for address in addresses {
@@ -59,8 +64,8 @@ pub fn take(call: &Call, addresses: &[IpNetwork], leased_at: Option<Duration>) -
         notes.take(addresses, leased_at).ok()
     });
     remainder.unwrap_or_else(|| {
-        // The addresses must not stay clean, so all notes are discarded. If even that fails, a
-        // later call most likely cannot use the file either, and walks.
+        // The addresses must not stay marked as clean, so discard all notes. If even that fails,
+        // later calls most likely can't use the file either, and will do their own walk.
         let _ = lock::remove_file(&file);
         Remainder::Walk(None)
     })
@@ -93,10 +98,11 @@ impl CleanAddresses {
         }
     }
 
-    /// Replaces the notes by those of a walk that has found entries of the `tracked` addresses.
+    /// Replaces the notes with the results of a walk that found entries for the `tracked`
+    /// addresses.
     ///
-    /// The appendix has the time of the start in nanoseconds, and then the leased addresses without
-    /// entries, each in 16 bytes.
+    /// The appendix holds the walk's start time in nanoseconds, followed by the leased addresses
+    /// that had no entries. Each item takes 16 bytes.
     pub fn write(self, start: &WalkStart, tracked: &HashSet<IpAddr>) -> io::Result<()> {
         let mut appendix = start.time.as_nanos().to_be_bytes().to_vec();
         for address in start.leased.difference(tracked) {
@@ -120,7 +126,8 @@ impl WalkStart {
 fn idle_addresses(appendix: &[u8], leased_at: Option<Duration>) -> Option<&[[u8; 16]]> {
     let (start, addresses) = appendix.as_chunks().0.split_first()?;
     let start = u128::from_be_bytes(*start);
-    // A start in the future is from another clock: that of an earlier boot, or of a time namespace.
+    // A start time in the future comes from a different clock: an earlier boot's, or a time
+    // namespace's.
     let is_since_lease = leased_at?.as_nanos() < start && start <= clock::monotonic()?.as_nanos();
     is_since_lease.then_some(addresses)
 }

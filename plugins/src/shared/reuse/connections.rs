@@ -1,13 +1,15 @@
-//! Deletes the conntrack entries of the previous pod with an address. The entries would translate
-//! the packets of the new pod, let packets pass its NetworkPolicies, and count against its limit.
+//! Deletes the conntrack entries left by an address's previous pod. They would otherwise translate
+//! the new pod's packets, let traffic bypass its NetworkPolicies, and count against its connection
+//! limit.
 //!
-//! The kernel can find them only by a walk through its whole table, which takes several times as
-//! long as the rest of ADD. So each walk also notes which addresses are clean: they have neither an
-//! entry nor a lease. ADD takes such an address without a walk. `host-local` allocates round-robin,
-//! so that there is one walk in each round, and one for each address that still had entries then.
+//! The kernel can find these entries only by walking its whole table, which takes several times as
+//! long as the rest of ADD. So each walk also notes which addresses are clean, meaning that they
+//! have neither an entry nor a lease, and ADD skips the walk for those. Since `host-local`
+//! allocates round-robin, we need one walk per pass through the range, plus one for each address
+//! that still had entries at the time.
 //!
-//! Pods that start at once share one walk: see [`super::clean_addresses`]. Only the leases of the
-//! bundled `host-local` can be read, so with any other IPAM plugin each ADD walks.
+//! Pods that start together share one walk; see [`super::clean_addresses`]. We can read only the
+//! bundled `host-local`'s leases, so with any other IPAM plugin every ADD does a walk.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -24,18 +26,18 @@ use crate::shared::error::kernel;
 use crate::shared::ipam::Ipam;
 use crate::shared::rules::LazyHandle;
 
-/// The table of the daemon, which has the sets of the pods that have too many connections.
+/// The daemon's table, which holds the sets of pods that have too many connections.
 const DAEMON_TABLE: Table = Table {
     family: Family::Inet,
     name: daemon_table::NAME,
 };
 
-/// Removes the rules of all pods that have ended without DEL, and returns whether it has succeeded.
-/// The function needs the other plugins, so `lib.rs` passes it in.
+/// Removes the rules of all pods that went away without a DEL, and returns whether that succeeded.
+/// It depends on the other plugins, so `lib.rs` passes it in.
 pub type RemoveVanished = fn(&Call) -> bool;
 
-/// Deletes the entries with one of `addresses`, which the pod has leased but does not use yet.
-/// `leased_at` is [`cni::clock::monotonic`], read right after the allocation.
+/// Deletes the conntrack entries that involve `addresses`, which the pod has leased but isn't using
+/// yet. `leased_at` is [`cni::clock::monotonic`], read right after the allocation.
 ///
 /// A failure results in a warning only: the pod works, except for connections that collide with an
 /// old entry.
@@ -58,8 +60,8 @@ pub fn delete_previous(
         Remainder::Walk(notes) => walk(call, notes, addresses, remove_vanished),
     };
     let unblocked = tracked.map_err(kernel).and_then(|tracked| {
-        // The daemon blocks an address by the number of its entries, so one without any needs no
-        // request.
+        // The daemon blocks addresses that have too many entries, so an address with none doesn't
+        // need unblocking.
         addresses
             .iter()
             .filter(|address| tracked.contains(&address.ip()))
@@ -72,17 +74,18 @@ pub fn delete_previous(
     }
 }
 
-/// As [`delete_entries`], but also removes the rules of vanished pods, and notes which other
-/// addresses are clean. If the notes cannot be updated, that only costs a later call a walk.
+/// Like [`delete_entries`], but also removes the rules of vanished pods and notes which other
+/// addresses are clean. Failing to update the notes only costs a later call another walk.
 fn walk(
     call: &Call,
     notes: Option<CleanAddresses>,
     addresses: &[IpNetwork],
     remove_vanished: RemoveVanished,
 ) -> netlink::Result<HashSet<IpAddr>> {
-    // The leases are read first: a pod that is deleted during the walk can still add entries.
+    // Read the leases first, because a pod that is deleted during the walk can still add entries.
     let update = notes.and_then(|notes| Some((notes, WalkStart::now(call)?)));
-    // The address of a vanished pod becomes clean only here, so no other ADD has to look for rules.
+    // This is the only place where a vanished pod's address becomes clean, so an ADD that gets a
+    // clean address needn't look for leftover rules.
     let are_rules_removed = remove_vanished(call);
     let tracked = delete_entries(addresses)?;
     if are_rules_removed && let Some((notes, start)) = update {
@@ -91,12 +94,12 @@ fn walk(
     Ok(tracked)
 }
 
-/// Deletes the entries with one of `addresses`. Returns all addresses in their subnets that had
-/// entries.
+/// Deletes the conntrack entries that involve `addresses`. Returns every address in their subnets
+/// that had entries.
 fn delete_entries(addresses: &[IpNetwork]) -> netlink::Result<HashSet<IpAddr>> {
     let mut tracked = HashSet::new();
-    // An empty or absent table is not listed, because the request would load the modules for
-    // connection tracking. After another error of the sysctl, the walk decides.
+    // Don't dump an empty or missing table, because the request would load the conntrack modules.
+    // If the sysctl fails for any other reason, go ahead with the walk.
     match sysctl::get("net/netfilter/nf_conntrack_count") {
         Err(error) if error.is_not_found() => return Ok(tracked),
         Ok(count) if count == "0" => return Ok(tracked),

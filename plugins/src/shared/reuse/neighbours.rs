@@ -1,24 +1,23 @@
-//! Decides whether the neighbours of a pod may know one of its addresses with another MAC.
+//! Decides whether a pod's neighbours may have cached a different MAC for one of its addresses.
 //!
-//! Neighbours keep a stale entry without a time limit, and notice only eight seconds after their
-//! next packet that it is wrong. An announcement corrects it, but the bridge copies it to every
-//! port. The announcement is needless if the previous pod had the same MAC, or if there was none.
-//! See docs/develop/decisions/0028-mac-from-address.md.
+//! Neighbours keep a stale entry indefinitely, and only notice that it is wrong eight seconds after
+//! their next packet. An announcement fixes the entry, but the bridge floods it to every port. So
+//! we skip it if the previous pod had the same MAC, or if there was no previous pod. See
+//! docs/develop/decisions/0028-mac-from-address.md.
 
 use std::net::IpAddr;
 
 use super::address_flags::AddressFlags;
 use crate::shared::lock;
 
-/// The flag of an address is set if its last pod had a MAC that is not derived from this address.
+/// In this file, an address's flag is set if its last pod's MAC was not derived from that address.
 const FILE: &str = "other-macs";
 
-/// Records the MAC of a new pod, which is derived from the address `origin`, if from any. Returns
-/// those of its addresses whose previous pod had a MAC that was not derived from them, or all if
-/// that is unknown.
+/// Records how a new pod's MAC was chosen: `origin` is the address it was derived from, if any.
+/// Returns the addresses whose previous pod had a MAC not derived from that address, including any
+/// for which we can't tell.
 pub fn record(addresses: &[IpAddr], origin: Option<IpAddr>) -> Vec<IpAddr> {
-    // If the file cannot be opened, the previous MACs are unknown, and all addresses are the safe
-    // answer.
+    // Without the file we don't know the previous MACs, so play it safe and return every address.
     let Some(flags) = lock::open_file(FILE).ok().and_then(AddressFlags::new) else {
         return addresses.to_vec();
     };

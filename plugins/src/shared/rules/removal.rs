@@ -1,8 +1,7 @@
-//! Removal of elements, of the chains that nothing jumps to any more, and of the table when it is
-//! empty.
+//! Removes elements, then any chains that nothing jumps to, and the table once it is empty.
 //!
-//! The generation is required only for the deletion of chains, because a concurrent ADD may begin
-//! to use one.
+//! Only transactions that delete chains require an unchanged generation, because a concurrent ADD
+//! might start using one of those chains.
 
 use std::collections::HashMap;
 
@@ -13,12 +12,12 @@ use super::{MapElement, VerdictMaps};
 use crate::shared::error::{ignore_missing, kernel};
 use crate::shared::shared_table::TablePart;
 
-/// Number of removed elements by the chain to which they jumped.
+/// For each chain, how many of the removed elements jumped to it.
 type RemovedJumps = HashMap<String, u32>;
 
 impl VerdictMaps {
-    /// Removes the elements that `find` returns, and the chains that are unused without them, in
-    /// one transaction: a call that is killed leaves no unused chain.
+    /// Removes the elements that `find` returns, and any chains that this leaves unused. Both
+    /// happen in one transaction, so a call that gets killed leaves no unused chain behind.
     pub(super) fn remove_elements(
         &self,
         nft: &mut Handle,
@@ -38,16 +37,16 @@ impl VerdictMaps {
             Ok(removed)
         });
         let removed = match removed {
-            // All attempts have failed, because other programs change the ruleset all the time. The
-            // elements must go in any case.
+            // Every attempt failed because other programs keep changing the ruleset. The elements
+            // still have to go.
             Err(error) if error.is_concurrent_change() => {
                 let elements = find(nft).map_err(kernel)?;
                 self.remove_one_by_one(nft, &elements)?
             }
             outcome => outcome.map_err(kernel)?,
         };
-        // Two concurrent calls each see the elements of the other, so that neither removes the
-        // chain. The chains are therefore examined again, with no element left to subtract.
+        // Two concurrent calls can each see the other's elements, so that neither removes the
+        // chain. Check the chains again, this time with no elements to subtract.
         let remaining = removed.into_keys().map(|chain| (chain, 0)).collect();
         let has_unused = self.has_unused_chain(nft, &remaining).map_err(kernel)?;
         if has_unused {
@@ -66,22 +65,23 @@ impl VerdictMaps {
         Ok(jumps(elements))
     }
 
-    /// Removes all chains that nothing jumps to, or all objects if no other chains remain.
+    /// Removes all chains that nothing jumps to. If that leaves none, removes the base chain and
+    /// maps too.
     pub(super) fn remove_unused_chains(&self, nft: &mut Handle) -> Result<()> {
         let removed = nft.commit_with_retry(self.table, |nft, transaction| {
             transaction.require_generation(nft.generation()?);
             self.delete_unused_chains(nft, &HashMap::new(), transaction)
         });
         match removed {
-            // The concurrent call that changes the table removes the chains.
+            // Leave the cleanup to the concurrent call that is changing the table.
             Err(error) if error.is_concurrent_change() => Ok(()),
             outcome => outcome.map_err(kernel),
         }
     }
 
-    /// Whether one of the chains in `removed` is unused without the removed elements.
+    /// Whether any chain in `removed` is unused once the removed elements are discounted.
     fn has_unused_chain(&self, nft: &mut Handle, removed: &RemovedJumps) -> netlink::Result<bool> {
-        // The use count of a chain is the number of its rules plus that of the jumps to it.
+        // A chain's use count is its number of rules plus the number of jumps to it.
         for (name, removed) in removed {
             if let Some(chain) = nft.chain(self.table, name)?
                 && chain.uses <= self.rule_count(nft, name)? + removed
@@ -103,8 +103,8 @@ impl VerdictMaps {
         }
     }
 
-    /// Adds the deletion of all chains that are unused without the removed elements to the
-    /// transaction. If no other chain remains, the base chain and the maps are deleted too.
+    /// Queues the deletion of every chain that is unused once the removed elements are discounted.
+    /// If no chain remains in use, the base chain and the maps are deleted too.
     fn delete_unused_chains(
         &self,
         nft: &mut Handle,
@@ -122,7 +122,7 @@ impl VerdictMaps {
         let mut has_used_chain = false;
         for chain in chains.iter().filter(|chain| !chain.base && part.has(chain)) {
             let removed = removed.get(&chain.name).unwrap_or(&0);
-            // The use count of a chain is the number of its rules plus that of the jumps to it.
+            // A chain's use count is its number of rules plus the number of jumps to it.
             if chain.uses <= self.rule_count(nft, &chain.name)? + removed {
                 unused.push(&chain.name);
             } else {

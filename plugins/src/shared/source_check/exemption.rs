@@ -1,5 +1,5 @@
-//! The other sources that a pod requests, and the key `sourceExemptions`, by which the operator
-//! allows such requests.
+//! Exemptions from the source check: the additional sources that a pod requests, and the
+//! `sourceExemptions` key with which the operator allows them.
 
 use cni::{Call, Error, Result};
 use ipnetwork::IpNetwork;
@@ -10,14 +10,14 @@ use crate::shared::keys::ALLOWED_SOURCES;
 use crate::shared::subnet;
 
 const KEY: &str = "sourceExemptions";
-/// The key of a pod's annotations, which the runtime passes to plugins with the capability of this
-/// name.
+/// The `runtimeConfig` key that holds a pod's annotations. The runtime passes it to plugins that
+/// declare the capability of the same name.
 const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
 const ANNOTATION: &str = "heddle.dev/allowed-sources";
 const NAMESPACE: &str = "K8S_POD_NAMESPACE";
-/// The request for no check at all.
+/// Requests that the check be disabled entirely.
 const ANY: &str = "any";
-/// Bounds the number of rules that a frame of the pod passes.
+/// Bounds the number of rules that each of the pod's frames has to traverse.
 const MAX_SOURCES: usize = 32;
 
 /// What a pod may send besides frames with its own MAC and addresses.
@@ -35,7 +35,7 @@ pub struct Exemption {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 struct Permission {
-    /// Kubernetes namespaces of the pods to which it applies; empty for all pods.
+    /// The Kubernetes namespaces that this entry applies to. Empty means all pods.
     namespaces: Vec<String>,
     ranges: Vec<String>,
     macs: bool,
@@ -51,12 +51,12 @@ enum Source {
 }
 
 impl Exemption {
-    /// The request of the pod: its annotation, `args.cni.allowedSources` or `ALLOWED_SOURCES` in
-    /// `CNI_ARGS`, in this order.
+    /// Parses the pod's request, taken from the first of these that is present: its annotation,
+    /// `args.cni.allowedSources`, or `ALLOWED_SOURCES` in `CNI_ARGS`.
     ///
     /// # Errors
-    /// Code 7 if the request or `sourceExemptions` is malformed, or if the latter does not allow
-    /// the former.
+    /// Code 7 if the request or `sourceExemptions` is malformed, or if `sourceExemptions` doesn't
+    /// allow the request.
     pub fn from_call(call: &Call) -> Result<Self> {
         let mut permissions: Vec<Permission> = call.conf.parse_key(&[KEY])?;
         // A malformed range is reported even for a pod without a request.
@@ -74,13 +74,13 @@ impl Exemption {
         Self::parse(origin, &request, &permissions)
     }
 
-    /// Whether the pod can send frames with another MAC than that of ADD.
+    /// Whether the pod may send frames from a MAC other than the one that ADD assigned.
     pub fn allows_other_macs(&self) -> bool {
         self.is_unchecked || !self.macs.is_empty()
     }
 
-    /// Parses a comma-separated request, each item of which one of `permissions` must allow.
-    /// `origin` names the request in messages.
+    /// Parses a comma-separated request. Every item must be allowed by one of `permissions`.
+    /// `origin` identifies the request in error messages.
     fn parse(origin: &str, request: &str, permissions: &[Permission]) -> Result<Self> {
         let items = request.split(',').map(str::trim);
         let items: Vec<_> = items.filter(|item| !item.is_empty()).collect();

@@ -1,11 +1,11 @@
-//! What DEL needs to compute the keys of an attachment's elements: the kernel cannot search a set
-//! by a part of the key.
+//! The data that DEL needs to compute the keys of an attachment's elements, since the kernel cannot
+//! search a set by partial key.
 //!
-//! The note is stored in the port's element, so it is created in the same transaction as the
-//! others, and removed by every release. The format is read by later releases: one byte for each of
-//! the two options, the MAC, and each address after its length.
+//! The note is stored in the port's element, so it is created in the same transaction as the other
+//! elements, and any release's DEL removes it. Later releases must be able to read the format: one
+//! byte for each of the two options, the MAC, then each address prefixed with its length.
 //!
-//! The format has no room for an exemption, so DEL then searches all elements.
+//! The format has no room for an exemption, so for an exempt pod DEL searches all elements.
 
 use std::net::IpAddr;
 
@@ -25,7 +25,7 @@ pub struct Note {
 }
 
 impl Note {
-    /// The bytes of the note; `None` for an attachment with an exemption, which has no note.
+    /// Encodes the note. Returns `None` for an attachment with an exemption, which has no note.
     pub fn encode(sources: &PodSources, options: PortOptions) -> Option<Vec<u8>> {
         if *sources.exemption != Exemption::default() {
             return None;
@@ -47,7 +47,7 @@ impl Note {
         Some(bytes)
     }
 
-    /// `None` if the bytes have another format.
+    /// Returns `None` if the bytes are not in the expected format.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let [is_quiet @ 0..=1, is_strict @ 0..=1, rest @ ..] = bytes else {
             return None;
@@ -79,7 +79,7 @@ impl Note {
         })
     }
 
-    /// All elements of the attachment: set and key.
+    /// The set and key of each of the attachment's elements.
     pub fn keys(&self, port: &str) -> Vec<(&'static str, Key)> {
         let sources = PodSources {
             mac: self.mac,

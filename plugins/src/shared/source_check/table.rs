@@ -1,12 +1,12 @@
 //! The sets and chains of the source check in `bridge heddle_cni`.
 //!
-//! The base chain accepts ordinary packets if port, MAC and address are in the set `sources4` or
-//! `sources6`. All other frames of checked ports pass `sources-check`, and from there
-//! `sources-check-ipv6`. A pod with other ranges has a chain of its own, which only its frames
-//! pass. What no rule accepts ends in `sources-check-drop`, which counts it.
+//! The base chain accepts ordinary packets whose port, MAC and address are in `sources4` or
+//! `sources6`. All other frames from checked ports go through `sources-check`, which hands IPv6 on
+//! to `sources-check-ipv6`. A pod with other ranges has its own chain, which only its frames
+//! traverse. Frames that no rule accepts end up in `sources-check-drop`, which counts them.
 //!
-//! A pod's *other ranges* are further source addresses that the operator has allowed for it. The
-//! *target* of a neighbour advertisement is the address that it advertises.
+//! A pod's *other ranges* are additional source addresses that the operator has allowed it to use.
+//! The *target* of a neighbour advertisement is the address being advertised.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -21,17 +21,17 @@ use crate::shared::shared_table::TablePart;
 pub const PORTS: &str = "source_ports";
 /// Ports whose frames for duplicate address detection and MLD snooping are not forwarded.
 pub const QUIET_PORTS: &str = "quiet_ports";
-/// Ports that may use no other link-local address than that derived from their MAC.
+/// Ports that may use only the link-local address derived from their MAC.
 pub const STRICT_PORTS: &str = "strict_ports";
 pub const MACS: &str = "source_macs";
 pub const IPV4: &str = "sources4";
 pub const IPV6: &str = "sources6";
-/// The elements of [`IPV6`] again, for the targets of neighbour advertisements. nft 1.0.6 has no
-/// name for this field, and loads a saved rule with it only if the set has the type of raw bytes.
+/// A copy of [`IPV6`], for matching the targets of neighbour advertisements. nft 1.0.6 has no name
+/// for that field, and can load a saved rule that uses it only if the set is typed as raw bytes.
 pub const TARGETS: &str = "source_targets";
 /// Maps a port to the chain for its other ranges.
 pub const RANGES: &str = "source_ranges";
-/// The number of dropped frames of each port that has had one within [`DROPS_TIMEOUT`].
+/// Per-port counts of dropped frames, for ports that had a drop within [`DROPS_TIMEOUT`].
 const DROPS: &str = "source_drops";
 const DROPS_TIMEOUT: Duration = Duration::from_secs(60);
 /// `BR_MAX_PORTS`, net/bridge/br_private.h.
@@ -53,8 +53,8 @@ const CHECK_CHAIN: &str = "sources-check";
 const IPV6_CHAIN: &str = "sources-check-ipv6";
 /// For IPv6 packets with a valid source: checks the target of neighbour advertisements.
 const TARGET_CHAIN: &str = "sources-check-target";
-/// For neighbour advertisements with a valid source. Only the rules of [`create`] have this chain,
-/// and not those of 0.2.0.
+/// Handles neighbour advertisements with a valid source. [`create`] adds this chain but 0.2.0 did
+/// not, so it distinguishes their rules.
 pub const ADVERTISEMENT_CHAIN: &str = "sources-check-advertisement";
 const DROP_CHAIN: &str = "sources-check-drop";
 
@@ -81,7 +81,7 @@ const PART: TablePart = TablePart {
     ],
     inner_sets: &[],
 };
-/// The objects that releases without [`TARGETS`] create.
+/// The objects created by releases that predate [`TARGETS`].
 const SECOND_PART: TablePart = TablePart {
     sets: &[
         PORTS,
@@ -95,8 +95,8 @@ const SECOND_PART: TablePart = TablePart {
     ],
     ..PART
 };
-/// The objects that releases without exemptions create. The elements of these releases have the
-/// same meaning.
+/// The objects created by releases that predate exemptions. Their elements still have the same
+/// meaning.
 const FIRST_PART: TablePart = TablePart {
     chains: &[BASE_CHAIN, CHECK_CHAIN],
     sets: &[PORTS, QUIET_PORTS, IPV4, IPV6],
@@ -122,8 +122,9 @@ const DHCP_CLIENT: u16 = 68;
 const DHCPV6_SERVER: u16 = 547;
 const DHCPV6_CLIENT: u16 = 546;
 
-/// The number of rules in the base chain, by which each release recognises its own rules. It must
-/// differ from those of the others: [`FIRST_PART`] has four, and the releases up to 0.4.0 two.
+/// The number of rules in the base chain, which each release uses to recognise its own rules. It
+/// must differ from other releases' counts: [`FIRST_PART`] has four, and releases up to 0.4.0 have
+/// two.
 pub const BASE_RULES: usize = 3;
 
 /// Creates the table with all sets, and with the chains that all pods share.
@@ -175,18 +176,18 @@ pub fn range_chain(port: &str) -> String {
 /// `heddle trace`.
 pub fn create_range_chain(transaction: &mut Transaction, name: &str, ranges: &[IpNetwork]) {
     transaction.add_regular_chain(name);
-    // The chain may exist, with the rules of an earlier attachment of the same name.
+    // The chain may still hold rules from an earlier attachment with the same name.
     transaction.flush_chain(name);
     for (rule, range) in range_rules(ranges) {
         transaction.add_rule(name, rule, Some(&range.to_string()));
     }
 }
 
-/// Deletes all objects. `chains` are those of the table, without the range chains that the
-/// transaction deletes.
+/// Deletes all of the source check's objects. `chains` lists the table's chains, minus any range
+/// chains that the transaction already deletes.
 pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
     let has = |name: &str| chains.iter().any(|chain| chain.name == name);
-    // The chains tell which release has created the objects. The deletion of a set that it lacks
+    // The chains reveal which release created the objects. Deleting a set that it didn't create
     // would fail the transaction.
     if has(ADVERTISEMENT_CHAIN) {
         PART.delete(transaction, chains);
@@ -197,9 +198,9 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
     }
 }
 
-/// The rules of the base chain. Most packets match the first rule for their family. These two
-/// rules only save time: they must accept nothing that [`CHECK_CHAIN`] drops, so they leave out the
-/// ports of DHCP servers, and ICMPv6. `meta l4proto` finds ICMPv6 behind extension headers too.
+/// The base chain's rules. Most packets match the accept rule for their family. Those two rules are
+/// only a shortcut and must not accept anything that [`CHECK_CHAIN`] would drop, so they exclude
+/// DHCP server ports and ICMPv6. `meta l4proto` finds ICMPv6 even behind extension headers.
 fn base_rules() -> [Expr; BASE_RULES] {
     let ordinary_ipv4 = ipv4()
         .then(Expr::frame_source_in_set(Ipv4, IPV4))
@@ -235,8 +236,7 @@ fn check_rules() -> Vec<Expr> {
     ]
 }
 
-/// The rules for the IPv6 packets of checked ports. The first rule that decides wins, so the order
-/// matters.
+/// The rules for IPv6 packets from checked ports. Order matters: the first verdict wins.
 fn ipv6_rules() -> Vec<Expr> {
     let unspecified = IpNetwork::V6(Ipv6Addr::UNSPECIFIED.into());
     let without_address = |message| icmpv6(message).then(within(Ipv6, unspecified));
@@ -250,7 +250,7 @@ fn ipv6_rules() -> Vec<Expr> {
         counted_drop(icmpv6(ROUTER_ADVERTISEMENT)),
         counted_drop(icmpv6(REDIRECT)),
         quiet(ipv6().then(Expr::solicited_node_report())),
-        // The ranges come first for advertisements, because the next rule accepts only the pod's
+        // For advertisements, try the ranges first, because the next rule accepts only the pod's
         // own addresses as targets.
         icmpv6(NEIGHBOUR_ADVERTISEMENT).then(Expr::input_interface_vmap(RANGES)),
         check_target(ipv6().then(Expr::frame_source_in_set(Ipv6, IPV6))),
@@ -269,8 +269,8 @@ fn ipv6_rules() -> Vec<Expr> {
     rules.extend([
         Expr::input_interface_vmap(RANGES),
         counted_drop(Expr::input_interface_in_set(STRICT_PORTS)),
-        // Opaque link-local addresses, such as those of RFC 7217. The addresses of the other pods
-        // and of the bridge are derived from their MACs.
+        // Allow opaque link-local addresses, such as RFC 7217's. They can't be used to impersonate
+        // other pods or the bridge, whose addresses are derived from their MACs.
         check_target(
             ipv6()
                 .then(Expr::frame_mac_in_set(Ipv6, MACS))
@@ -290,9 +290,9 @@ fn target_rules() -> Vec<Expr> {
     ]
 }
 
-/// The rules that accept a neighbour advertisement only for an address of the pod. No rule matches
-/// the protocol: nft 1.1 would then list the target as an IPv6 address, which is not the type of
-/// [`TARGETS`].
+/// The rules that accept a neighbour advertisement only if its target is one of the pod's
+/// addresses. They deliberately don't match on the protocol: nft 1.1 would then list the target as
+/// an IPv6 address, which is not the type of [`TARGETS`].
 fn advertisement_rules() -> Vec<Expr> {
     let opaque = Expr::frame_address_is_opaque_link_local(NeighbourAdvertisement);
     vec![
@@ -303,8 +303,8 @@ fn advertisement_rules() -> Vec<Expr> {
     ]
 }
 
-/// The rules that count a frame for its port, and drop it. They are separate, because the first
-/// rule does not match if the set is full.
+/// The rules that count a frame against its port and drop it. They have to be separate, because the
+/// counting rule doesn't match if the set is full.
 fn drop_rules() -> Vec<Expr> {
     vec![
         Expr::count_input_interface(DROPS),
@@ -327,8 +327,8 @@ fn range_rules(ranges: &[IpNetwork]) -> Vec<(Expr, IpNetwork)> {
                 let target = Expr::frame_address_in(NeighbourAdvertisement, range);
                 icmpv6(NEIGHBOUR_ADVERTISEMENT).then(target)
             };
-            // The first two rules must precede the third, whose chain drops advertisements of any
-            // target but the pod's own addresses.
+            // The first two rules must come before the third, whose chain drops advertisements for
+            // any target other than the pod's own addresses.
             vec![
                 accept(target().then(source())),
                 // A proxy advertises with its own address (RFC 4861, section 7.2.8).
@@ -341,21 +341,21 @@ fn range_rules(ranges: &[IpNetwork]) -> Vec<(Expr, IpNetwork)> {
     rules
 }
 
-/// A server's replies to clients on the bridge. Replies to a relay, and those that the node routes,
-/// are ordinary packets.
+/// Matches a DHCP server's replies to clients on the bridge. Replies to a relay, and replies that
+/// the node routes, count as ordinary packets.
 fn dhcp_reply_on_link(server: u16, client: u16) -> Expr {
     Expr::udp_source_port(server)
         .then(Expr::udp_destination_port(client))
         .then(Expr::frame_is_for_other_hosts())
 }
 
-/// A source with a MAC of the port and an address in `range`.
+/// Matches a source whose MAC belongs to the port and whose address is in `range`.
 fn within(source: FrameSource, range: IpNetwork) -> Expr {
     Expr::frame_address_in(source, range).then(Expr::frame_mac_in_set(source, MACS))
 }
 
-/// ARP messages whose sender has an address in `range`, with MACs of the port in both frame and
-/// message.
+/// Matches ARP messages whose sender address is in `range`, and whose frame and sender MACs both
+/// belong to the port.
 fn arp_within(range: IpNetwork) -> Expr {
     let sender = arp().then(within(ArpSender, range));
     sender.then(Expr::frame_mac_in_set(ArpFrame, MACS))

@@ -1,5 +1,5 @@
-//! Creates the shared rules of the source check, or replaces those of an earlier release. The
-//! elements of running pods stay.
+//! Creates the source check's shared rules, or replaces an earlier release's. Running pods keep
+//! their elements.
 
 use netlink::nft::{Handle, Transaction};
 
@@ -24,8 +24,8 @@ pub(super) fn create_unless_current(
     if is_current(nft)? {
         return Ok(());
     }
-    // The commit fails if the ruleset changes from here on, and the table is read again. Otherwise
-    // two calls could both create everything.
+    // From here on, any change to the ruleset fails the commit and makes us reread the table.
+    // Otherwise two calls could both create everything.
     transaction.require_generation(nft.generation()?);
     if is_current(nft)? {
         return Ok(());
@@ -34,16 +34,15 @@ pub(super) fn create_unless_current(
     let mut definitions = Transaction::new(TABLE);
     table::create(&mut definitions);
     transaction.redefine(&definitions, &existing);
-    // Running pods of a release without `TARGETS` need their IPv6 sources there too, or their
-    // neighbour advertisements would be dropped.
+    // Pods attached by a release that predates `TARGETS` need their IPv6 sources copied there, or
+    // their neighbour advertisements would be dropped.
     if !existing.set_names().any(|set| set == TARGETS) {
         transaction.add_elements(TARGETS, &nft.elements(TABLE, IPV6)?);
     }
     Ok(())
 }
 
-/// Whether the table has the rules of this release. The use count of the base chain is the number
-/// of its rules.
+/// Whether the table has this release's rules. A base chain's use count equals its number of rules.
 fn is_current(nft: &mut Handle) -> netlink::Result<bool> {
     let Some(base_chain) = nft.chain(TABLE, BASE_CHAIN)? else {
         return Ok(false);

@@ -25,7 +25,7 @@ impl Sysctl {
             .split(separators)
             .collect();
         let path = match parts.as_slice() {
-            // Only the name of an interface can contain dots.
+            // Only an interface name can itself contain dots.
             [
                 net,
                 family,
@@ -51,8 +51,8 @@ impl Sysctl {
     }
 }
 
-/// Whether a path below `/proc/sys` is in `net`, the part that each network namespace has for
-/// itself.
+/// Whether a path relative to `/proc/sys` is under `net`, the subtree that is private to each
+/// network namespace.
 pub fn is_pod_sysctl(path: &str) -> bool {
     let is_normalized = path.split('/').all(|part| !["", ".", ".."].contains(&part));
     is_normalized && path.starts_with("net/")
