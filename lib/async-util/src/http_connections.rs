@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::{AbortHandle, yield_now};
 
-/// The maximum time until the header of a request is complete, also for the next request on the
-/// same connection.
+/// How long a client may take to send a request's headers. Applies again to each further request on
+/// the same connection.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_CONNECTIONS: usize = 64;
 /// The maximum size of a connection's read and write buffers in bytes.
@@ -48,9 +48,9 @@ impl Listener for UnixListener {
     }
 }
 
-/// The open connections of one or several listeners. Above the limit, the oldest is closed for each
-/// new one. A connection whose request is being handled neither counts nor is closed: its client
-/// waits for this process, as each new pod does for its policies.
+/// The open connections of one or more listeners. At the limit, each new connection evicts the
+/// oldest idle one. A connection with a request in progress doesn't count and is never evicted,
+/// because its client is waiting for us: every new pod waits for its policies, for example.
 #[derive(Clone, Debug)]
 pub struct Connections {
     open: Arc<Mutex<VecDeque<Connection>>>,
@@ -60,7 +60,7 @@ pub struct Connections {
 #[derive(Debug)]
 struct Connection {
     task: AbortHandle,
-    /// Whether a request is being handled. If not, the connection is idle: it waits for its client.
+    /// Whether a request is in progress. Otherwise the connection is idle, waiting for its client.
     is_handled: Arc<AtomicBool>,
 }
 
@@ -81,8 +81,8 @@ impl Connections {
                     let connection =
                         serve_requests(stream, routes.clone(), Arc::clone(&is_handled));
                     self.add(connection, is_handled);
-                    // The connections of a burst must read their requests before later ones
-                    // displace them.
+                    // During a burst, let each connection read its request before later ones evict
+                    // it.
                     yield_now().await;
                 }
                 Err(error) => {
@@ -95,13 +95,13 @@ impl Connections {
         }
     }
 
-    /// Runs the task of a new connection, of any protocol. The connection always counts as idle, so
-    /// later ones can displace it.
+    /// Spawns the task for a new connection of any protocol. The connection always counts as idle,
+    /// so later ones can evict it.
     pub fn spawn(&self, connection: impl Future<Output = ()> + Send + 'static) {
         self.add(connection, Arc::default());
     }
 
-    /// Starts the task of a connection, and makes room for it if the limit is reached.
+    /// Spawns a connection's task, first making room for it if the limit is reached.
     fn add(
         &self,
         connection: impl Future<Output = ()> + Send + 'static,
@@ -130,15 +130,14 @@ impl Connections {
     }
 }
 
-/// [`Connections::serve`] for a listener with a limit of its own.
+/// Serves one listener that has its own connection limit. See [`Connections::serve`].
 pub async fn serve(listener: impl Listener, routes: Router) -> Infallible {
     Connections::new(MAX_CONNECTIONS)
         .serve(listener, routes)
         .await
 }
 
-/// Serves one connection until it ends. It counts towards no limit, so nothing reads whether it is
-/// idle.
+/// Serves one connection until it closes. No connection limit applies, so its idle state is unused.
 pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,
@@ -146,8 +145,8 @@ pub async fn serve_connection(
     serve_requests(stream, routes, Arc::default()).await;
 }
 
-/// Serves the requests of one connection. Sets `is_handled` from the header of each request until
-/// that of its response.
+/// Serves the requests on one connection. `is_handled` is set from the arrival of a request's
+/// headers until the response headers are ready.
 async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     routes: Router,
@@ -169,7 +168,7 @@ async fn serve_requests(
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(MAX_BUFFER)
         .serve_connection(TokioIo::new(stream), service);
-    // The errors are the client's, such as a malformed request or a timeout, and affect no other
+    // These errors are caused by the client (a malformed request, a timeout) and affect no other
     // connection.
     if let Err(error) = connection.await {
         tracing::debug!(%error, "an HTTP connection has failed");

@@ -1,4 +1,4 @@
-//! Periodic timers that expire at the same time, so that an idle daemon wakes up the CPU less
+//! Periodic timers that are aligned to fire together, so that an idle daemon wakes the CPU less
 //! often.
 
 use std::sync::LazyLock;
@@ -9,15 +9,15 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_unti
 /// The common origin of all timers.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// A timer that expires immediately, and then at multiples of `period` since the first call of this
-/// function.
+/// Returns a timer that fires immediately, and then at multiples of `period` counted from the
+/// origin that all timers share.
 pub fn every(period: Duration) -> Interval {
     let mut ticks = interval_at(*START, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }
 
-/// Waits until a timer of [`every`] with this period expires next.
+/// Waits for the next tick of an [`every`] timer with this period.
 pub async fn next(period: Duration) {
     let elapsed_periods = START.elapsed().as_nanos() / period.as_nanos().max(1);
     // The count saturates, which takes 136 years with a period of one second.
@@ -25,7 +25,7 @@ pub async fn next(period: Duration) {
     sleep_until(*START + period.saturating_mul(next_tick)).await;
 }
 
-/// Waits for a deadline, or forever without one.
+/// Waits until `deadline`, or forever if it is `None`.
 pub async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,

@@ -20,14 +20,14 @@ impl Backoff {
         }
     }
 
-    /// Returns the delay before the next attempt, and doubles the one after it.
+    /// Returns the delay before the next attempt, and doubles it for the following call.
     pub fn advance(&mut self) -> Duration {
         let delay = self.next;
         self.next = delay.saturating_mul(2).min(self.max);
         delay
     }
 
-    /// What [`Self::advance`] would return.
+    /// Returns the next delay without advancing.
     pub fn peek(&self) -> Duration {
         self.next
     }

@@ -1,9 +1,9 @@
-//! The names in the daemon's nftables table that the plugins use too.
+//! Names in the daemon's nftables table that the plugins also use.
 
-/// The name of the table, in the family `inet`.
+/// The table's name. Its family is `inet`.
 pub const NAME: &str = "heddle";
-/// The set of the IPv4 addresses whose new connections are dropped. The plugin `bridge` deletes the
-/// address of a new pod from it.
+/// The set of IPv4 addresses whose new connections are dropped. The `bridge` plugin removes a new
+/// pod's address from this set.
 pub const BLOCKED_V4: &str = "blocked4";
-/// The set [`BLOCKED_V4`] for IPv6.
+/// The IPv6 counterpart of [`BLOCKED_V4`].
 pub const BLOCKED_V6: &str = "blocked6";

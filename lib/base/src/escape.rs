@@ -1,14 +1,14 @@
-//! Text of pods, peers and files must not control a terminal, forge a line of a log, or change the
-//! direction of text.
+//! Escapes untrusted text from pods, peers and files, so that it cannot control a terminal, forge a
+//! log line or change the text direction.
 
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// Replaces control characters and invisible formatting characters by `\uXXXX`.
+/// Replaces control characters and invisible formatting characters with `\uXXXX`.
 ///
-/// Every text that can contain a name, a label or a message from outside of this program passes
-/// this function before it reaches a terminal or the log. Inside of JSON strings, the result has
-/// the same meaning as `text`.
+/// Any text that may contain an externally supplied name, label or message goes through this
+/// function before it reaches a terminal or the log. Inside a JSON string, the escaped text means
+/// the same as `text`.
 pub fn escape(text: &str) -> Cow<'_, str> {
     if !text.contains(is_unsafe) {
         return text.into();
@@ -32,9 +32,9 @@ fn is_unsafe(character: char) -> bool {
         || matches!(character,
             // Zero width characters and direction marks.
             '\u{200b}'..='\u{200f}' | '\u{061c}' | '\u{feff}'
-            // Line and paragraph separators, embedding and override of the direction (UAX #9).
+            // Line and paragraph separators; bidirectional embeddings and overrides (UAX #9).
             | '\u{2028}'..='\u{202e}'
-            // Invisible operators, and isolation of the direction.
+            // Invisible operators and bidirectional isolates.
             | '\u{2060}'..='\u{206f}')
 }
 

@@ -1,11 +1,11 @@
-//! Functions for `#[serde(deserialize_with)]`, for documents that another program or another
-//! release writes. A field that is `null` or of an unexpected type gets its default value, so the
+//! `#[serde(deserialize_with)]` helpers for documents written by another program or another
+//! release. A field that is `null` or has an unexpected type gets its default value, so the
 //! rest of the document stays usable. Add `#[serde(default)]` for missing fields.
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
-/// The value of a field, or the default if it is no `T`.
+/// Deserializes a field, falling back to the default if it is not a valid `T`.
 pub fn field<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -14,8 +14,8 @@ where
     Parsed::deserialize(deserializer).map(Parsed::or_default)
 }
 
-/// The elements of a list, with the default in place of each one that is no `T`. Empty if the field
-/// is no list.
+/// Deserializes a list, replacing each element that is not a valid `T` with the default. Returns an
+/// empty list if the field is not a list.
 pub fn list<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,

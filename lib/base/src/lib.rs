@@ -1,6 +1,6 @@
-//! The types that most crates share: address families, MAC addresses, transport protocols, problems
-//! with their remedies, safe text about them, back-off, threads and lenient deserialization. The
-//! crate builds for any operating system.
+//! Types and helpers that most crates share: address families, MAC addresses, transport protocols,
+//! errors with remedies, escaping of untrusted text, back-off, threads and lenient deserialization.
+//! The crate builds on any operating system.
 
 mod backoff;
 pub mod daemon_table;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Deserializer};
 
-/// Deserializes `null` as the default value: Go encodes an empty list or map in that way.
+/// Deserializes `null` as the default value, because Go can encode an empty list or map as `null`.
 pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {

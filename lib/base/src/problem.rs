@@ -1,6 +1,6 @@
 //! Problems that the operator can act on.
 
-/// What is wrong with which object, and how to correct it.
+/// An error that names the affected object, the cause and how to fix it.
 ///
 /// A problem is the error type of operations whose failure is shown to the operator: in
 /// `heddle status`, in an event, or when the daemon exits. It is displayed as one sentence,
@@ -11,7 +11,7 @@ pub struct Problem {
     /// The affected object: a node, an interface, a file, or a configuration key in quotes.
     pub subject: String,
     pub cause: String,
-    /// What the operator can do, as a command where there is one.
+    /// What the operator can do about it; a command, if possible.
     pub remedy: Option<String>,
 }
 
@@ -44,8 +44,8 @@ pub enum Fatal {
     Host(#[from] Problem),
 }
 
-/// The message of an error, followed by those of its causes, separated by colons. A cause that the
-/// text already quotes is left out.
+/// Joins the messages of an error and its sources with colons. Skips a source whose message is
+/// already part of the text.
 pub fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A protocol that has ports. It is displayed and serialized as in the API of Kubernetes: `TCP`.
+/// A protocol that has ports. Displayed and serialized as in the Kubernetes API, e.g. `TCP`.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Protocol {
-    /// TCP, the default of Kubernetes and of CNI.
+    /// The default in both Kubernetes and CNI.
     #[default]
     Tcp,
     Udp,
@@ -20,28 +20,28 @@ pub enum Protocol {
 impl Protocol {
     pub const ALL: [Self; 3] = [Self::Tcp, Self::Udp, Self::Sctp];
 
-    /// The protocol that the API calls `name`.
+    /// Looks up a protocol by its name in the Kubernetes API.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|protocol| protocol.name() == name)
     }
 
-    /// The protocol with this [keyword](Self::keyword), in any case.
+    /// Looks up a protocol by its [keyword](Self::keyword), ignoring case.
     pub fn from_keyword(keyword: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|protocol| protocol.keyword().eq_ignore_ascii_case(keyword))
     }
 
-    /// The protocol with this number in the IP header.
+    /// Looks up a protocol by its IP protocol number.
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|protocol| protocol.number() == number)
     }
 
-    /// The name in the API.
+    /// The name in the Kubernetes API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Tcp => "TCP",
@@ -59,7 +59,7 @@ impl Protocol {
         }
     }
 
-    /// The number in the IP header.
+    /// The IP protocol number.
     pub const fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,

@@ -1,13 +1,13 @@
-//! Starts the threads that outlive their caller.
+//! Spawns threads that outlive their caller.
 
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
-/// Runs `run` on a new thread, which continues if the handle is dropped. `top -H` shows the first
-/// 15 bytes of `name`.
+/// Runs `run` on a new thread, which keeps running if the handle is dropped. `top -H` shows the
+/// first 15 bytes of `name`.
 ///
 /// # Errors
-/// If the process has reached its limit of threads or memory. `std::thread::spawn` would panic.
+/// If the process is at its thread or memory limit, where `std::thread::spawn` would panic.
 pub fn spawn_thread<T: Send + 'static>(
     name: &str,
     run: impl FnOnce() -> T + Send + 'static,

@@ -1,6 +1,6 @@
-//! How a new attachment waits until the daemon has put the rules of its networks in force.
+//! Makes a new attachment wait until the daemon has applied the rules for its networks.
 //!
-//! ADD sends an [`Admission`] to the daemon's socket, and continues when the daemon has responded.
+//! ADD sends an [`Admission`] to the daemon's socket and continues once the daemon responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,35 +14,35 @@ use crate::daemon::NoResponse;
 use crate::networks::Networks;
 use crate::{Code, Error, Result, daemon, files};
 
-/// `POST` takes an [`Admission`].
+/// The daemon's endpoint to which an [`Admission`] is posted.
 pub const PATH: &str = "/networks";
-/// The file with the [`RuledAddresses`], beside the daemon's socket.
+/// The file that holds the [`RuledAddresses`], next to the daemon's socket.
 pub const FILE: &str = "networks.json";
-/// Why a node has only the default network.
+/// The error message for a node that supports only the default network.
 pub const UNAVAILABLE: &str = "other networks than \"heddle\" need \"names = true\" and \"source_check = true\" in the daemon's configuration: set them, and restart the daemon";
-/// How long a restarting daemon is waited for.
+/// How long to wait for a daemon that is restarting.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-// The HTTP statuses of the daemon's responses.
+// HTTP status codes that the daemon returns.
 const NO_CONTENT: u16 = 204;
 const CONFLICT: u16 = 409;
 const SERVICE_UNAVAILABLE: u16 = 503;
 
-/// The local addresses to which the kernel's rules may give other networks than the default one,
-/// each with the nodes that have not acknowledged these networks. The next owner of such an address
-/// needs an admission, so that it inherits no network.
+/// Local addresses that the kernel's rules may place in non-default networks, each with the nodes
+/// that have not acknowledged those networks. The next container to get one of these addresses must
+/// request admission, so that it doesn't inherit the previous owner's networks.
 pub type RuledAddresses = BTreeMap<IpAddr, BTreeSet<String>>;
 
-/// An attachment whose networks are stored beside its leases.
+/// An admission request for an attachment whose networks are stored next to its leases.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Admission {
     pub addresses: Vec<IpAddr>,
-    /// The networks of the attachment. The daemon checks that it has read the same ones beside the
-    /// leases.
+    /// The attachment's networks. The daemon checks that they match the ones it read from next to
+    /// the leases.
     pub networks: Networks,
 }
 
-/// Reads [`FILE`], which is beside the daemon's `socket`. A missing file has no addresses.
+/// Reads [`FILE`] from the directory of the daemon's `socket`. A missing file counts as empty.
 ///
 /// # Errors
 /// Code 5 if it exists and cannot be read.
@@ -59,15 +59,14 @@ pub fn ruled_addresses(socket: &Path) -> Result<RuledAddresses> {
 }
 
 impl Admission {
-    /// Asks the daemon to admit the attachment, and returns when the rules for its networks are in
-    /// force.
+    /// Asks the daemon to admit the attachment, and returns once the rules for its networks are
+    /// applied.
     ///
     /// # Errors
-    /// Code 7 if the daemon refuses the attachment, code 11 if it does not run or cannot write the
-    /// rules.
+    /// Code 7 if the daemon refuses the attachment; code 11 if it is not running or cannot write
+    /// the rules.
     pub fn request(&self, socket: &Path) -> Result<()> {
-        // With `CONFLICT` and `SERVICE_UNAVAILABLE`, the body of the response is the daemon's
-        // explanation.
+        // For `CONFLICT` and `SERVICE_UNAVAILABLE`, the response body is the daemon's explanation.
         let cause = match daemon::post(socket, PATH, &json!(self), PATIENCE) {
             Ok((NO_CONTENT, _)) => return Ok(()),
             Ok((CONFLICT, refusal)) => return Err(Error::invalid_config(refusal)),

@@ -30,7 +30,7 @@ impl CniArgs {
     }
 
     /// Parses `K=V;K=V` and returns the pairs whose keys are in `known`. Keys are case-sensitive;
-    /// the last of several equal keys takes precedence.
+    /// if a key is repeated, the last value wins.
     ///
     /// # Errors
     /// Code 4 if a pair does not contain exactly one `=` (a trailing `;` is therefore an error), or

@@ -1,4 +1,4 @@
-//! A validated call of a plugin.
+//! A validated plugin call.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{AddResult, Attachment, CniArgs, Command, Error, NetConf, Result, Version};
 
-/// A call of a plugin. All parameters are validated.
+/// One plugin call, with all parameters validated.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub command: Command,
@@ -15,9 +15,9 @@ pub struct Call {
     /// `CNI_NETNS`; always set for ADD and CHECK.
     pub netns: Option<PathBuf>,
     pub args: CniArgs,
-    /// `CNI_PATH`: the directories of plugins.
+    /// `CNI_PATH`: the directories to search for plugins.
     pub path: Vec<PathBuf>,
-    /// `CNI_NETNS_OVERRIDE`: `CNI_NETNS` may be the network namespace of the plugin itself.
+    /// `CNI_NETNS_OVERRIDE`: allows `CNI_NETNS` to be the plugin's own network namespace.
     pub netns_override: bool,
     pub conf: NetConf,
 }

@@ -6,8 +6,8 @@ use ipnetwork::IpNetwork;
 #[error("invalid CIDR address: {0}")]
 pub struct InvalidCidr(pub String);
 
-/// Parses `ADDRESS/PREFIX_LENGTH`. Unlike `FromStr` of [`IpNetwork`], it rejects an address without
-/// a prefix length and one with a netmask, as all other CNI programs do.
+/// Parses `ADDRESS/PREFIX_LENGTH`. Like all other CNI programs, and unlike [`IpNetwork`]'s
+/// `FromStr`, this rejects a missing prefix length and netmask notation.
 pub fn parse_cidr(text: &str) -> Result<IpNetwork, InvalidCidr> {
     let invalid = || InvalidCidr(text.to_owned());
     let (address, prefix) = text.split_once('/').ok_or_else(invalid)?;

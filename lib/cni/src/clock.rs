@@ -1,10 +1,10 @@
-//! A time that the calls of one boot can compare. An `Instant` cannot be written to a file.
+//! Timestamps that plugin calls can compare within one boot. An `Instant` can't be saved to a file.
 
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-/// The value of `CLOCK_MONOTONIC`; `None` if the kernel refuses to read it.
+/// Reads `CLOCK_MONOTONIC`. Returns `None` if the system call fails.
 pub fn monotonic() -> Option<Duration> {
     clock_gettime(ClockId::CLOCK_MONOTONIC)
         .ok()

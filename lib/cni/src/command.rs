@@ -1,4 +1,4 @@
-//! The commands of the protocol.
+//! The CNI commands.
 
 use crate::Version;
 
@@ -7,15 +7,15 @@ use crate::Version;
 pub enum Command {
     /// Attach the container to the network, or change an attachment.
     Add,
-    /// Remove the attachment, completely or partially created.
+    /// Remove the attachment, even if it was only partly created.
     Del,
-    /// Verify that the attachment still is as ADD created it.
+    /// Verify that the attachment is still as ADD left it.
     Check,
-    /// Remove the resources of all attachments that are not valid.
+    /// Remove the resources of all attachments that the runtime doesn't list as valid.
     Gc,
     /// Report whether the plugin can process ADD.
     Status,
-    /// Report the supported versions of the protocol.
+    /// Report the supported protocol versions.
     Version,
 }
 

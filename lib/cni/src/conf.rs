@@ -8,17 +8,17 @@ use serde_json::{Map, Value};
 use crate::error::quoted;
 use crate::{AddResult, Attachment, Code, Command, Error, Result, Version, files, go_json, names};
 
-/// The network configuration: the keys of the protocol as fields, those of the plugin by
-/// [`NetConf::parse`].
+/// The network configuration. Keys that the protocol defines are fields; plugin-specific keys are
+/// read with [`NetConf::parse`].
 #[derive(Clone, Debug)]
 pub struct NetConf {
     /// `cniVersion`; absent means 0.1.0.
     pub version: Version,
-    /// `name` of the network.
+    /// The network's `name`.
     pub name: String,
-    /// `type` of the plugin.
+    /// The plugin's `type`.
     pub plugin_type: String,
-    /// `prevResult`, converted from the version of the configuration. If it is invalid, ADD and
+    /// `prevResult`, converted from the configuration's CNI version. If it is invalid, ADD and
     /// CHECK fail; the other commands treat it as absent, because DEL must succeed without it.
     pub prev_result: Option<AddResult>,
     /// `cni.dev/valid-attachments` or `cni.dev/attachments`; only set for GC.
@@ -47,7 +47,7 @@ impl NetConf {
         })
     }
 
-    /// Deserializes the whole configuration by the rules of Go: keys match case-insensitively,
+    /// Deserializes the whole configuration by Go's rules: keys match case-insensitively,
     /// `null` means absent, and unknown keys are ignored.
     ///
     /// # Errors
@@ -60,7 +60,7 @@ impl NetConf {
     /// is absent.
     ///
     /// # Errors
-    /// As [`NetConf::parse`].
+    /// Same as [`NetConf::parse`].
     pub fn parse_key<T: DeserializeOwned + Default>(&self, path: &[&str]) -> Result<T> {
         parse_path(&self.raw, path).map(Option::unwrap_or_default)
     }
@@ -78,7 +78,7 @@ impl NetConf {
     }
 }
 
-/// The JSON object in `stdin`; code 6 if it is something else. `null` is an empty object, as in Go.
+/// Parses `stdin` as a JSON object, or fails with code 6. As in Go, `null` is an empty object.
 pub(crate) fn decode(stdin: &[u8]) -> Result<Value> {
     let invalid = |why: String| {
         Error::new(
@@ -96,7 +96,7 @@ pub(crate) fn decode(stdin: &[u8]) -> Result<Value> {
     }
 }
 
-/// `cniVersion`; code 1 if it is unknown or not among `supported`.
+/// Reads `cniVersion`. Fails with code 1 if it is unknown or not in `supported`.
 fn supported_version(doc: &Value, supported: &[Version]) -> Result<Version> {
     let text: String = parse_path(doc, &["cniVersion"])?.unwrap_or_default();
     if let Ok(version) = text.parse::<Version>()

@@ -1,4 +1,4 @@
-//! Requests to the Unix socket of the node's daemon.
+//! Sends requests to the local daemon's Unix socket.
 
 use std::cell::LazyCell;
 use std::io::{self, ErrorKind, Read, Write};
@@ -9,33 +9,33 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// How long a new pod waits for its NetworkPolicies, and for a daemon that restarts. kubelet allows
-/// four minutes for a sandbox.
+/// How long a new pod waits for its NetworkPolicies, or for a restarting daemon. kubelet allows
+/// four minutes to set up a sandbox.
 pub const POD_PATIENCE: Duration = Duration::from_secs(30);
-/// A daemon that has accepted the connection is waited for this many times as long: hundreds of
-/// starting pods leave it little processor time.
+/// Multiplies the timeout once the daemon has accepted the connection: when hundreds of pods start
+/// at once, the daemon gets little CPU time.
 const OVERLOAD_FACTOR: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum length of a response in bytes.
 const MAX_RESPONSE: u64 = 64 * 1024;
 
-/// Why a request has no response.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum NoResponse {
-    /// Nobody listens on the socket, or the connection has broken.
+    /// Nothing is listening on the socket, or the connection broke.
     #[error("no daemon answers: {0}")]
     Absent(io::Error),
-    /// The daemon has accepted the connection, but has not responded in time.
+    /// The daemon accepted the connection but didn't respond in time.
     #[error("the daemon hangs or is overloaded")]
     Silent,
 }
 
-/// Sends a document, and returns the HTTP status and the body of the response. The request must be
-/// idempotent: it is repeated while the daemon restarts. `patience` limits that, and must not be
-/// zero.
+/// Posts a JSON document and returns the HTTP status and response body. The request must be
+/// idempotent, because it is retried while the daemon restarts. `patience` limits how long we
+/// retry, and must not be zero.
 ///
 /// # Errors
-/// If the daemon does not return or does not respond in time.
+/// If the daemon doesn't come back or doesn't respond in time.
 pub fn post(
     socket: &Path,
     path: &str,
@@ -47,15 +47,14 @@ pub fn post(
         "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    // The deadline is computed when it is first read, which is after the first failure.
+    // Computed lazily, so the deadline counts from the first failure.
     let deadline = LazyCell::new(|| Instant::now() + patience);
     loop {
         match exchange(socket, &request, patience * OVERLOAD_FACTOR) {
             Ok(response) => return Ok(response),
-            // An expired timeout of a socket is reported as `WouldBlock`.
+            // A socket timeout is reported as `WouldBlock`.
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(NoResponse::Silent),
-            // The daemon may be restarting. If it stays away, the error of the last attempt is
-            // returned.
+            // The daemon may be restarting. If it doesn't come back, return the last error.
             Err(_) if Instant::now() < *deadline => thread::sleep(RETRY_DELAY),
             Err(error) => return Err(NoResponse::Absent(error)),
         }
@@ -73,7 +72,7 @@ fn exchange(socket: &Path, request: &str, limit: Duration) -> io::Result<(u16, S
     stream.take(MAX_RESPONSE).read_to_string(&mut response)?;
     let incomplete = || io::Error::other("the connection was closed without a response");
     let (head, body) = response.split_once("\r\n\r\n").ok_or_else(incomplete)?;
-    // The head begins as in `HTTP/1.1 204 No Content`.
+    // The status line looks like `HTTP/1.1 204 No Content`.
     let status = head.split(' ').nth(1).ok_or_else(incomplete)?;
     let status = status.parse().map_err(|_| incomplete())?;
     Ok((status, body.to_owned()))

@@ -1,6 +1,6 @@
 //! Delegation to another plugin (specification, section 4).
 //!
-//! The delegate receives the configuration and the environment of the call; only `CNI_COMMAND` is
+//! The delegate gets the caller's configuration and environment; only `CNI_COMMAND` is
 //! replaced. If it fails, its error is returned unchanged. After a delegated ADD, the caller must
 //! delegate DEL if a later step fails.
 

@@ -1,4 +1,4 @@
-//! Validates the environment and the configuration of a plugin and returns a [`Call`].
+//! Validates a plugin's environment and configuration, and builds a [`Call`] from them.
 
 use std::env;
 use std::ffi::OsString;
@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use crate::{Attachment, Call, CniArgs, Code, Command, Error, NetConf, Result, Version, names};
 
-/// The environment variables of the protocol (specification, section 2), without their prefix
-/// `CNI_`. The empty string is the same as `None`: not set.
+/// The CNI environment variables (specification, section 2), without the `CNI_` prefix. An empty
+/// string counts as unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Env {
     pub command: Option<OsString>,
@@ -86,8 +86,8 @@ impl Env {
     }
 }
 
-/// Validates a call of a plugin that supports `versions`. `doc` is the configuration from stdin, or
-/// the error of decoding it, which is reported only if the variables of the attachment are valid.
+/// Validates a call to a plugin that supports `versions`. `doc` is the result of decoding stdin.
+/// Errors in the attachment's environment variables take precedence over a decoding error.
 pub(crate) fn validate(
     command: Command,
     env: &Env,
@@ -146,22 +146,22 @@ pub(crate) fn validate(
     })
 }
 
-/// Whether `netns` is the network namespace of this process. The reference checks this after the
-/// plugin has run, which leaves the host partially configured.
+/// Whether `netns` is this process's own network namespace. The reference only checks this after
+/// running the plugin, which leaves the host partly configured.
 fn is_own_netns(netns: &Path) -> bool {
     // A missing namespace is not ours: DEL must accept it, and ADD fails when it opens the path.
     let Ok(given) = fs::metadata(netns) else {
         return false;
     };
-    // Without /proc, the mistake cannot be detected, which is no reason to refuse the call.
+    // Without /proc we can't detect the mistake, but that is no reason to refuse the call.
     let Ok(own) = fs::metadata("/proc/self/ns/net") else {
         return false;
     };
     given.dev() == own.dev() && given.ino() == own.ino()
 }
 
-/// The value of a variable; empty if it is not set. Invalid UTF-8 becomes U+FFFD, which the checks
-/// of names reject.
+/// Returns a variable's value, or an empty string if it is unset. Invalid UTF-8 becomes U+FFFD,
+/// which name validation rejects.
 fn text(value: &Option<OsString>) -> String {
     value
         .as_ref()

@@ -1,4 +1,4 @@
-//! The error of the CNI protocol: code, message and details.
+//! CNI errors: a code, a message and details.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ pub struct Error {
     pub details: String,
 }
 
-/// Error codes of the specification (section 5, "Error"), and of libcni where stated.
+/// Error codes from the specification (section 5, "Error"), or from libcni where noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     /// 1: the plugin or the command does not support the `cniVersion` of the configuration.
@@ -31,7 +31,7 @@ pub enum Code {
     UnknownContainer,
     /// 4: a required environment variable is missing or invalid.
     InvalidEnvironment,
-    /// 5: input or output failed.
+    /// 5: an I/O error.
     Io,
     /// 6: the input is not JSON, or does not have the structure that the protocol requires.
     Decode,
@@ -120,8 +120,8 @@ impl Error {
         self
     }
 
-    /// The error document. It contains `cniVersion`, as the specification requires; that of the
-    /// reference does not.
+    /// Builds the JSON error document. Unlike the reference, we include `cniVersion`, as the
+    /// specification requires.
     pub fn to_json(&self, version: Version) -> Value {
         let mut doc = json!({
             "cniVersion": version.as_str(),
@@ -147,7 +147,7 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Formats strings as Go's `%q` does a slice, so that messages are equal to those of the reference.
+/// Formats strings the way Go's `%q` formats a slice, so that our messages match the reference's.
 pub(crate) fn quoted(strings: &[impl fmt::Debug]) -> String {
     let strings: Vec<_> = strings.iter().map(|s| format!("{s:?}")).collect();
     format!("[{}]", strings.join(" "))

@@ -16,15 +16,15 @@ use serde_json::Value;
 
 use crate::{AddResult, Attachment, Code, Command, Error, Result, Version, go_json};
 
-/// Delay before the first retry if the executable is being written (`ETXTBSY`); each further delay
-/// is twice as long.
+/// Delay before the first retry if the executable is being written (`ETXTBSY`). It doubles with
+/// each retry.
 const BUSY_FIRST_DELAY: Duration = Duration::from_millis(10);
 /// Number of retries: about five seconds in total, as in the reference.
 const BUSY_RETRIES: u32 = 9;
-/// The number of characters of a plugin's output that an error quotes.
+/// How many characters of a plugin's output an error message quotes.
 const EXCERPT_LENGTH: usize = 500;
 
-/// The parameters of one execution of a plugin.
+/// The parameters for one plugin execution.
 #[derive(Debug)]
 pub(crate) struct Invocation<'a> {
     pub(crate) plugin_type: &'a str,
@@ -71,8 +71,8 @@ pub(crate) fn find(plugin_type: &str, path: &[PathBuf]) -> Result<PathBuf> {
 }
 
 impl Invocation<'_> {
-    /// Executes ADD and parses the result. `version` is that of the configuration; it applies if
-    /// the result has none.
+    /// Executes ADD and parses the result. `version` is the configuration's version, used if the
+    /// result doesn't state one.
     pub(crate) fn add(&self, version: Version) -> Result<AddResult> {
         let stdout = self.run()?;
         let invalid = |why: String| {
@@ -92,8 +92,7 @@ impl Invocation<'_> {
         AddResult::from_json(&doc, version).map_err(|e| invalid(e.to_string()))
     }
 
-    /// Executes the plugin and returns its stdout. If it fails, the error is the one that it
-    /// printed.
+    /// Executes the plugin and returns its stdout, or the error that it printed.
     pub(crate) fn run(&self) -> Result<Vec<u8>> {
         let program = find(self.plugin_type, self.path)?;
         let Output {
@@ -128,18 +127,18 @@ impl Invocation<'_> {
         }))
     }
 
-    /// Starts the program, writes the configuration to its stdin, and waits for its exit.
+    /// Starts the plugin, writes the configuration to its stdin, and waits for it to exit.
     fn execute(&self, program: &Path) -> io::Result<Output> {
         let mut child = self.spawn(program)?;
         let conf = self.conf.to_string();
         let stdin = child.stdin.take();
         thread::scope(|scope| {
-            // In a separate thread: the plugin may fill the pipe of its stdout before it has read
-            // all of its stdin.
+            // Write from a separate thread: the plugin may fill its stdout pipe before it has read
+            // all of stdin.
             thread::Builder::new().spawn_scoped(scope, move || {
                 if let Some(mut stdin) = stdin {
                     // The write fails if the plugin exits without reading. Its exit status and
-                    // output tell the outcome.
+                    // output still tell us what happened.
                     let _ = stdin.write_all(conf.as_bytes());
                 }
             })?;
@@ -147,8 +146,8 @@ impl Invocation<'_> {
         })
     }
 
-    /// Starts the program with the variables of the protocol. Retries while an installer is writing
-    /// the file.
+    /// Starts the plugin with the CNI environment variables. Retries while an installer is still
+    /// writing the binary.
     fn spawn(&self, program: &Path) -> io::Result<Child> {
         let path = env::join_paths(self.path).map_err(io::Error::other)?;
         #[allow(

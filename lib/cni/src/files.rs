@@ -1,5 +1,5 @@
-//! Files that root reads and writes: in directories where other users may have created symbolic
-//! links, and at paths from a configuration.
+//! Safe file access for root, in directories where other users may have planted symbolic links and
+//! at paths taken from a configuration.
 
 mod aside;
 mod json;
@@ -23,22 +23,22 @@ pub use self::read::{
     reject_byte_order_mark,
 };
 
-/// The bits of a file mode for users other than the owner and the group.
+/// The permission bits for "others".
 const OTHER_USERS: u32 = 0o007;
 
-/// Which content a replaced file can have after a power failure.
+/// What a replaced file may contain after a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// The old content, the new content, or none: for files that are written again after a reboot.
+    /// The old content, the new content, or nothing. For files that are rewritten after a reboot.
     None,
-    /// The new content, once [`replace`] has returned: `fsync(2)` of the file and of its directory.
+    /// The new content, once [`replace`] has returned. Syncs both the file and its directory.
     Fsync,
 }
 
 /// Replaces the content of `path` atomically: readers see either the old content or the new one.
 ///
 /// The content is written to a temporary file in the same directory, which is then renamed. The
-/// name of that file begins with a dot and ends with `.tmp`, so that no container runtime reads it
+/// temporary name starts with a dot and ends in `.tmp`, so that no container runtime reads it
 /// as a configuration. The directory must exist. `mode` is subject to the umask. Only one process
 /// at a time may replace a given path.
 ///
@@ -49,11 +49,11 @@ pub fn replace(path: &Path, content: &[u8], mode: u32, durability: Durability) -
     replace_with(path, mode, durability, |file| file.write_all(content))
 }
 
-/// As [`replace`], but `write` writes the content to the temporary file, so that it need not be in
-/// memory as a whole.
+/// Like [`replace`], but calls `write` to fill the temporary file, so the content doesn't have to
+/// be held in memory.
 ///
 /// # Errors
-/// As [`replace`], and those of `write`.
+/// Same as [`replace`], plus any error from `write`.
 pub fn replace_with(
     path: &Path,
     mode: u32,
@@ -64,8 +64,8 @@ pub fn replace_with(
     let replaced =
         write_new(&temporary, mode, durability, write).and_then(|()| fs::rename(&temporary, path));
     if let Err(error) = replaced {
-        // The first error is the one to report. The next replacement removes a temporary file that
-        // is left.
+        // Report the original error. If the temporary file is left behind, the next replacement
+        // removes it.
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }
@@ -91,7 +91,7 @@ fn write_new(
     Ok(())
 }
 
-/// The metadata of a regular file; an error for a directory or a special file.
+/// Returns the file's metadata, or an error if it is a directory or a special file.
 fn require_regular(file: &File) -> io::Result<fs::Metadata> {
     let metadata = file.metadata()?;
     if metadata.is_dir() {
@@ -109,8 +109,8 @@ fn require_regular(file: &File) -> io::Result<fs::Metadata> {
 /// Opens a file for `flock(2)`; creates it with `mode` if it does not exist. The directory must
 /// exist.
 ///
-/// Any process that can open a file can lock it, even without write permission. If an existing file
-/// has permissions for other users, they are therefore replaced by those of `mode`.
+/// Any process that can open a file can lock it, even without write permission. So if an existing
+/// file grants other users more than `mode` does, its permissions are reset to `mode`.
 ///
 /// # Errors
 /// If the file cannot be opened, or is not a regular file.
@@ -131,7 +131,7 @@ pub fn open_lock(path: &Path, mode: u32) -> io::Result<File> {
     };
     let metadata = require_regular(&file)?;
     let excess_permissions = metadata.mode() & OTHER_USERS & !mode;
-    // Through a hard link, this would change the mode of another file.
+    // Skip hard links, or we would change another file's mode.
     if metadata.nlink() == 1 && excess_permissions != 0 {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
     }
@@ -162,7 +162,7 @@ pub fn is_missing(error: &io::Error) -> bool {
     )
 }
 
-/// The path `.NAME.tmp` beside `path`, to which its replacement is written.
+/// The path `.NAME.tmp` next to `path`, where the new content is written first.
 fn temporary(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.tmp"))
@@ -190,14 +190,14 @@ pub fn create(path: &Path, mode: u32) -> io::Result<File> {
     }
 }
 
-/// Rejects a directory whose path contains a symbolic link that another user created. Links of root
-/// and of the user of this process are accepted. The directory need not exist.
+/// Rejects a directory whose path contains a symbolic link created by another user. Links owned by
+/// root or by our own user are accepted. The directory doesn't have to exist.
 ///
 /// # Errors
 /// `PermissionDenied`, with the path of the link and its owner.
 pub fn reject_foreign_links(directory: &Path) -> io::Result<()> {
     for path in directory.ancestors() {
-        // A missing part of the path is no link, and one that cannot be examined cannot be followed
+        // A missing path component isn't a link, and one that we can't stat can't be followed
         // either.
         let Ok(metadata) = path.symlink_metadata() else {
             continue;

@@ -35,8 +35,8 @@ impl Plugin for Noop {
     }
 }
 
-/// A call of a plugin. `bytes` contains the seven variables of [`Env`], each terminated by a zero
-/// byte, and then stdin.
+/// Fuzzes a plugin call. `bytes` contains the seven variables of [`Env`], each terminated by a zero
+/// byte, followed by stdin.
 pub fn call(bytes: &[u8]) {
     let mut parts = bytes.splitn(8, |byte| *byte == 0);
     let mut variable = || {
@@ -63,12 +63,12 @@ fn assert_one_document(reply: &Reply) {
     assert!(reply.success || expected == 1, "{reply:?}");
 }
 
-/// A network configuration list.
+/// Fuzzes the conflist parser.
 pub fn conflist(bytes: &[u8]) {
     let _ = Conflist::parse(bytes);
 }
 
-/// A cached result. The path of each attachment that is accepted must be in the cache directory.
+/// Fuzzes the cache file parser. Any attachment it accepts must map to a path inside the cache.
 pub fn cached(bytes: &[u8]) {
     if let Ok(result) = cache::parse_result(bytes) {
         let _ = result.to_json(Version::LATEST);
@@ -79,8 +79,8 @@ pub fn cached(bytes: &[u8]) {
     }
 }
 
-/// A request of netavark, as a network and as a container. A name must not add a key to `CNI_ARGS`,
-/// or refer to another directory.
+/// Fuzzes a netavark request, parsed both as a network and as a container. No name may inject a key
+/// into `CNI_ARGS` or escape the cache directory.
 pub fn netavark(bytes: &[u8]) {
     let Ok(document) = serde_json::from_slice::<Value>(bytes) else {
         return;

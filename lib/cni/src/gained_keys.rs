@@ -1,10 +1,11 @@
-//! Keys and plugins that a network's configuration has gained since ADD of an attachment.
+//! Finds the keys and plugins that were added to a network's configuration after an attachment's
+//! ADD.
 //!
-//! The specification requires CHECK to have the configuration of ADD (section 3, "Checking an
-//! attachment"), but runtimes pass the current one, to which an upgrade may have added keys. CHECK
-//! ignores those: ADD has not created what they describe. The kernel cannot tell whether an object
-//! never existed or was removed, so the configuration of ADD comes from the runtime's cache.
-//! Without a cache entry, all keys apply.
+//! The specification requires CHECK to use the same configuration as ADD (section 3, "Checking an
+//! attachment"). Runtimes pass the current one instead, and an upgrade may have added keys to it.
+//! CHECK ignores those keys, because ADD never created what they describe. The kernel can't tell us
+//! whether an object never existed or was removed, so we read ADD's configuration from the
+//! runtime's cache. Without a cache entry, all keys apply.
 
 use std::path::Path;
 
@@ -16,7 +17,7 @@ use crate::{Attachment, Call, go_json};
 /// Keys that the runtime adds to a plugin's configuration.
 const RUNTIME_KEYS: [&str; 5] = ["args", "cniVersion", "name", "prevResult", "runtimeConfig"];
 
-/// The keys of `plugin`, a plugin's configuration, that it did not have when the attachment was
+/// Returns the keys in the plugin configuration `plugin` that weren't there when the attachment was
 /// added to `network`.
 pub fn gained_keys(
     cache_dir: &Path,
@@ -30,8 +31,8 @@ pub fn gained_keys(
     }
 }
 
-/// Whether the network had no plugin with this standard name, with or without our prefix, when the
-/// call's attachment was added.
+/// Whether the plugin `name` was missing from the conflist when the call's attachment was added.
+/// `name` is the standard name, and matches with or without the `heddle-` prefix.
 pub fn is_gained_plugin(call: &Call, name: &str) -> bool {
     let Some(list) = cache::configuration(CACHE_DIR.as_ref(), &call.conf.name, &call.attachment)
     else {
@@ -45,13 +46,13 @@ pub fn is_gained_plugin(call: &Call, name: &str) -> bool {
     })
 }
 
-/// The keys of `plugin` that no plugin of the same type has in `list`, the configuration of ADD.
-/// Empty if `list` has no plugin of this type: the call is delegated by another plugin then, or the
-/// plugin itself is new.
+/// Returns the keys of `plugin` that no plugin of the same type has in `list`, the configuration
+/// used for ADD. Returns nothing if `list` has no plugin of this type, which means that another
+/// plugin delegated the call or that the plugin itself is new.
 fn missing_in(list: &Value, plugin: &Value) -> Vec<String> {
     let listed_plugins = match list["plugins"].as_array() {
         Some(plugins) => plugins.as_slice(),
-        // The configuration is that of a single plugin.
+        // Not a conflist, but a single plugin's configuration.
         None => std::slice::from_ref(list),
     };
     let of_same_type: Vec<&Map<String, Value>> = listed_plugins

@@ -22,7 +22,7 @@ use serde::de::{
 use serde::forward_to_deserialize_any;
 use serde_json::{Map, Value};
 
-/// The number of characters of a value that an error quotes.
+/// How many characters of a value an error message quotes.
 const MAX_QUOTED_LENGTH: usize = 64;
 
 pub(crate) fn from_value<'de, T: Deserialize<'de>>(value: &'de Value) -> Result<T, DecodeError> {
@@ -56,7 +56,7 @@ pub(crate) fn find_key<'a>(
     {
         return Some((exact_key, value));
     }
-    // Of several keys that differ only in case, the last one counts.
+    // If several keys differ only in case, the last one wins.
     object
         .iter()
         .rfind(|(other, value)| other.eq_ignore_ascii_case(key) && !value.is_null())
@@ -82,8 +82,8 @@ impl DecodeError {
         }
     }
 
-    /// Adds the key or index `segment`, under which the error occurred in `value`, to the path. The
-    /// first call is for the innermost value, which the message quotes.
+    /// Adds `segment`, the key or index of `value`, to the error's path. The first call is for the
+    /// innermost value, which is the one that the message quotes.
     fn at(mut self, segment: impl Into<String>, value: &Value) -> Self {
         if self.path.is_empty() {
             let mut text = value.to_string();
@@ -146,15 +146,15 @@ impl de::Error for DecodeError {
     }
 
     fn missing_field(field: &'static str) -> Self {
-        // The path is not empty from the start, so `at` records no value, and `Display` prints
-        // "missing key".
+        // Start with a non-empty path, so that `at` records no value and `Display` prints "missing
+        // key".
         let mut missing = DecodeError::new("");
         missing.path.push(field.to_owned());
         missing
     }
 }
 
-/// A JSON value as a deserializer with the rules of Go.
+/// Deserializes a JSON value by Go's rules.
 #[derive(Clone, Copy)]
 struct GoValue<'de>(&'de Value);
 
@@ -263,7 +263,7 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
         visitor.visit_map(Members::new(members))
     }
 
-    /// Looks up each field of the struct by the rules of Go, and gives it to serde in the struct's
+    /// Looks up each struct field by Go's rules, and passes it to serde in the struct's
     /// own spelling. Unknown keys and `null` values never reach serde.
     fn deserialize_struct<V: Visitor<'de>>(
         self,
@@ -342,7 +342,7 @@ struct Member<'de> {
 /// The members of an object, for serde, which asks for each key and then for its value.
 struct Members<'de> {
     members: std::vec::IntoIter<Member<'de>>,
-    /// The key and the value of the member whose key serde has just read.
+    /// The member whose key serde has just read.
     current: Option<(&'de str, &'de Value)>,
 }
 

@@ -1,8 +1,8 @@
-//! Names by which the kernel objects of an attachment are found again without stored state.
+//! Deterministic names that let us find an attachment's kernel objects without stored state.
 //!
-//! The name of the host link, the alias of a link and the comment of an nftables rule or set
-//! element are derived from the network and the attachment only. DEL, CHECK and GC therefore need
-//! neither `prevResult` nor the old configuration nor the network namespace.
+//! Host link names, link aliases and the comments on nftables rules and set elements are derived
+//! from just the network and the attachment. DEL, CHECK and GC therefore don't need `prevResult`,
+//! the old configuration or the network namespace.
 
 use std::net::IpAddr;
 
@@ -22,8 +22,8 @@ pub const COMMENT_MAX: usize = 127;
 const MULTICAST_BIT: u8 = 0b01;
 const LOCALLY_ADMINISTERED_BIT: u8 = 0b10;
 
-/// The name of the attachment's host link: `veth` and 11 hex digits, in total 15 bytes, the maximum
-/// of the kernel.
+/// The name of the attachment's host link: `veth` plus 11 hex digits, which uses all 15 bytes that
+/// the kernel allows.
 pub fn host_link_name(attachment: &Attachment) -> String {
     let input = format!("{}\n{}", attachment.container_id, attachment.ifname);
     format!("veth{}", digest(&input, 11))
@@ -39,8 +39,8 @@ pub fn mac(attachment: &Attachment, end: &str) -> [u8; 6] {
     ))
 }
 
-/// A locally administered unicast MAC address, derived from an IP address of the network: the next
-/// pod with the IP address has the same one.
+/// A locally administered unicast MAC address derived from the network and an IP address, so that
+/// the next pod to get this IP also gets the same MAC.
 pub fn mac_of_address(network: &str, address: IpAddr) -> [u8; 6] {
     derived_mac(&format!("{network}\n{address}"))
 }
@@ -84,8 +84,8 @@ pub fn belongs_to(label: &str, network: &str) -> bool {
         .is_some_and(|(found, _)| found == network || found == hashed(network))
 }
 
-/// The network and the attachment of a [`label`]; `None` if it is not one, or if it contains
-/// hashes.
+/// Splits a [`label`] into its network and attachment. Returns `None` for other text and for hashed
+/// labels.
 pub fn parse_label(label: &str) -> Option<(String, Attachment)> {
     let mut parts = label.strip_prefix("heddle/")?.split('/');
     let network = parts.next()?;
@@ -101,8 +101,8 @@ pub fn parse_label(label: &str) -> Option<(String, Attachment)> {
     Some((network.to_owned(), attachment))
 }
 
-/// What the labels of one attachment have in common, in networks of any name, and with or without
-/// hashes. To compute it takes a hash, so many labels are compared through a set of their keys.
+/// Identifies the attachment behind a label, regardless of the network's name and of whether the
+/// label is hashed. Computing a key costs a hash, so use a set of keys to compare many labels.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub struct AttachmentKey {
     hashed_container: String,
@@ -110,7 +110,7 @@ pub struct AttachmentKey {
 }
 
 impl AttachmentKey {
-    /// `None` if the text is no [`label`].
+    /// Returns `None` if the text is not a [`label`].
     pub fn of(label: &str) -> Option<Self> {
         let container = label.strip_prefix("heddle/")?.split('/').nth(1)?;
         let (_, ifname) = label.rsplit_once('/')?;
@@ -126,8 +126,7 @@ impl AttachmentKey {
     }
 }
 
-/// Whether two labels are those of attachments of the same container. Each of them may contain
-/// hashes.
+/// Whether two labels belong to the same container. Either label may be hashed.
 pub fn same_container(label: &str, other: &str) -> bool {
     let keys = AttachmentKey::of(label).zip(AttachmentKey::of(other));
     keys.is_some_and(|(one, two)| one.hashed_container == two.hashed_container)

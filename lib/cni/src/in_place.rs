@@ -1,5 +1,5 @@
-//! Opens files that are changed in place, where a replacement would be too slow. Such a write must
-//! not reach another file through a link, nor wait for a FIFO.
+//! Opens files that are modified in place because replacing them would be too slow. A write must
+//! never reach another file through a link, or block on a FIFO.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io;
@@ -11,10 +11,10 @@ use nix::fcntl::OFlag;
 
 use crate::files;
 
-/// Opens a regular file that has no other name.
+/// Opens a regular file that has no other hard links.
 ///
 /// # Errors
-/// `InvalidInput` for a symbolic link, a hard link and a special file; otherwise those of open(2).
+/// `InvalidInput` for a symbolic link, hard link or special file; otherwise any error from open(2).
 pub fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     open_with_metadata(path, options).map(|(file, _)| file)
 }
@@ -31,8 +31,8 @@ fn open_with_metadata(path: &Path, options: &mut OpenOptions) -> io::Result<(Fil
     Ok((file, metadata))
 }
 
-/// As [`open`], but creates the file with `mode` if it is missing, and in the place of a link or a
-/// special file.
+/// Like [`open`], but creates the file with `mode` if it is missing, and replaces a link or special
+/// file at that path.
 pub fn open_or_replace(path: &Path, options: &mut OpenOptions, mode: u32) -> io::Result<File> {
     match open_and_verify_name(path, options.create(true).mode(mode)) {
         // A link or a special file is in the way.
@@ -44,8 +44,8 @@ pub fn open_or_replace(path: &Path, options: &mut OpenOptions, mode: u32) -> io:
     }
 }
 
-/// As [`open`], and checks that `path` is still the only name of the open file: a hard link may
-/// have been removed between open(2) and the count of the links.
+/// Like [`open`], but also checks that `path` is still the file's only name. A hard link could have
+/// been removed between open(2) and reading the link count.
 fn open_and_verify_name(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     let (file, opened) = open_with_metadata(path, options)?;
     let named = path.symlink_metadata()?;
@@ -56,7 +56,7 @@ fn open_and_verify_name(path: &Path, options: &mut OpenOptions) -> io::Result<Fi
     }
 }
 
-/// Checks that an open file is a regular one without another name, and returns its metadata.
+/// Checks that an open file is a regular file with no other hard links, and returns its metadata.
 ///
 /// # Errors
 /// `InvalidInput` if it is not.

@@ -1,45 +1,45 @@
 //! The CNI protocol for plugins and for container runtimes.
 //!
-//! A plugin implements [`Plugin`] and calls [`run`], which validates environment and configuration,
-//! passes them to the plugin as a [`Call`], and prints exactly one JSON document in the version of
-//! the request. A runtime uses [`runtime::Runtime`].
+//! A plugin implements [`Plugin`] and calls [`run`], which validates the environment and the
+//! configuration, passes them to the plugin as a [`Call`], and prints exactly one JSON document in
+//! the requested CNI version. A runtime uses [`runtime::Runtime`].
 //!
 //! Specification: <https://github.com/containernetworking/cni/blob/main/SPEC.md>, versions 0.1.0 to
-//! 1.1.0. "The reference" is the Go implementation: `libcni` and `pkg/skel` of that repository, and
-//! the plugins of <https://github.com/containernetworking/plugins>.
+//! 1.1.0. "The reference" means the Go implementation: `libcni` and `pkg/skel` in that repository,
+//! and the plugins at <https://github.com/containernetworking/plugins>.
 //!
-//! In CNI, a *network* is what a configuration list describes. The [`networks`] of a container are
-//! something else: named groups of containers that may reach each other. An *internal* one has no
-//! access to anything else.
+//! "Network" has two meanings here. In CNI, it is what a configuration list (conflist) describes. A
+//! container's [`networks`], on the other hand, are named groups of containers that may reach each
+//! other. An *internal* network gives no access to anything outside the group.
 //!
 //! # Layout
 //!
 //! Plugin side:
 //! - `serve`: [`Plugin`], [`run`] and the dispatch of commands
-//! - `environment`: the environment variables, and the validation of a call
+//! - `environment`: environment variables and call validation
 //! - `call`, `command`, `attachment`: [`Call`], with its [`Command`] and [`Attachment`]
 //! - `conf`: the network configuration
 //! - `args`: `CNI_ARGS`
-//! - `result`: the result of ADD, in the format of each version
-//! - [`delegate`]: calls of other plugins, usually for IPAM
-//! - `gained_keys`: the keys that CHECK ignores, because ADD did not have them
+//! - `result`: the ADD result, in each version's format
+//! - [`delegate`]: calling other plugins, usually for IPAM
+//! - `gained_keys`: keys added to the configuration after ADD, which CHECK ignores
 //! - [`identity`]: names and labels of an attachment's kernel objects
-//! - [`in_place`]: files that are changed without being replaced
+//! - [`in_place`]: files that are modified in place
 //!
 //! Runtime side:
-//! - [`runtime`]: configuration lists, chains of plugins, and cached results
-//! - [`netavark`]: the network driver for podman 5, which runs such a chain
-//! - `exec`: execution of a plugin, also for delegation
+//! - [`runtime`]: conflists, plugin chains and cached results
+//! - [`netavark`]: the network driver for podman 5, which runs a plugin chain
+//! - `exec`: executing a plugin; also used for delegation
 //!
 //! Shared:
 //! - `error`: [`Error`] and its codes
-//! - [`networks`]: the networks of a container; [`admission`], [`daemon`]: requests to the daemon
-//! - `version`: versions of the protocol
+//! - [`networks`]: a container's networks; [`admission`], [`daemon`]: requests to the daemon
+//! - `version`: protocol versions
 //! - `names`, `cidr`: validation of names and addresses
-//! - `go_json`: deserialization by the rules of Go
-//! - [`resolv_conf`]: the parser of resolv.conf(5)
-//! - [`files`]: atomic replacement of files, reading with a size limit, and locks
-//! - [`clock`]: a time that the calls of one boot can compare
+//! - `go_json`: Go-compatible JSON deserialization
+//! - [`resolv_conf`]: a resolv.conf(5) parser
+//! - [`files`]: atomic file replacement, size-limited reads, and locks
+//! - [`clock`]: timestamps that can be compared across calls within one boot
 
 pub mod admission;
 mod args;

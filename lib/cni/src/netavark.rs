@@ -1,9 +1,9 @@
-//! A network driver for podman 5, which has no CNI: a plugin of netavark that runs the plugins of a
-//! conflist.
+//! A network driver for podman 5, which doesn't support CNI. It is a netavark plugin that runs the
+//! CNI plugins in a conflist.
 //!
 //! netavark and podman execute it with `info`, `create`, `setup NETNS` or `teardown NETNS`, and
 //! exchange JSON on stdin and stdout (`plugin-API.md` in github.com/containers/netavark). Results
-//! are cached as by a CNI runtime, so GC and `heddle pods` see the containers.
+//! are cached just as a CNI runtime would cache them, so GC and `heddle pods` see the containers.
 
 mod network;
 mod precedence;
@@ -28,19 +28,19 @@ use crate::runtime::{CACHE_DIR, Conflist, Runtime, RuntimeConf, cache};
 use crate::serve::write_stdout;
 use crate::{AddResult, Code, Error, Result, format_json, warn};
 
-/// Searched for plugins after the directory of this program.
+/// Where to look for plugins that aren't next to this binary.
 const PLUGIN_DIRS: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
 
-/// A directory with an entry for each link of this network namespace. `/sys` may be that of another
-/// namespace.
+/// Has an entry for each link in our network namespace. We avoid `/sys`, which may have been
+/// mounted in another namespace.
 const LINKS: &str = "/proc/sys/net/ipv4/conf";
 
-/// How long a container waits for the node, within the 90 s that systemd allows for the start of a
-/// unit.
+/// How long a container waits for the node to become ready. Stays below systemd's 90 s start
+/// timeout for units.
 const NODE_TIMEOUT: Duration = Duration::from_secs(60);
 const NODE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Processes the call of this process; `args` are the arguments after the name of the driver.
+/// The driver's entry point. `args` are the arguments after the driver's name.
 pub fn run(args: &[String]) -> ExitCode {
     let (document, code) = match execute(args) {
         Ok(None) => return ExitCode::SUCCESS,
@@ -81,7 +81,7 @@ fn read_stdin() -> Result<Value> {
     serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))
 }
 
-/// The command `setup`: runs ADD of the conflist's plugins, and returns the result in netavark's
+/// The `setup` command: runs ADD on the conflist's plugins and returns the result in netavark's
 /// format.
 fn setup(request: &Request) -> Result<Value> {
     wait_for_first_status(&load(&request.conflist)?);
@@ -93,8 +93,8 @@ fn setup(request: &Request) -> Result<Value> {
     siblings::adapt(&runtime, &list, &mut conf);
     delete_previous_attachment(&runtime, &list, &conf)?;
     let mut result = add_despite_orphans(&runtime, &list, &conf)?;
-    // `adapt` may have chosen a name server in place of the result's servers, which a sibling
-    // already has. That server has an IPv4 address, so a container without IPv4 cannot use it.
+    // If a sibling already uses the result's name servers, `adapt` may have picked a replacement.
+    // That is an IPv4 address, so a container without IPv4 can't use it.
     if let Some(server) = siblings::name_server(&conf)
         && result.ips.iter().any(|ip| ip.address.is_ipv4())
     {
@@ -103,8 +103,8 @@ fn setup(request: &Request) -> Result<Value> {
     Ok(status(&result))
 }
 
-/// Runs DEL if the cache still has this attachment. netavark omits the teardown if the namespace is
-/// gone, and podman starts the container again with the same id.
+/// Runs DEL if this attachment is still cached. netavark skips the teardown when the namespace is
+/// gone, and podman then restarts the container with the same id.
 fn delete_previous_attachment(
     runtime: &Runtime,
     list: &Conflist,
@@ -122,8 +122,8 @@ fn delete_previous_attachment(
     runtime.del(list, &without_netns)
 }
 
-/// Runs ADD. If that fails, deletes the attachments of containers that were removed without a
-/// teardown, which may have the address or a port, and tries once more.
+/// Runs ADD. On failure, cleans up after containers that were removed without a teardown, since
+/// they may still hold the address or a port, and then retries once.
 fn add_despite_orphans(
     runtime: &Runtime,
     list: &Conflist,
@@ -140,9 +140,9 @@ fn add_despite_orphans(
     add(runtime, list, conf)
 }
 
-/// Waits until the daemon has reported for the first time since the boot that the node is ready.
-/// systemd starts podman's units at the same time as the daemon, and podman does not repeat a
-/// failed setup. After the timeout, ADD names the cause.
+/// Waits for the daemon's first report since boot that the node is ready. systemd starts podman's
+/// units at the same time as the daemon, and podman doesn't retry a failed setup. If the wait times
+/// out, ADD reports the cause.
 fn wait_for_first_status(list: &Conflist) {
     // Parsing cannot fail: `list` was parsed from these bytes.
     let conf: Value = serde_json::from_slice(&list.bytes).unwrap_or_default();
@@ -157,7 +157,7 @@ fn wait_for_first_status(list: &Conflist) {
     }
 }
 
-/// Runs ADD, and reverts it by DEL if it fails, because no teardown follows a failed setup.
+/// Runs ADD, and undoes it with DEL if it fails: no teardown follows a failed setup.
 fn add(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> Result<AddResult> {
     runtime.add(list, conf).inspect_err(|_| {
         if let Err(error) = runtime.del(list, conf) {
@@ -166,8 +166,8 @@ fn add(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> Result<AddResu
     })
 }
 
-/// Deletes the attachments of containers that were removed without a teardown, and returns their
-/// number.
+/// Deletes the attachments of containers that were removed without a teardown. Returns how many
+/// were deleted.
 fn delete_orphans(runtime: &Runtime, list: &Conflist) -> usize {
     let mut deleted = 0;
     for conf in runtime.attachments(&list.name) {
@@ -201,13 +201,13 @@ fn is_orphan(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> bool {
     has_lost_netns && host_links.any(|link| !Path::new(LINKS).join(&link.name).exists())
 }
 
-/// The command `teardown`: runs DEL of the conflist's plugins.
+/// The `teardown` command: runs DEL on the conflist's plugins.
 fn teardown(request: &Request) -> Result<()> {
     let runtime = runtime();
     let list = match Conflist::load(&request.conflist) {
         Ok(list) => Some(list),
-        // The daemon withdraws the conflist while the node must not assign addresses. The cache has
-        // a copy from ADD.
+        // The daemon removes the conflist while the node must not assign addresses. Fall back to
+        // the copy that ADD cached.
         Err(_) => cache::conflist(&runtime.cache_dir, &request.attachment),
     };
     // Without a copy in the cache, no setup has succeeded, so there is nothing to delete.
@@ -238,10 +238,10 @@ fn load(conflist: &Path) -> Result<Conflist> {
     ))
 }
 
-/// A runtime that looks for plugins beside this program, and then in [`PLUGIN_DIRS`].
+/// A runtime that looks for plugins next to this binary, and then in [`PLUGIN_DIRS`].
 fn runtime() -> Runtime {
-    // If the path of this program is unknown, the standard directories remain, and a missing plugin
-    // is reported.
+    // If we can't find our own path, search only the standard directories. A missing plugin is
+    // reported later.
     let program = std::env::current_exe().ok();
     let own = program.as_deref().and_then(Path::parent);
     let dirs = own.into_iter().chain(PLUGIN_DIRS.map(Path::new));

@@ -1,5 +1,5 @@
-//! The networks of an attachment: names that decide which containers reach each other. They are
-//! unrelated to the name of a conflist.
+//! An attachment's networks: names that decide which containers can reach each other. They are
+//! unrelated to the conflist's name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,16 +11,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CniArgs, Code, Error};
 
-/// The key of `CNI_ARGS` for the networks of a container. Every plugin accepts it.
+/// The `CNI_ARGS` key that lists a container's networks. Every plugin accepts it.
 pub const ARGUMENT: &str = "HEDDLE_NETWORKS";
-/// The network of a container that names none.
+/// The network that a container joins if it specifies none.
 pub const DEFAULT: &str = "heddle";
 pub const MAX_PER_CONTAINER: usize = 32;
-/// Further addresses of each node's name server. When podman disconnects a network, it removes that
-/// network's servers from resolv.conf, so no two networks of a container can have the same.
+/// Extra addresses on which each node's name server answers. When podman disconnects a network, it
+/// removes that network's servers from resolv.conf, so a container's networks can't share a server
+/// address.
 pub const NAME_SERVERS: Ipv4Network =
     Ipv4Network::new_checked(Ipv4Addr::new(169, 254, 53, 32), 27).expect("a valid prefix length");
-/// A name is one label in DNS.
+/// A network name must fit in one DNS label.
 const MAX_NAME: usize = 63;
 const INTERNAL_SUFFIX: &str = ":internal";
 
@@ -33,7 +34,7 @@ pub enum Access {
     Outside,
 }
 
-/// Networks by name, written as `front,back:internal`. The default has only [`DEFAULT`].
+/// A set of networks, written as `front,back:internal`. Defaults to just [`DEFAULT`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Networks(BTreeMap<String, Access>);
@@ -47,7 +48,7 @@ pub enum InvalidNetworks {
     Name(String),
     #[error("the network \"{DEFAULT}\" cannot be internal: choose another name")]
     InternalDefault,
-    /// The list has this number of networks, which is too high.
+    /// The list is too long. The value is its length.
     #[error(
         "a container can be in at most {MAX_PER_CONTAINER} networks, not in {0}: remove some of them"
     )]
@@ -55,7 +56,7 @@ pub enum InvalidNetworks {
 }
 
 impl Access {
-    /// The access for the flag `internal` of Docker and podman.
+    /// Converts Docker's or podman's `internal` flag.
     pub fn of_flag(is_internal: bool) -> Self {
         if is_internal {
             Self::Internal
@@ -66,7 +67,7 @@ impl Access {
 }
 
 impl Networks {
-    /// One network. As in DNS, capitals make no difference.
+    /// Creates a set with one network. As in DNS, the name is case-insensitive.
     ///
     /// # Errors
     /// If the name is invalid.
@@ -87,7 +88,7 @@ impl Networks {
         Ok(Self([(name, access)].into()))
     }
 
-    /// The networks of a call.
+    /// Reads the networks from `CNI_ARGS`.
     ///
     /// # Errors
     /// Code 4 if the argument is invalid or repeated.
@@ -119,7 +120,7 @@ impl Networks {
         self.0.contains_key(name)
     }
 
-    /// Whether there is no other network than [`DEFAULT`].
+    /// Whether [`DEFAULT`] is the only network.
     pub fn are_default(&self) -> bool {
         self.names().eq([DEFAULT])
     }
@@ -135,8 +136,8 @@ impl Default for Networks {
     }
 }
 
-/// Collects networks whose names are valid. A repeated network is internal if one of its mentions
-/// is.
+/// Collects networks whose names are already validated. A network that appears more than once is
+/// internal if any occurrence is.
 impl<'a> FromIterator<(&'a str, Access)> for Networks {
     fn from_iter<I: IntoIterator<Item = (&'a str, Access)>>(networks: I) -> Self {
         let mut all = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The parser of resolv.conf(5).
+//! A parser for resolv.conf(5).
 
 use crate::Dns;
 

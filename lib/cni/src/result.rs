@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use serde::Deserialize;
 
-/// The result of ADD in the format of 1.1.0; [`AddResult::from_json`] and [`AddResult::to_json`]
+/// The result of ADD, in the 1.1.0 format. [`AddResult::from_json`] and [`AddResult::to_json`]
 /// convert other versions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AddResult {
@@ -28,9 +28,9 @@ pub struct Interface {
     pub mac: Option<String>,
     /// The MTU in bytes (1.1.0).
     pub mtu: Option<u32>,
-    /// The value of `CNI_NETNS`; `None` for an interface of the host.
+    /// The value of `CNI_NETNS`; `None` for a host interface.
     pub sandbox: Option<String>,
-    /// The path of the socket of a userspace interface (1.1.0).
+    /// The socket path of a userspace interface (1.1.0).
     pub socket_path: Option<String>,
     /// The PCI address of the device (1.1.0), e.g. `0000:00:1f.6`.
     pub pci_id: Option<String>,
@@ -47,7 +47,7 @@ pub struct IpConfig {
     pub gateway: Option<IpAddr>,
 }
 
-/// A route of the container. `Some(0)` is a value; only `None` means absent.
+/// A route in the container. `Some(0)` is a real value; only `None` means unset.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
 #[serde(from = "decode::WireRoute")]
 pub struct Route {
@@ -58,7 +58,7 @@ pub struct Route {
     pub mtu: Option<u32>,
     /// The MSS to advertise, in bytes.
     pub advmss: Option<u32>,
-    /// The metric: the route with the lowest one is used.
+    /// The route's metric; the lowest wins.
     pub priority: Option<u32>,
     pub table: Option<u32>,
     /// The scope as in rtnetlink(7): 0 global, 253 link, 254 host.

@@ -1,4 +1,4 @@
-//! The runtime side: executes the chain of plugins of a network, with the semantics of libcni 1.3
+//! The runtime side: executes a network's plugin chain, with the semantics of libcni 1.3
 //! (`libcni/api.go`).
 //!
 //! Errors have the code of the plugin that failed.
@@ -20,12 +20,12 @@ pub use conflist::{Conflist, PluginConf};
 use crate::exec::Invocation;
 use crate::{AddResult, Attachment, Call, CniArgs, Code, Command, Error, Result, Version, names};
 
-/// The default of libcni for [`Runtime::cache_dir`].
+/// libcni's default for [`Runtime::cache_dir`].
 pub const CACHE_DIR: &str = "/var/lib/cni";
 /// The value of `CNI_ARGS` for GC and STATUS, which are not about one attachment.
 const NO_ARGS: &str = "";
 
-/// The directories of a container runtime.
+/// Executes plugin chains and caches their results.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Runtime {
     /// The directories of `CNI_PATH`, searched in this order.
@@ -42,13 +42,13 @@ pub struct RuntimeConf {
     pub netns: Option<PathBuf>,
     /// The key-value pairs of `CNI_ARGS`.
     pub args: Vec<(String, String)>,
-    /// Arguments by capability. A plugin receives those of the capabilities that its configuration
-    /// declares.
+    /// Arguments by capability. A plugin only receives the arguments for the capabilities that its
+    /// configuration declares.
     pub capability_args: Map<String, Value>,
 }
 
 impl Runtime {
-    /// ADD of all plugins in order. Returns and caches the result of the last one.
+    /// Runs ADD on each plugin in order, then caches and returns the last plugin's result.
     ///
     /// # Errors
     /// The first error. The caller must then revert completed steps with [`Runtime::del`].
@@ -70,9 +70,9 @@ impl Runtime {
         Ok(result)
     }
 
-    /// Passes a changed capability argument of an existing attachment to the plugins that declare
-    /// it: by ADD, or by DEL if `rt` no longer has it. This is for runtimes that learn an argument
-    /// after ADD, and for plugins whose ADD can be repeated.
+    /// Passes a changed capability argument to the plugins that declare the capability, for an
+    /// existing attachment. Runs ADD, or DEL if `rt` no longer has the argument. Meant for runtimes
+    /// that only learn an argument after ADD; the plugins must tolerate a repeated ADD.
     ///
     /// # Errors
     /// The first error.
@@ -112,10 +112,10 @@ impl Runtime {
         cache::write(&self.cache_dir, list, rt, result)
     }
 
-    /// CHECK of all plugins in order, with the cached result as `prevResult`.
+    /// Runs CHECK on each plugin in order, with the cached result as `prevResult`.
     ///
     /// # Errors
-    /// The first error; code 1 if the version of the configuration is older than 0.4.0.
+    /// The first error; code 1 if the configuration's version is older than 0.4.0.
     pub fn check(&self, list: &Conflist, rt: &RuntimeConf) -> Result<()> {
         if list.version < Command::Check.min_version() {
             return Err(Error::new(
@@ -138,14 +138,14 @@ impl Runtime {
         Ok(())
     }
 
-    /// DEL of all plugins in reverse order, and then removal of the cached result. From 0.4.0 on,
+    /// Runs DEL on each plugin in reverse order, then removes the cached result. From 0.4.0 on,
     /// the plugins receive that result as `prevResult`, unless it is missing or invalid.
     ///
     /// # Errors
     /// The first error.
     pub fn del(&self, list: &Conflist, rt: &RuntimeConf) -> Result<()> {
         let result = if list.version >= Version::V0_4_0 {
-            // An invalid cached result must not prevent DEL, which the plugins can do without it.
+            // An invalid cached result must not block DEL; the plugins can do without it.
             self.cached_result(list, rt).unwrap_or_default()
         } else {
             None
@@ -160,14 +160,14 @@ impl Runtime {
         Ok(())
     }
 
-    /// DEL of all cached attachments to the network that are not in `valid`, and then, from 1.1.0
-    /// on, GC of all plugins.
+    /// Runs DEL for each of the network's cached attachments that is not in `valid`. From 1.1.0 on,
+    /// it then runs GC on each plugin.
     ///
-    /// As in libcni, `None` deletes all cached attachments, and the plugins do not receive a list
-    /// of valid attachments and therefore do not remove anything else.
+    /// As in libcni, `None` deletes all cached attachments. The plugins then get no list of valid
+    /// attachments, so they remove nothing else.
     ///
     /// # Errors
-    /// All errors, combined into one with the code of the first.
+    /// All errors combined into one, which has the first error's code.
     pub fn gc(&self, list: &Conflist, valid: Option<&[Attachment]>) -> Result<()> {
         if list.disable_gc {
             return Ok(());
@@ -183,8 +183,8 @@ impl Runtime {
         Err(Error::new(first.code, messages.join("\n")))
     }
 
-    /// DEL of each cached attachment that is not in `valid`. Continues after a failure, and returns
-    /// the errors.
+    /// Runs DEL for each cached attachment that is not in `valid`. Keeps going after a failure, and
+    /// returns all errors.
     fn delete_stale(&self, list: &Conflist, valid: Option<&[Attachment]>) -> Vec<Error> {
         let mut errors = Vec::new();
         for rt in self.attachments(&list.name) {
@@ -204,7 +204,7 @@ impl Runtime {
         errors
     }
 
-    /// GC of each plugin. Continues after a failure, and returns the errors.
+    /// Runs GC on each plugin. Keeps going after a failure, and returns all errors.
     fn gc_plugins(&self, list: &Conflist, valid: Option<&[Attachment]>) -> Vec<Error> {
         let mut errors = Vec::new();
         let no_attachment = RuntimeConf::default();
@@ -221,7 +221,7 @@ impl Runtime {
         errors
     }
 
-    /// STATUS of all plugins in order; nothing before 1.1.0.
+    /// Runs STATUS on each plugin in order. Does nothing for versions before 1.1.0.
     ///
     /// # Errors
     /// The first error, unchanged.
@@ -250,8 +250,8 @@ impl Runtime {
         }
     }
 
-    /// When and with which configuration the newest cached interface named `ifname` was added,
-    /// among the attachments to any network that `is_wanted` accepts.
+    /// Returns the time and conflist of the most recent cached ADD for an interface named `ifname`.
+    /// Searches all networks, but only attachments that `is_wanted` accepts.
     pub fn newest_add(
         &self,
         ifname: &str,
@@ -274,7 +274,7 @@ impl Runtime {
         results
     }
 
-    /// The result that [`Runtime::add`] has cached; `None` if there is none.
+    /// The result that [`Runtime::add`] cached, if any.
     ///
     /// # Errors
     /// Code 6 if it is invalid.
@@ -302,9 +302,9 @@ impl Runtime {
     }
 }
 
-/// Rebuilds a call for each plugin of each attachment in the cache, from which the plugins learn
-/// what their kernel objects should be. Each call has the configuration and the arguments of the
-/// ADD, and its final result as `prevResult`. Invalid files are ignored.
+/// Rebuilds the call to each plugin for every cached attachment, so that the plugins can work out
+/// which kernel objects should exist. Each call has the original ADD's configuration and arguments,
+/// and its final result as `prevResult`. Invalid files are ignored.
 pub fn cached_calls(cache_dir: &Path) -> Vec<Call> {
     let mut calls = Vec::new();
     for cache::CachedAdd { list, rt, result } in cache::all_adds(cache_dir) {
@@ -318,8 +318,7 @@ pub fn cached_calls(cache_dir: &Path) -> Vec<Call> {
                     result.clone(),
                 )
             });
-            // The plugin itself has rejected an invalid configuration, so it has created nothing
-            // for this call.
+            // If the configuration is invalid, the plugin rejected it too and created nothing.
             if let Ok(call) = call {
                 calls.push(call);
             }
@@ -338,7 +337,7 @@ fn args(rt: &RuntimeConf) -> String {
     pairs.join(";")
 }
 
-/// Prefixes a plugin's error with the plugin and `what` it was to do, as libcni does.
+/// Prefixes an error with the plugin and the failed operation, as libcni does.
 fn failed(plugin: &PluginConf, what: &str, error: &Error) -> Error {
     Error::new(
         error.code,

@@ -1,8 +1,7 @@
 //! The plugin side: processes one call and prints one JSON document.
 //!
-//! [`run`] reads the environment and stdin of the process. [`serve`] validates them, calls the
-//! method of the [`Plugin`] for the command, and formats the outcome as a [`Reply`], which [`run`]
-//! prints.
+//! [`run`] reads the process's environment and stdin. [`serve`] validates them, calls the
+//! [`Plugin`] method for the command, and formats the outcome as a [`Reply`], which [`run`] prints.
 
 use std::fmt;
 use std::fs::File;
@@ -28,15 +27,15 @@ pub trait Plugin {
     fn versions(&self) -> &'static [Version] {
         Version::ALL
     }
-    /// ADD. If it fails, it must have reverted all its changes.
+    /// Handles ADD. On failure, it must undo all its changes.
     fn add(&self, call: &Call) -> Result<AddResult>;
-    /// DEL. It must succeed if resources are already gone.
+    /// Handles DEL. Must succeed even if the resources are already gone.
     fn del(&self, call: &Call) -> Result<()>;
-    /// CHECK. `call.conf.prev_result` is the final result of ADD of the whole chain.
+    /// Handles CHECK. `call.conf.prev_result` is the whole chain's final ADD result.
     fn check(&self, call: &Call) -> Result<()>;
-    /// GC. It is called only if `call.conf.valid_attachments` is set.
+    /// Handles GC. Only called if `call.conf.valid_attachments` is set.
     fn gc(&self, call: &Call) -> Result<()>;
-    /// STATUS. It must not change anything.
+    /// Handles STATUS. Must not change anything.
     fn status(&self, call: &Call) -> Result<()>;
 }
 
@@ -50,10 +49,10 @@ pub struct Reply {
     pub success: bool,
 }
 
-/// Processes the call of this process: the `main` function of a plugin.
+/// A plugin's `main` function: handles the call described by this process's environment and stdin.
 pub fn run(plugin: &dyn Plugin) -> ExitCode {
-    // A program that aborts on a panic cannot catch it, so the hook prints the error document for
-    // the runtime.
+    // With `panic = "abort"` a panic can't be caught, so a hook prints the error document for the
+    // runtime.
     #[cfg(panic = "abort")]
     std::panic::set_hook(Box::new(|info| {
         let error = Error::new(Code::Internal, format!("internal error: {info}"));
@@ -73,8 +72,8 @@ pub fn run(plugin: &dyn Plugin) -> ExitCode {
         ),
     };
     if let Err(why) = write_stdout(&reply.stdout) {
-        // Without the result of ADD, the runtime does not know the attachment and will not call
-        // DEL.
+        // The runtime never got the ADD result, so it doesn't know about the attachment and won't
+        // call DEL. Undo the ADD ourselves.
         if reply.success && matches!(env.command(), Some(Ok(Command::Add))) {
             let undo = Env {
                 command: Some(Command::Del.as_str().into()),
@@ -91,7 +90,7 @@ pub fn run(plugin: &dyn Plugin) -> ExitCode {
     }
     match io::stderr().write_all(reply.stderr.as_bytes()) {
         Ok(()) if reply.success => ExitCode::SUCCESS,
-        // If stderr cannot be written, only the exit status is left to report that.
+        // If stderr can't be written, the exit status is the only way to report it.
         _ => ExitCode::FAILURE,
     }
 }
@@ -103,14 +102,14 @@ pub fn warn(message: impl fmt::Display) {
     let _ = writeln!(io::stderr(), "{message}");
 }
 
-/// Writes to stdout without the buffer of the standard library, which ignores errors when it is
-/// flushed at exit.
+/// Writes to stdout unbuffered. The standard library ignores errors when it flushes its buffer at
+/// exit.
 pub(crate) fn write_stdout(document: &[u8]) -> io::Result<()> {
     File::from(io::stdout().as_fd().try_clone_to_owned()?).write_all(document)
 }
 
-/// Reads the configuration. Reads nothing without a command, or for VERSION on a terminal: a person
-/// who tries the plugin by hand would otherwise wait for it to read the keyboard.
+/// Reads the configuration from stdin. Skipped if there is no command, or for VERSION on a
+/// terminal, so that the plugin doesn't hang when someone runs it by hand.
 fn read_stdin(env: &Env, stdin: &mut Vec<u8>) -> io::Result<()> {
     let required = match env.command() {
         None => false,
@@ -123,12 +122,11 @@ fn read_stdin(env: &Env, stdin: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// Processes one call with this environment and stdin. Unlike [`run`], it does not use those of the
-/// process.
+/// Handles one call. Unlike [`run`], it takes the environment and stdin as arguments.
 pub fn serve(plugin: &dyn Plugin, env: &Env, stdin: &[u8]) -> Reply {
     let doc = conf::decode(stdin);
-    // `validate` reports an undecodable configuration. VERSION and a call without a command need
-    // none.
+    // A decoding error is left for `validate` to report: VERSION and calls without a command don't
+    // need a configuration.
     let version = doc.as_ref().ok().and_then(conf::version);
     let outcome = match env.command() {
         None => return about_reply(plugin),
@@ -147,8 +145,8 @@ pub fn serve(plugin: &dyn Plugin, env: &Env, stdin: &[u8]) -> Reply {
     }
 }
 
-/// As [`dispatch`], and turns a panic into an error with code 999. A program that aborts on a panic
-/// uses the hook of [`run`] instead.
+/// Calls [`dispatch`] and turns a panic into an error with code 999. Builds with `panic = "abort"`
+/// rely on the hook in [`run`] instead.
 fn dispatch_catching_panics(plugin: &dyn Plugin, call: &Call) -> Result<Option<Value>> {
     catch_unwind(AssertUnwindSafe(|| dispatch(plugin, call))).unwrap_or_else(|cause| {
         let cause = cause
@@ -173,14 +171,14 @@ fn dispatch(plugin: &dyn Plugin, call: &Call) -> Result<Option<Value>> {
         Command::Gc if call.conf.valid_attachments.is_none() => {}
         Command::Gc => plugin.gc(call)?,
         Command::Status => plugin.status(call)?,
-        // `serve` has answered VERSION itself.
+        // Already handled in `serve`.
         Command::Version => {}
     }
     Ok(None)
 }
 
-/// Runs ADD and formats its result. A result that cannot be represented in the requested version is
-/// a failed ADD, which is reverted.
+/// Runs ADD and formats its result. If the requested version can't represent the result, the ADD is
+/// undone and fails.
 fn add(plugin: &dyn Plugin, call: &Call) -> Result<Value> {
     let result = plugin.add(call)?;
     let error = match result.to_json(call.conf.version) {
@@ -193,9 +191,9 @@ fn add(plugin: &dyn Plugin, call: &Call) -> Result<Value> {
     }
 }
 
-/// A copy of the call whose configuration lacks the keys that were added after ADD, as by an
-/// upgrade. CHECK must ignore them, because ADD has not created what they describe. The runtime's
-/// cache has the configuration of ADD.
+/// Returns a copy of the call without the configuration keys that were added after ADD, e.g. by an
+/// upgrade. CHECK must ignore them, because ADD never created what they describe. ADD's
+/// configuration comes from the runtime's cache.
 fn without_gained_keys(call: &Call) -> Call {
     let conf = &call.conf;
     let gained = gained_keys(CACHE_DIR.as_ref(), &conf.name, &call.attachment, conf.raw());
@@ -204,7 +202,7 @@ fn without_gained_keys(call: &Call) -> Call {
     call
 }
 
-/// The reply to VERSION, on one line as in the reference. `cniVersion` is that of the request
+/// The reply to VERSION, on one line as in the reference. `cniVersion` echoes the request
 /// (specification, section 2, "VERSION"), or the newest version if the request has none.
 fn version_reply(plugin: &dyn Plugin, version: Option<Version>) -> Reply {
     let versions: Vec<_> = plugin
@@ -223,10 +221,11 @@ fn version_reply(plugin: &dyn Plugin, version: Option<Version>) -> Reply {
     }
 }
 
-/// The reply without a command: information for the user, and success (reference: `pkg/skel`).
+/// The reply when there is no command: a description for the user, and a successful exit, as in the
+/// reference's `pkg/skel`.
 fn about_reply(plugin: &dyn Plugin) -> Reply {
-    /// The release of the reference plugins whose keys ours have. nerdctl and Nomad decide by it
-    /// what they use.
+    /// The release of the reference plugins whose configuration keys we support. nerdctl and Nomad
+    /// use it to decide which features are available.
     const VERSION: &str = "v1.10.0+heddle";
     let versions: Vec<_> = plugin
         .versions()

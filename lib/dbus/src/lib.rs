@@ -12,7 +12,7 @@ pub use self::wire::{Argument, Method, Reply};
 
 /// The system bus's default address.
 const SOCKET: &str = "/run/dbus/system_bus_socket";
-/// Limit for each read and write on the socket.
+/// Timeout for each read and write on the socket.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of a message in bytes, from the specification.
 const MAX_MESSAGE_LENGTH: usize = 1 << 27;
@@ -21,12 +21,12 @@ const MAX_MESSAGE_LENGTH: usize = 1 << 27;
 #[derive(Debug)]
 pub struct Bus {
     stream: BufReader<UnixStream>,
-    /// The serial number of the last call, by which its reply is recognised.
+    /// Serial number of the last call, used to match its reply.
     serial: u32,
 }
 
 impl Bus {
-    /// Connects and authenticates; `None` if no system bus runs.
+    /// Connects and authenticates. Returns `None` if no system bus is running.
     ///
     /// # Errors
     /// When the bus refuses the connection or does not reply.
@@ -44,8 +44,8 @@ impl Bus {
             serial: 0,
         };
         bus.authenticate()?;
-        // The bus requires this call before any other. Its reply, the unique name of the
-        // connection, is not needed.
+        // The bus requires this call before any other. We don't need the reply, which is the
+        // connection's unique name.
         bus.call(Method::of_bus("Hello"), &[])?;
         Ok(Some(bus))
     }
@@ -58,7 +58,7 @@ impl Bus {
         self.stream.get_ref().set_read_timeout(Some(timeout))
     }
 
-    /// Whether a service with this bus name runs.
+    /// Whether a service with this bus name is running.
     ///
     /// # Errors
     /// When the bus does not reply.
@@ -71,7 +71,7 @@ impl Bus {
     /// [`Reply::Error`].
     ///
     /// # Errors
-    /// When no reply arrives, or a malformed one.
+    /// If no reply arrives, or the reply is malformed.
     pub fn call(&mut self, method: Method, arguments: &[Argument]) -> io::Result<Reply> {
         self.serial += 1;
         self.send(&wire::method_call(self.serial, method, arguments))?;
@@ -110,7 +110,8 @@ impl Bus {
         self.stream.get_mut().write_all(bytes)
     }
 
-    /// Reads one message: first the fixed part of its header, which tells the length of the rest.
+    /// Reads one message. The fixed part of the header comes first and gives the length of the
+    /// rest.
     fn receive(&mut self) -> io::Result<Message> {
         let mut bytes = vec![0; wire::FIXED_HEADER_LENGTH];
         self.stream.read_exact(&mut bytes)?;

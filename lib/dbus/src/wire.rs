@@ -9,12 +9,12 @@
 /// length, serial, and length of the header fields.
 pub const FIXED_HEADER_LENGTH: usize = 16;
 
-// The types of messages.
+// Message types.
 const METHOD_CALL: u8 = 1;
 const METHOD_RETURN: u8 = 2;
 const ERROR: u8 = 3;
 
-// The codes of header fields.
+// Header field codes.
 const PATH: u8 = 1;
 const INTERFACE: u8 = 2;
 const MEMBER: u8 = 3;
@@ -28,9 +28,9 @@ const LITTLE_ENDIAN: u8 = b'l';
 const BIG_ENDIAN: u8 = b'B';
 const NO_FLAGS: u8 = 0;
 const PROTOCOL_VERSION: u8 = 1;
-/// The position of the length of the body in the fixed header.
+/// Offset of the body length in the fixed header.
 const BODY_LENGTH_OFFSET: usize = 4;
-/// The position of the length of the header fields in the fixed header.
+/// Offset of the header fields' length in the fixed header.
 const FIELDS_LENGTH_OFFSET: usize = 12;
 /// The alignment of 32-bit values, and so of strings and arrays, which begin with their length.
 const WORD_ALIGNMENT: usize = 4;
@@ -50,16 +50,16 @@ pub struct Method<'a> {
 
 #[derive(Clone, Debug)]
 pub enum Argument<'a> {
-    /// `b`.
+    /// D-Bus type `b`.
     Bool(bool),
-    /// `i`.
+    /// D-Bus type `i`.
     Integer(i32),
-    /// `s`.
+    /// D-Bus type `s`.
     String(&'a str),
-    /// `ay`.
+    /// D-Bus type `ay`.
     Bytes(Vec<u8>),
-    /// An array of structures, such as `a(sb)`: the signature of their fields, and the fields of
-    /// each one.
+    /// An array of structures, such as `a(sb)`. Holds the signature of the fields (`sb`) and each
+    /// structure's values.
     Structures(&'a str, Vec<Vec<Argument<'a>>>),
 }
 
@@ -97,7 +97,7 @@ pub fn method_call(serial: u32, method: Method, arguments: &[Argument]) -> Vec<u
     }
     let fields = header_fields(method, arguments);
 
-    // The order of the values is the wire format of the fixed header.
+    // The fixed header, in wire order.
     let mut message = vec![LITTLE_ENDIAN, METHOD_CALL, NO_FLAGS, PROTOCOL_VERSION];
     message.extend(length(body.len()).to_le_bytes());
     message.extend(serial.to_le_bytes());
@@ -125,7 +125,7 @@ fn header_fields(method: Method, arguments: &[Argument]) -> Vec<u8> {
     if !arguments.is_empty() {
         begin_field(&mut fields, SIGNATURE, b'g');
         let signature: String = arguments.iter().map(Argument::signature).collect();
-        // Unlike a string, a signature has a length of one byte.
+        // Unlike a string, a signature has a one-byte length prefix.
         fields.push(signature.len() as u8);
         fields.extend(signature.bytes());
         fields.push(0);
@@ -141,7 +141,7 @@ fn begin_field(fields: &mut Vec<u8>, code: u8, value_type: u8) {
 }
 
 impl Argument<'_> {
-    /// The type of the argument in the notation of D-Bus.
+    /// The argument's D-Bus type signature.
     fn signature(&self) -> String {
         match self {
             Self::Bool(_) => "b".into(),
@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the length in bytes with which a string or an array begins.
+    /// Reads the length prefix of a string or array, in bytes.
     fn read_length(&mut self) -> Option<usize> {
         usize::try_from(self.read_u32()?).ok()
     }
@@ -340,7 +340,7 @@ fn align(bytes: &mut Vec<u8>, boundary: usize) {
     bytes.resize(bytes.len().next_multiple_of(boundary), 0);
 }
 
-/// A length as it is encoded. One that does not fit saturates, and the bus rejects the message.
+/// Converts a length for encoding. On overflow it saturates, and the bus rejects the message.
 fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }

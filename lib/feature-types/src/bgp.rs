@@ -1,4 +1,4 @@
-//! Communities, with which the operator marks announced routes, and the states of sessions.
+//! BGP communities, which the operator attaches to announced routes, and session states.
 
 use std::fmt;
 use std::str::FromStr;
@@ -59,7 +59,7 @@ impl fmt::Display for Community {
     }
 }
 
-/// The maximum number of communities of a route.
+/// The maximum number of communities per route.
 pub const MAX_COMMUNITIES: usize = 64;
 
 /// The state of a BGP session (RFC 4271, section 8.2.2). "The driver" is the code that does the
@@ -67,17 +67,17 @@ pub const MAX_COMMUNITIES: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SessionState {
-    /// No connection: waits after a failure.
+    /// Not connected; waiting after a failure.
     Idle,
-    /// No connection: the driver has to open one.
+    /// Not connected; the driver should open a connection.
     Connect,
-    /// No connection: the driver has to accept one.
+    /// Not connected; the driver should accept a connection.
     Active,
-    /// Waits for the peer's OPEN message.
+    /// Waiting for the peer's OPEN message.
     OpenSent,
-    /// Waits for the peer's confirmation.
+    /// Waiting for the peer's confirmation.
     OpenConfirm,
-    /// The peer has the routes.
+    /// The session is up, and routes are announced to the peer.
     Established,
 }
 
@@ -104,20 +104,20 @@ impl fmt::Display for SessionState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BfdState {
-    /// The operator of the peer has ended the session. This does not mean that the path is lost
+    /// The peer's operator shut the session down. This does not mean that the path is lost
     /// (RFC 5882, section 3.2).
     AdminDown = 0,
     /// The peer does not answer.
     Down = 1,
-    /// The peer sends packets, but has not received any yet.
+    /// We receive the peer's packets, but it hasn't received ours yet.
     Init = 2,
     /// Packets arrive in both directions.
     Up = 3,
 }
 
 impl BfdState {
-    /// The state for the value of the two-bit field `Sta` of a packet (RFC 5880, section 4.1). The
-    /// caller extracts the field: any value above 3 also gives `Up`.
+    /// Decodes a packet's two-bit `Sta` field (RFC 5880, section 4.1). The caller must extract the
+    /// field first: any value above 3 also yields `Up`.
     pub fn from_number(number: u8) -> Self {
         match number {
             0 => Self::AdminDown,

@@ -1,4 +1,4 @@
-//! The kinds of Kubernetes objects from which features decode their own types.
+//! Describes the Kubernetes object kinds that features decode into their own types.
 
 use serde::de::DeserializeOwned;
 
@@ -10,24 +10,24 @@ pub trait Resource: DeserializeOwned + Send + 'static {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
-    /// The path of the objects of all namespaces.
+    /// The API path that lists the objects across all namespaces.
     pub path: &'static str,
     pub identity: Identity,
     pub presence: Presence,
     pub page_size: u32,
 }
 
-/// Which API servers have a kind. On the others, the kind counts as having no objects.
+/// Which API servers serve a kind. On other servers, the kind is treated as having no objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     Always,
-    /// The servers of some versions of Kubernetes.
+    /// Only some Kubernetes versions have the kind.
     ByVersion,
-    /// The servers that have the CustomResourceDefinition of this name.
+    /// The kind exists only if the named CustomResourceDefinition is installed.
     ByDefinition(&'static str),
 }
 
-/// What the key of an object consists of.
+/// How objects of a kind are keyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Identity {
     /// `NAMESPACE/NAME`, or `NAME` for a cluster-scoped object.
@@ -37,7 +37,7 @@ pub enum Identity {
 }
 
 impl Kind {
-    /// The kind with this path for all namespaces, such as `/api/v1/pods`.
+    /// Creates a kind from its all-namespaces API path, such as `/api/v1/pods`.
     pub const fn new(path: &'static str) -> Self {
         Self {
             path,
@@ -70,7 +70,7 @@ impl Kind {
         }
     }
 
-    /// Sets the number of objects per page of a list. A page is held in memory completely.
+    /// Sets the page size for list requests. A whole page is held in memory at once.
     #[must_use]
     pub const fn paged_by(self, page_size: u32) -> Self {
         Self { page_size, ..self }

@@ -1,8 +1,8 @@
-//! The values of features that also appear in the configuration, in the daemon's socket or in
-//! requests to the API server.
+//! Feature types that also appear in the configuration, the daemon's socket API or requests to the
+//! Kubernetes API server.
 //!
-//! The crates in `logic/` and those in `lib/` both use them, so that a change of a feature's logic
-//! rebuilds no crate in `lib/`. The crate of a feature exports its values again.
+//! Crates in both `logic/` and `lib/` use these types. Keeping them here means that a change to a
+//! feature's logic rebuilds nothing in `lib/`. Each feature's crate re-exports its own types.
 
 pub mod bgp;
 pub mod kinds;

@@ -13,10 +13,10 @@ pub const TRANSIT_PREFIX: IpNetwork =
     };
 /// The first address of [`TRANSIT_PREFIX`].
 pub const TRANSIT_BITS: u128 = 0xfd68_6564 << 96;
-/// The most electors in a list: five, and one more during a change by hand.
+/// The maximum number of electors: five, plus one during a manual change.
 pub const MAX_ELECTORS: usize = 6;
-/// The width of each of the three parts of the number of a list of electors. From the highest bits
-/// to the lowest, they are: the count of forced changes, a random value for the last forced change,
+/// The width of each of the three fields in an elector list's number. From the highest bits to the
+/// lowest, they are: the count of forced changes, a random value chosen at the last forced change,
 /// and the count of changes since then.
 pub const NUMBER_PART_BITS: u32 = 20;
 
@@ -35,13 +35,13 @@ pub struct Node {
     pub tunnel_keys: Option<TunnelKeys>,
 }
 
-/// The public keys of a node's two WireGuard devices. To replace a key, the traffic moves to the
-/// other device first.
+/// The public keys of a node's two WireGuard devices. Before a device's key is replaced, traffic
+/// moves to the other device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TunnelKeys {
-    /// The key of each device; usually the same one.
+    /// Each device's key. They are usually equal.
     pub keys: [[u8; 32]; 2],
-    /// Whether peers should use the second device, because the key of the first one is about to
+    /// Whether peers should use the second device, because the first device's key is about to
     /// change.
     pub uses_second: bool,
 }
@@ -53,20 +53,20 @@ impl TunnelKeys {
     }
 }
 
-/// The state of the last rotation of the key that this process has driven.
+/// The state of the last key rotation that this process coordinated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RotationProgress {
     #[default]
     Idle,
     Running,
-    /// The rotation has stopped, because these nodes did not confirm a step.
+    /// The rotation stalled because these nodes did not confirm a step.
     Stalled(Vec<String>),
     /// All nodes have only the new key.
     Done,
 }
 
-/// Splits the number of a list of electors (see [`NUMBER_PART_BITS`]) into the count of forced
-/// changes, and the count of ordinary changes since the last forced one.
+/// Splits an elector list's number (see [`NUMBER_PART_BITS`]) into the count of forced changes and
+/// the count of ordinary changes since the last forced one.
 pub fn count_changes(number: u64) -> (u64, u64) {
     let forced = number >> (2 * NUMBER_PART_BITS);
     let ordinary = number % (1 << NUMBER_PART_BITS);

@@ -1,8 +1,8 @@
-//! The syntax of the names of containers, and the frame of the datagrams that carry them.
+//! Container name syntax, and the framing of the datagrams that carry the names.
 
 /// The first bytes of each datagram.
 pub const MAGIC: &[u8; 4] = b"hdln";
-/// The maximum length of a datagram in bytes. It fits into the minimum MTU of IPv6.
+/// The maximum datagram length in bytes, chosen to fit the minimum IPv6 MTU.
 pub const MAX_DATAGRAM: usize = 1232;
 /// The maximum length of a name in bytes (RFC 1035, section 2.3.4).
 const MAX_NAME: usize = 253;

@@ -1,30 +1,29 @@
-//! The rules of other programs: reads nftables, which includes iptables-nft, and iptables-legacy
-//! from the kernel, and evaluates them.
+//! Reads other programs' firewall rules from the kernel and evaluates them. Covers nftables
+//! (including iptables-nft) and iptables-legacy.
 //!
-//! - `per_packet`: Must a rule see each packet of a connection? See [`Ruleset::packet_rule`].
+//! - `per_packet`: Does a rule need to see every packet? See [`Ruleset::packet_rule`].
 //! - `refusal`: Does a chain refuse a new connection? See [`refusing_chains`],
 //!   [`LegacyTable::refusal`].
-//! - `nat`: Where are connections translated to? See [`nat_rules`], [`LegacyTable::nat_rules`].
-//! - `port_forwards`: Which ports of the host are forwarded? See [`port_forwards()`].
+//! - `nat`: Where does NAT send connections? See [`nat_rules`], [`LegacyTable::nat_rules`].
+//! - `port_forwards`: Which host ports are forwarded? See [`port_forwards()`].
 //! - `exemptions`: Which packets are exempt from source NAT? See [`nat_exemptions`].
 //!
-//! These modules share the following ones:
+//! They are built on these modules:
 //!
-//! - `nftables`, `legacy`, `extension`: decode the kernel's rules into the `steps` that both have
-//!   in common
-//! - `harmless`: what `nftables` may decode as something without an effect
+//! - `nftables`, `legacy`, `extension`: decode the kernel's rules into a common form, `steps`
+//! - `harmless`: expressions that `nftables` can treat as having no effect
 //! - `sets`, `ipset`: which sets limit or count packets
 //! - `passage`, `first_packet`, `bits`: what is known about the packets
-//! - `evaluate`: evaluates a rule with this knowledge
+//! - `evaluate`: evaluates a rule against that knowledge
 //!
-//! The fast path forwards the packets of a connection past the firewall, so it must leave a
-//! connection alone if a rule must see each packet. A *passage* is the packets of one direction of
-//! such a connection, and a *view* is a passage with the interfaces that one hook sees.
+//! The fast path bypasses the firewall, so it must not take over a connection if some rule needs to
+//! see every packet. A *passage* describes the packets in one direction of a connection. A *view*
+//! is a passage as one hook sees it, with that hook's interfaces.
 //!
-//! A rule is a list of *steps* for the registers of nftables, and is evaluated for all packets of a
-//! passage at once. Each bit that it loads, and the result of each condition (a `Truth`), is known,
-//! *constant* (unknown, but equal in all packets) or *varying* (it can differ between them). An
-//! *effect* is a step that must see each packet.
+//! A rule is a list of *steps* that operate on nftables registers. It is evaluated for all packets
+//! of a passage at once. Every bit that it loads, and the result of every condition (a `Truth`), is
+//! either known, *constant* (unknown, but the same in all packets) or *varying* (may differ between
+//! packets). An *effect* is a step that needs to see every packet.
 
 mod bits;
 mod evaluate;
@@ -66,24 +65,24 @@ use self::steps::DecodedRule;
 pub const TCP: u8 = base::Protocol::Tcp.number();
 pub const UDP: u8 = base::Protocol::Udp.number();
 
-/// A rule that must see each packet.
+/// A rule that needs to see every packet of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PacketRule {
     /// The chain as `nft` or `iptables-legacy` names it.
     pub chain: String,
-    /// The position in the chain, from 1.
+    /// The rule's position in the chain, starting at 1.
     pub position: usize,
     pub need: Need,
 }
 
-/// Why a rule must see each packet.
+/// Why a rule needs to see every packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
     /// The rule has this statement or extension.
     Effect(String),
     /// The rule matches only some packets of a connection.
     Condition,
-    /// The purpose of the rule is to count packets.
+    /// The rule exists to count packets.
     Counter,
     /// The rule looks up this set, whose elements have limits, quotas or counters.
     Elements(String),
@@ -105,25 +104,25 @@ impl fmt::Display for PacketRule {
     }
 }
 
-/// The packet filters in the network namespace of the thread that created it.
+/// The firewall rules of one network namespace: the one in which [`Self::new`] was called.
 #[derive(Debug)]
 pub struct Ruleset {
     socket: Socket,
-    /// The names of tables of nftables that are left out.
+    /// Names of the nftables tables to ignore.
     own_tables: Vec<&'static str>,
     base_chains: Vec<BaseChain>,
-    /// The rules of nftables, by family, table and chain. A chain is read when a packet can reach
-    /// it: kube-proxy has thousands that none can.
+    /// nftables rules by family, table and chain. A chain is only read once a packet can reach it,
+    /// because kube-proxy has thousands of chains that these packets never enter.
     chains: HashMap<(u8, String, String), Arc<[DecodedRule]>>,
     sets: StatefulSets,
-    /// The names of the objects `ct timeout` of all tables.
+    /// Names of the `ct timeout` objects in all tables.
     timeout_policies: Vec<String>,
     legacy: Vec<LegacyTable>,
 }
 
 impl Ruleset {
-    /// A ruleset that is empty until [`Self::read_nftables`] and [`Self::read_legacy`] fill it. The
-    /// tables of nftables with the names `own_tables` are left out.
+    /// Creates an empty ruleset, to be filled by [`Self::read_nftables`] and [`Self::read_legacy`].
+    /// The nftables tables named in `own_tables` are ignored.
     ///
     /// # Errors
     /// If the kernel does not support netfilter netlink.
@@ -139,8 +138,8 @@ impl Ruleset {
         })
     }
 
-    /// Reads the base chains of nftables, and forgets all other chains. Call it again when
-    /// [`netlink::nft::Handle::generation`] has changed.
+    /// Reads the nftables base chains and clears the cache of rules. Call it again whenever
+    /// [`netlink::nft::Handle::generation`] changes.
     pub fn read_nftables(&mut self) -> Result<()> {
         self.base_chains = nftables::base_chains(&mut self.socket)?;
         self.base_chains
@@ -151,8 +150,8 @@ impl Ruleset {
         Ok(())
     }
 
-    /// Reads iptables-legacy and ipset, which do not report changes. Returns whether they have
-    /// changed.
+    /// Reads iptables-legacy and ipset, which send no change notifications. Returns whether
+    /// anything changed since the last read.
     pub fn read_legacy(&mut self) -> Result<bool> {
         let mut tables = Vec::new();
         for layout in &legacy::LAYOUTS {
@@ -165,14 +164,14 @@ impl Ruleset {
         Ok(has_changed)
     }
 
-    /// The name of an object `ct timeout`, if any table has one. Any connection may then have other
-    /// timeouts than the usual ones: a rule assigns such an object at the first packet, and the
-    /// conntrack entry does not show it.
+    /// Returns the name of a `ct timeout` object, if any table has one. In that case any connection
+    /// may have non-default timeouts: a rule assigns the object on the first packet, and the
+    /// conntrack entry doesn't show it.
     pub fn timeout_policy(&self) -> Option<&str> {
         self.timeout_policies.first().map(String::as_str)
     }
 
-    /// The first rule that must see each of these packets.
+    /// Finds the first rule that needs to see every packet of `passage`.
     ///
     /// # Errors
     /// If a chain cannot be read.
@@ -183,8 +182,8 @@ impl Ruleset {
         self.packet_rule_of_legacy(passage)
     }
 
-    /// As [`Self::packet_rule`], for nftables only. Reads the chains that the packets reach, unless
-    /// they are known.
+    /// The nftables half of [`Self::packet_rule`]. Reads and caches the chains that the packets
+    /// reach.
     fn packet_rule_of_nftables(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
         for base in &self.base_chains {
             let mut read_chain = |chain: &str| {
@@ -209,7 +208,7 @@ impl Ruleset {
         Ok(None)
     }
 
-    /// As [`Self::packet_rule`], for iptables-legacy only.
+    /// The iptables-legacy half of [`Self::packet_rule`].
     fn packet_rule_of_legacy(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
         for table in &self.legacy {
             let mut read_chain = |chain: &str| Ok(table.rules(chain));

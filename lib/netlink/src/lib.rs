@@ -1,31 +1,33 @@
 //! Access to the kernel: links, addresses, routes, nftables, network namespaces and sysctls.
 //!
-//! All functions block. The documentation of each request names the equivalent `ip`, `bridge`,
-//! `nft`, `tc` or `wg` command. The crate does not depend on CNI and contains no policy. A function
-//! that returns a [`Result`] fails with the error of the kernel or the socket; its documentation
-//! names only special cases.
+//! All functions block. Each request's documentation names the equivalent `ip`, `bridge`, `nft`,
+//! `tc` or `wg` command. The crate does not depend on CNI and contains no policy. Any function that
+//! returns a [`Result`] can fail with a kernel or socket error, so its documentation only lists
+//! special cases.
 //!
-//! A [`Handle`] is a netlink socket in one network namespace. It executes [`Request`]s, which the
-//! modules of their objects create ([`link`], [`address`], [`route`]), several of them in one
-//! system call. nftables has a separate handle with atomic transactions: [`nft`].
+//! A [`Handle`] is a netlink socket in one network namespace. It executes [`Request`]s, and can
+//! send several in one system call. Requests are built by the module for each kind of object
+//! ([`link`], [`address`], [`route`]). nftables has a separate handle with atomic transactions: see
+//! [`nft`].
 //!
 //! # Layout
 //!
-//! - `handle`: [`Handle`], all queries
-//! - [`link`], [`address`], [`route`], `rule`, `nexthop`, `multipath`, `neighbour`, `fdb`: objects
-//!   of `ip` and `bridge`
+//! - `handle`: [`Handle`] and all queries
+//! - [`link`], [`address`], [`route`], `rule`, `nexthop`, `multipath`, `neighbour`, `fdb`: the
+//!   objects that `ip` and `bridge` manage
 //! - [`tc`]: queueing disciplines and redirection
 //! - [`nft`]: tables, chains, rules, sets and transactions
-//! - [`nflog`]: packets that rules log; [`nfqueue`]: those that they hold
+//! - [`nflog`], [`nfqueue`]: packets that firewall rules log or queue to userspace
 //! - [`conntrack`]: conntrack entries
-//! - [`wireguard`]: keys and peers of WireGuard devices
-//! - [`ethtool`]: the offloads of links; [`xfrm`]: IPsec policies
-//! - [`multihoming`]: a second interface of a container in the subnet of its first one
+//! - [`wireguard`]: WireGuard keys and peers
+//! - [`ethtool`]: link offloads; [`xfrm`]: IPsec policies
+//! - [`multihoming`]: containers with several interfaces in the same subnet
 //! - [`features`]: probes for kernel features
-//! - `monitor`, `wait`: notifications about changes
-//! - [`netns`], [`sysctl`], [`tap`], [`device`]: what the kernel provides as files
+//! - `monitor`, `wait`: change notifications
+//! - [`netns`], [`sysctl`], [`tap`], [`device`]: kernel interfaces that use files instead of
+//!   netlink
 //! - `error`, `remedy`: errors
-//! - [`raw`]: dumps for the crate `foreign-rules`
+//! - [`raw`]: raw dumps for the `foreign-rules` crate
 //! - `request`, `socket`, `generic`, `attributes`: encoding, transport and parsing of netlink
 //!   messages
 

@@ -1,5 +1,5 @@
-//! What the daemon and the commands both read from this host: from its kernel, and from the files
-//! of the plugins and the runtimes.
+//! Host state that both the daemon and the CLI read, from the kernel and from the files of plugins
+//! and container runtimes.
 
 pub mod conflists;
 pub mod forwarding;

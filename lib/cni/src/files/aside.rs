@@ -1,4 +1,4 @@
-//! Keeps a file that cannot be read from being overwritten.
+//! Moves an unreadable file aside so that it isn't overwritten.
 
 use std::fs;
 use std::io;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::is_missing;
 
 /// Renames an unreadable file to `NAME.damaged`, or to `NAME.damaged.2` and so on if that exists.
-/// Returns the new path; `None` if the file is missing or empty, so that there is nothing to keep.
+/// Returns the new path, or `None` if the file is missing or empty and so not worth keeping.
 ///
 /// # Errors
 /// If the file cannot be renamed.
@@ -15,12 +15,12 @@ pub fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
     match fs::symlink_metadata(path) {
         Err(error) if is_missing(&error) => return Ok(None),
         Ok(metadata) if metadata.is_file() && metadata.len() == 0 => return Ok(None),
-        // After any other error, the rename is tried, and reports its own.
+        // On any other error, try the rename anyway and let it report the problem.
         _ => {}
     }
     let mut kept = with_suffix(path, ".damaged");
     let mut number = 1;
-    // Find the first unused name. A name that cannot be examined makes the rename fail.
+    // Find the first unused name. If a name can't be checked, the rename fails too.
     while fs::symlink_metadata(&kept).is_ok() {
         number += 1;
         kept = with_suffix(path, &format!(".damaged.{number}"));

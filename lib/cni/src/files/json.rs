@@ -1,4 +1,4 @@
-//! Reads the JSON files in which the programs keep their state.
+//! Reads JSON state files.
 
 use std::io;
 use std::path::Path;
@@ -32,7 +32,7 @@ impl From<JsonError> for io::Error {
 /// file uses `node_host::state_file::load`, which also logs the damage.
 ///
 /// # Errors
-/// If the file cannot be read or is damaged. The file stays as it is.
+/// If the file cannot be read or is damaged. The file is left untouched.
 pub fn read_json<T: DeserializeOwned>(path: &Path, limit: Limit) -> Result<Option<T>, JsonError> {
     let bytes = match read_up_to(path, limit) {
         Ok(bytes) => bytes,

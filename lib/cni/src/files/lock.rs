@@ -2,10 +2,11 @@
 //!
 //! The system call has no timeout, so a thread blocks in it while the caller waits for the thread.
 //! The kernel wakes only the next waiter (`locks_insert_block`, fs/locks.c). With polling, hundreds
-//! of waiting calls would take the processor from the one that holds the lock.
+//! of waiting calls would take CPU time away from the lock holder.
 //!
-//! A short wait polls nevertheless. The thread holds the lock until its caller is scheduled again,
-//! so on busy processors one such waiter makes the next call wait too, and a convoy forms.
+//! We still poll for a short time first. Once the thread has the lock, it holds it idly until its
+//! caller is scheduled again. On busy CPUs that makes the next call wait too, and a lock convoy
+//! forms.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use base::{Backoff, spawn_thread};
 
-/// Shorter than most calls hold a lock.
+/// Shorter than the time for which most calls hold a lock.
 const MIN_RETRY_DELAY: Duration = Duration::from_micros(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// How long a caller polls before its timeout starts: about 25 attempts.
@@ -28,7 +29,7 @@ pub enum LockMode {
 }
 
 /// Locks the file until it is closed. Returns `None` if the lock is not available within `timeout`.
-/// After each timeout, `extension` can return a further one.
+/// When the timeout expires, `extension` can return another one to keep waiting.
 ///
 /// # Errors
 /// If the file cannot be locked at all.
@@ -41,7 +42,7 @@ pub fn lock(
     if try_lock(&file, mode)? || poll(&file, mode, SHORT_WAIT.min(timeout))? {
         return Ok(Some(file));
     }
-    // A limit of the runtime can forbid another thread.
+    // The runtime's resource limits may prevent spawning a thread. In that case we poll.
     let mut waiter = Waiter::start(&file, mode).ok();
     let mut next_timeout = Some(timeout);
     while let Some(timeout) = next_timeout {
@@ -84,7 +85,7 @@ fn poll(file: &File, mode: LockMode, timeout: Duration) -> io::Result<bool> {
 }
 
 /// A thread that blocks in `flock` on a duplicate of the caller's descriptor, which shares the lock.
-/// If the caller has given up and closed its file, the lock ends with the thread.
+/// If the caller gives up and closes its file, the lock is released when the thread exits.
 struct Waiter {
     thread: Option<JoinHandle<()>>,
     handover: Arc<Handover>,
@@ -119,7 +120,8 @@ impl Waiter {
         let Some(outcome) = self.handover.take_within(timeout) else {
             return Ok(false);
         };
-        // SELinux lets `tap` change its label only in a process with a single thread.
+        // Join the thread: SELinux only lets the `tap` plugin change its label in a single-threaded
+        // process.
         if let Some(thread) = self.thread.take() {
             // The thread has nothing left to do that could panic.
             let _ = thread.join();

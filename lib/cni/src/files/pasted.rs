@@ -1,4 +1,4 @@
-//! Characters that web pages, chats and word processors put into text that people copy.
+//! Detects characters that sneak into text pasted from web pages, chats and word processors.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub struct Lookalike {
 }
 
 impl Lookalike {
-    /// The first such character in a text.
+    /// Finds the first lookalike in `text`.
     pub fn find(text: &str) -> Option<Self> {
         text.chars().find_map(Self::of)
     }
@@ -52,8 +52,8 @@ impl fmt::Display for Lookalike {
     }
 }
 
-/// The message of a JSON parser, with the cause if the parser has stopped at a [`Lookalike`] or a
-/// comment.
+/// Returns the JSON parser's error message, plus an explanation if the parser stopped at a comment
+/// or on a line with a [`Lookalike`].
 pub fn explain_json_error(json: &[u8], error: &serde_json::Error) -> String {
     // Column 0 stands for the line break at the end of the previous line.
     let number = if error.column() == 0 {
@@ -63,7 +63,7 @@ pub fn explain_json_error(json: &[u8], error: &serde_json::Error) -> String {
     };
     let mut lines = json.split(|byte| *byte == b'\n');
     let line = lines.nth(number.saturating_sub(1)).unwrap_or_default();
-    // The column counts bytes from 1.
+    // Columns are counted in bytes, starting at 1.
     let rest = line
         .get(error.column().saturating_sub(1)..)
         .unwrap_or_default();

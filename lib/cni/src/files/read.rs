@@ -1,4 +1,4 @@
-//! Reads files and streams of a limited size. `docs/reference/files.md` lists the limit of each.
+//! Reads files and streams with a size limit. `docs/reference/files.md` lists each file's limit.
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Read};
@@ -19,9 +19,9 @@ pub enum Limit {
     Default,
     /// 4 MiB: a list of more than 20,000 nodes.
     Nodes,
-    /// 8 MiB: the standard input of a plugin, which can have a mapping for each port.
+    /// 8 MiB: a plugin's stdin, which may contain a mapping for every port.
     Call,
-    /// 256 MiB: programs, and state that grows with the cluster.
+    /// 256 MiB: binaries, and state that grows with the cluster.
     Large,
 }
 
@@ -48,8 +48,8 @@ impl Limit {
     }
 }
 
-/// Reads a regular file of at most [`Limit::Default`]. Never blocks: the path may be that of a
-/// FIFO, or of a device such as `/dev/zero`.
+/// Reads a regular file of at most [`Limit::Default`]. Never blocks, even if the path is a FIFO or
+/// a device such as `/dev/zero`.
 ///
 /// # Errors
 /// If the file cannot be opened, is not a regular file, or is too long.
@@ -57,25 +57,25 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     read_up_to(path, Limit::Default)
 }
 
-/// As [`read`], with another limit.
+/// Like [`read`], but with a custom limit.
 pub fn read_up_to(path: &Path, limit: Limit) -> io::Result<Vec<u8>> {
     read_regular(path, OFlag::empty(), limit)
 }
 
-/// As [`read`], for a file that this program wrote: a symbolic link in its place is an error.
+/// Like [`read`], but rejects a symbolic link. Use it for files that we wrote ourselves.
 pub fn read_own(path: &Path) -> io::Result<Vec<u8>> {
     read_regular(path, OFlag::O_NOFOLLOW, Limit::Default)
 }
 
-/// As [`read`], for text in UTF-8. Removes a byte order mark.
+/// Reads a UTF-8 text file like [`read`], and strips any byte order mark.
 ///
 /// # Errors
-/// As [`read`], and `InvalidData` for another encoding.
+/// Same as [`read`], plus `InvalidData` for other encodings.
 pub fn read_text(path: &Path) -> io::Result<String> {
     read_text_up_to(path, Limit::Default)
 }
 
-/// As [`read_text`], with another limit.
+/// Like [`read_text`], but with a custom limit.
 pub fn read_text_up_to(path: &Path, limit: Limit) -> io::Result<String> {
     let mut bytes = read_up_to(path, limit)?;
     if bytes.starts_with(UTF8_MARK) {
@@ -90,8 +90,7 @@ pub fn read_text_up_to(path: &Path, limit: Limit) -> io::Result<String> {
     })
 }
 
-/// Appends a stream, such as standard input, to an empty buffer. Stops at the first byte after the
-/// limit.
+/// Reads a stream, such as stdin, into an empty buffer. Stops one byte past the limit.
 ///
 /// # Errors
 /// If the stream cannot be read, or is too long.
@@ -103,11 +102,11 @@ pub fn read_stream(stream: impl Read, limit: Limit, bytes: &mut Vec<u8>) -> io::
     Ok(())
 }
 
-/// Names the mark that editors on Windows put before the text, and that JSON parsers report as an
-/// invalid first character.
+/// Gives a clear error for the byte order mark that Windows editors add. JSON parsers would only
+/// report an invalid first character.
 ///
 /// # Errors
-/// `InvalidData` if `bytes` start with one.
+/// `InvalidData` if `bytes` starts with a byte order mark.
 pub fn reject_byte_order_mark(bytes: &[u8]) -> io::Result<()> {
     let encoding = if bytes.starts_with(UTF8_MARK) {
         "UTF-8"
@@ -122,7 +121,7 @@ pub fn reject_byte_order_mark(bytes: &[u8]) -> io::Result<()> {
     Err(io::Error::new(ErrorKind::InvalidData, message))
 }
 
-/// Reads a regular file, which is opened with the additional `flags`.
+/// Reads a regular file, opening it with the extra `flags`.
 fn read_regular(path: &Path, flags: OFlag, limit: Limit) -> io::Result<Vec<u8>> {
     let file = OpenOptions::new()
         .read(true)

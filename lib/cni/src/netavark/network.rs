@@ -1,7 +1,7 @@
-//! The definition of a podman network that has this driver, as podman stores it in JSON.
+//! The JSON definition that podman stores for a network that uses this driver.
 //!
-//! The option `conflist` names the conflist, which determines addresses, routes and DNS. The option
-//! `name` is the network of the cluster, which determines whom a container reaches.
+//! The `conflist` option names the conflist, which determines addresses, routes and DNS. The `name`
+//! option selects the cluster-wide network, which determines what a container can reach.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,16 +11,15 @@ use serde_json::{Value, json};
 use crate::networks::{Access, Networks};
 use crate::{Error, Result, files, format_json, go_json, identity};
 
-/// The name of the driver, which is that of its file, and of the network that the installer
-/// creates.
+/// The name of the driver, of its executable, and of the network that the installer creates.
 pub const DRIVER: &str = "heddle";
-/// The name of the network in the cluster. Networks that 0.1.0 has created lack it, and remain the
-/// default network.
+/// The option that holds the network's cluster-wide name. Networks created by 0.1.0 don't have it,
+/// and map to the default network.
 const NAME_OPTION: &str = "name";
 const CONFLIST_OPTION: &str = "conflist";
-/// The conflist of the daemon, with its default `cni_conf_dir`.
+/// The daemon's conflist, assuming the default `cni_conf_dir`.
 const DEFAULT_CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
-/// Keys of a network that would have no effect, with their options of `podman network create`.
+/// Network keys that would have no effect, each with its `podman network create` option.
 const UNSUPPORTED: [(&str, &str); 4] = [
     ("subnets", "--subnet"),
     ("routes", "--route"),
@@ -28,13 +27,13 @@ const UNSUPPORTED: [(&str, &str); 4] = [
     ("network_interface", "--interface-name"),
 ];
 
-/// The file that `podman network create` would write for the network [`DRIVER`]; with the default
-/// conflist for `None`.
+/// Returns the file that `podman network create` would write for the [`DRIVER`] network. `None`
+/// selects the default conflist.
 pub fn network_file(conflist: Option<&Path>) -> Vec<u8> {
     let conflist = conflist.unwrap_or(Path::new(DEFAULT_CONFLIST));
     format_json(&without_services_of_podman(json!({
         "name": DRIVER,
-        // An id in podman has 64 hex digits. This one is the same at each call.
+        // podman ids have 64 hex digits. Use a hash so that ours is always the same.
         "id": identity::digest(DRIVER, 64),
         "driver": DRIVER,
         "ipv6_enabled": false,
@@ -43,7 +42,7 @@ pub fn network_file(conflist: Option<&Path>) -> Vec<u8> {
     })))
 }
 
-/// The command `create`: validates a new network, and returns it as podman is to store it.
+/// The `create` command: validates a new network and returns the definition for podman to store.
 pub fn create(mut network: Value) -> Result<Value> {
     if !network.is_object() {
         return Err(Error::invalid_config("a network must be a JSON object"));
@@ -57,9 +56,9 @@ pub fn create(mut network: Value) -> Result<Value> {
         }
     }
     let path = conflist(&network)?;
-    // The name in podman is the default for the name in the cluster. Without the option, a
-    // container is in the default network: that is right for the installer's network, and for a
-    // conflist without the daemon.
+    // The cluster-wide name defaults to the podman name. Leaving the option unset puts containers
+    // in the default network, which is what we want for the installer's network and for conflists
+    // that don't use the daemon.
     if let Some(name) = network["name"].as_str()
         && name != DRIVER
         && !is_foreign(&path)
@@ -75,11 +74,11 @@ pub fn create(mut network: Value) -> Result<Value> {
     Ok(without_services_of_podman(network))
 }
 
-/// Whether a conflist is the user's own, for which no daemon isolates networks. Only the daemon's
-/// has a `statusFile`.
+/// Whether a conflist is user-supplied, in which case no daemon isolates its networks. Only the
+/// daemon's conflist has a `statusFile`.
 fn is_foreign(conflist: &Path) -> bool {
-    // The daemon may not have written its conflist yet. `setup` reports one that stays unreadable
-    // or invalid.
+    // The daemon may not have written its conflist yet. If the file is still unreadable or invalid
+    // later, `setup` reports it.
     let Ok(text) = files::read_text(conflist) else {
         return false;
     };
@@ -89,9 +88,8 @@ fn is_foreign(conflist: &Path) -> bool {
     list["plugins"][0]["statusFile"].is_null()
 }
 
-/// The network of the cluster for which a network of podman stands. An internal network
-/// (`--internal`) gives no access to anything but its containers; the default network cannot be
-/// internal.
+/// Returns the cluster-wide network that a podman network maps to. An internal network
+/// (`--internal`) only gives access to its own containers. The default network cannot be internal.
 pub fn networks(network: &Value) -> Result<Networks> {
     let access = Access::of_flag(network["internal"] == true);
     match options(network)?.get(NAME_OPTION) {

@@ -13,8 +13,8 @@ use serde_json::Value;
 use crate::files;
 use crate::runtime::RuntimeConf;
 
-/// The key in `CNI_ARGS`. With the value [`EARLY_IPV4`] or [`EARLY_ALL`], those ports precede the
-/// NAT rules of other programs.
+/// The `CNI_ARGS` key that selects which ports take precedence over other programs' NAT rules:
+/// [`EARLY_IPV4`] or [`EARLY_ALL`].
 pub const EARLY_PORTS: &str = "HEDDLE_EARLY_PORTS";
 pub const EARLY_IPV4: &str = "ipv4";
 pub const EARLY_ALL: &str = "all";
@@ -35,8 +35,8 @@ pub(super) fn mark(conf: &mut RuntimeConf) {
     conf.args.push((EARLY_PORTS.into(), early_ports().into()));
 }
 
-/// netavark shows a driver only its own network, and `podman network connect` can add any other one
-/// later, so all networks count.
+/// Considers all of podman's networks: netavark only shows a driver its own network, and `podman
+/// network connect` can add any other one later.
 fn early_ports_beside(networks: &[Value]) -> &'static str {
     let mut rivals = networks.iter().filter(|it| routes_ipv6(it)).peekable();
     if rivals.peek().is_some() && rivals.all(has_higher_metric) {

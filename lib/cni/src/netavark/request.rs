@@ -1,5 +1,5 @@
-//! The input of `setup` and `teardown` (netavark's `NetworkPluginExec`), and its translation to the
-//! parameters of CNI.
+//! Parses the input of `setup` and `teardown` (netavark's `NetworkPluginExec`) and translates it to
+//! CNI parameters.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ use crate::{Attachment, Error, Result, go_json, names};
 
 /// The capability for published ports.
 pub const PORTS: &str = "portMappings";
-/// The maximum number of published ports, after the expansion of ranges and protocols.
+/// The maximum number of published ports, after expanding ranges and protocols.
 const MAX_PORTS: usize = 65_536;
 /// The maximum length of a value in `CNI_ARGS`.
 const MAX_ARG_LENGTH: usize = 255;
@@ -60,12 +60,11 @@ struct PortRange {
 }
 
 impl Request {
-    /// Validates the JSON of a request for the network namespace at the path `netns`.
+    /// Validates a JSON request for the network namespace at `netns`.
     pub fn new(document: &Value, netns: &str) -> Result<Self> {
         let raw: RawRequest = go_json::from_value(document)
             .map_err(|error| Error::invalid_config(error.to_string()))?;
-        // The container id and the interface name become part of the file name of the cached
-        // result.
+        // The container id and interface name end up in the cache file's name.
         names::check_container_id(&raw.container_id)?;
         names::check_interface_name(&raw.network_options.interface_name)?;
         Ok(Self {
@@ -80,11 +79,11 @@ impl Request {
         })
     }
 
-    /// The parameters that podman 4 passes to CNI plugins, for the conflist with the name
+    /// Builds the parameters that podman 4 would pass to CNI plugins, for the conflist named
     /// `network`.
     pub fn runtime_conf(&self, network: &str) -> Result<RuntimeConf> {
         let mut capability_args = Map::new();
-        // The aliases are further DNS names of the container, in a list for each conflist.
+        // Aliases are extra DNS names for the container, keyed by conflist name.
         let aliases = &self.raw.network_options.aliases;
         capability_args.insert("aliases".into(), json!({network: aliases}));
         // An attachment that has only internal networks publishes no ports.
@@ -105,8 +104,8 @@ impl Request {
         let is_valid =
             |value: &str| value.len() <= MAX_ARG_LENGTH && !value.contains([';', '=', '\0']);
         let mut args = vec![("IgnoreUnknown".to_owned(), "1".to_owned())];
-        // As in podman 4, the container's name is passed as that of a pod. A name that `CNI_ARGS`
-        // cannot carry is left out: the container works without it.
+        // Like podman 4, pass the container's name as the pod name. Skip a name that `CNI_ARGS`
+        // can't represent; the container works without it.
         if is_valid(&self.raw.container_name) {
             args.push(("K8S_POD_NAME".into(), self.raw.container_name.clone()));
         }
@@ -132,12 +131,12 @@ impl Request {
         Ok(args)
     }
 
-    /// Expands podman's port ranges to the mappings of CNI, one for each port and protocol.
+    /// Expands podman's port ranges to CNI port mappings, one for each port and protocol.
     /// `portmap` validates them.
     fn port_mappings(&self) -> Result<Vec<Value>> {
         let mut mappings = Vec::new();
         for ports in &self.raw.port_mappings {
-            // Each mapping has a copy of these texts, so long ones would exhaust the memory.
+            // These strings are copied into every mapping, so long ones could exhaust memory.
             for (key, value) in [("host_ip", &ports.host_ip), ("protocol", &ports.protocol)] {
                 if value.len() > MAX_ARG_LENGTH {
                     return Err(Error::invalid_config(format!(

@@ -1,9 +1,9 @@
-//! Coordinates the attachments of a container in several networks, its "siblings".
+//! Coordinates "siblings": the attachments of a container that is in several networks.
 //!
-//! netavark passes the container's published ports to each attachment, but only one can have them.
-//! Each attachment also needs a name server of its own, because podman removes the servers of a
-//! disconnected network from resolv.conf. The first attachment has the gateway addresses as its
-//! servers, and a later one can get one of [`NAME_SERVERS`].
+//! netavark passes the container's published ports to every attachment, but only one can publish
+//! them. Each attachment also needs its own name server, because podman removes a disconnected
+//! network's servers from resolv.conf. The first attachment uses the gateway addresses as its
+//! servers; later ones can get one of [`NAME_SERVERS`].
 //!
 //! The siblings are read from the runtime's cache, which has the arguments of each ADD.
 
@@ -13,18 +13,18 @@ use crate::Result;
 use crate::networks::{self, NAME_SERVERS, Networks};
 use crate::runtime::{Conflist, Runtime, RuntimeConf, cache};
 
-/// The key of `CNI_ARGS` in which an attachment keeps its name server.
+/// The `CNI_ARGS` key that records an attachment's name server.
 const NAME_SERVER: &str = "HEDDLE_NAME_SERVER";
 
-/// Adapts a new attachment to the others of its container: drops the ports if a sibling publishes
-/// them, and assigns a name server if a sibling already has the gateway addresses as its servers.
+/// Adapts a new attachment to its siblings. Drops the ports if a sibling already publishes them,
+/// and assigns a name server if a sibling already uses the gateway addresses for DNS.
 pub fn adapt(runtime: &Runtime, list: &Conflist, conf: &mut RuntimeConf) {
     let siblings = siblings(runtime, list, conf);
     if siblings.iter().any(has_ports) {
         conf.capability_args.remove(PORTS);
     }
-    // Only the daemon's DNS server answers at `NAME_SERVERS`. Other networks than the default one
-    // require that server, whereas the default network also works without it.
+    // Only the daemon's DNS server answers at `NAME_SERVERS`. Non-default networks require that
+    // server, but with just the default network it may not be running.
     let uses_networks = is_in_other_networks(conf) || siblings.iter().any(is_in_other_networks);
     let are_gateways_taken = siblings
         .iter()
@@ -50,13 +50,13 @@ fn free_name_server(siblings: &[RuntimeConf]) -> Option<String> {
         .find(|server| !is_taken(server))
 }
 
-/// The name server that [`adapt`] has assigned to an attachment, in place of the gateway addresses.
+/// The name server that [`adapt`] assigned to an attachment instead of the gateway addresses.
 pub fn name_server(conf: &RuntimeConf) -> Option<&String> {
     argument(conf, NAME_SERVER)
 }
 
-/// Publishes the ports of a deleted attachment through another one of the container, unless a
-/// sibling already has them or all siblings are internal.
+/// Moves a deleted attachment's published ports to a sibling, unless a sibling already has them or
+/// all siblings are internal.
 pub fn hand_over_ports(runtime: &Runtime, list: &Conflist, deleted: &RuntimeConf) -> Result<()> {
     let Some(ports) = deleted.capability_args.get(PORTS) else {
         return Ok(());
@@ -72,16 +72,16 @@ pub fn hand_over_ports(runtime: &Runtime, list: &Conflist, deleted: &RuntimeConf
     let Some(result) = runtime.cached_result(list, &heir)? else {
         return Ok(());
     };
-    // The cache gets the ports, too: that is where later calls see which attachment publishes them.
+    // Record the ports in the cache too, so that later calls see which attachment publishes them.
     heir.capability_args.insert(PORTS.to_owned(), ports.clone());
-    // An earlier release may have added the sibling.
+    // The sibling may have been added by an older release, which didn't set this mark.
     precedence::mark(&mut heir);
     runtime.update_cache(list, &heir, &result)?;
     runtime.apply_capability(list, &heir, PORTS)
 }
 
-/// The container's other attachments in the same network namespace. The attachments of its previous
-/// start have another namespace.
+/// Returns the container's other attachments in the same network namespace. Attachments left over
+/// from a previous run of the container have a different namespace.
 fn siblings(runtime: &Runtime, list: &Conflist, conf: &RuntimeConf) -> Vec<RuntimeConf> {
     let mut all = cache::attachments_of(
         &runtime.cache_dir,
@@ -96,7 +96,7 @@ fn has_ports(conf: &RuntimeConf) -> bool {
     conf.capability_args.contains_key(PORTS)
 }
 
-/// Whether an attachment is in other networks than the default one.
+/// Whether an attachment is in any non-default network.
 fn is_in_other_networks(conf: &RuntimeConf) -> bool {
     argument(conf, networks::ARGUMENT).is_some()
 }
@@ -106,7 +106,7 @@ fn is_internal(conf: &RuntimeConf) -> bool {
     let Some(list) = argument(conf, networks::ARGUMENT) else {
         return false;
     };
-    // The list of a cached attachment is valid: `setup` has written it from parsed networks.
+    // A cached list is always valid, because `setup` wrote it from parsed networks.
     list.parse::<Networks>()
         .is_ok_and(|networks| networks.are_internal())
 }

@@ -1,7 +1,7 @@
 //! Deserializes results of all versions: `prevResult`, the output of a delegate, and cached
 //! results.
 //!
-//! The JSON is read into the `Wire…` types, which have the keys and the zero values of Go, and then
+//! The JSON is first read into the `Wire…` types, which mirror Go's keys and zero values, and then
 //! converted to an [`AddResult`].
 
 use std::net::IpAddr;
@@ -19,7 +19,8 @@ impl AddResult {
     /// none.
     ///
     /// # Errors
-    /// Code 6 if the version is unknown, or, with key and value, if a value has the wrong type.
+    /// Code 6 if the version is unknown or a value has the wrong type. A type error names the key
+    /// and the value.
     pub fn from_json(doc: &Value, fallback: Version) -> Result<Self> {
         let version = doc
             .as_object()
@@ -96,8 +97,8 @@ struct ListResult {
 impl ListResult {
     fn into_result(self) -> AddResult {
         let interfaces: Vec<_> = self.interfaces.into_iter().map(Interface::from).collect();
-        // Some plugins return an index beyond the list. The address can only be that of the
-        // container interface.
+        // Some plugins return an out-of-range index. Such an address can only belong to the
+        // container's interface.
         let container = interfaces
             .iter()
             .position(|interface| interface.sandbox.is_some());
@@ -221,7 +222,7 @@ fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// An address with a prefix length, parsed as strictly as by Go.
+/// An address with a prefix length, parsed as strictly as Go parses it.
 #[derive(Debug)]
 struct Cidr(IpNetwork);
 

@@ -28,7 +28,7 @@ impl AddResult {
         Ok(Value::Object(doc))
     }
 
-    /// `interfaces`, `ips` and `routes`, as in 0.3.0 and later; empty lists are omitted.
+    /// Adds `interfaces`, `ips` and `routes` (0.3.0 and later). Empty lists are omitted.
     fn insert_lists(&self, doc: &mut Map<String, Value>, version: Version) -> Result<()> {
         let interfaces: Vec<_> = self
             .interfaces
@@ -58,7 +58,7 @@ impl AddResult {
         Ok(())
     }
 
-    /// `ip4` and `ip6`, as in 0.1.0 and 0.2.0: one address per family with its routes, no
+    /// Adds `ip4` and `ip6` (0.1.0 and 0.2.0): one address per family with its routes, and no
     /// interfaces.
     fn insert_families(&self, doc: &mut Map<String, Value>, version: Version) -> Result<()> {
         for key in ["ip4", "ip6"] {
@@ -134,9 +134,9 @@ impl IpConfig {
 }
 
 impl Route {
-    /// The route with all its attributes, in every version. Most attributes were added in 1.1.0,
-    /// but must not get lost in a chain of plugins that uses an older version, and other readers
-    /// ignore them.
+    /// Serializes all of the route's attributes, whatever the version. Most were added in 1.1.0,
+    /// but they must survive a plugin chain that uses an older version, and other readers ignore
+    /// them.
     fn to_json(&self) -> Value {
         let mut doc = Map::new();
         doc.insert("dst".into(), self.dst.to_string().into());
@@ -167,7 +167,7 @@ impl Dns {
     }
 }
 
-/// The key under which the formats 0.1.0 and 0.2.0 have the address family of `network`.
+/// The key for `network`'s address family in the 0.1.0 and 0.2.0 formats.
 fn family_key(network: IpNetwork) -> &'static str {
     if network.is_ipv4() { "ip4" } else { "ip6" }
 }

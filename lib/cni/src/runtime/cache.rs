@@ -1,4 +1,4 @@
-//! Cached results, compatible with libcni: each of the two can delete the attachments of the other.
+//! The result cache. It is compatible with libcni, so either can delete the other's attachments.
 //!
 //! `<cache dir>/results/<network>-<container id>-<ifname>` (mode 0600, directories 0700) contains
 //! one JSON object of kind `cniCacheV1` (`cachedInfo` in `libcni/api.go`). Unlike libcni, files are
@@ -26,7 +26,7 @@ use crate::{AddResult, Attachment, Code, Error, Result, Version, go_json, names}
 
 const KIND: &str = "cniCacheV1";
 
-/// The content of a file. The fields are in the order of libcni.
+/// The content of a cache file. The fields are in the same order as in libcni.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", default)]
 struct CacheFile {
@@ -45,7 +45,7 @@ struct CacheFile {
     result: Value,
 }
 
-/// What the cache records about the ADD of an attachment.
+/// What the cache records about an attachment's ADD.
 pub(super) struct CachedAdd {
     pub list: Conflist,
     pub rt: RuntimeConf,
@@ -119,8 +119,8 @@ pub(super) fn read(
     })
 }
 
-/// The configuration with which an attachment was added; `None` if it is not cached, or if the copy
-/// is invalid and so of no use.
+/// Returns the configuration that an attachment was added with, or `None` if it isn't cached or the
+/// copy is invalid.
 pub(crate) fn configuration(
     cache_dir: &Path,
     network: &str,
@@ -131,8 +131,7 @@ pub(crate) fn configuration(
     serde_json::from_slice(&bytes).ok()
 }
 
-/// As [`configuration`], if the name of the network is unknown: searches all files for the
-/// attachment.
+/// Like [`configuration`], but searches all cache files, for when the network's name is unknown.
 pub(crate) fn conflist(cache_dir: &Path, attachment: &Attachment) -> Option<Conflist> {
     let cached = list_files(cache_dir)
         .filter_map(|file| read_file(&file.path()))
@@ -142,15 +141,15 @@ pub(crate) fn conflist(cache_dir: &Path, attachment: &Attachment) -> Option<Conf
     parse_conflist(&cached)
 }
 
-/// The ADD of each attachment to any network.
+/// Returns every cached ADD, across all networks.
 pub(super) fn all_adds(cache_dir: &Path) -> Vec<CachedAdd> {
     list_files(cache_dir)
         .filter_map(|file| read_add(&file.path()))
         .collect()
 }
 
-/// The ADDs of interfaces with this name and their times, the newest first. Files are read on
-/// demand.
+/// Returns the cached ADDs for interfaces named `ifname` with their times, newest first. Files are
+/// read lazily.
 pub(super) fn recent_adds(
     cache_dir: &Path,
     ifname: &str,
@@ -167,15 +166,15 @@ pub(super) fn recent_adds(
         .filter_map(|(time, file)| Some((time, read_add(&file)?)))
 }
 
-/// The files of the cache. The directory does not exist before the first ADD, and as in libcni, one
-/// that cannot be read counts as empty.
+/// Lists the cache files. The directory doesn't exist before the first ADD. As in libcni, an
+/// unreadable directory counts as empty.
 fn list_files(cache_dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     let directory = fs::read_dir(cache_dir.join("results")).ok();
     directory.into_iter().flatten().filter_map(io::Result::ok)
 }
 
-/// The ADD that a file records; `None` if the file is unreadable or invalid, so that the listing
-/// skips it.
+/// Reads the ADD recorded in `file`. Returns `None` if the file is unreadable or invalid, so that
+/// listings skip it.
 fn read_add(file: &Path) -> Option<CachedAdd> {
     let bytes = files::read_own(file).ok()?;
     let list = parse_conflist(&parse_file(&bytes)?)?;
@@ -202,13 +201,13 @@ fn parse_conflist(cached: &CacheFile) -> Option<Conflist> {
     Conflist::parse(&bytes).ok()
 }
 
-/// The result in a file. Before `cniCacheV1`, files contained only the result.
+/// Parses the result in a cache file. Before `cniCacheV1`, files contained only the result.
 pub(crate) fn parse_result(bytes: &[u8]) -> Result<AddResult> {
     let doc: Value =
         serde_json::from_slice(bytes).map_err(|e| Error::new(Code::Decode, e.to_string()))?;
     let result = match go_json::from_value::<CacheFile>(&doc) {
         Ok(cached) if cached.kind == KIND => cached.result,
-        // Anything else is read as a bare result, which reports what is wrong with it.
+        // Parse anything else as a bare result; that parser reports what is wrong with it.
         _ => doc,
     };
     // A result without `cniVersion` has the format of 0.1.0.
@@ -235,7 +234,7 @@ pub(crate) fn attachments_of(
     container_id: &str,
 ) -> Vec<RuntimeConf> {
     let mut found = attachments_in(cache_dir, network, &format!("{network}-{container_id}-"));
-    // The prefix also matches longer ids that continue with a hyphen.
+    // The prefix also matches longer ids, such as `a-b` for `a`.
     found.retain(|conf| conf.attachment.container_id == container_id);
     found
 }

@@ -14,7 +14,7 @@ use crate::{AddResult, Attachment, Code, Error, Result, UnknownVersion, Version,
 /// A network configuration list (specification, section 1), loaded with the semantics of libcni.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Conflist {
-    /// `name` of the network.
+    /// The network's `name`.
     pub name: String,
     /// The newest supported version in `cniVersion` and `cniVersions`.
     pub version: Version,
@@ -22,9 +22,10 @@ pub struct Conflist {
     pub disable_check: bool,
     /// `disableGC`: the runtime must not use GC.
     pub disable_gc: bool,
-    /// The plugins in the order of ADD.
+    /// The plugins, in the order in which ADD runs them.
     pub plugins: Vec<PluginConf>,
-    /// `loadOnlyInlinedPlugins`: the directory with the name of the network is not read.
+    /// `loadOnlyInlinedPlugins`: don't load more plugins from the directory named after the
+    /// network.
     inlined_only: bool,
     /// The unparsed list.
     pub bytes: Vec<u8>,
@@ -35,14 +36,14 @@ pub struct Conflist {
 pub struct PluginConf {
     /// `type`: the name of the executable.
     pub plugin_type: String,
-    /// `capabilities` that are `true`.
+    /// The `capabilities` that are set to `true`.
     pub capabilities: Vec<String>,
     conf: Map<String, Value>,
 }
 
 impl Conflist {
-    /// Loads the first network `name` in `dir`, in order of the file names: lists (`.conflist`)
-    /// first, then configurations of single plugins (`.conf`, `.json`).
+    /// Loads the first network called `name` in `dir`. Searches lists (`.conflist`) first, then
+    /// single-plugin configurations (`.conf`, `.json`), each sorted by file name.
     ///
     /// # Errors
     /// If the network is not found, or, as in libcni, if a file before it is invalid.
@@ -72,8 +73,7 @@ impl Conflist {
         Err(Error::invalid_config(message))
     }
 
-    /// Loads `file`, and further plugins from the directory next to it that has the name of the
-    /// network.
+    /// Loads `file`, plus any plugins in the sibling directory named after the network.
     ///
     /// # Errors
     /// If a file is unreadable or invalid, or if there is no plugin.
@@ -172,7 +172,7 @@ impl PluginConf {
         })
     }
 
-    /// The description of the plugin in error messages, as in libcni.
+    /// Describes the plugin for error messages, as libcni does.
     pub(super) fn description(&self) -> String {
         let name = go_json::find_key(&self.conf, "name").and_then(|(_, name)| name.as_str());
         match name {
@@ -181,7 +181,7 @@ impl PluginConf {
         }
     }
 
-    /// The configuration for STATUS, with name and version of the network.
+    /// The configuration for STATUS, with the network's name and version added.
     pub(super) fn for_network(&self, list: &Conflist) -> Value {
         let mut conf = self.conf.clone();
         conf.insert("name".into(), list.name.as_str().into());
@@ -214,7 +214,7 @@ impl PluginConf {
         Ok(conf)
     }
 
-    /// The configuration for GC. The list of valid attachments has two keys
+    /// The configuration for GC. The list of valid attachments is passed under two different keys
     /// (containernetworking/cni#1101).
     pub(super) fn for_gc(&self, list: &Conflist, valid: Option<&[Attachment]>) -> Value {
         let mut conf = self.for_network(list);
@@ -250,7 +250,7 @@ fn version(doc: &Value) -> Result<Version> {
         .map_err(|error: UnknownVersion| Error::new(Code::IncompatibleVersion, error.to_string()))
 }
 
-/// A boolean; the strings `true` and `false` are accepted as well.
+/// Reads a boolean key. The strings `true` and `false` are accepted as well.
 fn flag(doc: &Value, key: &str) -> Result<bool> {
     let value: Value = field(doc, key)?;
     match &value {
