@@ -1,4 +1,4 @@
-//! The frontends of Services, and the settings for them.
+//! Service frontends and related settings.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use base::Protocol;
 use serde::{Deserialize, Serialize};
 
-/// Where clients reach a port of a Service.
+/// The address, protocol and port at which clients reach a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Frontend {
     pub address: IpAddr,
@@ -35,19 +35,19 @@ pub enum TrafficPolicy {
     Local,
 }
 
-/// The budgets for the size of Services. A Service's size is an estimate of its elements in
-/// nftables sets.
+/// Size budgets for Services. A Service's size is the estimated number of nftables set elements
+/// that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// For the Services of one namespace.
+    /// The budget for all Services in one namespace.
     pub namespace: usize,
-    /// For all Services.
+    /// The budget for the whole cluster.
     pub total: usize,
 }
 
 impl Default for Limits {
-    /// Kubernetes supports 150,000 pods. That many fit into one namespace with three ports each,
-    /// and into a cluster with 30 ports each.
+    /// Sized for the 150,000 pods that Kubernetes supports: with three ports each they fit in one
+    /// namespace, and with 30 ports each in the cluster.
     fn default() -> Self {
         Self {
             namespace: 500_000,
@@ -56,14 +56,14 @@ impl Default for Limits {
     }
 }
 
-/// The table `[conntrack]`, with the settings of kube-proxy.
+/// The `[conntrack]` section of the configuration. It mirrors kube-proxy's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Conntrack {
     /// Raises `nf_conntrack_max` to this number per CPU core, up to 1,048,576; 0 leaves it
     /// unchanged.
     pub max_per_core: u32,
-    /// Minimum value of `nf_conntrack_max`; it may exceed that upper limit.
+    /// The minimum for `nf_conntrack_max`. It may exceed the cap on `max_per_core`.
     pub min: u32,
     /// Timeout for idle TCP connections; 0 leaves it unchanged.
     pub tcp_established_seconds: u32,
@@ -84,7 +84,8 @@ impl Default for Conntrack {
             max_per_core: 32_768,
             min: 131_072,
             tcp_established_seconds: 86_400,
-            // The kernel's minute would end the translation of half-closed connections.
+            // The kernel's default of one minute would drop the NAT state of half-closed
+            // connections.
             tcp_close_wait_seconds: 3600,
             udp_seconds: 0,
             udp_stream_seconds: 0,

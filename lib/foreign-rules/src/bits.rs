@@ -1,12 +1,11 @@
-//! Values of which only some bits are known, and conditions on them.
+//! Partly known values, and conditions on them.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-/// The result of a condition for the packets of one direction.
+/// The result of a condition, across all packets in one direction of a connection.
 ///
-/// The order of the variants matters: the result of two conditions together is the greater of their
-/// results.
+/// The variant order matters: the AND of two conditions is the maximum of their results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Truth {
     Always,
@@ -22,7 +21,7 @@ impl Truth {
         if is_true { Self::Always } else { Self::Never }
     }
 
-    /// The result of the negated condition if `is_inverted`. An uncertain result stays as it is.
+    /// Negates the result if `is_inverted`. An uncertain result is unchanged.
     pub fn inverted_if(self, is_inverted: bool) -> Self {
         match self {
             Self::Always if is_inverted => Self::Never,
@@ -32,15 +31,15 @@ impl Truth {
     }
 }
 
-/// What is known about one byte of the packets of a direction. Each bit is known, constant or
+/// What is known about one byte across all packets in a direction. Each bit is known, constant or
 /// varying.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Byte {
-    /// The values of the known bits: those that are in neither mask.
+    /// The values of the known bits, which are the bits in neither mask.
     pub value: u8,
-    /// The mask of the bits that are unknown, but equal in all packets.
+    /// Bits that are unknown, but the same in all packets.
     pub constant: u8,
-    /// The mask of the bits that can differ between packets.
+    /// Bits that can differ between packets.
     pub varying: u8,
 }
 
@@ -56,12 +55,12 @@ impl Byte {
         }
     }
 
-    /// Declares these bits as unknown, but equal in all packets.
+    /// Marks these bits as unknown, but the same in all packets.
     pub const fn with_constant(self, constant: u8) -> Self {
         Self { constant, ..self }
     }
 
-    /// Declares these bits as differing between packets.
+    /// Marks these bits as varying between packets.
     pub const fn with_varying(self, varying: u8) -> Self {
         Self { varying, ..self }
     }
@@ -79,7 +78,7 @@ impl Byte {
         self.constant | self.varying
     }
 
-    /// Whether a known bit differs from that bit of `other`, so that the two are certainly unequal.
+    /// Whether any known bit differs from `other`, which proves the two unequal.
     fn differs_from(self, other: u8) -> bool {
         (self.value ^ other) & !self.unknown_bits() != 0
     }
@@ -96,7 +95,7 @@ pub(super) fn known_address(address: IpAddr) -> Vec<Byte> {
     }
 }
 
-/// The result of an unknown condition on these bytes.
+/// The result of a condition on these bytes that we can't evaluate.
 pub(super) fn uncertainty(bytes: &[Byte]) -> Truth {
     if bytes.iter().any(|byte| byte.varying != 0) {
         Truth::Varying
@@ -105,7 +104,7 @@ pub(super) fn uncertainty(bytes: &[Byte]) -> Truth {
     }
 }
 
-/// Whether the first bytes, as a number in network byte order, are in one of the ranges.
+/// Whether the leading bytes, read as a big-endian number, fall in any of the ranges.
 pub(super) fn is_in(bytes: &[Byte], ranges: &[RangeInclusive<Vec<u8>>]) -> Truth {
     let mut result = Truth::Never;
     for range in ranges {
@@ -118,16 +117,16 @@ pub(super) fn is_in(bytes: &[Byte], ranges: &[RangeInclusive<Vec<u8>>]) -> Truth
     result
 }
 
-/// Whether the first bytes, as many as the bounds have, are in the range.
+/// Whether the leading bytes fall in the range. Compares as many bytes as the bounds have.
 fn is_in_range(bytes: &[Byte], range: &RangeInclusive<Vec<u8>>) -> Truth {
     let bytes = bytes.get(..range.start().len()).unwrap_or(bytes);
     let is_known = bytes.iter().all(|byte| byte.unknown_bits() == 0);
     if is_known {
-        // Numbers in network byte order compare as their sequences of bytes do.
+        // Big-endian numbers sort the same way as their byte sequences.
         let values = || bytes.iter().map(|byte| &byte.value);
         return Truth::of(values().ge(range.start()) && values().le(range.end()));
     }
-    // The known bits can rule out a single value. A longer range stays uncertain.
+    // The known bits can rule out a single value. For a wider range, the result stays uncertain.
     let is_single_value = range.start() == range.end();
     let mut pairs = bytes.iter().zip(range.start());
     if is_single_value && pairs.any(|(byte, wanted)| byte.differs_from(*wanted)) {

@@ -1,4 +1,4 @@
-//! Evaluates the conditions of a rule for packets of which only some bits are known.
+//! Evaluates a rule's conditions against packets whose bits are only partly known.
 
 use std::sync::Arc;
 
@@ -9,26 +9,26 @@ use super::steps::{DecodedRule, Field, Register, Step, Verdict};
 
 /// The size of all registers in bytes: `NFT_REG32_NUM` words.
 pub(super) const REGISTERS_LENGTH: usize = 80;
-/// The number of nested jumps that are followed. The kernel allows 16 nested jumps in nftables, and
+/// The maximum jump depth that we follow. The kernel allows 16 nested jumps in nftables, and
 /// any number in iptables-legacy.
 pub(super) const MAX_DEPTH: usize = 64;
 
 /// Returns the rules of a chain in the same table.
 pub(super) type ChainReader<'a> = &'a mut dyn FnMut(&str) -> Result<Arc<[DecodedRule]>>;
 
-/// What is known about the packets for which rules are evaluated.
+/// What is known about the packets that the rules are evaluated against.
 pub(super) trait Packets {
     /// What is known about the bytes of a field.
     fn load(&self, field: &Field) -> Vec<Byte>;
 }
 
-/// The state of one rule between two of its steps.
+/// The evaluation state of one rule.
 pub(super) struct Evaluator<'a> {
     packets: &'a dyn Packets,
     registers: [Byte; REGISTERS_LENGTH],
     /// Whether the conditions so far hold.
     pub truth: Truth,
-    /// The verdicts so far that can apply, each with whether it does.
+    /// The verdicts seen so far that may apply, each with how certain that is.
     pub verdicts: Vec<(Truth, &'a Verdict)>,
 }
 
@@ -60,7 +60,7 @@ impl<'a> Evaluator<'a> {
                 self.write(*to, &bytes);
             }
             Step::Derive { from, to } => {
-                // The function is not computed: its result is unknown, and varies if its input
+                // We don't compute the function. Its result is unknown, and varies if its input
                 // does.
                 let field = if self.is_varying(*from) {
                     Field::Varying
@@ -103,20 +103,20 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Adds a condition, which the later verdicts of the rule depend on.
+    /// Adds a condition on which the rule's later verdicts depend.
     pub fn require(&mut self, condition: Truth) {
-        // The order is `Always`, `Constant`, `Varying`, `Never`, so the greater result is that of
-        // both conditions.
+        // The order is `Always`, `Constant`, `Varying`, `Never`, so the maximum is the AND of both
+        // conditions.
         self.truth = self.truth.max(condition);
     }
 
-    /// Whether the value from this register on can differ between packets.
+    /// Whether the value that starts at this register can differ between packets.
     pub fn is_varying(&self, register: Register) -> bool {
         uncertainty(self.read(register)) == Truth::Varying
     }
 
-    /// Records a verdict that applies if `condition` and the earlier conditions hold, unless they
-    /// never do.
+    /// Records a verdict that depends on `condition` and on the earlier conditions. Skips it if it
+    /// can never apply.
     fn record_verdict(&mut self, condition: Truth, verdict: &'a Verdict) {
         let truth = self.truth.max(condition);
         if truth != Truth::Never {
@@ -124,13 +124,13 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// The register and all that follow it, because a key can span several.
+    /// Returns this register and all following ones, because a key can span several.
     fn read(&self, register: Register) -> &[Byte] {
         self.registers.get(register..).unwrap_or_default()
     }
 
-    /// Writes bytes from a register on. Also clears the following registers, which belong to an
-    /// earlier value: the parts of a key are loaded in order.
+    /// Writes bytes starting at `register`, and clears the registers after them. The parts of a key
+    /// are loaded in order, so those registers only hold stale values.
     fn write(&mut self, register: Register, bytes: &[Byte]) {
         let targets = self.registers.iter_mut().skip(register);
         for (position, target) in targets.enumerate() {

@@ -1,7 +1,8 @@
-//! Finds the rules in the table `nat` of iptables that exempt packets from source NAT.
+//! Finds the rules in the iptables `nat` table that exempt packets from source NAT.
 //!
-//! `heddle doctor` reports such rules. The search does not evaluate rules: it looks only at their
-//! conditions on the two addresses and at their last step, which is the verdict or the target.
+//! `heddle doctor` reports such rules. The search doesn't evaluate them fully: it only looks at the
+//! conditions on the source and destination addresses, and at the last step (the verdict or
+//! target).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,18 +19,18 @@ use super::{LegacyTable, nftables};
 
 const TABLE: &str = "nat";
 const BASE_CHAIN: &str = "POSTROUTING";
-/// The targets of iptables and the expressions of nftables that translate the source.
+/// The iptables targets and nftables expressions that do source NAT.
 const SOURCE_NAT: [&str; 4] = ["MASQUERADE", "masq", "SNAT", "nat"];
 
-/// A rule that keeps packets from the later NAT rules of its table.
+/// A rule that makes packets skip the rest of the table's NAT rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exemption {
     /// The variant of iptables that shows the rule.
     pub program: &'static str,
     pub chain: String,
-    /// The position in the chain, from 1.
+    /// The rule's position in the chain, starting at 1.
     pub position: usize,
-    /// The exempt network; `None` if the rule selects the packets by something else.
+    /// The exempt destination network; `None` if the rule matches on something else.
     pub destination: Option<IpNetwork>,
 }
 
@@ -91,12 +92,12 @@ fn search(
                     if let Some(Selector::In(network)) = by_destination {
                         found.push(exemption(Some(network)));
                     } else if chain == BASE_CHAIN && has_condition(rule) {
-                        // Only in the base chain: the chains of other programs return for many
+                        // Only count this in the base chain: other programs' chains return for many
                         // reasons.
                         found.push(exemption(None));
                     }
                 }
-                // Source NAT for all destinations but a network exempts that network.
+                // Source NAT for every destination except one network exempts that network.
                 Some(Step::Effect(name)) if SOURCE_NAT.contains(&name.as_str()) => {
                     if let Some(Selector::NotIn(network)) = by_destination {
                         found.push(exemption(Some(network)));
@@ -125,8 +126,8 @@ enum Selector {
 impl Selector {
     /// Whether the condition holds for at least one of these addresses.
     fn may_match(self, addresses: IpNetwork) -> bool {
-        // Two networks overlap only if one contains the other, and `NotIn` fails only if it covers
-        // all addresses.
+        // Two networks overlap only if one contains the other. `NotIn` fails only if its network
+        // covers all of `addresses`.
         match self {
             Self::In(network) => {
                 network.contains(addresses.ip()) || addresses.contains(network.ip())
@@ -143,7 +144,7 @@ impl Selector {
 fn selector(rule: &DecodedRule, offset: usize, family: IpFamily) -> Option<Selector> {
     let is_address = |field: &Field| matches!(field, Field::Header(Header::Network, start, _) if *start == offset);
     let equality = equalities(rule).find(|equality| is_address(equality.field))?;
-    // If it can, iptables-nft loads only the bytes of the prefix, and needs no mask.
+    // Where possible, iptables-nft loads just the prefix bytes and omits the mask.
     let value = equality.value;
     let prefix: usize = match equality.mask {
         Some(mask) => mask.iter().map(|byte| byte.count_ones() as usize).sum(),
@@ -155,7 +156,7 @@ fn selector(rule: &DecodedRule, offset: usize, family: IpFamily) -> Option<Selec
         IpFamily::Ipv4 => IpAddr::from(*octets.first_chunk::<4>()?),
         IpFamily::Ipv6 => IpAddr::from(octets),
     };
-    // A comparison that is longer than an address describes no network.
+    // A comparison wider than an address doesn't describe a network.
     let network = IpNetwork::new(address, prefix.try_into().ok()?).ok()?;
     Some(if equality.is_inverted {
         Selector::NotIn(network)

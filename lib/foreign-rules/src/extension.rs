@@ -1,5 +1,4 @@
-//! Translates the matches and targets of iptables to [`Step`]s, for iptables-nft and
-//! iptables-legacy alike.
+//! Translates iptables matches and targets to [`Step`]s, for both iptables-nft and iptables-legacy.
 //!
 //! An extension has a name, a revision, and its options in a C structure, here called `info`. The
 //! structures are in include/uapi/linux/netfilter/xt_NAME.h. A decoder returns `None` if `info` is
@@ -16,8 +15,8 @@ use super::bits::Truth;
 use super::passage::IPV6;
 use super::steps::{Field, Header, SCRATCH, SetId, Step, Verdict, compare_masked, has_any_bit};
 
-/// Matches without a state whose result is the same for all packets of a direction, or changes only
-/// with the time of day.
+/// Stateless matches whose result is the same for all packets in a direction, or only changes with
+/// the time of day.
 const CONSTANT: [&str; 23] = [
     "ah",
     "cgroup",
@@ -43,7 +42,7 @@ const CONSTANT: [&str; 23] = [
     "tos",
     "ttl",
 ];
-/// Matches without a state whose result depends on the packet.
+/// Stateless matches whose result varies from packet to packet.
 const VARYING: [&str; 8] = [
     "bpf",
     "connbytes",
@@ -55,11 +54,10 @@ const VARYING: [&str; 8] = [
     "u32",
 ];
 
-/// The length of the two ranges of ports with which `struct xt_tcp` and `struct xt_udp` begin.
+/// The length of the two port ranges at the start of `struct xt_tcp` and `struct xt_udp`.
 const PORT_RANGES_LENGTH: usize = 8;
 
-/// The steps of a match. A match that is unknown or cannot be decoded counts as an effect on each
-/// packet.
+/// Translates a match to steps. An unknown or undecodable match counts as a per-packet effect.
 pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     let steps = match name {
         "comment" => Some(vec![Step::Comment(text(info))]),
@@ -80,8 +78,8 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     steps.unwrap_or_else(|| vec![Step::Effect(name.to_owned())])
 }
 
-/// The step of a target in a table of `family` (`NFPROTO_…`). An unknown target counts as an effect
-/// on each packet.
+/// Translates a target in a table of `family` (`NFPROTO_…`). An unknown target counts as a
+/// per-packet effect.
 pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Step {
     match name {
         "REJECT" => Step::Verdict(Verdict::Refuse),
@@ -90,13 +88,13 @@ pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Step
                 .into_iter()
                 .collect(),
         ),
-        // `None`: the assigned value comes from no register, and counts as equal for all packets.
+        // `None`: the value doesn't come from a register, and counts as the same for all packets.
         "MARK" | "CONNMARK" | "CLASSIFY" => Step::Assign(None),
         _ => Step::Effect(name.to_owned()),
     }
 }
 
-/// The first address and port of the target `DNAT`; `None` without a port. Revision 0 has a
+/// The `DNAT` target's first address and port; `None` if it has no port. Revision 0 has a
 /// `struct nf_nat_ipv4_multi_range_compat`, and later ones have a `struct nf_nat_range`.
 fn dnat_destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
     let address_offset = if revision == 0 { 8 } else { 4 };
@@ -114,12 +112,12 @@ fn dnat_destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr
     Some(SocketAddr::new(address, port))
 }
 
-/// A condition on the source or the input port of the packets, whose result is unknown.
+/// A condition on the packets' source or input port that we can't evaluate.
 fn depends_on_origin() -> Vec<Step> {
     vec![Step::Load(SCRATCH, Field::Origin), Step::Test(SCRATCH)]
 }
 
-/// The match `addrtype`, with `struct xt_addrtype_info_v1`.
+/// Decodes the `addrtype` match (`struct xt_addrtype_info_v1`).
 fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
     const SOURCE_TYPES_OFFSET: usize = 0;
     const DESTINATION_TYPES_OFFSET: usize = 2;
@@ -129,7 +127,7 @@ fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
     if u16_at(info, SOURCE_TYPES_OFFSET) != Some(0) {
         return depends_on_origin();
     }
-    // `--dst-type LOCAL` without flags, by which ufw passes packets to its rules for ports.
+    // A plain `--dst-type LOCAL`, which ufw uses to pass packets on to its port rules.
     let selects_local_destinations = revision == 1
         && u16_at(info, DESTINATION_TYPES_OFFSET) == Some(XT_ADDRTYPE_LOCAL)
         && u32_at(info, FLAGS_OFFSET) == Some(0);
@@ -142,8 +140,8 @@ fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
     compare_masked(Field::IsLocal, &[1], &[1], is_inverted).into()
 }
 
-/// The match `set`, whose `struct xt_set_info` begins with the index of the set. The lookup is not
-/// evaluated. `Step::Set` names the set, whose elements may have counters.
+/// Decodes the `set` match, whose `struct xt_set_info` starts with the set's index. We don't
+/// evaluate the lookup, but `Step::Set` records the set because its elements may have counters.
 fn ipset(info: &[u8]) -> Option<Vec<Step>> {
     let index = u16_at(info, 0)?;
     Some(vec![
@@ -152,7 +150,7 @@ fn ipset(info: &[u8]) -> Option<Vec<Step>> {
     ])
 }
 
-/// The match `mark`, with `struct xt_mark_mtinfo1`.
+/// Decodes the `mark` match (`struct xt_mark_mtinfo1`).
 fn mark(info: &[u8]) -> Option<Vec<Step>> {
     let value = info.get(..4)?;
     let mask = info.get(4..8)?;
@@ -160,7 +158,7 @@ fn mark(info: &[u8]) -> Option<Vec<Step>> {
     Some(compare_masked(Field::Mark, mask, value, is_inverted).into())
 }
 
-/// The match `sctp`, with `struct xt_sctp_info`.
+/// Decodes the `sctp` match (`struct xt_sctp_info`).
 fn sctp(info: &[u8]) -> Option<Vec<Step>> {
     const DESTINATION_PORTS_OFFSET: usize = 0;
     const SOURCE_PORTS_OFFSET: usize = 4;
@@ -185,14 +183,14 @@ fn sctp(info: &[u8]) -> Option<Vec<Step>> {
             steps.extend(port_in(port, &[range], inverted & flag != 0));
         }
     }
-    // The types of the chunks differ between the packets of a connection.
+    // Chunk types differ between the packets of a connection.
     if flags & XT_SCTP_CHUNK_TYPES != 0 {
         steps.push(Step::Condition(Truth::Varying));
     }
     Some(steps)
 }
 
-/// The match `conntrack`, with `struct xt_conntrack_mtinfo1` to `3`.
+/// Decodes the `conntrack` match (`struct xt_conntrack_mtinfo1` to `3`).
 fn conntrack(revision: u32, info: &[u8]) -> Option<Vec<Step>> {
     const FLAGS_OFFSET: usize = 146;
     const INVERTED_FLAGS_OFFSET: usize = 148;
@@ -224,7 +222,7 @@ fn conntrack(revision: u32, info: &[u8]) -> Option<Vec<Step>> {
     Some(steps)
 }
 
-/// The match `state`, whose `struct xt_state_info` has only a mask of states.
+/// Decodes the `state` match, whose `struct xt_state_info` is just a state mask.
 fn state(info: &[u8]) -> Option<Vec<Step>> {
     let states = u32_at(info, 0)?;
     // iptables inverts the mask for `! --state`.
@@ -232,10 +230,10 @@ fn state(info: &[u8]) -> Option<Vec<Step>> {
     Some(has_any_bit(Field::State, &states.to_ne_bytes(), is_inverted).into())
 }
 
-/// The match `tcp`, with `struct xt_tcp`.
+/// Decodes the `tcp` match (`struct xt_tcp`).
 fn tcp(info: &[u8]) -> Option<Vec<Step>> {
     const XT_TCP_INV_FLAGS: u8 = 4;
-    /// The byte with the flags in the TCP header (RFC 9293, section 3.1).
+    /// The flags byte in the TCP header (RFC 9293, section 3.1).
     const TCP_FLAGS: Field = Field::Header(Header::Transport, 13, 1);
     let [option, flags_mask, flags, inverted] = *info.get(PORT_RANGES_LENGTH..)?.first_chunk()?;
     let mut steps = port_ranges(info, inverted)?;
@@ -253,14 +251,14 @@ fn tcp(info: &[u8]) -> Option<Vec<Step>> {
     Some(steps)
 }
 
-/// The match `udp`, with `struct xt_udp`.
+/// Decodes the `udp` match (`struct xt_udp`).
 fn udp(info: &[u8]) -> Option<Vec<Step>> {
     let inverted = *info.get(PORT_RANGES_LENGTH)?;
     port_ranges(info, inverted)
 }
 
-/// The conditions for the ranges of source and destination ports at the start of `struct xt_tcp`
-/// and `struct xt_udp`. `inverted` has the flags `XT_…_INV_…` of the match.
+/// Decodes the source and destination port ranges at the start of `struct xt_tcp` and `struct
+/// xt_udp`. `inverted` holds the match's `XT_…_INV_…` flags.
 fn port_ranges(info: &[u8], inverted: u8) -> Option<Vec<Step>> {
     const SOURCE_PORTS_OFFSET: usize = 0;
     const DESTINATION_PORTS_OFFSET: usize = 4;
@@ -277,7 +275,7 @@ fn port_ranges(info: &[u8], inverted: u8) -> Option<Vec<Step>> {
     ] {
         let range = port_range_at(info, offset)?;
         let is_inverted = inverted & flag != 0;
-        // The range of all ports gets no condition, so that it also matches an unknown port.
+        // Emit no condition for the full port range, so that it also matches an unknown port.
         if is_inverted || range != (0..=u16::MAX) {
             steps.extend(port_in(port, &[range], is_inverted));
         }
@@ -285,11 +283,12 @@ fn port_ranges(info: &[u8], inverted: u8) -> Option<Vec<Step>> {
     Some(steps)
 }
 
-/// The match `multiport`, with `struct xt_multiport_v1`.
+/// Decodes the `multiport` match (`struct xt_multiport_v1`).
 fn multiport(info: &[u8]) -> Option<Vec<Step>> {
     const XT_MULTIPORT_SOURCE: u8 = 0;
     const XT_MULTIPORT_DESTINATION: u8 = 1;
-    /// The array of ports, and an array with one byte for each that says whether it begins a range.
+    /// The offsets of the port array, and of a parallel byte array that marks the ports that start
+    /// a range.
     const PORTS_OFFSET: usize = 2;
     const BEGINS_RANGE_OFFSET: usize = 32;
     const INVERTED_OFFSET: usize = 47;
@@ -313,7 +312,7 @@ fn multiport(info: &[u8]) -> Option<Vec<Step>> {
     Some(port_in(field, &ranges, is_inverted).into())
 }
 
-/// The steps that match if the field `port` is in one of the ranges, or with `is_inverted` in none.
+/// Builds steps that match if `port` is in one of the ranges, or in none if `is_inverted`.
 fn port_in(port: Field, ranges: &[RangeInclusive<u16>], is_inverted: bool) -> [Step; 2] {
     let bytes = |port: &u16| port.to_be_bytes().to_vec();
     let ranges = ranges
@@ -329,18 +328,17 @@ fn port_in(port: Field, ranges: &[RangeInclusive<u16>], is_inverted: bool) -> [S
     ]
 }
 
-/// The first and the last port of a range, at an offset of a structure.
+/// Reads a range's first and last port at `offset`.
 fn port_range_at(info: &[u8], offset: usize) -> Option<RangeInclusive<u16>> {
     Some(u16_at(info, offset)?..=u16_at(info, offset + 2)?)
 }
 
-/// The number at an offset of a structure, in host byte order; `None` if the structure is too
-/// short.
+/// Reads a `u16` in host byte order at `offset`; `None` if the structure is too short.
 pub(super) fn u16_at(structure: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_ne_bytes(*structure.get(offset..)?.first_chunk()?))
 }
 
-/// As [`u16_at`], for a number of four bytes.
+/// Like [`u16_at`], but reads a `u32`.
 pub(super) fn u32_at(structure: &[u8], offset: usize) -> Option<u32> {
     Some(u32::from_ne_bytes(*structure.get(offset..)?.first_chunk()?))
 }

@@ -1,4 +1,4 @@
-//! The first packet of a connection, and the verdicts that a rule can have for that packet.
+//! Evaluates rules against the first packet of a connection.
 //!
 //! There is only one packet here, so both constant and varying mean "unknown".
 
@@ -11,16 +11,16 @@ use super::evaluate::{Evaluator, Packets};
 use super::passage::{NAME_LENGTH, family_of, interface_name};
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict};
 
-/// The bit of the state `new`, in nftables and in the matches of iptables.
+/// The bit for the `new` state, in both nftables and iptables matches.
 const NEW: u32 = 1 << 3;
 /// `LOOPBACK_IFINDEX`.
 const LOOPBACK: u32 = 1;
-/// Expressions with an effect that match every packet. Any other one, such as `limit`, may end its
-/// rule.
+/// Effects that always let the rule continue. Any other effect, such as `limit`, may end the rule
+/// early.
 const STATEMENTS: [&str; 4] = ["ct", "meta", "notrack", "payload"];
 
-/// The first packet of a connection, without a mark and without NAT, on other interfaces than
-/// loopback. `None` is an unknown value.
+/// The first packet of a connection. It has no mark, is not NATed and doesn't use the loopback
+/// interface. `None` means that a value is unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FirstPacket {
     /// Source address. The unspecified address stands for any address of its family.
@@ -37,15 +37,15 @@ pub struct FirstPacket {
 }
 
 impl FirstPacket {
-    /// The verdicts of a rule that can apply, each with whether it does.
+    /// Returns the rule's verdicts that may apply to this packet, each with how certain that is.
     pub(super) fn verdicts<'a>(&'a self, rule: &'a DecodedRule) -> Vec<(Truth, &'a Verdict)> {
         let mut evaluator = Evaluator::new(self);
-        // Whether the previous step has loaded the index of an interface.
+        // Whether the previous step loaded an interface index.
         let mut has_loaded_index = false;
         for step in rule {
             match step {
-                // The interfaces are not loopback, but known bits cannot express "any index but
-                // that one".
+                // We know that neither interface is loopback, but known bits can't express "any
+                // index except that one".
                 Step::Compare { is_inverted, .. }
                     if has_loaded_index
                         && step.compared_value() == Some(&LOOPBACK.to_ne_bytes()) =>
@@ -65,7 +65,7 @@ impl FirstPacket {
         evaluator.verdicts
     }
 
-    /// What is known about the start of a header. All that follows these bytes is unknown.
+    /// What is known about the start of a header. Everything after these bytes is unknown.
     fn header(&self, header: Header) -> Vec<Byte> {
         match header {
             Header::Link => Vec::new(),
@@ -104,7 +104,7 @@ impl Packets for FirstPacket {
             Field::InputName => name(self.input.as_deref()),
             Field::OutputName => name(self.output.as_deref()),
             Field::State | Field::IptablesState => known(&NEW.to_ne_bytes()),
-            // The packet has no mark, and its new connection has no status bit yet.
+            // The packet has no mark, and a new connection has no status bits yet.
             Field::Mark | Field::Status => known(&[0; 4]),
             // A packet without an output interface is for the host itself.
             Field::IsLocal if self.output.is_none() && !self.destination.is_multicast() => {
@@ -134,7 +134,7 @@ fn address_bytes(address: IpAddr) -> Vec<Byte> {
     }
 }
 
-/// Unknown bytes. Such bytes count as constant, because there is only one packet.
+/// Returns unknown bytes. They count as constant, because there is only one packet.
 fn unknown(length: usize) -> Vec<Byte> {
     vec![Byte::CONSTANT; length]
 }

@@ -1,14 +1,14 @@
-//! The expressions of nftables that can leave a connection on the fast path, with their attributes
-//! and values. All others count as an effect on each packet, and so does whatever a later kernel
-//! adds.
+//! The allowlist of nftables expressions, attributes and values that let a connection stay on the
+//! fast path. Anything else counts as a per-packet effect, including whatever future kernels add.
 //!
-//! Each list has the ends of the names of an `enum` in include/uapi/linux/netfilter/nf_tables.h, in
-//! their order. `!` marks a harmful one.
+//! The fast path bypasses the firewall, so *harmless* means that an expression doesn't need to see
+//! every packet.
 //!
-//! The fast path forwards packets past the firewall, so *harmless* means that an expression need
-//! not see each packet. The position of a name in its list is the kernel's number for it.
+//! Each list mirrors an `enum` in include/uapi/linux/netfilter/nf_tables.h, with the common prefix
+//! stripped from the names. A name's position in the list is its value in the kernel, and `!` marks
+//! it as harmful.
 
-/// An expression, and `enum nft_NAME_attributes`.
+/// Each expression with its `enum nft_NAME_attributes`.
 const EXPRESSIONS: [(&str, &str); 17] = [
     ("bitwise", "!UNSPEC SREG DREG LEN MASK XOR OP DATA !SREG2"),
     ("byteorder", "!UNSPEC SREG DREG OP LEN SIZE"),
@@ -35,9 +35,9 @@ const EXPRESSIONS: [(&str, &str); 17] = [
     ("xfrm", "!UNSPEC DREG KEY DIR SPNUM"),
 ];
 
-/// The attributes whose value is an `enum`. Each row has the name of the `enum` without `nft_`,
-/// which begins with the name of its expression; the type of the attribute; and the members. For an
-/// `enum` of flags, a member's position is its bit.
+/// The attributes whose value is an `enum`. Each row holds the enum's name without `nft_` (which
+/// starts with the expression's name), the attribute type, and the members. For flags, a member's
+/// position is its bit number.
 const VALUES: [(&str, u16, &str); 15] = [
     ("bitwise_ops", 6, "MASK_XOR LSHIFT RSHIFT !AND !OR !XOR"),
     ("byteorder_ops", 3, "NTOH HTON"),
@@ -92,13 +92,13 @@ pub(super) fn is_harmless<'a>(
     })
 }
 
-/// Whether an attribute of this type is harmless in the element of a set.
+/// Whether an attribute of this type is harmless in a set element.
 pub(super) fn is_harmless_in_element(kind: u16) -> bool {
     is_harmless_member(ELEMENT, kind.into())
 }
 
-/// Whether an attribute of an expression is harmless with this value. Any value is, unless
-/// [`VALUES`] has the attribute.
+/// Whether this value of an expression's attribute is harmless. Attributes that aren't in
+/// [`VALUES`] are harmless with any value.
 fn is_harmless_value(expression: &str, attribute: u16, value: &[u8]) -> bool {
     let row = VALUES.iter().find(|(enum_name, kind, _)| {
         let its_expression = enum_name.split('_').next();
@@ -107,7 +107,7 @@ fn is_harmless_value(expression: &str, attribute: u16, value: &[u8]) -> bool {
     let Some((enum_name, _, members)) = row else {
         return true;
     };
-    // A value of another length is unknown, and so harmful.
+    // We can't interpret a value of any other length, so treat it as harmful.
     let Ok(number) = value.try_into().map(u32::from_be_bytes) else {
         return false;
     };
@@ -119,7 +119,7 @@ fn is_harmless_value(expression: &str, attribute: u16, value: &[u8]) -> bool {
     }
 }
 
-/// Whether a list has a member at this position, and that is not marked with `!`.
+/// Whether the list has a member at this position that is not marked with `!`.
 fn is_harmless_member(list: &str, position: u32) -> bool {
     let member = list.split(' ').nth(position as usize);
     member.is_some_and(|name| !name.starts_with('!'))
@@ -131,8 +131,8 @@ mod tests {
 
     use super::*;
 
-    /// The starts of the other enums: of harmful expressions and objects, of details that change no
-    /// verdict, and of the ruleset's structure.
+    /// Name prefixes of the remaining enums: harmful expressions and objects, details that can't
+    /// change a verdict, and the ruleset's structure.
     const OTHERS: &str = "connlimit ct_expectation ct_helper ct_timeout dup dynset fwd inner last limit masq nat ng objref offload osf payload_csum queue \
         quota redir secmark socket synproxy tproxy tunnel log_level reject_inet reject_types chain data devices expr flowtable gen hook list object \
         registers rule set table trace verdict";

@@ -1,4 +1,4 @@
-//! Finds the sets of ipset that count packets. The numbers are those of
+//! Finds the ipsets that count packets. The constants come from
 //! include/uapi/linux/netfilter/ipset/ip_set.h.
 
 use std::collections::HashMap;
@@ -12,7 +12,7 @@ use super::nftables::Attributes;
 
 /// The message type of `NFNL_SUBSYS_IPSET` and `IPSET_CMD_LIST`.
 const LIST: u16 = 0x0607;
-/// The first version of the protocol whose replies have the index of a set.
+/// The first protocol version whose replies include the set's index.
 const PROTOCOL: u8 = 7;
 const IPSET_ATTR_PROTOCOL: u16 = 1;
 const IPSET_ATTR_SETNAME: u16 = 2;
@@ -34,10 +34,10 @@ pub(crate) struct SetHeader {
     is_list: bool,
 }
 
-/// The names of the sets that may count packets, by the index that rules refer to. The request
-/// loads the module `ip_set`.
+/// Returns the names of the sets that may count packets, keyed by the index that rules use. The
+/// request loads the `ip_set` module.
 pub(super) fn counting_sets(socket: &mut Socket) -> Result<HashMap<u16, String>> {
-    // The header `struct nfgenmsg`, with zeros for all address families.
+    // An all-zero `struct nfgenmsg` selects all address families.
     let nfgenmsg = vec![0; 4];
     let protocol = emit(&DefaultNla::new(IPSET_ATTR_PROTOCOL, vec![PROTOCOL]));
     let flags = emit(&DefaultNla::new(
@@ -48,7 +48,7 @@ pub(super) fn counting_sets(socket: &mut Socket) -> Result<HashMap<u16, String>>
     let sets = socket.dump(LIST, &query, "sets of ipset", |_, payload| {
         Ok(parse(payload))
     })?;
-    // The members of a list are not read, so any list may contain a set that counts.
+    // We don't read a list's members, so assume that any list may contain a counting set.
     let any_counts = sets.iter().any(|set| set.has_counters);
     Ok(sets
         .into_iter()
@@ -63,7 +63,7 @@ pub(crate) fn parse(payload: &[u8]) -> Option<SetHeader> {
     let index = set.get(IPSET_ATTR_INDEX)?;
     let flags = set.nested(IPSET_ATTR_DATA).number(IPSET_ATTR_CADT_FLAGS);
     Some(SetHeader {
-        // Unlike in the structures of iptables, the index is in network byte order here.
+        // Unlike in the iptables structures, the index is in network byte order here.
         index: u16::from_be(u16_at(index.0, 0)?),
         name: set.text(IPSET_ATTR_SETNAME),
         has_counters: flags.is_some_and(|flags| flags & IPSET_FLAG_WITH_COUNTERS != 0),

@@ -1,6 +1,6 @@
-//! Reads the tables of iptables-legacy. The structures are in
-//! include/uapi/linux/netfilter_ipv4/ip_tables.h and netfilter_ipv6/ip6_tables.h; the offsets are
-//! those of 64-bit machines.
+//! Reads iptables-legacy tables. The structures are defined in
+//! include/uapi/linux/netfilter_ipv4/ip_tables.h and netfilter_ipv6/ip6_tables.h; the offsets
+//! assume a 64-bit machine.
 //!
 //! The kernel returns a table as one block of entries, one for each rule, and the offsets at which
 //! the base chains begin. [`Layout::parse`] splits the block into chains, and translates each entry
@@ -49,9 +49,9 @@ const EXTENSION_HEADER: usize = 32;
 const VALID_HOOKS_OFFSET: usize = 32;
 const HOOK_ENTRIES_OFFSET: usize = 36;
 const SIZE_OFFSET: usize = 80;
-/// The names of the base chains, by the number of their hook.
+/// Base chain names, indexed by hook number.
 const HOOKS: [&str; 5] = ["PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"];
-/// The maximum number of attempts to read a table that another program replaces meanwhile.
+/// How many times to try reading a table while another program keeps replacing it.
 const READ_ATTEMPTS: usize = 5;
 
 /// Whether ebtables-legacy is loaded or built into the kernel. Its rules cannot be checked: the
@@ -70,7 +70,7 @@ pub fn has_legacy_ebtables() -> Result<bool> {
 /// netlink does not show.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LegacyTable {
-    /// The program that shows the table.
+    /// The command that shows the table.
     pub(super) program: &'static str,
     /// `NFPROTO_…`.
     pub(super) family: u8,
@@ -79,7 +79,7 @@ pub struct LegacyTable {
 }
 
 impl LegacyTable {
-    /// Reads a table; `None` if it does not exist. Equals `iptables-legacy-save -t NAME`.
+    /// Reads a table; `None` if it does not exist. Equivalent to `iptables-legacy-save -t NAME`.
     pub fn read(family: IpFamily, name: &str) -> Result<Option<Self>> {
         let [ipv4, ipv6] = &LAYOUTS;
         let mut tables = family.choose(ipv4, ipv6).tables(|table| table == name)?;
@@ -99,8 +99,8 @@ impl LegacyTable {
         ChainRefusal::find(base, packet, &mut |chain| Ok(self.rules(chain))).ok()?
     }
 
-    /// A summary of each rule of each chain, with the parts that decide where a connection is
-    /// translated to.
+    /// Summarises every rule in every chain, keeping the parts that decide where NAT sends a
+    /// connection.
     pub fn nat_rules(&self) -> Vec<NatRule> {
         let mut summaries = Vec::new();
         for (chain, rules) in &self.chains {
@@ -117,22 +117,21 @@ impl LegacyTable {
     }
 }
 
-/// What differs between iptables-legacy and ip6tables-legacy, above all between `struct ipt_entry`
+/// The differences between iptables-legacy and ip6tables-legacy, mainly between `struct ipt_entry`
 /// and `struct ip6t_entry`.
 pub(crate) struct Layout {
     program: &'static str,
-    /// The file with the names of the existing tables.
+    /// The file that lists the existing tables.
     names_file: &'static str,
     /// `NFPROTO_…`.
     family: u8,
-    /// The domain of the socket, and the level of its options.
+    /// The socket's domain and its `getsockopt` level.
     domain: AddressFamily,
     level: i32,
     ip_header: IpHeader,
-    /// The offset of the field `flags` in an entry. `invflags` follows.
+    /// The offset of `flags` in an entry. `invflags` comes next.
     flags_offset: usize,
-    /// The offset of the field `target_offset` in an entry. `next_offset`, the length of the entry,
-    /// follows.
+    /// The offset of `target_offset` in an entry. `next_offset`, the entry's length, comes next.
     target_field_offset: usize,
     /// The offset of the first match in an entry.
     matches_offset: usize,
@@ -174,12 +173,12 @@ struct RawTable {
     entries: Vec<u8>,
 }
 
-/// The names of the chains, by the offset of their first entry.
+/// Chain names, keyed by the offset of each chain's first entry.
 type ChainStarts = BTreeMap<usize, String>;
 
 impl Layout {
-    /// The wanted tables that exist. A request for any other table would load its module and create
-    /// it.
+    /// Reads the wanted tables, but only if they already exist: requesting a missing table would
+    /// load its module and create it.
     pub(super) fn tables(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
         let names = match fs::read_to_string(self.names_file) {
             Ok(names) => names,
@@ -200,7 +199,7 @@ impl Layout {
             Error::io(format!("read the table {name} of {}", self.program))(errno.into())
         };
         let raw = self.read_with_retry(name).map_err(failed)?;
-        // `EBADMSG` stands for a table that is malformed.
+        // Report a malformed table as `EBADMSG`.
         self.parse(name, &raw.info, &raw.entries)
             .ok_or_else(|| failed(Errno::EBADMSG))
     }
@@ -208,7 +207,7 @@ impl Layout {
     fn read_with_retry(&self, table: &str) -> nix::Result<RawTable> {
         for _ in 0..READ_ATTEMPTS {
             match self.read(table) {
-                // Another program has replaced the table between the two requests.
+                // Another program replaced the table between our two requests.
                 Err(Errno::EAGAIN) => {}
                 outcome => return outcome,
             }
@@ -260,8 +259,8 @@ impl Layout {
         }
         let mut chains = BTreeMap::new();
         for (name, mut rules) in self.parse_chains(entries, starts)? {
-            // The last entry of a chain is no rule: it is the policy of a base chain, and returns
-            // from any other chain.
+            // A chain's last entry isn't a real rule: it is the policy in a base chain, and an
+            // implicit return in any other chain.
             let policy = rules.pop()?;
             if let Some(base) = base_chains.iter_mut().find(|base| base.name == name) {
                 base.drops = policy.last() == Some(&Step::Verdict(Verdict::Refuse));
@@ -276,8 +275,8 @@ impl Layout {
         })
     }
 
-    /// Translates the entries, which follow each other for all chains, and groups them by chain.
-    /// `starts` has the base chains. `None` if an entry is malformed.
+    /// Translates the entries, which are stored back to back for all chains, and groups them by
+    /// chain. `starts` initially holds the base chains. Returns `None` if an entry is malformed.
     fn parse_chains(
         &self,
         entries: &[u8],
@@ -287,12 +286,12 @@ impl Layout {
         let mut rule_entries = Vec::new();
         let mut offset = 0;
         while offset < entries.len() {
-            // The length of an entry is its field `next_offset`, two bytes behind `target_offset`.
+            // An entry's length is in `next_offset`, two bytes after `target_offset`.
             let length = usize::from(u16_at(entries, offset + self.target_field_offset + 2)?);
             let entry = entries.get(offset..offset + length)?;
             let target = Extension::parse(entry.get(self.target_offset(entry)?..)?)?;
             if target.name == "ERROR" {
-                // This entry precedes a chain of the user, and contains the name of that chain.
+                // This entry precedes a user-defined chain and holds its name.
                 starts.insert(offset + length, text(target.info));
             } else {
                 rule_entries.push((offset, entry));
@@ -329,7 +328,7 @@ impl Layout {
             rule.extend(extension::condition(&name, revision, info));
             matches = matches.get(EXTENSION_HEADER + info.len()..)?;
         }
-        // Each rule of iptables counts the packets that pass all its matches.
+        // Every iptables rule counts the packets that pass all its matches.
         rule.push(Step::Counter);
         let Extension {
             name,
@@ -347,8 +346,8 @@ impl Layout {
         Some(rule)
     }
 
-    /// Translates `struct ipt_ip` or `struct ip6t_ip6`, with which an entry begins: the conditions
-    /// on addresses, interfaces, the protocol and fragments. `None` if the entry is malformed.
+    /// Translates the `struct ipt_ip` or `struct ip6t_ip6` at the start of an entry: the conditions
+    /// on addresses, interfaces, protocol and fragments. Returns `None` if the entry is malformed.
     fn built_in_conditions(&self, entry: &[u8]) -> Option<DecodedRule> {
         const IPT_INV_VIA_IN: u8 = 0x01;
         const IPT_INV_VIA_OUT: u8 = 0x02;
@@ -421,8 +420,9 @@ impl Layout {
     }
 }
 
-/// The step for the `verdict` in the standard target: a negative code, or the offset of the next
-/// entry to be evaluated. `None` for a rule without a target, whose offset leads to the next rule.
+/// Translates the standard target's `verdict`, which is either a negative code or the offset of the
+/// next entry to evaluate. Returns `None` for a rule without a target, whose offset just points to
+/// the next rule.
 fn standard_target(verdict: i32, is_goto: bool, starts: &ChainStarts) -> Option<Step> {
     /// `-NF_DROP - 1`, `-NF_ACCEPT - 1`, `XT_RETURN`.
     const DROP: i32 = -1;
@@ -432,7 +432,7 @@ fn standard_target(verdict: i32, is_goto: bool, starts: &ChainStarts) -> Option<
         DROP => Verdict::Refuse,
         ACCEPT => Verdict::Accept,
         RETURN => Verdict::Return,
-        // The only other verdict of iptables is `QUEUE`, which passes each packet to a program.
+        // The only other iptables verdict is `QUEUE`, which passes every packet to userspace.
         ..0 => return Some(Step::Effect("QUEUE".into())),
         offset => {
             let chain = starts.get(&(offset as usize))?.clone();
@@ -455,8 +455,8 @@ struct Extension<'a> {
 }
 
 impl<'a> Extension<'a> {
-    /// Parses the `struct xt_entry_match` or `struct xt_entry_target` at the start; `None` if it is
-    /// cut short.
+    /// Parses the `struct xt_entry_match` or `struct xt_entry_target` at the start of `bytes`;
+    /// `None` if it is truncated.
     fn parse(bytes: &'a [u8]) -> Option<Self> {
         let length = usize::from(u16_at(bytes, 0)?);
         let (header, info) = bytes

@@ -1,4 +1,4 @@
-//! The destination NAT of other programs, such as kube-proxy.
+//! Reads the destination NAT rules of other programs, such as kube-proxy.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -11,28 +11,28 @@ use super::nftables;
 use super::passage::{INET, IPV4, IPV6};
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict, equalities};
 
-/// The parts of a rule that decide where a connection is translated to.
+/// The parts of a rule that decide where NAT sends a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NatRule {
     pub chain: String,
     /// Comment; empty if the rule has none.
     pub comment: String,
-    /// The destination address that the rule requires, if that is a single one.
+    /// The destination address, if the rule matches exactly one.
     pub destination: Option<IpAddr>,
     /// The protocol that the rule requires (`IPPROTO_…`).
     pub protocol: Option<u8>,
     /// The destination port that the rule requires.
     pub port: Option<u16>,
-    /// Whether the rule has a condition for the source address or the input interface.
+    /// Whether the rule matches on the source address or the input interface.
     pub depends_on_source: bool,
-    /// The chains in which a packet may continue.
+    /// The chains that the rule may jump or go to.
     pub targets: Vec<String>,
     /// The destinations to which a packet may be translated.
     pub translations: Vec<SocketAddr>,
 }
 
-/// The rules of a table of nftables in the family `ip` or `ip6`; empty if the table does not exist.
-/// Equals `nft list table`.
+/// Reads the rules of an nftables table in the `ip` or `ip6` family; empty if the table does not
+/// exist. Equivalent to `nft list table`.
 pub fn nat_rules(nft: &mut Handle, table: Table) -> Result<Vec<NatRule>> {
     let family = table.family.number();
     let rules = nftables::all_rules(nft.socket(), family, table.name)?;
@@ -40,8 +40,8 @@ pub fn nat_rules(nft: &mut Handle, table: Table) -> Result<Vec<NatRule>> {
     Ok(rules.into_iter().map(summary).collect())
 }
 
-/// The chains that a packet can reach from the chain `start`, including that one. `rules` are those
-/// of one table.
+/// Returns the chains that a packet can reach from `start`, including `start` itself. All `rules`
+/// must come from the same table.
 pub fn reachable_chains<'a>(rules: &'a [NatRule], start: &'a str) -> HashSet<&'a str> {
     let mut targets: HashMap<&str, Vec<&str>> = HashMap::new();
     for rule in rules {
@@ -61,7 +61,7 @@ impl NatRule {
     /// Summarises a rule of `chain` in a table of `family` (`NFPROTO_…`).
     pub(crate) fn of(family: u8, chain: String, rule: &DecodedRule) -> Self {
         let header = ip_family(family, rule).map_or(IpHeader::IPV4, IpHeader::of);
-        // A rule can read the protocol as a property of the packet, or from the IP header.
+        // A rule can read the protocol from the packet's metadata or from the IP header.
         let protocol_in_header = Field::Header(Header::Network, header.protocol, 1);
         let protocol = required_value(rule, &Field::Protocol)
             .or_else(|| required_value(rule, &protocol_in_header));
@@ -100,7 +100,7 @@ impl NatRule {
         summary
     }
 
-    /// Records the chain in which a verdict continues, if it names one.
+    /// Records the verdict's target chain, if it has one.
     fn add_target(&mut self, verdict: &Verdict) {
         if let Verdict::Jump(chain) | Verdict::Goto(chain) = verdict {
             self.targets.push(chain.clone());
@@ -121,7 +121,7 @@ pub(super) fn ip_family(family: u8, rule: &DecodedRule) -> Option<IpFamily> {
     }
 }
 
-/// The value that a rule requires of all bits of a field, if it requires a single one.
+/// The value that a rule requires of a field, if it compares the whole field with a single value.
 fn required_value<'a>(rule: &'a DecodedRule, field: &Field) -> Option<&'a [u8]> {
     let found = equalities(rule)
         .find(|equality| equality.field == field && equality.is_exact() && !equality.is_inverted);

@@ -1,8 +1,7 @@
-//! Reads the chains of nftables from the kernel, and translates each expression of a rule to a
-//! [`Step`].
+//! Reads nftables chains from the kernel, and translates each expression in a rule to a [`Step`].
 //!
 //! An expression that is unknown, harmful or cannot be decoded becomes a [`Step::Effect`], so that
-//! no rule is taken for harmless by mistake. The constants are those of
+//! no rule is mistaken for a harmless one. The constants come from
 //! include/uapi/linux/netfilter/nf_tables.h.
 //!
 //! A field that is not modelled becomes `Field::Constant` or `Field::Varying`.
@@ -22,12 +21,12 @@ use super::harmless::{is_harmless, is_harmless_in_element};
 use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6, PREROUTING};
 use super::steps::{DecodedRule, Field, Header, Register, SetId, Step, Verdict};
 
-/// The name that `nft` gives to a set in braces. Its elements cannot change.
+/// The name prefix that `nft` gives to anonymous sets, whose elements cannot change.
 const ANONYMOUS_SET: &str = "__set";
-/// The name that `nft` gives to a map in braces.
+/// The name prefix that `nft` gives to anonymous maps.
 const ANONYMOUS_MAP: &str = "__map";
 
-/// The family in a query for the objects of all families.
+/// Selects all families in a query.
 const NFPROTO_UNSPEC: u8 = 0;
 /// The register that holds the verdict.
 const VERDICT_REGISTER: Register = 0;
@@ -50,7 +49,8 @@ pub(crate) struct SetElement {
 /// Returns the elements of a set in the same table.
 type ElementReader<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<SetElement>>;
 
-/// The name that `nft` has for the family (`NFPROTO_…`) of a table that IP packets can pass.
+/// The name that `nft` uses for a table family (`NFPROTO_…`). Covers only the families that see IP
+/// packets.
 pub(super) fn family_name(family: u8) -> &'static str {
     match family {
         INET => "inet",
@@ -61,8 +61,8 @@ pub(super) fn family_name(family: u8) -> &'static str {
     }
 }
 
-/// The base chains of all families, without NAT chains, which see only the first packet of a
-/// connection.
+/// Lists the base chains of all families, except NAT chains, which see only a connection's first
+/// packet.
 pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
     let query = query(NFPROTO_UNSPEC, &[]);
     socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
@@ -102,7 +102,7 @@ fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
     const NFTA_HOOK_DEVS: u16 = 4;
     let chain = Attributes(body(payload));
     let hook = chain.get(NFTA_CHAIN_HOOK)?;
-    // The kernel reports the devices of a hook as a list, as a single name, or as both.
+    // The kernel reports a hook's devices as a list, as a single name, or as both.
     let listed_devices = hook.nested(NFTA_HOOK_DEVS).all().map(|(_, name)| name);
     let devices = listed_devices.chain(hook.get(NFTA_HOOK_DEV));
     Some(BaseChain {
@@ -116,7 +116,7 @@ fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
     })
 }
 
-/// The rules of a chain in the table of `base`; none if the chain has been deleted.
+/// Reads the rules of a chain in `base`'s table; empty if the chain has been deleted.
 pub(super) fn rules(
     socket: &mut Socket,
     base: &BaseChain,
@@ -144,7 +144,7 @@ pub(super) fn all_rules(
     Ok(rules)
 }
 
-/// Parses a rule, and requests the elements that it needs.
+/// Parses a rule, fetching the elements of the sets that it refers to as needed.
 fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Result<DecodedRule> {
     parse_rule(message, &mut |set| {
         let messages = list(socket, GET_ELEMENT, family, &[table, set])?;
@@ -155,8 +155,7 @@ fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Re
     })
 }
 
-/// Whether an element of a set in the table of `base` has a statement, such as a limit or a
-/// counter.
+/// Whether any element of `set` in `base`'s table has a statement, such as a limit or a counter.
 pub(super) fn has_statements(socket: &mut Socket, base: &BaseChain, set: &str) -> Result<bool> {
     let query = query(base.family, &[&base.table, set]);
     // The dump collects one `()` for each message with a statement.
@@ -174,7 +173,7 @@ pub(super) fn has_statements(socket: &mut Socket, base: &BaseChain, set: &str) -
     }
 }
 
-/// The names of the objects `ct timeout` of all tables.
+/// Returns the names of the `ct timeout` objects in all tables.
 pub(super) fn timeout_policies(socket: &mut Socket) -> Result<Vec<String>> {
     const NFTA_OBJ_NAME: u16 = 2;
     const NFTA_OBJ_TYPE: u16 = 3;
@@ -187,9 +186,8 @@ pub(super) fn timeout_policies(socket: &mut Socket) -> Result<Vec<String>> {
     })
 }
 
-/// The messages about rules or elements, depending on the message type `kind`. `names` are the
-/// table, and optionally the chain or the set; if one of them does not exist, there are no
-/// messages.
+/// Dumps rules or elements, depending on the message type `kind`. `names` holds the table and
+/// optionally the chain or set. Returns no messages if any of them does not exist.
 fn list(socket: &mut Socket, kind: u16, family: u8, names: &[&str]) -> Result<Vec<Vec<u8>>> {
     let query = query(family, names);
     let messages = socket.dump(kind, &query, "rules", |_, payload| {
@@ -201,8 +199,8 @@ fn list(socket: &mut Socket, kind: u16, family: u8, names: &[&str]) -> Result<Ve
     }
 }
 
-/// Encodes a query: `struct nfgenmsg` and `names`. For rules and elements alike, the attribute 1
-/// names the table, and the attribute 2 the chain or the set.
+/// Encodes a query: `struct nfgenmsg` followed by `names`. For both rules and elements, attribute 1
+/// names the table and attribute 2 the chain or set.
 fn query(family: u8, names: &[&str]) -> Vec<u8> {
     let mut bytes = vec![family, 0, 0, 0];
     for (kind, name) in (1..).zip(names) {
@@ -274,7 +272,7 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
             }
             "nat" if data.number(NFTA_NAT_TYPE) == Some(NFT_NAT_DNAT) => {
                 let mut destinations = Vec::from_iter(constant_destination(&rule, data));
-                // A map in braces belongs to this rule alone, so each of its values is a possible
+                // An anonymous map belongs to this rule alone, so each of its values is a possible
                 // destination.
                 if last_set.starts_with(ANONYMOUS_MAP) {
                     let elements = read_elements(&last_set)?;
@@ -287,7 +285,7 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
                 last_set = data.text(NFTA_LOOKUP_SET);
                 let step = lookup_step(&last_set, data, read_elements)?;
                 rule.push(step.unwrap_or(Step::Effect(name)));
-                // The evaluation expects the name of the set directly after the step of its lookup.
+                // The evaluator expects the set's name right after the lookup step.
                 rule.push(Step::Set(SetId::Nftables(last_set.clone())));
             }
             _ => {
@@ -299,8 +297,8 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
     Ok(rule)
 }
 
-/// The destination of the expression `nat`, if the `earlier` steps have loaded constants as its
-/// address and its port.
+/// The destination of a `nat` expression, if the `earlier` steps loaded constants for its address
+/// and port.
 fn constant_destination(earlier: &[Step], nat: Attributes<'_>) -> Option<SocketAddr> {
     const NFTA_NAT_REG_ADDR_MIN: u16 = 3;
     const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
@@ -318,8 +316,8 @@ fn constant_destination(earlier: &[Step], nat: Attributes<'_>) -> Option<SocketA
     ))
 }
 
-/// The destination in the value of an element, if that is an address and a port that is padded to
-/// four bytes.
+/// Reads a map element's value as a destination: an address followed by a port padded to four
+/// bytes.
 fn mapped_destination(element: &SetElement) -> Option<SocketAddr> {
     let (address, &[high, low, _, _]) = element.value.split_last_chunk()?;
     Some(SocketAddr::new(
@@ -328,8 +326,7 @@ fn mapped_destination(element: &SetElement) -> Option<SocketAddr> {
     ))
 }
 
-/// The step for the expression `lookup` of `set`; `None` if the expression has no register with a
-/// key.
+/// Translates a `lookup` in `set`; `None` if the expression has no key register.
 fn lookup_step(
     set: &str,
     data: Attributes<'_>,
@@ -342,7 +339,7 @@ fn lookup_step(
     let Some(key) = data.register(NFTA_LOOKUP_SREG) else {
         return Ok(None);
     };
-    // Only the lookup in a map has a register for the result.
+    // Only map lookups have a destination register.
     let step = match data.register(NFTA_LOOKUP_DREG) {
         Some(VERDICT_REGISTER) => dispatch_step(key, read_elements(set)?),
         Some(to) => Step::Derive { from: key, to },
@@ -356,10 +353,10 @@ fn lookup_step(
     Ok(Some(step))
 }
 
-/// The step for the lookup of the register `key` in a verdict map with these elements.
+/// Translates a lookup of the `key` register in a verdict map with these elements.
 fn dispatch_step(key: Register, elements: Vec<SetElement>) -> Step {
-    // Only the end of an interval shows that its start is no single value, so in such a map all
-    // keys are unknown.
+    // The start of an interval looks just like a single value, so if the map has any interval,
+    // treat all keys as unknown.
     let has_intervals = elements.iter().any(|element| element.key.is_none());
     let mut cases = Vec::new();
     for element in elements {
@@ -371,8 +368,7 @@ fn dispatch_step(key: Register, elements: Vec<SetElement>) -> Step {
     Step::Dispatch(key, cases)
 }
 
-/// The step for the lookup of a register in a set whose elements cannot change. Intervals are not
-/// evaluated.
+/// Translates a lookup in a set whose elements cannot change. Intervals are not evaluated.
 fn membership_step(register: Register, elements: Vec<SetElement>, is_inverted: bool) -> Step {
     let mut ranges = Vec::new();
     for element in elements {
@@ -388,8 +384,7 @@ fn membership_step(register: Register, elements: Vec<SetElement>, is_inverted: b
     }
 }
 
-/// The step for an expression that needs no set; `None` for one with an effect, and for an unknown
-/// one.
+/// Translates an expression that needs no set; `None` if it is unknown or has an effect.
 fn simple_step(name: &str, data: Attributes<'_>) -> Option<Step> {
     /// `NFTA_RT_DREG`, `NFTA_XFRM_DREG`.
     const DREG: u16 = 1;
@@ -412,8 +407,7 @@ fn simple_step(name: &str, data: Attributes<'_>) -> Option<Step> {
     }
 }
 
-/// The expression `immediate`, which is a verdict or loads a constant; `None` for an unknown
-/// verdict.
+/// Translates `immediate`, which is a verdict or loads a constant; `None` for an unknown verdict.
 fn immediate_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_IMMEDIATE_DREG: u16 = 1;
     const NFTA_IMMEDIATE_DATA: u16 = 2;
@@ -430,7 +424,7 @@ fn immediate_step(data: Attributes<'_>) -> Option<Step> {
     }
 }
 
-/// The expression `payload`, if it loads a part of the packet.
+/// Translates a `payload` expression that loads part of the packet.
 fn payload_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_PAYLOAD_DREG: u16 = 1;
     const NFTA_PAYLOAD_BASE: u16 = 2;
@@ -440,20 +434,20 @@ fn payload_step(data: Attributes<'_>) -> Option<Step> {
     const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
     const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
     let offset = data.number(NFTA_PAYLOAD_OFFSET)? as usize;
-    // No load can be longer than the registers, and the limit bounds the memory for a malformed
-    // message.
+    // No valid load is longer than the registers. The cap also bounds memory use if the message is
+    // malformed.
     let length = REGISTERS_LENGTH.min(data.number(NFTA_PAYLOAD_LEN)? as usize);
     let field = match data.number(NFTA_PAYLOAD_BASE)? {
         NFT_PAYLOAD_LL_HEADER => Field::Header(Header::Link, offset, length),
         NFT_PAYLOAD_NETWORK_HEADER => Field::Header(Header::Network, offset, length),
         NFT_PAYLOAD_TRANSPORT_HEADER => Field::Header(Header::Transport, offset, length),
-        // The content of the packet.
+        // The packet's payload.
         _ => Field::Varying,
     };
     Some(Step::Load(data.register(NFTA_PAYLOAD_DREG)?, field))
 }
 
-/// The expression `meta`, if it loads a property of the packet, or sets its mark or priority.
+/// Translates a `meta` expression that loads packet metadata, or sets the mark or priority.
 fn meta_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_META_DREG: u16 = 1;
     const NFTA_META_KEY: u16 = 2;
@@ -491,7 +485,7 @@ fn meta_step(data: Attributes<'_>) -> Option<Step> {
     Some(Step::Load(data.register(NFTA_META_DREG)?, field))
 }
 
-/// The expression `ct`, if it loads a property of the connection, or sets its mark or labels.
+/// Translates a `ct` expression that loads a connection property, or sets the mark or labels.
 fn connection_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_CT_DREG: u16 = 1;
     const NFTA_CT_KEY: u16 = 2;
@@ -521,7 +515,7 @@ fn connection_step(data: Attributes<'_>) -> Option<Step> {
     Some(Step::Load(data.register(NFTA_CT_DREG)?, field))
 }
 
-/// The expression `cmp`, as a range: `!=`, `>` and `<` are the negations of `==`, `<=` and `>=`.
+/// Translates `cmp` to a range check: `!=`, `>` and `<` are the negations of `==`, `<=` and `>=`.
 fn comparison_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_CMP_SREG: u16 = 1;
     const NFTA_CMP_OP: u16 = 2;
@@ -561,7 +555,7 @@ fn range_step(data: Attributes<'_>) -> Option<Step> {
     })
 }
 
-/// The expression `bitwise`. Without a mask it is a shift, whose result is not computed.
+/// Translates `bitwise`. Without a mask it is a shift, whose result we don't compute.
 fn bitwise_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_BITWISE_SREG: u16 = 1;
     const NFTA_BITWISE_DREG: u16 = 2;
@@ -578,7 +572,7 @@ fn bitwise_step(data: Attributes<'_>) -> Option<Step> {
     })
 }
 
-/// The expression `bitwise`, `byteorder` or `hash`, as an unknown function of a register.
+/// Translates `bitwise`, `byteorder` or `hash` to an unknown function of a register.
 fn derivation_step(data: Attributes<'_>) -> Option<Step> {
     /// `NFTA_…_SREG` and `NFTA_…_DREG` of all three expressions.
     const SREG: u16 = 1;
@@ -589,7 +583,7 @@ fn derivation_step(data: Attributes<'_>) -> Option<Step> {
     })
 }
 
-/// The expression `fib`, which looks up the route to the source or to the destination.
+/// Translates `fib`, which looks up the route to the source or the destination.
 fn route_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_FIB_DREG: u16 = 1;
     const NFTA_FIB_FLAGS: u16 = 3;
@@ -605,12 +599,12 @@ fn route_step(data: Attributes<'_>) -> Option<Step> {
     Some(Step::Load(data.register(NFTA_FIB_DREG)?, field))
 }
 
-/// The expression `exthdr`, which loads an extension header of IPv6 or an option.
+/// Translates `exthdr`, which loads an IPv6 extension header or an option.
 fn extension_header_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_EXTHDR_DREG: u16 = 1;
     const NFTA_EXTHDR_OP: u16 = 6;
     const NFT_EXTHDR_OP_IPV6: u32 = 0;
-    // The packets have no extension headers of IPv6, but they do have options of TCP.
+    // The packets that we model have no IPv6 extension headers, but they do have TCP options.
     let field = match data.number(NFTA_EXTHDR_OP) {
         None | Some(NFT_EXTHDR_OP_IPV6) => Field::Constant,
         Some(_) => Field::Varying,
@@ -618,7 +612,7 @@ fn extension_header_step(data: Attributes<'_>) -> Option<Step> {
     Some(Step::Load(data.register(NFTA_EXTHDR_DREG)?, field))
 }
 
-/// The verdict in the data of an expression or an element; `None` if the data is a value, and for
+/// Reads the verdict from an expression's or element's data; `None` for a plain value or
 /// `NF_QUEUE`.
 fn verdict(data: Attributes<'_>) -> Option<Verdict> {
     const NFTA_DATA_VERDICT: u16 = 2;
@@ -669,8 +663,7 @@ impl<'a> Attributes<'a> {
         text(self.nested(kind).0)
     }
 
-    /// An attribute of four bytes as a number in network byte order; `None` if it is missing or has
-    /// another length.
+    /// Reads a big-endian `u32` attribute; `None` if it is missing or has the wrong length.
     pub fn number(self, kind: u16) -> Option<u32> {
         let bytes = self.get(kind)?.0.try_into().ok()?;
         Some(u32::from_be_bytes(bytes))

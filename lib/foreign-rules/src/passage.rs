@@ -1,4 +1,5 @@
-//! The packets of one direction of a connection: which chains they pass, and what these can read.
+//! Models the packets in one direction of a connection: which chains they traverse, and what those
+//! chains can read from them.
 
 use std::net::IpAddr;
 
@@ -34,14 +35,14 @@ const IPTABLES_UNTRACKED: u32 = 1 << 8;
 /// `IFNAMSIZ`, and the size of a register.
 pub(super) const NAME_LENGTH: usize = 16;
 
-/// The packets of one direction of an established connection that a host forwards from or to a port
-/// of a bridge, or those of a tunnel.
+/// The packets in one direction of an established connection that the host forwards to or from a
+/// bridge port, or the outer packets of a tunnel.
 ///
-/// The packets have no IP options, are no fragments, and are equal in DSCP, hop limit, mark and
-/// priority. TCP packets have the flag ACK, and none of SYN, FIN, RST and URG.
+/// The packets have no IP options, are not fragments, and share the same DSCP, hop limit, mark and
+/// priority. TCP packets have ACK set, and SYN, FIN, RST and URG clear.
 #[derive(Clone, Copy, Debug)]
 pub struct Passage<'a> {
-    /// Protocol number of TCP or UDP.
+    /// The IP protocol number: TCP or UDP.
     pub protocol: u8,
     /// Addresses and ports.
     pub packets: Tuple,
@@ -63,9 +64,8 @@ pub enum Role {
     /// The host forwards the packets with NAT. Each chain sees the addresses and ports of one stage
     /// of the translation.
     Translated,
-    /// The host sends and receives the packets without connection tracking, for the tunnel device
-    /// `from`. Only their address family and their destination port are known, and the uplink is
-    /// not.
+    /// The host itself sends and receives the packets, untracked, for the tunnel device `from`.
+    /// Only their address family and destination port are known; the uplink is not.
     Tunnel,
 }
 
@@ -89,7 +89,7 @@ pub(crate) struct BaseChain {
     pub hook: u32,
     /// Whether the policy is `drop`.
     pub drops: bool,
-    /// For the hooks of links: the names of the links, or prefixes of the names.
+    /// For per-device hooks: the link names or name prefixes.
     pub devices: Vec<String>,
 }
 
@@ -97,14 +97,14 @@ pub(crate) struct BaseChain {
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     passage: &'a Passage<'a>,
-    /// The input and the output interface at the hook of the chain; `None` if the hook has none.
+    /// The input and output interfaces at the chain's hook; `None` if the hook has none.
     input: Option<&'a Interface>,
     output: Option<&'a Interface>,
 }
 
 impl<'a> Passage<'a> {
-    /// One view for each time that the packets can pass the chain. Between two ports, they can be
-    /// bridged or routed.
+    /// Returns one view for each time the packets can traverse the chain. Packets between two
+    /// bridge ports can be either bridged or routed.
     pub(super) fn views(&'a self, chain: &BaseChain) -> Vec<View<'a>> {
         let view = |input: Option<&'a Interface>, output: Option<&'a Interface>| View {
             passage: self,
@@ -124,8 +124,8 @@ impl<'a> Passage<'a> {
         let Self { from, to, .. } = *self;
         let routed_from = self.routed_link(from);
         let routed_to = self.routed_link(to);
-        // A device of a chain is a name or a prefix. All are treated as prefixes, which at worst
-        // adds a view.
+        // A chain's device is a name or a prefix. We treat all as prefixes, which at worst adds an
+        // extra view.
         let is_hooked =
             |link: &&Interface| chain.devices.iter().any(|name| link.name.starts_with(name));
         match (chain.family, chain.hook) {
@@ -152,7 +152,7 @@ impl<'a> Passage<'a> {
         }
     }
 
-    /// The link that routing sees in place of `link`: the bridge for one of its ports.
+    /// The link that routing sees: the bridge if `link` is one of its ports, otherwise `link`.
     fn routed_link(&self, link: &'a Interface) -> &'a Interface {
         if link.is_port { self.bridge } else { link }
     }
@@ -169,7 +169,7 @@ impl<'a> Passage<'a> {
         known(&ether_type.to_be_bytes())
     }
 
-    /// What is known about the start of a header. All that follows these bytes varies.
+    /// What is known about the start of a header. Everything after these bytes varies.
     fn header(&self, header: Header) -> Vec<Byte> {
         match header {
             Header::Link => {
@@ -232,7 +232,7 @@ impl<'a> Passage<'a> {
         ]
     }
 
-    /// The bytes of an address of the packets; unknown for a tunnel.
+    /// The bytes of a source or destination address; unknown for a tunnel.
     fn address_bytes(&self, address: IpAddr) -> Vec<Byte> {
         let bytes = known_address(address);
         match self.role {
@@ -270,7 +270,7 @@ impl<'a> Passage<'a> {
         if self.role != Role::Translated {
             known_bits |= IPS_NAT_MASK;
         }
-        // The known bits outside `ALWAYS_SET` are 0. Those for NAT are known only if there is no
+        // The known bits outside `ALWAYS_SET` are 0. The NAT bits are only known if there is no
         // translation.
         partly_known(ALWAYS_SET, !known_bits)
     }
@@ -295,7 +295,7 @@ impl Packets for View<'_> {
             Field::EtherType => self.passage.ether_type(),
             Field::Family => known(&[self.passage.family()]),
             Field::Protocol => known(&[self.passage.protocol]),
-            // The packets of a tunnel have unknown links, and no conntrack entry.
+            // Tunnel packets have unknown links and no conntrack entry.
             Field::InputIndex
             | Field::OutputIndex
             | Field::InputName
@@ -317,8 +317,8 @@ impl Packets for View<'_> {
             Field::IptablesState => match role {
                 Role::Tunnel => known(&IPTABLES_UNTRACKED.to_ne_bytes()),
                 Role::Forwarded => known(&ESTABLISHED.to_ne_bytes()),
-                // The match `conntrack` has a state for each kind of NAT, and which of them applies
-                // is unknown.
+                // The `conntrack` match has a state for each kind of NAT, and we don't know which
+                // one applies.
                 Role::Translated => partly_known(ESTABLISHED, IPTABLES_NAT),
             },
             Field::Direction => known(&[self.passage.is_reply.into()]),
@@ -333,7 +333,7 @@ impl Packets for View<'_> {
     }
 }
 
-/// A number in host byte order that equals `value`, except for `unknown_bits`, which are equal for
+/// The bytes of `value` in host byte order, with `unknown_bits` marked as unknown but the same in
 /// all packets.
 fn partly_known(value: u32, unknown_bits: u32) -> Vec<Byte> {
     let bytes = value
@@ -350,7 +350,7 @@ pub(super) fn family_of(address: IpAddr) -> u8 {
     IpFamily::of(address).choose(IPV4, IPV6)
 }
 
-/// A name as a register has it: padded with zeros.
+/// An interface name as it appears in a register: padded with zeros.
 pub(super) fn interface_name(name: &str) -> Vec<Byte> {
     let mut bytes = known(name.as_bytes());
     bytes.resize(NAME_LENGTH, Byte::known(0));

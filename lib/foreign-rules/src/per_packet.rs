@@ -1,10 +1,10 @@
-//! Finds a rule that must see each packet of an established connection, on all paths that the
-//! packets can take through a chain.
+//! Finds a rule that needs to see every packet of an established connection, by following all paths
+//! that the packets can take through a chain.
 //!
-//! Most rules treat all packets of a connection alike, and only accept, drop or mark them: one
-//! packet shows what happens to the others. This module looks for the rest: rate limits, quotas,
-//! logs, counters, changes of the packet, and conditions that differ between packets. An unknown
-//! expression counts as such a rule.
+//! Most rules just accept, drop or mark packets and treat a whole connection alike, so one packet
+//! shows what happens to the others. This module looks for the exceptions: rate limits, quotas,
+//! logging, counters, packet rewrites, and conditions that differ between packets. An unknown
+//! expression counts as an exception.
 
 use std::collections::HashMap;
 
@@ -16,27 +16,27 @@ use super::passage::{BaseChain, Passage, View};
 use super::steps::{DecodedRule, Field, IpHeader, SetId, Step, Verdict};
 use super::{Need, PacketRule};
 
-/// The chains of the reference plugin `firewall` and of ours. Both have a rule for each address of
-/// a pod, whose counter exists only because iptables gives one to every rule.
+/// The chains of the reference `firewall` plugin and of ours. Both have a rule per pod address,
+/// which only has a counter because iptables adds one to every rule.
 const CNI_CHAINS: [&str; 2] = ["CNI-FORWARD", "HEDDLE-FORWARD"];
 
 /// The result of [`evaluate`].
 pub(super) struct Findings {
-    /// The lookups of sets that the packets can reach, in order, up to `rule`.
+    /// The set lookups that the packets can reach, in order, up to `rule`.
     pub lookups: Vec<SetLookup>,
     /// The first rule that must see each packet, whatever the sets contain.
     pub rule: Option<PacketRule>,
 }
 
-/// A rule that must see each packet if the elements of its set have statements.
+/// A rule that needs to see every packet if its set's elements have statements.
 pub(super) struct SetLookup {
     pub chain: String,
     pub position: usize,
     pub set: SetId,
 }
 
-/// Follows the packets of a passage through the chain `base` and all chains that they can reach
-/// from it.
+/// Follows a passage's packets through the `base` chain and every chain that they can reach from
+/// it.
 pub(super) fn evaluate(
     base: &BaseChain,
     passage: &Passage<'_>,
@@ -64,9 +64,9 @@ pub(super) fn evaluate(
 struct Evaluation<'a> {
     view: View<'a>,
     read: ChainReader<'a>,
-    /// Each chain is evaluated once, so that the effort is bounded by the number of rules.
+    /// Each chain is evaluated only once, which bounds the work by the number of rules.
     visited: HashMap<String, ChainOutcome>,
-    /// The number of chains that are being evaluated.
+    /// The current jump depth.
     depth: usize,
     lookups: &'a mut Vec<SetLookup>,
 }
@@ -74,7 +74,7 @@ struct Evaluation<'a> {
 /// What a chain does with the packets.
 #[derive(Clone, Debug)]
 enum ChainOutcome {
-    /// No packet gets further.
+    /// Every packet gets a final verdict.
     Ends,
     /// Packets may return to the calling chain.
     Returns,
@@ -83,7 +83,7 @@ enum ChainOutcome {
 }
 
 impl Evaluation<'_> {
-    /// The outcome of a chain. Evaluates the chain unless that was done before.
+    /// Evaluates a chain, or returns its cached outcome.
     fn visit_chain(&mut self, name: &str) -> Result<ChainOutcome> {
         if let Some(outcome) = self.visited.get(name) {
             return Ok(outcome.clone());
@@ -121,7 +121,7 @@ impl Evaluation<'_> {
                 Ok(verdicts) => verdicts,
                 Err(need) => return Ok(found(need)),
             };
-            // Deeper chains are not followed, so they might need each packet.
+            // We don't follow deeper chains, so assume that they need every packet.
             if self.depth > MAX_DEPTH {
                 return Ok(found(Need::Effect("jump".into())));
             }
@@ -163,9 +163,9 @@ impl Evaluation<'_> {
     }
 }
 
-/// Evaluates one rule of `chain`. Returns the verdicts that it can have, each with whether it
-/// applies. `Err` is no failure, but the finding: the reason why the rule must see each packet.
-/// Calls `record_lookup` for each set that the packets reach.
+/// Evaluates one rule of `chain` and returns its possible verdicts, each with how certain it is.
+/// `Err` is not a failure: it is the reason why the rule needs to see every packet. Calls
+/// `record_lookup` for each set that the packets reach.
 fn evaluate_rule<'a>(
     view: &'a View<'_>,
     rule: &'a DecodedRule,
@@ -193,8 +193,8 @@ fn evaluate_rule<'a>(
                 has_statement = true;
             }
             Step::Counter => has_counter = true,
-            // A rule that logs and then refuses has nothing to log for a connection whose packets
-            // pass. If it refuses only some of them, the check of the verdicts below finds it.
+            // A rule that logs and then refuses never logs a connection whose packets get through.
+            // If it refuses only some of them, the verdict check below catches that.
             Step::Log if logs_refusal => {}
             Step::Log => return Err(Need::Effect("log".into())),
             Step::Effect(name) => return Err(Need::Effect(name.clone())),
@@ -223,14 +223,14 @@ fn evaluate_rule<'a>(
     if verdicts.iter().any(|(truth, _)| *truth == Truth::Varying) {
         return Err(Need::Condition);
     }
-    // Each rule of iptables has a counter, so a counter alone does not show that anybody reads it.
-    // A rule that neither decides nor marks is taken for one that counts, even if it has no
-    // counter: that only costs the fast path.
+    // Every iptables rule has a counter, so having one doesn't mean that anybody reads it. Instead,
+    // assume that a rule with neither a verdict nor a mark exists to count, even if it has no
+    // counter. A wrong guess only costs us the fast path.
     if !has_statement {
         return Err(Need::Counter);
     }
-    // Counting is also taken for the purpose of a rule that lets the packets of one address pass,
-    // as in accounting.
+    // A rule that lets a single address through is also assumed to exist for counting: that is what
+    // accounting rules look like.
     let lets_pass = matches!(verdicts[..], [(_, Verdict::Accept | Verdict::Return)]);
     let counts_one_address =
         has_counter && lets_pass && !CNI_CHAINS.contains(&chain) && selects_one_address(rule);
@@ -240,10 +240,10 @@ fn evaluate_rule<'a>(
     Ok(verdicts)
 }
 
-/// Whether a rule requires a value of the whole source or destination address, instead of a prefix.
+/// Whether a rule matches one exact source or destination address, as opposed to a prefix.
 fn selects_one_address(rule: &DecodedRule) -> bool {
-    // iptables-legacy masks every address, a single one with all bits set. Such a step is skipped,
-    // so that the comparison directly follows the load.
+    // iptables-legacy masks every address, using all ones for a single address. Skip such masks, so
+    // that the comparison directly follows the load.
     let changes_nothing = |step: &Step| match step {
         Step::Mask { mask, .. } => mask.iter().all(|byte| *byte == 0xff),
         _ => false,

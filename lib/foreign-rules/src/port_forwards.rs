@@ -1,4 +1,4 @@
-//! The port forwards of other programs: rules that translate the destination of incoming
+//! Finds other programs' port forwards: rules that translate the destination of incoming
 //! connections.
 
 use std::net::IpAddr;
@@ -12,24 +12,24 @@ use super::nat::{NatRule, ip_family, reachable_chains};
 use super::nftables;
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step};
 
-/// The target of iptables and the expression of nftables that redirect to the host itself.
+/// The iptables target and the nftables expression that redirect to the host itself.
 const REDIRECTS: [&str; 2] = ["REDIRECT", "redir"];
 
-/// A DNAT or REDIRECT rule that the prerouting hook reaches.
+/// A DNAT or REDIRECT rule that is reachable from the prerouting hook.
 #[derive(Debug)]
 pub struct PortForward {
     /// The chain, as `nft` or `iptables-legacy` names it.
     pub chain: String,
     /// `None` if the rule is for both families.
     pub family: Option<IpFamily>,
-    /// The destination address that the rule requires, if that is a single one.
+    /// The destination address, if the rule matches exactly one.
     pub destination: Option<IpAddr>,
     protocol: Option<u8>,
     rule: DecodedRule,
 }
 
-/// The port forwards in iptables-legacy, and below the nftables base chains that run after
-/// `priority`. Tables and chains whose name `is_skipped` accepts are not searched.
+/// Finds the port forwards in iptables-legacy, and under the nftables base chains that run after
+/// `priority`. Skips tables and chains for whose name `is_skipped` returns true.
 ///
 /// # Errors
 /// If the rules cannot be read.
@@ -66,7 +66,7 @@ pub fn port_forwards(
     Ok(forwards)
 }
 
-/// The port forwards among a table's `rules` that the chain `start` reaches.
+/// Finds the port forwards among a table's `rules` that are reachable from the `start` chain.
 fn below(
     start: &str,
     family: u8,
@@ -93,8 +93,8 @@ fn below(
         .collect()
 }
 
-/// The family of the address to which a rule of nftables translates. In an `inet` table, such a
-/// rule needs no condition on the family.
+/// The family of the address that an nftables rule translates to. In an `inet` table, such a rule
+/// needs no explicit family match.
 fn target_family(rule: &DecodedRule) -> Option<IpFamily> {
     rule.iter().rev().find_map(|step| match step {
         Step::Load(_, Field::Value(bytes)) => ip(bytes).map(IpFamily::of),
@@ -111,7 +111,8 @@ fn translates(rule: &DecodedRule) -> bool {
 }
 
 impl PortForward {
-    /// Whether the rule is meant for this port: it names the port, or takes all ports of one
+    /// Whether the rule is meant for this port: it either names the port or forwards all ports of
+    /// one
     /// address. False if that is uncertain, for example because the rule looks up a named set.
     pub fn is_for(&self, protocol: u8, port: u16) -> bool {
         if self.protocol.is_some_and(|own| own != protocol) {
@@ -135,8 +136,8 @@ impl PortForward {
     }
 }
 
-/// Whether `steps` begin with comparisons, all of which `port` passes. nft can write a range as
-/// two.
+/// Whether `steps` starts with comparisons and `port` passes all of them. nft may encode a range as
+/// two comparisons.
 fn passes(steps: &[Step], port: u16) -> bool {
     let port = port.to_be_bytes().to_vec();
     let results: Vec<bool> = steps

@@ -1,8 +1,8 @@
 //! Finds the chains that drop or reject the first packet of a connection, without sending the
 //! packet.
 //!
-//! Only some properties of the packet are known, so a rule matches certainly (`Truth::Always`) or
-//! only possibly. A refusal counts only if it is certain.
+//! Only some of the packet's properties are known, so a rule matches either definitely
+//! (`Truth::Always`) or just possibly. Only definite refusals are reported.
 
 use std::collections::HashMap;
 
@@ -28,7 +28,7 @@ pub struct RefusingChain {
 /// Why a chain drops or rejects a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainRefusal {
-    /// The refusing rule; `None` for the policy.
+    /// The rule that refuses the packet; `None` if the chain's policy does.
     pub rule: Option<RulePosition>,
     /// Whether an earlier rule, whose conditions cannot be evaluated, may accept the packet.
     pub has_exceptions: bool,
@@ -37,11 +37,11 @@ pub struct ChainRefusal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RulePosition {
     pub chain: String,
-    /// The position in the chain, from 1.
+    /// The rule's position in the chain, starting at 1.
     pub number: usize,
 }
 
-/// The hooks that packets of pods pass before they leave the node or reach a process on it.
+/// The hooks that pod traffic passes before it leaves the node or reaches a local process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FilterHook {
     /// All received packets.
@@ -62,8 +62,8 @@ impl FilterHook {
     }
 }
 
-/// The base chains of nftables at a hook that refuse the packet, except in tables whose names start
-/// with `own_prefix`. Only tables of the packet's family and of the family `inet` see the packet.
+/// Finds the nftables base chains at `hook` that refuse the packet, ignoring tables whose names
+/// start with `own_prefix`. Only `inet` tables and tables of the packet's own family see it.
 pub fn refusing_chains(
     nft: &mut Handle,
     hook: FilterHook,
@@ -92,8 +92,8 @@ pub fn refusing_chains(
 }
 
 impl ChainRefusal {
-    /// Follows the packet through the chain `base`; `None` unless a rule that certainly matches, or
-    /// the policy, refuses it.
+    /// Follows the packet through the `base` chain. Returns `None` unless the policy or a
+    /// definitely matching rule refuses it.
     pub(super) fn find(
         base: &BaseChain,
         packet: &FirstPacket,
@@ -122,9 +122,9 @@ impl ChainRefusal {
 struct Walk<'a> {
     packet: &'a FirstPacket,
     read: ChainReader<'a>,
-    /// Each chain is evaluated once, so that the effort is bounded by the number of rules.
+    /// Each chain is evaluated only once, which bounds the work by the number of rules.
     visited: HashMap<String, WalkOutcome>,
-    /// The number of chains that are being evaluated.
+    /// The current jump depth.
     depth: usize,
 }
 
@@ -132,11 +132,11 @@ struct Walk<'a> {
 #[derive(Clone, Debug)]
 struct WalkOutcome {
     end: End,
-    /// Whether a rule with an unknown result may accept the packet before that end.
+    /// Whether a rule that we can't evaluate may accept the packet before it reaches `end`.
     may_accept: bool,
 }
 
-/// What a chain does with the packet, if no rule with an unknown result matches.
+/// What a chain does with the packet, assuming that none of the uncertain rules match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum End {
     Accepted,
@@ -156,19 +156,19 @@ impl From<End> for WalkOutcome {
 }
 
 impl Walk<'_> {
-    /// The outcome of a chain. Evaluates the chain unless that was done before.
+    /// Evaluates a chain, or returns its cached outcome.
     fn visit_chain(&mut self, name: &str) -> Result<WalkOutcome> {
         if let Some(outcome) = self.visited.get(name) {
             return Ok(outcome.clone());
         }
-        // Deeper chains are not followed, so they might accept the packet.
+        // We don't follow deeper chains, so assume that they might accept the packet.
         if self.depth > MAX_DEPTH {
             return Ok(WalkOutcome {
                 end: End::Continues,
                 may_accept: true,
             });
         }
-        // This preliminary outcome ends a loop of jumps.
+        // Insert a placeholder first, so that a jump loop terminates.
         self.visited.insert(name.to_owned(), End::Continues.into());
         self.depth += 1;
         let outcome = self.evaluate_rules(name)?;
@@ -177,8 +177,8 @@ impl Walk<'_> {
         Ok(outcome)
     }
 
-    /// Evaluates the rules of a chain in order, until one certainly decides about the packet or
-    /// leaves the chain.
+    /// Evaluates a chain's rules in order, until one definitely decides the packet's fate or leaves
+    /// the chain.
     fn evaluate_rules(&mut self, chain: &str) -> Result<WalkOutcome> {
         let packet = self.packet;
         let rules = (self.read)(chain)?;

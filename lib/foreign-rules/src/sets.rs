@@ -1,4 +1,4 @@
-//! Remembers which sets limit or count packets. A set is read when a packet can reach a rule that
+//! Caches which sets limit or count packets. A set is only read once a packet can reach a rule that
 //! looks it up.
 
 use std::collections::HashMap;
@@ -11,18 +11,18 @@ use super::per_packet::Findings;
 use super::steps::SetId;
 use super::{Need, PacketRule, ipset, nftables};
 
-/// What is known about the sets whose elements limit or count packets, here called stateful.
+/// Tracks the *stateful* sets: sets whose elements limit or count packets.
 #[derive(Debug, Default)]
 pub(super) struct StatefulSets {
-    /// By family, table and name: whether the elements have statements.
+    /// Whether a set's elements have statements, keyed by family, table and set name.
     nftables: HashMap<(u8, String, String), bool>,
-    /// The names of the stateful sets of ipset by index; `None` until a rule needs them.
+    /// The names of the stateful ipsets by index; `None` until a rule needs them.
     ipset: Option<HashMap<u16, String>>,
 }
 
 impl StatefulSets {
-    /// The first rule that must see each packet, among the `findings` for the chain `base`: a rule
-    /// that looks up a stateful set, or else the rule at which the evaluation has ended.
+    /// Returns the first rule in `findings` that needs to see every packet: a rule that looks up a
+    /// stateful set, or else the rule at which evaluation of the `base` chain stopped.
     pub fn first_rule(
         &mut self,
         socket: &mut Socket,
@@ -47,16 +47,14 @@ impl StatefulSets {
         Ok(findings.rule)
     }
 
-    /// Forgets what is known about the sets of nftables. Call it when the ruleset has changed.
+    /// Clears the cache of nftables sets. Call it when the ruleset changes.
     pub fn forget_nftables(&mut self) {
         self.nftables.clear();
     }
 
-    /// Reads the sets of ipset again if a rule has needed them. Returns whether the stateful ones
-    /// have changed.
+    /// Rereads the ipsets, if any rule has needed them. Returns whether the stateful ones changed.
     pub fn refresh_ipset(&mut self, socket: &mut Socket) -> Result<bool> {
-        // The value is taken out, so that nothing is known after an error, and the next lookup
-        // reads the sets.
+        // Take the cached value, so that after an error the next lookup reads the sets again.
         let Some(known) = self.ipset.take() else {
             return Ok(false);
         };
@@ -66,8 +64,7 @@ impl StatefulSets {
         Ok(has_changed)
     }
 
-    /// Whether the set `name` in the table of `base` is stateful. Reads the set unless the result
-    /// is known.
+    /// Whether the set `name` in `base`'s table is stateful. Reads the set on a cache miss.
     fn is_stateful_in_nftables(
         &mut self,
         socket: &mut Socket,
@@ -83,8 +80,8 @@ impl StatefulSets {
         Ok(is_stateful)
     }
 
-    /// The name of the set of ipset with this index, if that set is stateful. Reads the sets unless
-    /// they are known.
+    /// Returns the name of the ipset with this index, if it is stateful. Reads the sets on first
+    /// use.
     fn stateful_ipset(&mut self, socket: &mut Socket, index: u16) -> Result<Option<String>> {
         if self.ipset.is_none() {
             self.ipset = Some(ipset::counting_sets(socket)?);

@@ -1,7 +1,7 @@
-//! Rules as programs for the registers of nftables, without the details that do not matter for the
-//! evaluation.
+//! Represents rules as small programs on nftables registers, without the details that don't matter
+//! for evaluation.
 //!
-//! The rules of iptables are translated to the same [`Step`]s, so that one evaluator serves both.
+//! iptables rules are translated to the same [`Step`]s, so that one evaluator handles both.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -10,13 +10,13 @@ use netlink::nft::IpFamily;
 
 use super::bits::Truth;
 
-/// The steps of a rule. The first condition that is false ends it.
+/// A rule's steps. Evaluation stops at the first false condition.
 pub(crate) type DecodedRule = Vec<Step>;
 
 /// The offset of a register in bytes.
 pub(crate) type Register = usize;
 
-/// The register in which the translated conditions of iptables work.
+/// The register that translated iptables matches use.
 pub(super) const SCRATCH: Register = 0;
 
 /// One instruction of a rule.
@@ -36,7 +36,7 @@ pub(crate) enum Step {
         from: Register,
         to: Register,
     },
-    /// Whether the register is in one of the ranges, or with `is_inverted` in none.
+    /// Tests that the register is in one of the ranges, or in none if `is_inverted`.
     Compare {
         register: Register,
         ranges: Vec<RangeInclusive<Vec<u8>>>,
@@ -44,16 +44,16 @@ pub(crate) enum Step {
     },
     /// Any other condition on a register.
     Test(Register),
-    /// The previous step has looked up this set, whose elements can have statements of their own.
+    /// Names the set that the previous step looked up. Its elements may have their own statements.
     Set(SetId),
-    /// A condition of iptables that is not evaluated.
+    /// An iptables match that we don't evaluate.
     Condition(Truth),
-    /// Sets a mark or the priority, to the value of a register or else to a constant.
+    /// Sets a mark or the priority from a register, or to a constant if `None`.
     Assign(Option<Register>),
     Comment(String),
     Counter,
     Log,
-    /// A statement that has a state or an effect for each packet, with its name.
+    /// A statement that keeps state or acts on every packet, with its name.
     Effect(String),
     /// Destination NAT to one of these addresses.
     Translate(Vec<SocketAddr>),
@@ -64,7 +64,7 @@ pub(crate) enum Step {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SetId {
-    /// A name in the table of the rule.
+    /// A set name in the rule's table.
     Nftables(String),
     /// An index, which `ipset swap` can give to another set.
     Ipset(u16),
@@ -73,7 +73,7 @@ pub(crate) enum SetId {
 /// What a step loads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Field {
-    /// A constant of the rule.
+    /// A constant in the rule.
     Value(Vec<u8>),
     /// Offset and length in a header.
     Header(Header, usize, usize),
@@ -86,7 +86,7 @@ pub(crate) enum Field {
     OutputName,
     /// `ct state`.
     State,
-    /// The state as the match `conntrack` of iptables numbers it, with the states for NAT.
+    /// The state as the iptables `conntrack` match encodes it, including the NAT states.
     IptablesState,
     /// `ct direction`.
     Direction,
@@ -124,7 +124,7 @@ pub(crate) enum Verdict {
 }
 
 impl Field {
-    /// The ports in the header of TCP, UDP or SCTP.
+    /// The ports in a TCP, UDP or SCTP header.
     pub(super) const SOURCE_PORT: Self = Self::Header(Header::Transport, 0, 2);
     pub(super) const DESTINATION_PORT: Self = Self::Header(Header::Transport, 2, 2);
 }
@@ -248,7 +248,7 @@ pub(super) fn compare_masked(
     ]
 }
 
-/// The steps that match if a field has any of these bits, or with `is_inverted` none of them.
+/// Builds steps that match if a field has any of these bits set, or none if `is_inverted`.
 pub(super) fn has_any_bit(field: Field, bits: &[u8], is_inverted: bool) -> [Step; 3] {
     // The masked field differs from zero.
     compare_masked(field, bits, &vec![0; bits.len()], !is_inverted)

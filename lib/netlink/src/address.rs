@@ -1,4 +1,4 @@
-//! Addresses of links.
+//! IP addresses on links.
 
 mod leased;
 mod preference;
@@ -171,12 +171,12 @@ fn parse_with_flags(payload: &[u8]) -> Result<Option<(Address, u32)>> {
         }
         Ok(())
     })?;
-    // On a point-to-point link, IFA_ADDRESS is the address of the peer and IFA_LOCAL that of the
-    // link. IPv6 usually sends IFA_ADDRESS only.
+    // On a point-to-point link, IFA_ADDRESS is the peer's address and IFA_LOCAL is ours. IPv6
+    // usually only sends IFA_ADDRESS.
     let Some(own) = local.or(address) else {
         return Ok(None);
     };
-    // The kernel accepts no prefix that is longer than its address.
+    // The kernel never accepts a prefix longer than the address.
     let Ok(network) = IpNetwork::new(own, prefix_length) else {
         return Ok(None);
     };

@@ -1,8 +1,8 @@
 //! Encodes and parses netlink attributes: a length, a type and a value, padded to a multiple of
 //! four bytes.
 //!
-//! The parsers of this crate read only the required attributes. With the parsers of the packet
-//! crates, which read all of them, the program is an eighth larger.
+//! Our parsers only read the attributes that we need. Using the `netlink-packet-*` crates' parsers,
+//! which read all of them, makes the binary an eighth larger.
 
 use std::net::IpAddr;
 
@@ -33,8 +33,8 @@ pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Calls `visit` with the type and the value of each attribute. A malformed attribute is an error,
-/// in which `about` names the object.
+/// Calls `visit` with each attribute's type and value. Fails on a malformed attribute; `about`
+/// names the object in the error.
 pub(crate) fn try_each_attribute(
     about: &'static str,
     attributes: &[u8],
@@ -47,7 +47,7 @@ pub(crate) fn try_each_attribute(
     Ok(())
 }
 
-/// The type and the value of each attribute, up to the first malformed one. Unlike with
+/// Iterates over each attribute's type and value, stopping at the first malformed one. Unlike with
 /// `NlasIterator`, the values outlive the iterator.
 pub fn each_attribute(mut rest: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
@@ -68,8 +68,8 @@ pub(crate) fn find_attribute(attributes: &[u8], wanted: u16) -> &[u8] {
     found.map(|(_, value)| value).unwrap_or_default()
 }
 
-/// The value at the end of a `path` of nested attribute types, the outermost first; empty if there
-/// is none.
+/// Follows a `path` of nested attribute types, outermost first, and returns the value at the end;
+/// empty if there is none.
 pub(crate) fn find_nested<'a>(attributes: &'a [u8], path: &[u16]) -> &'a [u8] {
     let mut value = attributes;
     for kind in path {
@@ -78,8 +78,8 @@ pub(crate) fn find_nested<'a>(attributes: &'a [u8], path: &[u16]) -> &'a [u8] {
     value
 }
 
-/// All attributes of a nested attribute, parsed by a packet crate. `about` names the object in
-/// errors.
+/// Parses all children of a nested attribute with a `netlink-packet-*` crate. `about` names the
+/// object in errors.
 pub(crate) fn parse_nested<T>(about: &'static str, nested: &[u8]) -> Result<Vec<T>>
 where
     T: for<'a> Parseable<NlaBuffer<&'a [u8]>>,
@@ -99,13 +99,12 @@ pub(crate) fn split_header<'a, const N: usize>(
     payload.split_first_chunk().ok_or_else(too_short)
 }
 
-/// What follows the first `length` bytes; empty if there are no more.
+/// Skips the first `length` bytes; empty if nothing is left.
 pub(crate) fn skip(bytes: &[u8], length: usize) -> &[u8] {
     bytes.get(length..).unwrap_or_default()
 }
 
-/// The number at an offset of a structure, in host byte order; `None` if the structure is too
-/// short.
+/// Reads a `u32` in host byte order at `offset`; `None` if the structure is too short.
 pub(crate) fn u32_at(structure: &[u8], offset: usize) -> Option<u32> {
     let bytes = structure.get(offset..)?.first_chunk()?;
     Some(u32::from_ne_bytes(*bytes))
@@ -116,13 +115,13 @@ pub(crate) fn as_array<const N: usize>(value: &[u8]) -> Option<[u8; N]> {
     value.try_into().ok()
 }
 
-/// Text that ends with a zero byte or with the attribute.
+/// Reads a string up to the first NUL byte or the end of the value.
 pub fn text(value: &[u8]) -> String {
     let end = value.iter().position(|byte| *byte == 0);
     String::from_utf8_lossy(&value[..end.unwrap_or(value.len())]).into_owned()
 }
 
-/// A value of four bytes as a number in host byte order; 0 for any other length.
+/// Reads a `u32` in host byte order; 0 if the value isn't four bytes long.
 pub(crate) fn number(value: &[u8]) -> u32 {
     as_array(value).map_or(0, u32::from_ne_bytes)
 }

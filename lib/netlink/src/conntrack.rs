@@ -1,8 +1,8 @@
 //! Lists and deletes conntrack entries.
 //!
-//! An entry is read in one of three forms: as a [`Connection`] with addresses and ports; as
-//! [`Addresses`], which is cheap enough for each entry of a large table; or as [`Tracked`], with
-//! its state.
+//! An entry can be read in three forms: as a [`Connection`], with addresses and ports; as
+//! [`Addresses`], which is cheap enough to parse for every entry of a large table; or as
+//! [`Tracked`], with its state.
 
 mod open;
 pub(crate) mod state;
@@ -42,10 +42,10 @@ const CTA_STATUS: u16 = 3;
 const CTA_PROTOINFO: u16 = 4;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
-/// The bit of `CTA_STATUS` that says that packets have passed in both directions.
+/// The `CTA_STATUS` bit that is set once packets have been seen in both directions.
 const IPS_SEEN_REPLY: u32 = 1 << 1;
 
-/// Addresses and ports of the packets of one direction.
+/// The addresses and ports for one direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuple {
     pub source: IpAddr,
@@ -55,7 +55,7 @@ pub struct Tuple {
 }
 
 impl Tuple {
-    /// The tuple of an answer to these packets.
+    /// The tuple that replies to these packets have.
     #[must_use]
     pub fn reversed(&self) -> Self {
         Self {
@@ -66,8 +66,8 @@ impl Tuple {
         }
     }
 
-    /// The tuple that the hook `forward` sees, after destination NAT and before source NAT, if
-    /// these packets leave the host as `leaving`.
+    /// The tuple that the `forward` hook sees, after destination NAT but before source NAT.
+    /// `leaving` is the tuple with which the packets leave the host.
     #[must_use]
     pub fn routed(&self, leaving: &Self) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl Tuple {
     }
 }
 
-/// A conntrack entry of a protocol with ports.
+/// A conntrack entry for a protocol with ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Connection {
     /// Protocol number (`IPPROTO_…`).
@@ -89,7 +89,7 @@ pub struct Connection {
     pub reply: Tuple,
 }
 
-/// The addresses of a conntrack entry of any protocol, and the phase of its connection.
+/// The addresses and connection phase of a conntrack entry, for any protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
     /// Source of the original direction: the host that opened the connection.
@@ -117,8 +117,8 @@ impl Addresses {
     }
 }
 
-/// Identifies a conntrack entry of any protocol and zone: the payload of the message that deletes
-/// it.
+/// Identifies a conntrack entry in any protocol and zone. Holds the payload of the message that
+/// would delete it.
 #[derive(Clone, Debug)]
 pub struct EntryKey(Vec<u8>);
 
@@ -138,9 +138,9 @@ impl Handle {
     /// The entries of one address family and protocol, optionally only those with the original
     /// destination port `port`. Equals `conntrack -L -f FAMILY -p PROTOCOL --orig-port-dst PORT`.
     ///
-    /// The kernel filters them since Linux 5.8; older kernels return all entries, which are
-    /// filtered here. In both cases the kernel walks through the entire table, which all namespaces
-    /// share: 12 ms for the usual 262,144 buckets.
+    /// Since Linux 5.8 the kernel does the filtering; older kernels return all entries, and we
+    /// filter them here. Either way the kernel scans the entire table, which all namespaces share.
+    /// That takes 12 ms with the usual 262,144 buckets.
     ///
     /// # Errors
     /// If the kernel has no connection tracking or no `CONFIG_NF_CT_NETLINK`.
@@ -167,11 +167,11 @@ impl Handle {
         Ok(found)
     }
 
-    /// The entries of both address families that `is_wanted` selects, from one walk through the
-    /// table. Equals `conntrack -L`.
+    /// Returns the entries of both address families that `is_wanted` selects, in a single scan of
+    /// the table. Equals `conntrack -L`.
     ///
-    /// The kernel's filter compares one address of one direction, and would need a walk for each of
-    /// them.
+    /// We don't use the kernel's filter: it compares only one address in one direction, so each
+    /// address would need its own scan.
     ///
     /// # Errors
     /// If the kernel has no connection tracking or no `CONFIG_NF_CT_NETLINK`.
@@ -197,8 +197,8 @@ impl Handle {
         })
     }
 
-    /// Lists the entries of both address families that pass the kernel's `filter`, encoded
-    /// attributes, and `is_wanted`.
+    /// Lists the entries of both address families that pass both `filter` (encoded attributes that
+    /// the kernel applies) and `is_wanted`.
     fn walk(
         &mut self,
         filter: &[u8],
@@ -211,7 +211,7 @@ impl Handle {
         })
     }
 
-    /// Deletes entries, many in one system call. It is not an error if one has expired.
+    /// Deletes entries, batching many per system call. Entries that have expired are ignored.
     pub fn delete_entries(&mut self, entries: Vec<EntryKey>) -> Result<()> {
         let deletion =
             |EntryKey(message)| Request::new(DELETE, 0, &Bytes(message), "delete", ABOUT);
@@ -225,7 +225,7 @@ impl Handle {
         Ok(found.flatten())
     }
 
-    /// Deletes entries. It is not an error if one has expired. Equals `conntrack -D`.
+    /// Deletes entries, ignoring any that have expired. Equals `conntrack -D`.
     pub fn delete(&mut self, connections: &[Connection]) -> Result<()> {
         self.execute_deletions(connections.iter().map(|connection| {
             let original = &connection.original;
@@ -244,8 +244,8 @@ fn object(packet: &Tuple) -> String {
     format!("the connection of {}", packet.source)
 }
 
-/// The attribute that makes the kernel compare the protocol of each entry with the tuple in the
-/// query, and also the destination port of the original direction if the query has a `port`.
+/// Builds the filter attribute that tells the kernel which fields of the query's tuple to compare:
+/// the protocol, plus the original destination port if `port` is given.
 fn protocol_filter(port: Option<u16>) -> Vec<u8> {
     const CTA_FILTER: u16 = 25;
     const CTA_FILTER_ORIG_FLAGS: u16 = 1;
@@ -266,8 +266,8 @@ fn protocol_filter(port: Option<u16>) -> Vec<u8> {
     encode_nested(CTA_FILTER, directions)
 }
 
-/// The message that selects the entry to which a packet belongs. The kernel finds an entry by the
-/// tuple of either direction, although the attribute is that of the original one.
+/// Builds the message that selects a packet's entry. Although the attribute is for the original
+/// direction, the kernel matches the tuple of either direction.
 fn by_tuple(protocol: u8, packet: &Tuple) -> Vec<u8> {
     let tuple = vec![
         TuplePart::Ip(vec![
@@ -309,8 +309,8 @@ pub(crate) fn parse_entry(
         return Ok(None);
     }
     let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
-    // The original tuple and the zone select the entry. The id keeps a newer entry with that tuple
-    // from being deleted.
+    // The original tuple and the zone select the entry. The id prevents deleting a newer entry that
+    // reuses the tuple.
     let mut key = header.to_vec();
     try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
@@ -323,8 +323,8 @@ pub(crate) fn parse_entry(
     Ok(Some(EntryKey(key)))
 }
 
-/// Parses only the addresses and the TCP state of an entry, because a table has up to millions of
-/// entries. `None` if the entry lacks a tuple.
+/// Parses only an entry's addresses and TCP state, because a table can have millions of entries.
+/// Returns `None` if the entry lacks a tuple.
 fn parse_addresses(payload: &[u8]) -> Result<Option<Addresses>> {
     const TCP_CONNTRACK_SYN_SENT: u8 = 1;
     const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
@@ -358,7 +358,7 @@ fn parse_addresses(payload: &[u8]) -> Result<Option<Addresses>> {
     }))
 }
 
-/// The number of the TCP state in the value of `CTA_PROTOINFO`; `None` for other protocols.
+/// Extracts the numeric TCP state from `CTA_PROTOINFO`; `None` for other protocols.
 fn tcp_state(protocol_info: &[u8]) -> Result<Option<u8>> {
     let mut state = None;
     try_each_attribute(ABOUT, protocol_info, &mut |protocol, fields| {
@@ -422,7 +422,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<Connection>> {
     }))
 }
 
-/// Converts one direction from the form of the packet crate; `None` if it has no ports.
+/// Converts one direction from the packet crate's representation; `None` if it has no ports.
 fn protocol_and_tuple(parts: &[TuplePart]) -> Option<(u8, Tuple)> {
     let mut source = None;
     let mut destination = None;

@@ -18,7 +18,7 @@ impl Device {
         Self::on_bus("pci", address)
     }
 
-    /// The device of the auxiliary bus with a name such as `mlx5_core.sf.4`; `None` if it does not
+    /// The auxiliary bus device with a name such as `mlx5_core.sf.4`; `None` if it does not
     /// exist. Equals `ls /sys/bus/auxiliary/devices`.
     pub fn auxiliary(name: &str) -> Option<Self> {
         Self::on_bus("auxiliary", name)
@@ -27,7 +27,7 @@ impl Device {
     /// The device with a path below `/sys/devices`; `None` if it does not exist or if the path
     /// leads out of that directory.
     pub fn at(path: &str) -> Option<Self> {
-        // A path that cannot be resolved names no device, which the caller reports.
+        // Treat an unresolvable path as a missing device, which the caller reports.
         let path = fs::canonicalize(path).ok()?;
         (path.starts_with("/sys/devices") && path.is_dir()).then_some(Self(path))
     }
@@ -46,7 +46,7 @@ impl Device {
         Some(driver.file_name()?.to_string_lossy().into_owned())
     }
 
-    /// The names of the device's network interfaces, including those of its virtio device. Equals
+    /// The names of the device's network interfaces, including any under its virtio device. Equals
     /// `ls DEVICE/net DEVICE/virtio*/net`.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Errors of kernel requests, with the kernel's explanation if it sent one.
+//! Errors from kernel requests, with the kernel's explanation if it sent one.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,14 +18,14 @@ pub enum Error {
         /// The object of the operation: `link veth12`, `route 10.0.0.0/24` …
         object: String,
         errno: Errno,
-        /// The kernel's explanation, if it sent one (`NLMSGERR_ATTR_MSG`, extended ACK), or the
-        /// modules that it may lack.
+        /// The kernel's explanation, if it sent one (`NLMSGERR_ATTR_MSG`, extended ACK), or a hint
+        /// at the modules that may be missing.
         text: Option<String>,
     },
     /// An operation on a socket or a file failed.
     #[error("cannot {doing}: {source}")]
     Io {
-        /// The operation, as an infinitive.
+        /// The operation, worded to follow "cannot".
         doing: String,
         source: io::Error,
     },
@@ -33,7 +33,7 @@ pub enum Error {
     /// file.
     #[error("{} is not a network namespace: {why}", .path.display())]
     NotNetns { path: PathBuf, why: &'static str },
-    /// A message of the kernel has an unexpected structure.
+    /// A message from the kernel has an unexpected structure.
     #[error("unexpected reply from the kernel about {about}: {source}")]
     Decode {
         /// The object that the message describes.
@@ -49,7 +49,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error number of the kernel or of the failed system call.
+    /// The errno from the kernel's reply or from the failed system call.
     pub fn errno(&self) -> Option<Errno> {
         match self {
             Self::Kernel { errno, .. } => Some(*errno),
@@ -71,7 +71,7 @@ impl Error {
         self.errno() == Some(Errno::EEXIST)
     }
 
-    /// Whether another link of the same parent has the MAC address (drivers/net/macvlan.c,
+    /// Whether another link on the same parent already has the MAC address (drivers/net/macvlan.c,
     /// `macvlan_open`).
     pub fn is_mac_in_use(&self) -> bool {
         self.errno() == Some(Errno::EADDRINUSE)
@@ -89,23 +89,23 @@ impl Error {
         self.errno() == Some(Errno::EAFNOSUPPORT)
     }
 
-    /// Whether the kernel does not support the kind of link (net/core/rtnetlink.c,
-    /// `__rtnl_newlink`). Older kernels send no text with this error. With another text, the kind
-    /// is known and something else is unsupported.
+    /// Whether the kernel doesn't support this link kind (net/core/rtnetlink.c, `__rtnl_newlink`).
+    /// Older kernels send no text with this error. Any other text means that the kind is known and
+    /// something else is unsupported.
     pub fn is_unknown_link_kind(&self) -> bool {
         matches!(self, Self::Kernel { errno: Errno::EOPNOTSUPP, text, .. }
             if text.as_deref().is_none_or(|text| text == "Unknown device type"))
     }
 
-    /// Whether the same request may succeed a moment later: objects have changed meanwhile or are
-    /// in use (`EBUSY`), or a buffer of the kernel was full (`ENOBUFS`).
+    /// Whether the same request may succeed a moment later: objects changed concurrently or are in
+    /// use (`EBUSY`), or a kernel buffer was full (`ENOBUFS`).
     pub fn is_busy(&self) -> bool {
         matches!(self, Self::DumpInterrupted(_) | Self::RulesetChanged)
             || matches!(self.errno(), Some(Errno::EBUSY | Errno::ENOBUFS))
     }
 
-    /// Whether the kernel rejected a transaction because another process has changed its objects.
-    /// Unlike with [`Error::is_busy`], a failure of the socket does not count.
+    /// Whether the kernel rejected a transaction because another process changed its objects.
+    /// Unlike [`Error::is_busy`], this excludes socket errors.
     pub fn is_concurrent_change(&self) -> bool {
         !matches!(self, Self::Io { .. }) && (self.is_busy() || self.is_not_found())
     }
@@ -119,13 +119,13 @@ impl Error {
         matches!(self, Self::NotNetns { .. })
     }
 
-    /// Converts the error of a system call. `doing` completes "cannot …".
+    /// Wraps a system call's error. `doing` completes the sentence "cannot …".
     pub fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let doing = doing.into();
         move |source| Self::Io { doing, source }
     }
 
-    /// Converts the error of a parser. `about` names the object that the message describes.
+    /// Wraps a parse error. `about` names the object that the message describes.
     pub(crate) fn decode(about: &'static str) -> impl FnOnce(DecodeError) -> Self {
         move |source| Self::Decode { about, source }
     }

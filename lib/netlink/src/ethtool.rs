@@ -1,4 +1,4 @@
-//! Reads and switches the offloads of links, which ethtool calls features.
+//! Reads and toggles link offloads, which ethtool calls features.
 
 use crate::attributes::{
     each_attribute, encode_attribute, encode_nested, find_attribute, find_nested, skip, text,
@@ -22,7 +22,7 @@ const ETHTOOL_A_BITSET_BIT_NAME: u16 = 2;
 /// A flag without a value: the bit is set if the attribute is present.
 const ETHTOOL_A_BITSET_BIT_VALUE: u16 = 3;
 
-/// The feature that merges arriving segments.
+/// Generic receive offload, which merges incoming segments.
 pub const GRO: &str = "rx-gro";
 
 /// The names of the features that are on; none if the link does not exist. Equals
@@ -32,7 +32,7 @@ pub fn active_features(index: u32) -> Result<Vec<String>> {
     let query = message(ETHTOOL_MSG_FEATURES_GET, index);
     let object = || format!("the features of link {index}");
     let names = socket.get(family, &query, object, |payload| Ok(parse_active(payload)))?;
-    // `None` is a missing link.
+    // `None` means that the link doesn't exist.
     Ok(names.unwrap_or_default())
 }
 
@@ -44,7 +44,7 @@ pub fn set_feature(index: u32, feature: &str, is_on: bool) -> Result<()> {
     if is_on {
         bit.extend(encode_attribute(ETHTOOL_A_BITSET_BIT_VALUE, Vec::new()));
     }
-    // The features that the list leaves out do not change.
+    // Features that aren't listed stay unchanged.
     let bits = encode_nested(
         ETHTOOL_A_BITSET_BITS,
         encode_nested(ETHTOOL_A_BITSET_BITS_BIT, bit),

@@ -1,5 +1,4 @@
-//! The forwarding database (FDB) of a VXLAN device: the underlay address of the peer behind each
-//! MAC.
+//! A VXLAN device's forwarding database (FDB), which maps each MAC to a peer's underlay address.
 
 use std::net::IpAddr;
 
@@ -21,11 +20,11 @@ use crate::socket::Socket;
 pub struct FdbEntry {
     /// Index of the VXLAN device.
     pub dev: u32,
-    /// A unicast address has one entry.
+    /// A unicast MAC has only one entry.
     pub mac: Mac,
     /// Underlay address of the peer.
     pub dst: IpAddr,
-    /// UDP port of the peer; `None` for the port of the device.
+    /// The peer's UDP port; `None` uses the device's port.
     pub port: Option<u16>,
 }
 
@@ -36,8 +35,8 @@ impl FdbEntry {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, "replace")
     }
 
-    /// Adds a further destination for the MAC, which is the all-zero one that stands for all MACs
-    /// without an entry. Equals `bridge fdb append MAC dev NAME dst IP self permanent`.
+    /// Adds another destination for the MAC. Used with the all-zero MAC, which catches all MACs
+    /// that have no entry. Equals `bridge fdb append MAC dev NAME dst IP self permanent`.
     pub fn append(&self) -> Request {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_APPEND, "append")
     }
@@ -55,8 +54,7 @@ impl FdbEntry {
         // a port.
         message.header.flags = NeighbourFlags::Own;
         message.header.state = NeighbourState::Permanent;
-        // The destination may be of either address family, although the family of the message is
-        // AF_BRIDGE.
+        // The destination can be IPv4 or IPv6, even though the message's family is AF_BRIDGE.
         let dst = match self.dst {
             IpAddr::V4(v4) => NeighbourAddress::Inet(v4),
             IpAddr::V6(v6) => NeighbourAddress::Inet6(v6),
@@ -87,7 +85,7 @@ pub(crate) fn list(socket: &mut Socket, dev: u32) -> Result<Vec<FdbEntry>> {
     }
 }
 
-/// Parses an FDB entry; `None` if it has no destination, as those of bridges.
+/// Parses an FDB entry. Returns `None` if it has no destination, as is the case for bridge entries.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<FdbEntry>> {
     let message = NeighbourMessage::parse(payload).map_err(Error::decode("an FDB entry"))?;
     let mut mac = None;
@@ -109,8 +107,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<FdbEntry>> {
     }))
 }
 
-/// Converts a destination. The packet crate leaves it as bytes in messages of the family
-/// `AF_BRIDGE`.
+/// Converts a destination, which the packet crate leaves as raw bytes in `AF_BRIDGE` messages.
 fn ip(address: NeighbourAddress) -> Option<IpAddr> {
     match address {
         NeighbourAddress::Inet(v4) => Some(v4.into()),

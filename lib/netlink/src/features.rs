@@ -18,7 +18,7 @@ use crate::{Handle, conntrack, tc};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Feature {
-    /// The name for people.
+    /// A human-readable name.
     pub name: &'static str,
     /// The modules that provide it, as arguments of `modprobe -a`.
     pub modules: &'static str,
@@ -59,7 +59,7 @@ pub const CONNTRACK: Feature = feature("nftables connection tracking", "nft_ct",
     let rule = Expr::ct_state_established().then(Expr::notrack());
     accepts_rule(Hook::RAW_PREROUTING, rule)
 });
-/// `fib` in tables of the family `inet`, which requires that of both address families.
+/// `fib` in `inet` tables, which needs `fib` support for both address families.
 pub const FIB: Feature = feature("nftables route lookups", "nft_fib_inet", || {
     accepts_rule(Hook::RAW_PREROUTING, Expr::return_route_missing())
 });
@@ -81,7 +81,7 @@ pub const LIMITED_LOG: Feature = feature(
 pub const REJECT: Feature = feature("nftables reject", "nft_reject_inet", || {
     accepts_rule(Hook::FORWARD, Expr::reject_prohibited())
 });
-/// The match `conntrack` of iptables in an nftables rule.
+/// The iptables `conntrack` match in an nftables rule.
 pub const IPTABLES_MATCH: Feature = feature("iptables matches", "nft_compat xt_conntrack", || {
     let rule = Expr::iptables_ctstate_related_established();
     accepts(Family::Ipv4, Hook::FORWARD, |_| rule)
@@ -92,7 +92,7 @@ pub const CONNTRACK_NETLINK: Feature = feature(
     "nf_conntrack_netlink",
     has_conntrack_netlink,
 );
-/// The queueing discipline `clsact`.
+/// The `clsact` queueing discipline.
 pub const CLSACT: Feature = feature("queueing discipline clsact", "sch_ingress", || {
     is_supported(Handle::new()?.execute(vec![tc::add_clsact_qdisc(LOOPBACK)]))
 });
@@ -103,7 +103,7 @@ pub const SHAPING: Feature = feature(
     has_shaping,
 );
 
-/// What the routes and tables of the daemon need in every configuration.
+/// The features that the daemon's routes and tables need in every configuration.
 pub const OVERLAY: [Feature; 5] = [VXLAN, NEXTHOPS, CONNTRACK, FIB, COUNTER];
 
 /// The index of `lo` in every namespace (`LOOPBACK_IFINDEX`, include/net/flow.h).
@@ -132,12 +132,12 @@ impl Feature {
     }
 }
 
-/// The `features` that the kernel does not have. Each probe runs in a temporary network namespace
-/// of a separate thread.
+/// Returns the `features` that the kernel lacks. Each probe runs on a separate thread, in a
+/// temporary network namespace.
 ///
-/// Returns `None` if that cannot be determined, for example without `CAP_SYS_ADMIN`. The cause is
-/// left out: the probes only improve messages, and the request that needs a missing feature reports
-/// its own error.
+/// Returns `None` if probing fails, for example without `CAP_SYS_ADMIN`. The cause is discarded:
+/// probes only improve error messages, and a request that needs a missing feature reports its own
+/// error.
 pub fn missing(features: &[Feature]) -> Option<Vec<Feature>> {
     thread::scope(|scope| {
         let prober =
@@ -163,11 +163,11 @@ fn probe_in_new_namespaces(features: &[Feature]) -> Result<Vec<Feature>> {
     Ok(missing)
 }
 
-/// Probes [`BRIDGE_FILTER`] in the namespace of the calling thread, which requires `CAP_NET_ADMIN`
-/// only and leaves the ruleset as it is.
+/// Probes [`BRIDGE_FILTER`] in the calling thread's namespace. This only needs `CAP_NET_ADMIN` and
+/// leaves the ruleset unchanged.
 ///
 /// # Errors
-/// Any error of the kernel that does not mean that the feature is missing.
+/// Any kernel error that doesn't indicate a missing feature.
 pub fn has_bridge_filter() -> Result<bool> {
     accepts(Family::Bridge, Hook::BRIDGE_PREROUTING, |_| Expr::accept())
 }
@@ -175,7 +175,7 @@ pub fn has_bridge_filter() -> Result<bool> {
 /// Probes [`LIMITED_LOG`] in the namespace of the calling thread, as [`has_bridge_filter`] does.
 ///
 /// # Errors
-/// Any error of the kernel that does not mean that the feature is missing.
+/// Any kernel error that doesn't indicate a missing feature.
 pub fn has_limited_log() -> Result<bool> {
     accepts_rule(
         Hook::OUTPUT,
@@ -195,8 +195,8 @@ pub fn has_conntrack_zones() -> bool {
     *HAS_ZONES
 }
 
-/// Whether the kernel forbids rules that rewrite packets in the network namespace of the calling
-/// thread, as recent ones do if a user namespace owns it. False without `CAP_NET_ADMIN`.
+/// Whether the kernel forbids packet-rewriting rules in the calling thread's network namespace, as
+/// recent kernels do if a user namespace owns it. False without `CAP_NET_ADMIN`.
 pub fn forbids_rewriting() -> bool {
     let probed = accepts_rule(Hook::RAW_OUTPUT, Expr::mark_dns_query(nft::DNS_MARK));
     probed.is_err_and(|error| error.errno() == Some(Errno::EPERM))
@@ -282,8 +282,8 @@ fn accepts(
     let rule = rule(&mut transaction);
     transaction.add_rule(CHAIN, rule, None);
     transaction.add_set(SET, Type::InterfaceName);
-    // Two equal keys fail with `EEXIST`. The kernel reports the first error, so all before them has
-    // been accepted.
+    // Adding the same key twice fails with `EEXIST`. The kernel reports the first error, so getting
+    // that one means that everything before it was accepted.
     let duplicates = [SET; 2].map(|name| Key::interface(name).into());
     transaction.add_elements(SET, &duplicates);
     match nft::Handle::new()?.commit(&transaction) {
@@ -292,7 +292,7 @@ fn accepts(
     }
 }
 
-/// Converts the outcome of a request that needs a feature to whether the kernel has the feature.
+/// Turns the outcome of a probing request into whether the kernel has the feature.
 fn is_supported(outcome: Result<()>) -> Result<bool> {
     outcome.map(|()| true).or_else(absent_if_unsupported)
 }

@@ -1,5 +1,5 @@
 //! Passes arbitrary bytes to each parser of kernel messages; none of them may panic. Used by the
-//! tests of this crate and by `fuzz/`, not compiled into programs. Results and errors are
+//! tests of this crate and by `fuzz/`; not compiled into the binaries. Results and errors are
 //! discarded, because only a panic is a finding.
 
 use netlink_packet_core::NlasIterator;
@@ -15,8 +15,8 @@ const TABLE: Table = Table {
     name: "heddle_cni",
 };
 
-/// Parses all messages of a datagram and returns their number. `further` is the parser of a crate
-/// that uses [`crate::raw`].
+/// Parses all messages in a datagram and returns how many there were. `further` is an additional
+/// parser, from a crate that uses [`crate::raw`].
 pub fn datagram(bytes: &[u8], further: fn(&[u8])) -> usize {
     let mut rest = bytes;
     let mut messages = 0;

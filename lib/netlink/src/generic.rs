@@ -1,4 +1,4 @@
-//! Generic netlink, whose families get their numbers at run time.
+//! Generic netlink, where family ids are assigned at run time.
 
 use netlink_packet_generic::GenlMessage;
 use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
@@ -16,8 +16,8 @@ pub const HEADER_LENGTH: usize = 4;
 const CONTROLLER: u16 = 16;
 const FAMILY_ID: u16 = 1;
 
-/// Opens a socket and looks up the family `name`. Returns the socket and the number of the family,
-/// which is the type of its messages. Fails with `ENOENT` if the kernel lacks the family.
+/// Opens a socket and looks up the family `name`. Returns the socket and the family's id, which
+/// serves as its message type. Fails with `ENOENT` if the kernel lacks the family.
 pub fn open(name: &str) -> Result<(Socket, u16)> {
     let mut socket = Socket::open(netlink_sys::protocols::NETLINK_GENERIC)?;
     let query = GenlMessage::from_payload(GenlCtrl {

@@ -37,8 +37,8 @@ impl Handle {
         netns.run(Self::new)?
     }
 
-    /// Sends requests, many of them in one system call. A batch is not a transaction: requests
-    /// after a failed one are executed, too.
+    /// Sends requests, batching many per system call. A batch is not a transaction: the requests
+    /// after a failed one still run.
     ///
     /// # Errors
     /// The kernel's error for the first request that failed.
@@ -46,8 +46,8 @@ impl Handle {
         self.0.execute(&requests)
     }
 
-    /// As [`Self::execute`], but skips the errors that `is_harmless` selects. Ignoring the result
-    /// of `execute` instead would hide the errors of all later requests.
+    /// Like [`Self::execute`], but ignores the errors that `is_harmless` selects. Simply ignoring
+    /// the result of `execute` would also hide the errors of all later requests.
     pub fn execute_ignoring(
         &mut self,
         requests: Vec<Request>,
@@ -56,8 +56,8 @@ impl Handle {
         self.0.execute_ignoring(&requests, is_harmless)
     }
 
-    /// The id by which links of this namespace refer to another one ([`Link::peer_netns_id`]);
-    /// `None` if none does. Equals `ip netns list-id`.
+    /// The id that links in this namespace use to refer to `netns` ([`Link::peer_netns_id`]);
+    /// `None` if no id is assigned. Equals `ip netns list-id`.
     pub fn netns_id(&mut self, netns: &Netns) -> Result<Option<i32>> {
         netns::id(&mut self.0, netns)
     }
@@ -131,7 +131,7 @@ impl Handle {
         tc::qdiscs(&mut self.0)
     }
 
-    /// Deletes the token bucket that [`tc::TokenBucket::request`] has added, if it exists. Equals
+    /// Deletes the token bucket added by [`tc::TokenBucket::request`], if it exists. Equals
     /// `tc qdisc delete dev NAME root handle 1: tbf`.
     pub fn delete_token_bucket(&mut self, index: u32) -> Result<()> {
         tc::delete_token_bucket(&mut self.0, index)
@@ -148,23 +148,22 @@ impl Handle {
         link::port_vlan::list(&mut self.0, index)
     }
 
-    /// Waits until a bridge port is forwarding. Returns false if it is not within `timeout`.
+    /// Waits until a bridge port is forwarding. Returns false on timeout.
     pub fn wait_forwarding(&mut self, port: &str, timeout: Duration) -> Result<bool> {
         wait::until_forwarding(&mut self.0, port, timeout)
     }
 
-    /// Waits until a link that was set up without a carrier can send. The kernel drops its packets
-    /// until a worker has noticed the carrier (`linkwatch_do_dev`, net/core/link_watch.c). Returns
-    /// false if it cannot within `timeout`. The calling thread must be in the namespace of the
-    /// handle.
+    /// Waits until a link that was brought up without a carrier can send. The kernel drops its
+    /// packets until a worker notices the carrier (`linkwatch_do_dev`, net/core/link_watch.c).
+    /// Returns false on timeout. The calling thread must be in the handle's namespace.
     pub fn wait_operational(&mut self, name: &str, timeout: Duration) -> Result<bool> {
         wait::until_operational(&mut self.0, name, timeout)
     }
 
-    /// Waits until the kernel accepts packets to an IPv6 address of a link. The kernel acknowledges
-    /// a new address earlier, and adds the local route in the background (`addrconf_dad_work`,
-    /// net/ipv6/addrconf.c). Returns false if there is no such route within `timeout`. The calling
-    /// thread must be in the namespace of the handle.
+    /// Waits until the kernel accepts packets to one of a link's IPv6 addresses. The kernel
+    /// acknowledges a new address first and adds its local route in the background
+    /// (`addrconf_dad_work`, net/ipv6/addrconf.c). Returns false on timeout. The calling thread
+    /// must be in the handle's namespace.
     pub fn wait_local_route(
         &mut self,
         index: u32,
@@ -179,16 +178,17 @@ impl Handle {
         address::list(&mut self.0, index)
     }
 
-    /// Makes programs in `netns`, where this handle is open, try IPv4 before IPv6. It deprecates
-    /// the IPv6 addresses among `own`, the addresses of `link`, unless none of them is IPv4.
+    /// Makes programs in `netns` try IPv4 before IPv6, by deprecating the IPv6 addresses in `own`,
+    /// which are `link`'s addresses. Does nothing if `own` has no IPv4 address. This handle must be
+    /// open in `netns`.
     ///
-    /// The first call restores a subnet route that the kernel added and somebody has deleted.
+    /// As a side effect, the first call restores the kernel's subnet route if somebody deleted it.
     pub fn prefer_ipv4(&mut self, netns: &Netns, link: &str, own: &[IpAddr]) -> Result<()> {
         address::prefer_ipv4(&mut self.0, netns, link, own)
     }
 
-    /// The expiring addresses of all links that `LeasedAddress::replace` has added with this
-    /// `mark`, which is their metric.
+    /// The expiring addresses, on any link, that `LeasedAddress::replace` added with this `mark` as
+    /// their metric.
     pub fn leased_addresses(&mut self, mark: u32) -> Result<Vec<LeasedAddress>> {
         LeasedAddress::list(&mut self.0, mark)
     }
@@ -210,14 +210,12 @@ impl Handle {
         rule::list(&mut self.0)
     }
 
-    /// The routing rules that apply to packets without a mark from any source, in the order of
-    /// their evaluation.
+    /// The routing rules that apply to unmarked packets from any source, in evaluation order.
     pub fn destination_rules(&mut self) -> Result<Vec<rule::DestinationRule>> {
         rule::list_by_destination(&mut self.0)
     }
 
-    /// The routing rules that apply to the marked packets of one interface, in the order of their
-    /// evaluation.
+    /// The routing rules that apply to marked packets from one interface, in evaluation order.
     pub fn mark_rules(&mut self) -> Result<Vec<rule::MarkRule>> {
         rule::list_by_mark(&mut self.0)
     }
@@ -255,17 +253,17 @@ impl Handle {
         link::mdb::list(&mut self.0)
     }
 
-    /// The nexthops of a route protocol. Equals `ip nexthop show protocol P`.
+    /// The nexthops that belong to a routing protocol. Equals `ip nexthop show protocol P`.
     pub fn nexthops(&mut self, protocol: u8) -> Result<Vec<Nexthop>> {
         nexthop::list(&mut self.0, protocol)
     }
 
-    /// Whether a route of any table has several next hops, or a group of nexthops exists.
+    /// Whether any table has a multipath route, or any nexthop group exists.
     pub fn has_multipath(&mut self) -> Result<bool> {
         multipath::exists(&mut self.0)
     }
 
-    /// The route of a packet to `destination`; `None` if it is unreachable. Equals
+    /// The route that a packet to `destination` would take; `None` if it is unreachable. Equals
     /// `ip route get ADDRESS`.
     pub fn route_to(&mut self, destination: IpAddr) -> Result<Option<ResolvedRoute>> {
         let any_link = None;

@@ -1,5 +1,5 @@
-//! Keys and peers of WireGuard devices, by generic netlink. [`crate::link::Wireguard`] creates the
-//! devices.
+//! Configures WireGuard keys and peers over generic netlink. The devices themselves are created by
+//! [`crate::link::Wireguard`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,11 +23,11 @@ use crate::socket::Socket;
 
 const ABOUT: &str = "a WireGuard device";
 /// Maximum number of changed peers in one request. The attribute that contains them is limited to
-/// 64 KiB, and a peer with two address families has about 200 bytes.
+/// 64 KiB, and a dual-stack peer takes about 200 bytes.
 const PEERS_PER_REQUEST: usize = 100;
-/// A temporary peer that takes addresses away from others. Replacing a peer's list would empty it
-/// for a moment, and only recent kernels can remove single addresses. No real key has the highest
-/// bit set (RFC 7748, section 5).
+/// The key of a temporary peer that we use to take allowed IPs away from other peers. Replacing a
+/// peer's list would briefly empty it, and only recent kernels can remove individual addresses. No
+/// real key has the highest bit set (RFC 7748, section 5).
 const DISCARDED: PublicKey = [0xff; 32];
 
 pub type PublicKey = [u8; 32];
@@ -46,21 +46,20 @@ impl fmt::Debug for PrivateKey {
 pub struct DeviceConfig {
     /// The public key that corresponds to the private key; `None` if the device has none.
     pub public_key: Option<PublicKey>,
-    /// The UDP port on which the device receives.
+    /// The UDP listen port.
     pub port: u16,
     pub peers: BTreeMap<PublicKey, Peer>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// Where packets are sent to: the configured address, or the one from which the last valid
-    /// packet came.
+    /// Where packets are sent: the configured address, or the source of the last valid packet.
     pub endpoint: Option<SocketAddr>,
-    /// The addresses within the tunnel. Packets from other ones are dropped.
+    /// The peer's addresses inside the tunnel. Packets from any other source are dropped.
     pub allowed_ips: BTreeSet<IpNetwork>,
-    /// When the last handshake was completed, since the epoch; `None` if there was none.
+    /// The time of the last completed handshake, since the epoch; `None` if there was none.
     pub last_handshake: Option<Duration>,
-    /// The interval of keepalives in seconds; 0 for none.
+    /// The keepalive interval in seconds; 0 disables keepalives.
     pub keepalive: u16,
     /// Received bytes.
     pub received: u64,
@@ -73,25 +72,24 @@ pub enum DeviceChange {
     /// Replaces the private key, and removes all peers.
     SetKey(PrivateKey),
     SetPort(u16),
-    /// Adds a peer, or replaces its settings, and starts a handshake. The allowed addresses are
-    /// taken from other peers.
+    /// Adds a peer or replaces its settings, and starts a handshake. Any other peer that has one of
+    /// the allowed IPs loses it.
     SetPeer {
         key: PublicKey,
-        /// Where packets are sent to; `None` if the peer has to send first.
+        /// Where packets are sent; `None` if the peer has to send first.
         endpoint: Option<SocketAddr>,
         /// See [`Peer::keepalive`].
         keepalive: u16,
         /// The peer's addresses within the tunnel.
         allowed_ips: BTreeSet<IpNetwork>,
     },
-    /// Sets the endpoint of an existing peer. Unlike [`DeviceChange::SetPeer`], it drops no packet.
+    /// Sets an existing peer's endpoint. Unlike [`DeviceChange::SetPeer`], this drops no packets.
     SetEndpoint(PublicKey, SocketAddr),
     /// Sets [`Peer::keepalive`] of an existing peer.
     SetKeepalive(PublicKey, u16),
-    /// Adds allowed addresses to an existing peer, and drops no packet.
+    /// Adds allowed IPs to an existing peer without dropping any packets.
     AddAllowedIps(PublicKey, BTreeSet<IpNetwork>),
-    /// Removes allowed addresses from whichever peers have them, and drops no packet with other
-    /// addresses.
+    /// Removes allowed IPs from whichever peers have them, without disrupting other addresses.
     RemoveAllowedIps(BTreeSet<IpNetwork>),
     RemovePeer(PublicKey),
 }
@@ -150,8 +148,8 @@ impl Handle {
     /// # Errors
     /// The kernel's error for the first request that failed.
     pub fn change(&mut self, index: u32, changes: &[DeviceChange]) -> Result<()> {
-        // An address has only one peer, so `RemoveAllowedIps` gives its addresses to `DISCARDED`,
-        // which is removed last.
+        // An address can only belong to one peer, so `RemoveAllowedIps` moves its addresses to
+        // `DISCARDED`, which we remove at the end.
         let remove_temporary_peer = DeviceChange::RemovePeer(DISCARDED);
         let mut all_changes: Vec<&DeviceChange> = changes.iter().collect();
         if changes

@@ -1,7 +1,7 @@
 //! Finds out whether the host has IPsec policies.
 //!
-//! The fast path must not be used on such a host: it would take packets past the check that they
-//! have arrived encrypted.
+//! The fast path must not be used on such a host, because it would bypass the check that packets
+//! arrived encrypted.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,17 +16,18 @@ use crate::socket::Socket;
 const XFRM_MSG_GETSPDINFO: u16 = 0x25;
 /// The attribute with a `struct xfrmu_spdinfo`.
 const XFRMA_SPD_INFO: u16 = 1;
-/// The length of the first three counts in `struct xfrmu_spdinfo`: the policies for arriving,
-/// leaving and forwarded packets. The other counts are for the policies of single sockets.
+/// The length of the first three counts in `struct xfrmu_spdinfo`: inbound, outbound and forward
+/// policies. The remaining counts are for per-socket policies.
 const GLOBAL_COUNTS_LENGTH: usize = 12;
 /// The request and the reply begin with four bytes of flags.
 const NO_FLAGS: [u8; 4] = [0; 4];
 const ABOUT: &str = "the IPsec policies";
 
-/// Whether the host has an IPsec policy, apart from those of single sockets. Equals
+/// Whether the host has any IPsec policy, not counting per-socket ones. Equals
 /// `ip xfrm policy count`.
 pub fn has_policies() -> Result<bool> {
-    /// Whether the kernel has no IPsec. Each further socket would make it run `modprobe` again.
+    /// Remembers that the kernel has no IPsec, because every new socket would trigger another
+    /// `modprobe`.
     static IS_UNSUPPORTED: AtomicBool = AtomicBool::new(false);
     if IS_UNSUPPORTED.load(Ordering::Relaxed) {
         return Ok(false);
@@ -47,7 +48,7 @@ pub fn has_policies() -> Result<bool> {
     Ok(found == Some(true))
 }
 
-/// Whether one of the counts for all packets in a reply is not zero.
+/// Whether the reply counts any policy that isn't per-socket.
 fn has_global_policy(payload: &[u8]) -> Result<bool> {
     let counts = find_attribute(skip(payload, NO_FLAGS.len()), XFRMA_SPD_INFO);
     let Some(global_counts) = counts.get(..GLOBAL_COUNTS_LENGTH) else {

@@ -1,5 +1,5 @@
-//! The network configurations that a runtime reads. It uses the one whose name sorts first (libcni,
-//! `ConfFiles`).
+//! Reads the network configurations in a CNI directory. A runtime uses the one whose name sorts
+//! first (libcni, `ConfFiles`).
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 const EXTENSIONS: [&str; 3] = ["conf", "conflist", "json"];
 
-/// The files that runtimes read, in no particular order. A directory that does not exist has none.
+/// Lists the files that runtimes read, in no particular order. A missing directory counts as empty.
 pub fn paths(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
@@ -26,7 +26,7 @@ pub fn paths(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// The entries of a list, or the configuration of a single plugin.
+/// Iterates over a conflist's plugin entries. A single-plugin configuration yields itself.
 pub fn plugins(configuration: &Value) -> impl Iterator<Item = &Value> {
     match configuration["plugins"].as_array() {
         Some(list) => list.iter(),

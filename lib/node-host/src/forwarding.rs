@@ -12,8 +12,9 @@ pub fn global_key(family: IpFamily) -> &'static str {
     family.choose("net/ipv4/ip_forward", "net/ipv6/conf/all/forwarding")
 }
 
-/// The sysctl of one interface, which a change of the global one overwrites. For IPv4 it decides
-/// about the packets from that interface. For IPv6 it affects only neighbour discovery.
+/// The per-interface forwarding sysctl, which is overwritten when the global one changes. For IPv4
+/// it controls forwarding of the packets that arrive on the interface. For IPv6 it only affects
+/// neighbour discovery.
 pub fn interface_key(family: IpFamily, interface: &str) -> String {
     format!(
         "net/{}/conf/{interface}/forwarding",
@@ -21,8 +22,8 @@ pub fn interface_key(family: IpFamily, interface: &str) -> String {
     )
 }
 
-/// The sysctl that is 0 and so drops the packets of the family of `address` that arrive on
-/// `interface`. `None` if they are forwarded, or if the sysctl cannot be read.
+/// Returns the sysctl that disables forwarding for packets of `address`'s family that arrive on
+/// `interface`. Returns `None` if they are forwarded, or if the sysctl cannot be read.
 pub fn disabled_by(sysctl_dir: &Path, address: IpAddr, interface: &str) -> Option<String> {
     let tree = Tree::new(sysctl_dir);
     match IpFamily::of(address) {
@@ -41,7 +42,7 @@ pub fn disabled_by(sysctl_dir: &Path, address: IpAddr, interface: &str) -> Optio
     }
 }
 
-/// False if the sysctl cannot be read, as happens if the kernel is too old for it or its interface
+/// Returns false if the sysctl cannot be read, e.g. because the kernel is too old or the interface
 /// is gone.
 fn has_value(tree: &Tree<&Path>, key: &str, expected: &str) -> bool {
     match tree.get(key) {
@@ -53,7 +54,7 @@ fn has_value(tree: &Tree<&Path>, key: &str, expected: &str) -> bool {
     }
 }
 
-/// The sysctl that applies the rules of netfilter to bridged packets.
+/// The sysctl that passes bridged packets through netfilter's IP rules.
 pub fn bridge_netfilter(dst: IpAddr) -> &'static str {
     match dst {
         IpAddr::V4(_) => "net/bridge/bridge-nf-call-iptables",

@@ -12,8 +12,8 @@ pub fn directory(network: &str) -> PathBuf {
     Path::new(LEASE_DIRECTORY).join(network)
 }
 
-/// Reads the leases of a network, without those of earlier boots, which count as free. There are
-/// none before the first pod.
+/// Reads a network's leases, skipping leases from earlier boots, which count as free. Returns an
+/// empty list before the first pod.
 pub fn leases(network: &str) -> Result<Vec<Lease>, Problem> {
     let directory = directory(network);
     match ipam::read_current_leases(&directory) {

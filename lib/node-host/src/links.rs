@@ -1,18 +1,18 @@
-//! Tells the links of pods and of Heddle from those of the host.
+//! Distinguishes pod links and Heddle's own links from the host's.
 
 use std::net::IpAddr;
 
 use netlink::{Handle, Link};
 use node_api::names::{BRIDGE_ALIAS, MULTICAST_DEVICE, is_overlay_device};
 
-/// Whether a link is a port of the bridge with this index that leads to a pod. That is each port
-/// except the VXLAN device for multicast.
+/// Whether a link is a pod's port on the bridge with index `bridge`. Every port is, except the
+/// multicast VXLAN device.
 pub fn is_pod_port(link: &Link, bridge: u32) -> bool {
     link.master == Some(bridge) && link.name != MULTICAST_DEVICE
 }
 
-/// The addresses of this host, without those of Heddle's own links. Empty if they cannot be read:
-/// callers then trust the stored identity of the node, as they do before the host has an address.
+/// This host's addresses, excluding Heddle's own links. Empty if they cannot be read: callers then
+/// trust the node's stored identity, as they do before the host has an address.
 pub fn host_addresses() -> Vec<IpAddr> {
     read_host_addresses().unwrap_or_else(|error| {
         tracing::warn!("cannot read the addresses of this host: {error}");

@@ -1,5 +1,5 @@
-//! The file from which the Docker driver learns which interface of a container leads to which peer.
-//! The daemon writes it.
+//! The file in which the daemon tells the Docker driver which container interface leads to which
+//! peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,8 +11,8 @@ use cni::files::{self, Durability, Limit};
 /// The name of the file in `run_dir`.
 pub const FILE: &str = "network-members.json";
 
-/// The addresses in each network of the local containers with several interfaces, on all nodes. The
-/// default network is left out.
+/// The member addresses, across all nodes, of each network that a local multi-interface container
+/// is in. The default network is left out.
 pub type NetworkMembers = BTreeMap<String, BTreeSet<IpAddr>>;
 
 /// Reads the file. A missing file has no networks.

@@ -1,5 +1,5 @@
-//! The keys of the daemon's conflist that are read back. The file may be that of another release,
-//! or edited by hand, so each key is read leniently.
+//! Reads keys back from the daemon's conflist. The file may come from another release or have been
+//! edited by hand, so each key is parsed leniently.
 
 use std::path::Path;
 
@@ -77,7 +77,7 @@ impl OwnConflist {
     }
 
     /// The daemon writes one range set for each pod CIDR, with that CIDR as its only range. A
-    /// subnet that is no CIDR is skipped.
+    /// subnet that isn't a valid CIDR is skipped.
     pub fn pod_cidrs(&self) -> Vec<IpNetwork> {
         let sets = self.bridge.ipam.ranges.iter();
         sets.filter_map(|RangeSet(ranges)| ranges.first()?.subnet.parse().ok())

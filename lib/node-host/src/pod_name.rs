@@ -1,4 +1,4 @@
-//! The name of a pod that its runtime has passed in `CNI_ARGS`.
+//! A pod's name, as its runtime passed it in `CNI_ARGS`.
 
 use std::fmt;
 
@@ -11,14 +11,13 @@ pub struct PodName<'a> {
     /// The pod, container or job.
     name: &'a str,
     group: Option<&'a str>,
-    /// The allocation of a Nomad job, which only the comparison of names uses. All allocations of a
-    /// job have the same name but are different pods, whereas Kubernetes' sandboxes of the same
-    /// name are one pod.
+    /// The Nomad allocation, used only when comparing names. A job's allocations share a name but
+    /// are different pods, whereas Kubernetes sandboxes with the same name are the same pod.
     allocation: Option<&'a str>,
 }
 
 impl<'a> PodName<'a> {
-    /// The name in the arguments of an attachment; `None` if the runtime has passed no name.
+    /// Reads the name from an attachment's arguments; `None` if the runtime passed no name.
     pub fn of(attachment: &'a RuntimeConf) -> Option<Self> {
         let value = |key: &str| {
             let mut args = attachment.args.iter();
@@ -41,7 +40,7 @@ impl<'a> PodName<'a> {
         })
     }
 
-    /// The namespace of Kubernetes or Nomad.
+    /// The Kubernetes or Nomad namespace.
     pub fn namespace(&self) -> Option<&'a str> {
         self.namespace
     }

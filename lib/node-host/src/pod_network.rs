@@ -1,8 +1,8 @@
-//! Which network the container runtime gives to the new pods of a Kubernetes node.
+//! Detects which network the container runtime uses for new pods on a Kubernetes node.
 //!
 //! containerd uses the configuration whose file sorts first, but CRI-O can select one by name
 //! (`cni_default_network`). The daemon's container cannot read that option, so the newest pod in
-//! the runtime's cache of results serves as evidence.
+//! the runtime's result cache serves as evidence.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::{conflists, runtime};
 
-/// The plugins that connect a pod themselves. Others, such as Multus, may delegate to ours.
+/// Plugins that connect a pod themselves. Others, such as Multus, may delegate to ours.
 const OTHER_PLUGINS: [&str; 8] = [
     "antrea",
     "bridge",
@@ -26,13 +26,13 @@ const OTHER_PLUGINS: [&str; 8] = [
     "ptp",
     "weave-net",
 ];
-/// The example networks of CRI-O, podman and nerdctl. They connect no nodes, so pods that fall back
+/// The example networks of CRI-O, podman and nerdctl. They don't span nodes, so pods that fall back
 /// to one still depend on Heddle.
 const HOST_ONLY_NETWORKS: [&str; 3] = ["crio", "podman", "bridge"];
 /// The name that both runtimes give to a pod's first interface.
 const FIRST_INTERFACE: &str = "eth0";
 
-/// The network of new pods. Without Kubernetes, it is always `Heddle`.
+/// The network that new pods join. Without Kubernetes, it is always `Heddle`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum PodNetwork {
     #[default]
@@ -45,7 +45,7 @@ pub enum PodNetwork {
     /// An unknown plugin such as Multus comes first, and the next candidate for its default network
     /// is another network's file.
     Delegated,
-    /// This file of another network sorts before ours.
+    /// Another network's file sorts before ours.
     Other { file: PathBuf, plugin: String },
 }
 
@@ -113,7 +113,7 @@ impl Network {
         let is_copy = conflists::plugins(&entry["delegates"][0])
             .chain([entry])
             .any(|entry| conflists::plugin_type(entry) == Some("heddle-bridge"));
-        // A path may be one in Multus' container.
+        // A path may be inside Multus' container, so compare only the file name.
         let is_reference = entry["clusterNetwork"].as_str().is_some_and(|network| {
             network == config.network
                 || Path::new(network).file_name() == config.conflist_path().file_name()
@@ -129,14 +129,14 @@ impl Network {
         OTHER_PLUGINS.contains(&self.plugin.as_str())
     }
 
-    /// Whether it may connect the pods of a cluster without Heddle.
+    /// Whether this network could connect a cluster's pods without Heddle.
     fn is_pod_network(&self) -> bool {
         let name = self.name.as_deref().unwrap_or_default();
         !self.uses_heddle && !HOST_ONLY_NETWORKS.contains(&name)
     }
 }
 
-/// The configurations besides our conflist, in the runtime's order.
+/// All configurations except our conflist, in the runtime's order.
 fn other_files(config: &Config) -> Vec<(PathBuf, Network)> {
     // If the directory is unusable, so is our conflist, which the daemon reports.
     let mut files = conflists::paths(&config.cni_conf_dir).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The published ports of a pod, as runtimes pass them in the capability `portMappings`.
+//! A pod's published ports, as runtimes pass them in the `portMappings` capability.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -39,7 +39,7 @@ impl PortMapping {
             .collect()
     }
 
-    /// The mapping as an element of the capability's list.
+    /// Encodes the mapping as an element of the `portMappings` list.
     pub fn to_argument(self) -> Value {
         json!({
             "hostIP": self.host_ip.map(|address| address.to_string()).unwrap_or_default(),
@@ -49,8 +49,8 @@ impl PortMapping {
         })
     }
 
-    /// Reads an element of the capability's list; `None` if a port or the protocol is missing or
-    /// invalid. Keys match in any case, because containerd writes them in another case than the
+    /// Parses an element of the `portMappings` list; `None` if a port or the protocol is missing or
+    /// invalid. Keys are case-insensitive, because containerd capitalises them differently from the
     /// specification.
     fn parse(argument: &Value) -> Option<Self> {
         let field = |name: &str| {
@@ -61,7 +61,7 @@ impl PortMapping {
         };
         let text = |name| field(name).and_then(Value::as_str);
         Some(Self {
-            // Runtimes write the empty string for all addresses of the node.
+            // Runtimes pass an empty string to mean all of the node's addresses.
             host_ip: text("hostIP").and_then(|address| address.parse().ok()),
             host_port: u16::deserialize(field("hostPort")?).ok()?,
             container_port: u16::deserialize(field("containerPort")?).ok()?,
@@ -70,7 +70,7 @@ impl PortMapping {
     }
 }
 
-/// As `docker ps` shows it: `127.0.0.1:8080->80/tcp`.
+/// Formats the mapping like `docker ps`: `127.0.0.1:8080->80/tcp`.
 impl fmt::Display for PortMapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host_ip {

@@ -1,5 +1,5 @@
-//! The name servers in resolv.conf(5), the syntax of hosts(5), and the file with the name servers
-//! that containers have chosen.
+//! Parsers for resolv.conf(5) name servers, hosts(5) lines, and the file that lists each
+//! container's custom name servers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,9 +9,9 @@ use nix::net::if_::if_nametoindex;
 
 pub const DNS_PORT: u16 = 53;
 
-/// The servers of `docker run --dns`, by the container's address. The driver writes them to
-/// [`Self::FILE`], one container address and its servers in each line, and the daemon forwards that
-/// container's queries to them.
+/// The servers given with `docker run --dns`, keyed by container address. The driver writes them to
+/// [`Self::FILE`], one line per container address, and the daemon forwards that container's queries
+/// to them.
 #[derive(Debug, Default)]
 pub struct ChosenServers(pub BTreeMap<IpAddr, Vec<IpAddr>>);
 
@@ -19,7 +19,7 @@ impl ChosenServers {
     /// The name of the file in `run_dir`.
     pub const FILE: &str = "name-servers";
 
-    /// Parses the content of [`Self::FILE`]. Words that are no addresses are skipped, as in
+    /// Parses the content of [`Self::FILE`]. Words that aren't addresses are skipped, as in
     /// resolv.conf.
     pub fn parse(text: &str) -> Self {
         let mut servers = BTreeMap::new();
@@ -46,7 +46,7 @@ impl fmt::Display for ChosenServers {
     }
 }
 
-/// The name servers of this host, also those behind systemd-resolved.
+/// This host's name servers, including systemd-resolved's upstream servers.
 pub fn servers_of_host() -> Vec<IpAddr> {
     let files = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
     let texts = files
@@ -61,8 +61,8 @@ pub fn servers_of_host() -> Vec<IpAddr> {
     servers
 }
 
-/// The name servers in the text of a resolv.conf(5); 127.0.0.1 if it has none. Other lines do not
-/// matter, even invalid ones.
+/// Parses the name servers in a resolv.conf(5), defaulting to 127.0.0.1. All other lines are
+/// ignored, even invalid ones.
 pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
     let mut servers: Vec<_> = cni::resolv_conf::parse(text)
         .nameservers
@@ -77,8 +77,8 @@ pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
     servers
 }
 
-/// Parses `ADDRESS` or `IPV6_ADDRESS%SCOPE`; `None` if it is invalid, so that the line is skipped
-/// as by the C library.
+/// Parses `ADDRESS` or `IPV6_ADDRESS%SCOPE`. Returns `None` if it is invalid, so that we skip the
+/// line just as the C library does.
 fn parse_server(text: &str) -> Option<SocketAddr> {
     let Some((address, scope)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse().ok()?, DNS_PORT));

@@ -1,4 +1,4 @@
-//! Routing rules that take packets away from the main table, which has Heddle's routes.
+//! Finds routing rules that divert packets from the main table, which holds Heddle's routes.
 
 use std::{cmp, fmt};
 
@@ -9,7 +9,7 @@ use netlink::{DestinationRule, Handle, Route, RouteFilter};
 /// `RT_TABLE_LOCAL`: the host's own addresses.
 pub const LOCAL_TABLE: u32 = 255;
 
-/// A rule that precedes the main table, and the route in its table that takes the packets.
+/// A rule that precedes the main table, and the route in its table that captures the packets.
 #[derive(Clone, Debug)]
 pub struct Diversion {
     pub rule: DestinationRule,
@@ -24,8 +24,8 @@ pub fn list(handle: &mut Handle) -> netlink::Result<Vec<DestinationRule>> {
     }
 }
 
-/// The rule and the route that take all packets to `network` before one of the `rules` selects the
-/// main table; `None` if the packets reach the main table. `rules` are in the order of their
+/// Finds the rule and route that capture all packets to `network` before any of `rules` selects the
+/// main table. Returns `None` if the packets reach the main table. `rules` must be sorted by
 /// priority.
 pub fn diversion(
     handle: &mut Handle,
@@ -34,8 +34,8 @@ pub fn diversion(
 ) -> netlink::Result<Option<Diversion>> {
     let covers =
         |outer: IpNetwork| outer.prefix() <= network.prefix() && outer.contains(network.ip());
-    // The rule for the local table precedes the main table on every host, but takes only the host's
-    // own addresses.
+    // The local table's rule precedes the main table on every host, but only matches the host's own
+    // addresses.
     let matching = rules
         .iter()
         .filter(|rule| covers(rule.destination) && rule.table != LOCAL_TABLE);

@@ -1,4 +1,4 @@
-//! The container runtime's side of CNI, for commands that create or collect pods on this node.
+//! The runtime side of CNI, for commands that create or garbage-collect pods on this node.
 
 use std::env;
 use std::net::IpAddr;
@@ -25,8 +25,8 @@ pub fn pod_name(attachment: &RuntimeConf) -> Option<String> {
     PodName::of(attachment).map(|name| name.to_string())
 }
 
-/// Whether the container has an address that is leased to this attachment. Docker's driver leases
-/// one of each family, also for a network without IPv6.
+/// Whether an address leased to this attachment is actually configured in the container. Docker's
+/// driver leases one of each family, even for a network without IPv6.
 pub fn is_configured(attachment: &RuntimeConf, address: IpAddr) -> bool {
     let details = attachment.capability_args.get(DOCKER_DETAILS);
     address.is_ipv4() || details.is_none_or(|details| details["has_ipv6"] != false)

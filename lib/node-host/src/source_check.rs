@@ -1,10 +1,10 @@
-//! Reads the source check that the plugin `bridge` keeps in the table `bridge heddle_cni`
+//! Reads the source check that the `bridge` plugin keeps in the `bridge heddle_cni` table
 //! (plugins/src/shared/source_check/table.rs).
 //!
-//! The source check drops the frames of a pod that have a foreign source MAC or address.
-//! `source_ports` has the bridge ports that are checked, `sources4` and `sources6` their allowed
-//! pairs of MAC and address, and `source_macs` their allowed MACs. An *exemption* allows a pod
-//! further ranges of addresses; `source_ranges` maps its port to the chain with them.
+//! The source check drops frames that a pod sends with a spoofed source MAC or address.
+//! `source_ports` lists the bridge ports to check, `sources4` and `sources6` their allowed MAC and
+//! address pairs, and `source_macs` their allowed MACs. An *exemption* lets a pod use additional
+//! address ranges; `source_ranges` maps the pod's port to the chain that lists them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,15 +13,15 @@ use ipnetwork::IpNetwork;
 use netlink::Mac;
 use netlink::nft::{Family, Handle, Key, Table, Value};
 
-/// The table of the plugins for frames on the bridge.
+/// The plugins' table for bridged frames.
 pub const TABLE: Table = Table {
     family: Family::Bridge,
     name: "heddle_cni",
 };
-/// How an operator allows the frames that the source check drops.
+/// Tells the operator how to allow frames that the source check drops.
 pub const REMEDY: &str = "if the pod needs other addresses or MACs, allow them in \"source_exemptions\", list them in its annotation heddle.dev/allowed-sources and create it again, or set \"source_check\" to false";
 
-/// The number of dropped frames of each bridge port that has had one in the last minute.
+/// The dropped-frame count for each bridge port that dropped a frame in the last minute.
 pub fn dropping_ports(nft: &mut Handle) -> netlink::Result<BTreeMap<String, u64>> {
     let elements = nft.elements(TABLE, "source_drops")?.into_iter();
     let counts = elements.filter_map(|element| match element.value {
@@ -31,8 +31,8 @@ pub fn dropping_ports(nft: &mut Handle) -> netlink::Result<BTreeMap<String, u64>
     Ok(counts.collect())
 }
 
-/// Whether ordinary packets with this source MAC and address pass a bridge port. Makes the lookups
-/// that the table's rules make.
+/// Whether a bridge port lets through ordinary packets with this source MAC and address. Performs
+/// the same lookups as the table's rules.
 pub fn accepts(nft: &mut Handle, port: &str, mac: Mac, source: IpAddr) -> netlink::Result<bool> {
     let set = if source.is_ipv4() {
         "sources4"

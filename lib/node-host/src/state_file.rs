@@ -1,12 +1,10 @@
-//! Loads the JSON state files of the daemon and the Docker driver. Each file has one of three rules
-//! for the case that it is damaged or unreadable:
+//! Loads the JSON state files of the daemon and the Docker driver. A damaged or unreadable file is
+//! handled in one of three ways:
 //!
-//! - Ignore it, by [`load`] with [`IfDamaged::Ignore`]: for a file that the caller does not write,
-//!   or whose content is not worth keeping.
-//! - Keep it aside, by [`load`] with [`IfDamaged::SetAside`]: for a file that the caller is going
-//!   to overwrite.
-//! - Refuse to continue, by [`files::read_json`], which returns the error: for content that cannot
-//!   be obtained again.
+//! - Ignore it ([`load`] with [`IfDamaged::Ignore`]), if the caller doesn't write the file or its
+//!   content isn't worth keeping.
+//! - Move it aside ([`load`] with [`IfDamaged::SetAside`]), if the caller is going to overwrite it.
+//! - Fail ([`files::read_json`], which returns the error), if the content cannot be recreated.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -37,8 +35,8 @@ pub fn load<T: DeserializeOwned>(path: &Path, if_damaged: IfDamaged) -> Option<T
     None
 }
 
-/// Keeps an unreadable file under another name, so that the next write does not destroy it, and
-/// logs that with its `cause`. Does nothing if the file is missing or empty.
+/// Renames an unreadable file so that the next write doesn't destroy it, and logs the `cause`. Does
+/// nothing if the file is missing or empty.
 pub fn set_aside(path: &Path, cause: impl Display) {
     let file = path.display();
     match files::set_aside(path) {

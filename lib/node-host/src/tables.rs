@@ -1,4 +1,4 @@
-//! The nftables tables of the daemon.
+//! The daemon's nftables tables.
 
 use netlink::nft::{Family, Table};
 
@@ -7,7 +7,7 @@ pub const TABLE: Table = Table {
     family: Family::Inet,
     name: base::daemon_table::NAME,
 };
-/// The table with the rules of NetworkPolicies.
+/// The table that enforces NetworkPolicies.
 pub const POLICY_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_policy",
@@ -17,17 +17,17 @@ pub const DOMAINS_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_domains",
 };
-/// The table with the rules of networks. A table of the family `bridge` has the same name.
+/// The table that isolates networks. There is also a `bridge` family table with the same name.
 pub const NETWORKS_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_networks",
 };
-/// The table that translates the addresses of Services.
+/// The table that translates Service addresses.
 pub const SERVICES_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_services",
 };
-/// The table that logs allowed connections, with `flow_history`.
+/// The table that logs allowed connections when `flow_history` is enabled.
 pub const FLOWS_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_flows",

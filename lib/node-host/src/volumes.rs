@@ -1,4 +1,4 @@
-//! The file from which the daemon learns which of Docker's containers keep data on this host.
+//! The file that tells the daemon which Docker containers keep data on this host.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The name of the file in `run_dir`. It contains a JSON list of [`ServiceWithVolume`].
 pub const FILE: &str = "docker-volumes.json";
 
-/// A container of Compose with a writable volume, in one of its networks.
+/// A Compose container with a writable volume, in one of its networks.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ServiceWithVolume {
     /// An address of the container.

@@ -1,5 +1,5 @@
-//! The socket options by which the kernel returns a table of iptables-legacy. No crate passes an
-//! argument in the buffer of `getsockopt`.
+//! A raw `getsockopt` for reading iptables-legacy tables. No crate's wrapper lets us pass a request
+//! in the buffer.
 
 #![allow(
     unsafe_code,

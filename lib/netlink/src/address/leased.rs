@@ -1,4 +1,4 @@
-//! Additional addresses of a host that expire unless they are renewed.
+//! Extra host addresses that expire unless they are renewed.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,10 +17,9 @@ const IFA_RT_PRIORITY: u16 = 9;
 /// The longest lifetime in seconds: `u32::MAX` means forever.
 const MAX_LIFETIME: u32 = u32::MAX - 1;
 
-/// A deprecated address without a subnet, which the host does not choose as the source of its
-/// packets.
+/// A deprecated address without a subnet, so the host never picks it as a source address.
 ///
-/// The metric of the address marks its owner. A metric has no effect without a prefix route, and
+/// The address's metric identifies its owner. A metric has no effect without a prefix route, and
 /// `IFA_PROTO`, which is meant for this purpose, requires Linux 5.18.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeasedAddress {

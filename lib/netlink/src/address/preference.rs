@@ -41,9 +41,9 @@ pub(crate) fn prefer_ipv4(
     if requests.is_empty() {
         return Ok(());
     }
-    // Without this, the kernel would prefer another interface's address as the source (section 5,
-    // rule 3), and the node would drop the packets. Unlike a source in each route, it also covers
-    // routes that others add.
+    // Without this, the kernel would prefer another interface's address as the source (RFC 6724,
+    // section 5, rule 3), and the node would drop the packets. Unlike setting a source on each
+    // route, this also covers routes added by other programs.
     let key = format!("net/ipv6/conf/{link}/use_oif_addrs_only");
     netns.run(|| sysctl::set(&key, "1"))??;
     socket.execute(&requests)

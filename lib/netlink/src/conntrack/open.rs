@@ -1,4 +1,4 @@
-//! The open connections of any protocol, without a list of all entries in memory.
+//! Iterates over open connections of any protocol, without holding all entries in memory.
 
 use super::{
     ALL_ENTRIES, Addresses, CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, GET, HEADER_LENGTH, Handle,
@@ -13,7 +13,7 @@ const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
 
-/// An entry that is neither closed nor an unanswered attempt of TCP.
+/// A conntrack entry that is neither closed nor an unanswered TCP connection attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct OpenConnection {
     pub addresses: Addresses,

@@ -1,7 +1,7 @@
-//! Reads and corrects the state of single conntrack entries.
+//! Reads and adjusts the state of individual conntrack entries.
 //!
 //! *TCP flags* are conntrack's own flags for each direction of a connection, such as `BE_LIBERAL`,
-//! not those of the TCP header.
+//! not the flags in the TCP header.
 
 use base::Protocol;
 
@@ -32,17 +32,17 @@ pub struct Tracked {
     pub connection: Connection,
     /// Whether packets have passed in both directions.
     pub has_reply: bool,
-    /// Whether the kernel changes the sequence numbers of its packets, as after a SYN proxy.
+    /// Whether the kernel adjusts the connection's sequence numbers, e.g. after a SYN proxy.
     pub is_renumbered: bool,
-    /// Whether NAT has changed its destination.
+    /// Whether DNAT was applied.
     pub has_destination_nat: bool,
     /// Whether the kernel counts its packets and bytes (`nf_conntrack_acct`).
     pub is_counted: bool,
-    /// The name of the helper that reads its packets.
+    /// The name of the conntrack helper that inspects the connection.
     pub helper: Option<String>,
-    /// `None` for other protocols.
+    /// `None` unless the protocol is TCP.
     pub tcp_state: Option<TcpState>,
-    /// The flags of both directions, combined.
+    /// The TCP flags of both directions, ORed together.
     pub tcp_flags: u8,
 }
 
@@ -94,8 +94,8 @@ impl Handle {
     /// The entries of both address families that have one of these TCP flags.
     pub fn tracked_with(&mut self, tcp_flags: u8) -> Result<Vec<Tracked>> {
         self.0.dump(GET, &ALL_ENTRIES, "connections", |_, payload| {
-            // The flags are read first, so that only the wanted entries of a large table are parsed
-            // completely.
+            // Check the flags first, so that we only fully parse the wanted entries of a large
+            // table.
             let flags = TcpInfo::of(skip(payload, HEADER_LENGTH)).flags();
             if flags & tcp_flags == 0 {
                 Ok(None)
@@ -105,7 +105,7 @@ impl Handle {
         })
     }
 
-    /// Changes the entry to which a TCP packet belongs. An expired entry is no error. Equals
+    /// Changes the entry to which a TCP packet belongs. Succeeds if the entry has expired. Equals
     /// `conntrack -U`.
     pub fn change_tcp(&mut self, packet: &Tuple, change: &TcpChange) -> Result<()> {
         let mut message = by_tuple(Protocol::Tcp.number(), packet);
@@ -167,7 +167,7 @@ impl<'a> TcpInfo<'a> {
         Self(find_nested(attributes, &[CTA_PROTOINFO, CTA_PROTOINFO_TCP]))
     }
 
-    /// `None` for other protocols. The kernel's several states of the handshake all become
+    /// Returns `None` unless the protocol is TCP. All of the kernel's handshake states map to
     /// [`TcpState::Opening`].
     fn state(&self) -> Option<TcpState> {
         use TcpState::{Close, CloseWait, Established, FinWait, LastAck, Opening, TimeWait};
@@ -179,7 +179,7 @@ impl<'a> TcpInfo<'a> {
         Some(state.unwrap_or(Opening))
     }
 
-    /// The flags of both directions, combined; 0 for other protocols.
+    /// The flags of both directions, ORed together; 0 unless the protocol is TCP.
     fn flags(&self) -> u8 {
         let original = self
             .first_byte(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL)
