@@ -1,5 +1,5 @@
-//! Links: their properties, and changes that apply to all kinds. Each kind that can be created has
-//! a file in `link/`.
+//! Link properties, and changes that apply to any kind of link. Each kind that we can create has
+//! its own file in `link/`.
 
 mod bridge;
 mod change;

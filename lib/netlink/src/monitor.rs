@@ -1,4 +1,5 @@
-//! Notifications of the kernel. An [`Event`] only says that something has changed; read the new
+//! Change notifications from the kernel. An [`Event`] only says that something changed; read the
+//! new
 //! state with a [`Handle`](crate::Handle).
 
 use std::os::fd::{AsFd, BorrowedFd};
@@ -58,7 +59,7 @@ const SETTINGS_GROUPS: [u32; 4] = [
     RTNLGRP_IPV6_RULE,
 ];
 
-/// The changed object.
+/// Identifies the object that changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The link with this index.
@@ -71,14 +72,14 @@ pub enum Event {
     Group(u32),
     Route {
         protocol: u8,
-        /// The link of the route, if the change affects no other link. `None` for a replacement, a
-        /// default route, and a route without a single link.
+        /// The route's link, if the change affects no other link. `None` for a replacement, a
+        /// default route, or a route that doesn't have exactly one link.
         only_link: Option<u32>,
     },
     /// A nexthop with this protocol number.
     Nexthop(u8),
-    /// The setting for forwarding of the link with this index, also of a new link. `None` for the
-    /// settings `all` and `default`.
+    /// The forwarding setting of the link with this index; also sent for new links. `None` for the
+    /// `all` and `default` settings.
     Forwarding(Option<u32>),
     Rule,
     /// The receive buffer was full and events were lost: read everything again.
@@ -103,7 +104,7 @@ impl Monitor {
         Self::subscribe(&ROUTING_GROUPS, any_event)
     }
 
-    /// As [`Monitor::route`], and to [`Event::Forwarding`] and [`Event::Rule`].
+    /// Like [`Monitor::route`], but also reports [`Event::Forwarding`] and [`Event::Rule`].
     pub fn route_and_forwarding() -> Result<Self> {
         Self::subscribe(&[&ROUTING_GROUPS[..], &SETTINGS_GROUPS].concat(), any_event)
     }
@@ -129,7 +130,8 @@ impl Monitor {
         Self::subscribe(&[RTNLGRP_LINK], link_event)
     }
 
-    /// As [`Monitor::links`]. A change of a queueing discipline is reported as one of its link.
+    /// Like [`Monitor::links`], but also reports a queueing discipline change as a change to its
+    /// link.
     pub fn links_and_qdiscs() -> Result<Self> {
         Self::subscribe(&[RTNLGRP_LINK, RTNLGRP_TC], link_event)
     }
@@ -161,7 +163,7 @@ impl Monitor {
             poll(&mut descriptors, PollTimeout::NONE)
                 .map_err(|errno| Error::io("wait for events of the kernel")(errno.into()))?;
             let [polled_other, _] = &descriptors;
-            // `None` is an event that `nix` does not know, which also ends the wait.
+            // `None` means an event that `nix` doesn't know, which also ends the wait.
             let is_other_idle = polled_other.any() == Some(false);
             if !is_other_idle {
                 return Ok(());
@@ -176,8 +178,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// Calls `each` with the pending events, without blocking. If more events arrive than one call
-    /// handles, the socket stays readable.
+    /// Calls `each` for the pending events, without blocking. One call handles a limited number; if
+    /// more are pending, the socket stays readable.
     pub fn drain(&mut self, mut each: impl FnMut(Event)) -> Result<()> {
         let parse = self.parse;
         self.socket.drain(&mut |received| {
@@ -198,8 +200,7 @@ impl AsFd for Monitor {
     }
 }
 
-/// The event for a message about a link or one of its queueing disciplines; `None` for other
-/// messages.
+/// Parses a message about a link or one of its queueing disciplines; `None` for other messages.
 fn link_event(message: &Incoming) -> Option<Event> {
     match message.kind {
         RTM_NEWLINK..=RTM_SETLINK | RTM_NEWQDISC..=RTM_DELQDISC => {
@@ -209,7 +210,7 @@ fn link_event(message: &Incoming) -> Option<Event> {
     }
 }
 
-/// The event for a message of any group; `None` if the message is of an unknown type, or too short.
+/// Parses a message from any group; `None` if it is of an unknown type or too short.
 fn any_event(message: &Incoming) -> Option<Event> {
     /// The offset of `nh_protocol` in `struct nhmsg`.
     const NEXTHOP_PROTOCOL: usize = 2;
@@ -246,7 +247,7 @@ fn route_event(message: &Incoming) -> Option<Event> {
     })
 }
 
-/// The event for a message about the settings of a link; `None` if forwarding is not among them.
+/// Parses a netconf message; `None` unless it includes the forwarding setting.
 fn forwarding_event(message: &Incoming) -> Option<Event> {
     /// Length of `struct netconfmsg` with its padding.
     const HEADER_LENGTH: usize = 4;
@@ -265,7 +266,7 @@ fn forwarding_event(message: &Incoming) -> Option<Event> {
         }
         Ok(())
     });
-    // A malformed message is skipped, like one of an unknown type: the kernel sends none.
+    // Skip a malformed message just like an unknown one. The kernel never sends any.
     (parsed.is_ok() && has_forwarding).then_some(Event::Forwarding(index))
 }
 

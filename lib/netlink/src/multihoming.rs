@@ -1,13 +1,13 @@
-//! A second interface of a container in the subnet of its first one.
+//! Configures a container's additional interfaces when they are in the same subnet as its first.
 //!
-//! The node's guard against forged addresses, the source check, drops a packet that leaves by
-//! another interface than the one with its source address. So a rule selects a routing table by
-//! that address, and each interface uses only its own addresses in ARP. In the main table, the
-//! routes have a high metric: they take over when the first interface is removed.
+//! The node's anti-spoofing guard, the source check, drops a packet unless it leaves through the
+//! interface that owns its source address. So we add a rule that selects a routing table by source
+//! address, and make each interface use only its own addresses in ARP. The main table gets the same
+//! routes with a high metric, so that they take over when the first interface is removed.
 //!
-//! With one subnet for all networks, the main table gives each packet the address of the first
-//! interface. [`route_peers`] corrects that for new connections, and `replies` for the replies of
-//! UDP servers.
+//! Because all networks share one subnet, the main table would give every packet the first
+//! interface's address. [`route_peers`] fixes that for new connections, and `replies` for replies
+//! from UDP servers.
 
 mod peers;
 mod replies;
@@ -26,27 +26,27 @@ use crate::route::Route;
 use crate::rule::SourceRule;
 use crate::{Link, address, link, sysctl};
 
-/// The protocol number that marks the routing rules of this module.
+/// The protocol number that marks this module's routing rules.
 const PROTOCOL: u8 = 177;
-/// This number plus the index of an interface is the metric of its routes and the number of its
-/// routing table. IPv6's default metric is 1,024.
+/// Added to an interface's index to get both its route metric and its routing table number. For
+/// comparison, IPv6's default metric is 1,024.
 const BASE: u32 = 2000;
-/// The priority of the rules: before the rule for the main table, and after those of VPN clients.
+/// The priority of our rules: before the main table's rule, and after VPN clients' rules.
 const PRIORITY: u32 = 32_000;
 
 /// The configuration of a container's second or later interface in one subnet.
 #[derive(Debug)]
 pub struct AdditionalInterface {
-    /// Each address with the prefix length of the subnet, and its gateway.
+    /// Each address, with the subnet's prefix length, and its gateway.
     pub addresses: Vec<(IpNetwork, IpAddr)>,
-    /// What is reached through the gateway of the same family.
+    /// The networks to route through the gateway of the same family.
     pub destinations: Vec<IpNetwork>,
     /// Whether the main table gets the default route too, for when the first interface is removed.
     pub has_spare_default_route: bool,
 }
 
 impl AdditionalInterface {
-    /// Sets the link up, and adds the addresses, routes and rules that it lacks. `handle` must be
+    /// Brings the link up, and adds any missing addresses, routes and rules. `handle` must be
     /// open in `netns`.
     pub fn configure(&self, netns: &Netns, handle: &mut Handle, link: &Link) -> Result<()> {
         netns.run(|| self.set_sysctls(&link.name))??;
@@ -64,7 +64,7 @@ impl AdditionalInterface {
         batch.extend(stale_rules.iter().map(SourceRule::delete));
         for &(own, gateway) in &self.addresses {
             if !has_address(own.ip()) {
-                // The kernel's route to the subnet would compete with that of the first interface,
+                // The kernel's subnet route would compete with the first interface's route,
                 // so `push_routes` adds one with a high metric instead.
                 let flags = address::Flags {
                     nodad: true,
@@ -86,7 +86,7 @@ impl AdditionalInterface {
         }
         handle.execute(batch)?;
 
-        // With only one interface, a reply cannot get the address of another one.
+        // With only one interface, a reply can't get the wrong interface's address.
         let has_other_interface = addresses
             .iter()
             .any(|address| address.index != link.index && !address.network.ip().is_loopback());
@@ -96,9 +96,9 @@ impl AdditionalInterface {
         Ok(())
     }
 
-    /// Appends the requests for the routes of the address `own` on the link `index`: to its subnet,
-    /// and through `gateway` to the destinations of that family. Each route goes into the main
-    /// table and into the table of the link.
+    /// Appends the route requests for the address `own` on link `index`: a route to its subnet, and
+    /// routes through `gateway` to the destinations of the same family. Each route goes into both
+    /// the main table and the link's own table.
     fn push_routes(&self, batch: &mut Vec<Request>, index: u32, own: IpNetwork, gateway: IpAddr) {
         let metric = BASE + index;
         let own_table = BASE + index;
@@ -118,7 +118,7 @@ impl AdditionalInterface {
                 batch.push(route.replace());
             }
         };
-        // Cannot fail, because the prefix length is that of a valid network.
+        // Cannot fail: the prefix length comes from a valid network.
         let subnet = IpNetwork::new(own.network(), own.prefix()).unwrap_or(own);
         push_route(subnet, None);
         for destination in &self.destinations {
@@ -131,8 +131,8 @@ impl AdditionalInterface {
     /// Makes each interface use only its own addresses in ARP, and enables IPv6 on the link `name`
     /// if it needs it. The calling thread must be in the container's namespace.
     fn set_sysctls(&self, name: &str) -> Result<()> {
-        // An interface answers only requests for its own addresses (1), and names only those in its
-        // own requests (2).
+        // Make each interface answer ARP requests only for its own addresses (`arp_ignore`), and
+        // use only those addresses in the requests it sends (`arp_announce`).
         sysctl::ensure("net/ipv4/conf/all/arp_ignore", "1")?;
         sysctl::ensure("net/ipv4/conf/all/arp_announce", "2")?;
         if self.addresses.iter().any(|(own, _)| own.is_ipv6()) {

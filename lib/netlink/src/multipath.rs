@@ -1,7 +1,7 @@
-//! Finds out whether the host chooses among several next hops, by a route with several paths or by
-//! a group of nexthops.
+//! Detects whether the host chooses among several next hops, with a multipath route or a nexthop
+//! group.
 //!
-//! On such a host, the fast path leaves out its shortcut past the VXLAN device.
+//! On such a host, the fast path doesn't take its shortcut around the VXLAN device.
 
 use netlink_packet_core::NlasIterator;
 
@@ -51,8 +51,8 @@ fn has_several_hops(route: &[u8]) -> bool {
     }
     NlasIterator::new(attributes).any(|attribute| match attribute {
         Ok(attribute) => attribute.kind() == RTA_MULTIPATH,
-        // An attribute that cannot be read might be `RTA_MULTIPATH`, and a wrong "yes" is the safe
-        // answer.
+        // An unreadable attribute might be `RTA_MULTIPATH`, and a false positive is the safer
+        // mistake.
         Err(_) => true,
     })
 }

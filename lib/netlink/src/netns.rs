@@ -27,7 +27,7 @@ const RTM_GETNSID: u16 = 90;
 /// File system type of namespace files (`NSFS_MAGIC`, include/uapi/linux/magic.h).
 const NSFS_MAGIC: FsType = FsType(0x6e73_6673);
 
-/// An open network namespace, which exists at least as long as this value.
+/// An open network namespace. Holding this value keeps the namespace alive.
 #[derive(Debug)]
 pub struct Netns(File);
 
@@ -73,12 +73,11 @@ impl Netns {
         // A separate thread enters the new namespace, so that the calling thread keeps its own.
         let mounted = thread::scope(|scope| {
             let thread = scope.spawn(|| enter_and_mount_new_namespace(path));
-            // A panic of the thread has printed its own message.
+            // If the thread panicked, it has already printed a message.
             thread.join().unwrap_or(Err(Errno::EINTR))
         });
         if let Err(errno) = mounted {
-            // The first error is the one to report. An empty file that stays is not taken for a
-            // namespace.
+            // Report the original error. A leftover empty file won't be mistaken for a namespace.
             let _ = fs::remove_file(path);
             return Err(failed_to("make a network namespace at")(errno.into()));
         }
@@ -109,8 +108,8 @@ impl Netns {
     /// If `/proc` is not mounted.
     pub fn current() -> Result<Self> {
         thread_local! {
-            // The thread that continues after `fork` becomes a main thread, and both paths are
-            // valid for those.
+            // Caching is safe across `fork`: the surviving thread becomes a main thread, for which
+            // both paths work.
             static IS_MAIN_THREAD: bool = gettid() == getpid();
         }
         // For the main thread, `/proc/self` is cheaper than `/proc/thread-self`: the kernel creates
@@ -137,9 +136,9 @@ impl Netns {
         }
     }
 
-    /// Runs `inside` with the calling thread in this namespace, then returns to the previous one,
-    /// also after a panic. If that fails, the process aborts, because the thread would otherwise
-    /// apply the host's changes to the pod.
+    /// Runs `inside` with the calling thread in this namespace, then switches back, even after a
+    /// panic. If switching back fails, the process aborts, because the thread would otherwise apply
+    /// changes meant for the host to the pod.
     ///
     /// # Errors
     /// If the namespace cannot be entered: `EPERM` without `CAP_SYS_ADMIN`, `EINVAL` if it is not a
@@ -148,8 +147,8 @@ impl Netns {
         let previous = Self::current()?;
         setns(&self.0, CloneFlags::CLONE_NEWNET)
             .map_err(|errno| Error::io("enter the network namespace")(errno.into()))?;
-        // The guard must not exist before the namespace was entered: without CAP_SYS_ADMIN,
-        // returning fails, too.
+        // Only create the guard after entering the namespace: without CAP_SYS_ADMIN, switching back
+        // would fail too.
         let return_guard = ReturnGuard(&previous);
         let outcome = inside();
         drop(return_guard);
@@ -157,7 +156,7 @@ impl Netns {
     }
 }
 
-/// Moves the calling thread to a new network namespace, and mounts that on the file `path`.
+/// Moves the calling thread to a new network namespace, and bind-mounts the namespace on `path`.
 fn enter_and_mount_new_namespace(path: &Path) -> nix::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET)?;
     let file_system: Option<&str> = None;
@@ -171,7 +170,7 @@ fn enter_and_mount_new_namespace(path: &Path) -> nix::Result<()> {
     )
 }
 
-/// The id of `netns` in the namespace of the socket; `None` if it has none there.
+/// The id of `netns` in the socket's namespace; `None` if it has none there.
 pub(crate) fn id(socket: &mut Socket, netns: &Netns) -> Result<Option<i32>> {
     let mut message = NsidMessage::default();
     let fd = netns.as_fd().as_raw_fd().cast_unsigned();
@@ -198,7 +197,7 @@ impl AsFd for Netns {
 }
 
 impl From<File> for Netns {
-    /// Takes an open file of `/proc/PID/ns`.
+    /// Wraps an open file from `/proc/PID/ns`.
     fn from(file: File) -> Self {
         Self(file)
     }
@@ -211,7 +210,7 @@ impl Drop for ReturnGuard<'_> {
     fn drop(&mut self) {
         let returned = setns(self.0, CloneFlags::CLONE_NEWNET);
         if returned.is_err() {
-            // The thread would otherwise apply the host's changes to the pod.
+            // Otherwise the thread would apply changes meant for the host to the pod.
             std::process::abort();
         }
     }

@@ -29,7 +29,7 @@ const AF_INET6: u8 = 10;
 /// A nexthop, existing or new. IPv4 routes may use an IPv6 gateway, but not the reverse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Nexthop {
-    /// Id, not 0.
+    /// The nexthop's id, which must not be 0.
     pub id: u32,
     pub gw: IpAddr,
     /// Index of the outgoing link.

@@ -21,16 +21,16 @@ use crate::socket::{Received, Socket};
 /// `NFULNL_MSG_PACKET` and `NFULNL_MSG_CONFIG` of `NFNL_SUBSYS_ULOG`.
 const PACKET: u16 = 0x0400;
 const CONFIGURE: u16 = 0x0401;
-/// The bytes that are copied from each packet: enough for the ports behind usual options and
+/// How many bytes to copy from each packet: enough to reach the ports after the usual options and
 /// extension headers.
 const COPIED_BYTES: u32 = 128;
-/// The kernel collects packets for at most this many hundredths of a second.
+/// How long the kernel may batch packets before sending them, in hundredths of a second.
 const FLUSH_TIMEOUT: u32 = 1;
 /// The size of the receive queue in bytes. It holds about 40,000 packets, and is allocated only
 /// while in use.
 const QUEUE_SIZE: usize = 4 << 20;
 
-/// The only listener of a group. Poll it for reading, then call [`Listener::drain`].
+/// The only listener on an nflog group. Poll it for reading, then call [`Listener::drain`].
 #[derive(Debug)]
 pub struct Listener {
     socket: Socket,
@@ -39,14 +39,14 @@ pub struct Listener {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Packet<'a> {
-    /// The prefix of the rule.
+    /// The rule's log prefix.
     pub prefix: &'a [u8],
-    /// The time since the Unix epoch. The kernel reports none for the hooks `output` and
-    /// `postrouting`, and older ones rarely do.
+    /// The time since the Unix epoch. The kernel reports none at the `output` and `postrouting`
+    /// hooks, and older kernels rarely report one at all.
     pub time: Option<Duration>,
-    /// The addresses and ports at the hook of the rule.
+    /// The addresses and ports as seen at the rule's hook.
     pub headers: Headers,
-    /// The copied part, from the IP header on.
+    /// The copied part of the packet, starting at the IP header.
     pub bytes: &'a [u8],
 }
 
@@ -54,17 +54,17 @@ impl Listener {
     /// Binds to a group in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// `EPERM` if the group has a listener, `EINVAL` without the module `nfnetlink_log`.
+    /// `EPERM` if the group already has a listener, `EINVAL` without the `nfnetlink_log` module.
     pub fn bind(group: u16) -> Result<Self> {
         let batch_limit = ConfigNla::Timeout(Timeout::new(FLUSH_TIMEOUT));
         Self::bind_with(group, COPIED_BYTES, batch_limit)
     }
 
-    /// As [`Self::bind`], but copies whole packets. Each copy is in the receive queue before its
-    /// packet goes on.
+    /// Like [`Self::bind`], but copies whole packets. Each copy is in our receive queue before the
+    /// packet itself continues.
     ///
     /// # Errors
-    /// As [`Self::bind`].
+    /// Same as [`Self::bind`].
     pub fn bind_for_content(group: u16) -> Result<Self> {
         let batch_limit = ConfigNla::QThresh(1);
         let mut listener = Self::bind_with(group, u16::MAX.into(), batch_limit)?;
@@ -72,8 +72,8 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Binds to a group and configures it. `batch_limit` says for how long the kernel collects
-    /// packets before it sends them, or how many.
+    /// Binds to a group and configures it. `batch_limit` limits the kernel's batching, either by
+    /// time or by packet count.
     fn bind_with(group: u16, copied_bytes: u32, batch_limit: ConfigNla) -> Result<Self> {
         let mut message = emit(&NetfilterHeader::new(
             NetfilterProtoFamily::Unspec,
@@ -104,8 +104,8 @@ impl Listener {
         Ok(Self { socket, losses })
     }
 
-    /// Calls `each` with pending packets, without blocking, and returns the number of those that
-    /// the kernel could not deliver. If there are more than one call handles, the socket stays
+    /// Calls `each` for the pending packets, without blocking, and returns how many the kernel
+    /// failed to deliver. One call handles a limited number; if more are pending, the socket stays
     /// readable.
     pub fn drain(&mut self, mut each: impl FnMut(Packet)) -> Result<u64> {
         let mut lost = 0;
@@ -132,13 +132,13 @@ impl AsFd for Listener {
     }
 }
 
-/// Counts the gaps in the sequence numbers. A gap shows only with the next packet, so an overrun
-/// counts as one loss in advance.
+/// Counts lost packets from gaps in the sequence numbers. A gap only shows when the next packet
+/// arrives, so an overrun is counted as one loss up front.
 #[derive(Debug, Default)]
 struct Losses {
-    /// The sequence number that the next packet has if none is lost.
+    /// The next expected sequence number.
     next: u32,
-    /// The losses that were counted for overruns, and that no gap has shown yet.
+    /// Losses already counted for overruns that haven't shown up as a gap yet.
     in_advance: u64,
 }
 
@@ -162,11 +162,11 @@ impl Losses {
 
 pub(crate) struct LogMessage<'a> {
     sequence: Option<u32>,
-    /// `None` if the packet is no IP packet.
+    /// `None` if the packet is not an IP packet.
     packet: Option<Packet<'a>>,
 }
 
-/// Parses a message about a logged packet. The parser of the packet crate would copy each packet.
+/// Parses a message about a logged packet. The packet crate's parser would copy every packet.
 pub(crate) fn parse(payload: &[u8]) -> LogMessage<'_> {
     const NFULA_TIMESTAMP: u16 = 3;
     const NFULA_PAYLOAD: u16 = 9;

@@ -23,7 +23,7 @@ const VERDICTS_UP_TO: u16 = 0x0303;
 /// The attribute with the maximum number of held packets. With [`HOLD_NONE`], all packets pass.
 const NFQA_CFG_QUEUE_MAXLEN: u16 = 3;
 const HOLD_NONE: [u8; 4] = [0; 4];
-/// The limits for held packets, by number and by the bytes of the receive queue. Further packets
+/// Limits on held packets: their number, and the receive queue's size in bytes. Any further packets
 /// pass without being held.
 const MAX_PACKETS: u32 = 8192;
 const QUEUE_SIZE: usize = 4 << 20;
@@ -39,7 +39,7 @@ impl Queue {
     /// Binds to a queue in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// `EPERM` if the queue has a reader, `EINVAL` without the module `nfnetlink_queue`.
+    /// `EPERM` if the queue already has a reader, `EINVAL` without the `nfnetlink_queue` module.
     pub fn bind(number: u16) -> Result<Self> {
         const NFQA_CFG_CMD: u16 = 1;
         const NFQA_CFG_PARAMS: u16 = 2;
@@ -56,7 +56,7 @@ impl Queue {
             (NFQA_CFG_PARAMS, &COPY_WHOLE_PACKETS),
             (NFQA_CFG_MASK, &FAIL_OPEN),
             (NFQA_CFG_FLAGS, &FAIL_OPEN),
-            // No packet is held yet, because its message would precede the acknowledgement.
+            // Don't hold packets yet: their messages could arrive before the acknowledgement.
             (NFQA_CFG_QUEUE_MAXLEN, &HOLD_NONE),
         ];
         let mut queue = Self {
@@ -74,21 +74,21 @@ impl Queue {
         );
         queue.socket.execute(&[request])?;
         queue.socket.set_non_blocking()?;
-        // After a reported overrun, the socket would discard the unread messages, whose packets
-        // would stay held.
+        // After a reported overrun, the socket would discard its unread messages, and their packets
+        // would be stuck in the queue.
         queue.socket.ignore_overruns()?;
         queue.hold()?;
         Ok(queue)
     }
 
-    /// Calls `each` with the id and the content of new packets, without blocking. If there are more
-    /// than one call handles, the socket stays readable.
+    /// Calls `each` with the id and content of each new packet, without blocking. One call handles
+    /// a limited number; if more are pending, the socket stays readable.
     pub fn drain(&mut self, mut each: impl FnMut(u32, &[u8])) -> Result<()> {
         const NFQA_PACKET_HDR: u16 = 1;
         const NFQA_PAYLOAD: u16 = 10;
         self.socket.drain(&mut |received| {
-            // Overruns are switched off. The kernel lets a packet pass if it cannot deliver its
-            // message.
+            // Overrun reports are disabled. If the kernel can't deliver a packet's message, it lets
+            // the packet pass.
             let Received::Message(message) = received else {
                 return;
             };
@@ -111,26 +111,26 @@ impl Queue {
         self.accept(VERDICT, id)
     }
 
-    /// Lets the held packets pass, and all further ones until [`Self::hold`].
+    /// Releases all held packets, and lets new ones pass until [`Self::hold`] is called.
     pub fn release_all(&mut self) -> Result<()> {
         const QUARTER_OF_ALL_IDS: u32 = 1 << 30;
         self.send(CONFIGURE, NFQA_CFG_QUEUE_MAXLEN, &HOLD_NONE)?;
-        // The id of the last held packet is unknown, because its message may be unread. Ids wrap
-        // around, and "up to" covers the half of them before the given one, so one of four evenly
-        // spaced ids follows all held packets.
+        // We don't know the last held packet's id, because its message may still be unread. Ids
+        // wrap around, and a batch verdict covers the half of the id space before the given id. So
+        // at least one of four evenly spaced ids covers all held packets.
         for quarter in 0..4 {
             self.accept(VERDICTS_UP_TO, quarter * QUARTER_OF_ALL_IDS)?;
         }
         Ok(())
     }
 
-    /// Holds further packets, as after [`Self::bind`].
+    /// Starts holding new packets again, as [`Self::bind`] does.
     pub fn hold(&mut self) -> Result<()> {
         self.send(CONFIGURE, NFQA_CFG_QUEUE_MAXLEN, &MAX_PACKETS.to_be_bytes())
     }
 
-    /// Sends the verdict "accept": with the message type [`VERDICT`] for the packet `id`, with
-    /// [`VERDICTS_UP_TO`] also for all before it.
+    /// Sends an accept verdict. [`VERDICT`] accepts just the packet `id`; [`VERDICTS_UP_TO`] also
+    /// accepts all earlier ones.
     fn accept(&mut self, kind: u16, id: u32) -> Result<()> {
         const NFQA_VERDICT_HDR: u16 = 2;
         const NF_ACCEPT: u32 = 1;
@@ -148,7 +148,7 @@ impl Queue {
         self.socket.send(&bytes)
     }
 
-    /// Encodes a message about this queue, with attributes that are given by type and value.
+    /// Encodes a message for this queue from (type, value) attribute pairs.
     fn message(&self, attributes: &[(u16, &[u8])]) -> Vec<u8> {
         // `struct nfgenmsg`: all address families, version 0, and the number of the queue.
         let [high, low] = self.number.to_be_bytes();

@@ -15,9 +15,9 @@
 //!
 //! `expr` encodes the expressions of rules; `chain`, `set` and `element` encode the other objects.
 //! A [`Transaction`] collects them as messages, which [`Handle::commit`] sends in one batch. A
-//! [`Fingerprint`] shows whether a table still is as it was written, and [`Notifications`] say when
-//! to check that. The *generation* of the ruleset is a number that each commit of any program
-//! changes.
+//! [`Fingerprint`] shows whether a table has changed since we wrote it, and [`Notifications`] say
+//! when to check. The ruleset's *generation* is a number that changes with every commit by any
+//! program.
 //!
 //! Kernel side: `net/netfilter/nf_tables_api.c`, `include/uapi/linux/netfilter/nf_tables.h`.
 

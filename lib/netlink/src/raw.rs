@@ -1,5 +1,5 @@
-//! The socket and the attributes below the typed requests. Only the crate `foreign-rules` uses
-//! them, to decode rules that other programs have written.
+//! Low-level access to the socket and to attributes. Only the `foreign-rules` crate uses this, to
+//! decode rules written by other programs.
 
 pub use netlink_sys::protocols::NETLINK_NETFILTER;
 

@@ -5,7 +5,7 @@ use nix::errno::Errno;
 
 use crate::Error;
 
-/// An error of the kernel with its remedy.
+/// Converts a kernel error to a [`Problem`], adding a remedy if one is known.
 pub fn netlink_problem(error: &Error) -> Problem {
     let problem = Problem::new("kernel", error);
     match error.errno() {

@@ -3,7 +3,7 @@
 
 use netlink_packet_core::{Emitable, NLM_F_ACK, NLM_F_REQUEST};
 
-/// A request, created by the functions of the module of its object and executed by
+/// A request to the kernel, built by the module for its kind of object and executed by
 /// [`Handle::execute`](crate::Handle::execute).
 #[derive(Debug)]
 pub struct Request {
@@ -11,7 +11,7 @@ pub struct Request {
     pub(crate) kind: u16,
     pub(crate) flags: u16,
     pub(crate) payload: Vec<u8>,
-    /// With `object`, the text of an error: "cannot VERB OBJECT".
+    /// Combined with `object` to form the error message "cannot VERB OBJECT".
     pub(crate) verb: &'static str,
     pub(crate) object: String,
 }

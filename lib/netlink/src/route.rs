@@ -1,5 +1,5 @@
-//! Routes: `unicast` and `reject` have the two types and the requests that change them; `read`
-//! lists and looks up unicast routes.
+//! Routes. `unicast` and `reject` define the two route types and the requests that change them;
+//! `read` lists and looks up unicast routes.
 
 pub(crate) mod read;
 pub(crate) mod reject;

@@ -24,8 +24,8 @@ pub struct SourceRule {
     /// Source addresses; `0.0.0.0/0` and `::/0` match all addresses of the family.
     pub source: IpNetwork,
     pub table: u32,
-    /// Priority; lower numbers first. `None`: before all existing rules except the one for the
-    /// table `local`.
+    /// Priority; lower numbers come first. `None` puts the rule before all existing ones except the
+    /// `local` table's.
     pub priority: Option<u32>,
     /// Protocol number (`RTPROT_…`, as for routes; Linux 4.17).
     pub protocol: Option<u8>,

@@ -44,8 +44,8 @@ pub struct Socket {
     buffer: Vec<u8>,
     /// Size of the next read, in bytes.
     read_size: usize,
-    /// Whether replies were lost since the last `send`. The kernel drops all further ones until the
-    /// rest has been read.
+    /// Whether replies were lost since the last `send`. If so, the kernel drops all further replies
+    /// until the queue has been read empty.
     overrun: bool,
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum Received<'a> {
     Overrun,
 }
 
-/// How one attempt to list objects has ended.
+/// The outcome of one dump attempt.
 #[derive(PartialEq, Eq)]
 enum DumpEnd {
     Complete,
@@ -72,7 +72,7 @@ impl Socket {
         Self::open_with_port_id(protocol, None)
     }
 
-    /// As [`Self::open`], with this port id unless another socket has it.
+    /// Like [`Self::open`], but binds to `port_id` unless another socket already has it.
     pub(crate) fn open_with_port_id(protocol: isize, port_id: Option<u32>) -> Result<Self> {
         let open = || -> io::Result<netlink_sys::Socket> {
             let mut socket = netlink_sys::Socket::new(protocol)?;
@@ -89,7 +89,7 @@ impl Socket {
             // Makes the kernel filter dumps. It fails before Linux 4.20, which is harmless: the
             // callers filter again.
             let _ = socket.set_netlink_get_strict_chk(true);
-            // Connecting to the kernel also binds the socket, unless it is bound.
+            // Connecting to the kernel also binds the socket, if it isn't bound yet.
             socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
             Ok(socket)
         };
@@ -103,8 +103,8 @@ impl Socket {
         })
     }
 
-    /// Sends the requests, many of them in one system call, and reads their acknowledgements. A
-    /// batch is not a transaction: requests after a failed one are executed, too.
+    /// Sends the requests, batching many per system call, and reads their acknowledgements. A batch
+    /// is not a transaction: the requests after a failed one still run.
     ///
     /// # Errors
     /// The error of the first request that failed.
@@ -112,7 +112,7 @@ impl Socket {
         self.execute_ignoring(requests, |_| false)
     }
 
-    /// As [`Self::execute`], but a request whose error `is_harmless` does not count as failed.
+    /// Like [`Self::execute`], but ignores errors for which `is_harmless` returns true.
     pub(crate) fn execute_ignoring(
         &mut self,
         requests: &[Request],
@@ -142,7 +142,7 @@ impl Socket {
             );
         }
         self.send(&bytes)?;
-        // The kernel answers the requests in their order.
+        // The kernel answers the requests in order.
         let mut first_failure = None;
         let mut answered = 0;
         while answered < batch.len() {
@@ -251,8 +251,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Starts a dump and parses its first message; `None` if there are no objects or the kernel
-    /// refuses. The socket can start no other dump afterwards.
+    /// Starts a dump and parses only its first message; `None` if there are no objects or the
+    /// kernel refuses. The socket can't start another dump afterwards.
     pub(crate) fn start_of_dump<T>(
         &mut self,
         kind: u16,
@@ -283,7 +283,7 @@ impl Socket {
         let mut end = DumpEnd::Complete;
         let mut done = false;
         // Return a parse error only after the whole dump has been read. Otherwise the rest would be
-        // taken for the reply to the next request.
+        // mistaken for the reply to the next request.
         let mut failure = None;
         while !done {
             let received = self.receive(|message| {
@@ -367,7 +367,7 @@ impl Socket {
             .map_err(Error::io("configure a netlink socket"))
     }
 
-    /// Prepares for messages that contain an IP packet of the maximum length, which exceed 64 KiB
+    /// Sizes the buffer for messages that carry a maximum-length IP packet, which exceed 64 KiB
     /// with their headers.
     pub(crate) fn expect_whole_packets(&mut self) {
         self.read_size = 2 * RECEIVE_BUFFER;
@@ -442,8 +442,8 @@ impl Socket {
         loop {
             self.buffer.clear();
             let read = self.socket.recv(&mut self.buffer, nix::libc::MSG_DONTWAIT);
-            // `EAGAIN` means that the queue is empty. Any lasting error shows again with the next
-            // request.
+            // `EAGAIN` means that the queue is empty. A persistent error will show up again on the
+            // next request.
             if read.is_err() {
                 return;
             }
@@ -465,8 +465,8 @@ impl Socket {
                 }
             }
         };
-        // The datagrams are large, so later reads get the full buffer. If this one was truncated,
-        // its caller asks again.
+        // The datagrams are large, so use the full buffer from now on. If this one was truncated,
+        // the caller repeats its request.
         if length > self.read_size / 2 {
             self.read_size = self.read_size.max(RECEIVE_BUFFER).max(length);
         }

@@ -45,7 +45,7 @@ impl<P: AsRef<Path>> Tree<P> {
             .map_err(Error::io(format!("set sysctl {key} to {value}")))
     }
 
-    /// Writes a setting if its value is different. Returns whether it was written.
+    /// Writes a setting unless it already has this value. Returns whether it was written.
     pub fn ensure(&self, key: &str, value: &str) -> Result<bool> {
         if self.get(key)? == value {
             return Ok(false);
@@ -54,8 +54,8 @@ impl<P: AsRef<Path>> Tree<P> {
         Ok(true)
     }
 
-    /// The file of a setting. A key that leads out of the directory is an error: keys may come from
-    /// files of earlier calls.
+    /// The path of a setting's file. Rejects keys that escape the directory, because keys may come
+    /// from files saved by earlier calls.
     fn path(&self, key: &str) -> io::Result<PathBuf> {
         let mut parts = Path::new(key).components();
         let stays_inside = parts.all(|part| matches!(part, Component::Normal(_)));
@@ -83,17 +83,17 @@ fn read_setting(path: PathBuf) -> io::Result<String> {
     String::from_utf8(text).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// [`Tree::get`] of `/proc/sys`.
+/// Calls [`Tree::get`] on `/proc/sys`.
 pub fn get(key: &str) -> Result<String> {
     PROC_SYS.get(key)
 }
 
-/// [`Tree::set`] of `/proc/sys`.
+/// Calls [`Tree::set`] on `/proc/sys`.
 pub fn set(key: &str, value: &str) -> Result<()> {
     PROC_SYS.set(key, value)
 }
 
-/// [`Tree::ensure`] of `/proc/sys`.
+/// Calls [`Tree::ensure`] on `/proc/sys`.
 pub fn ensure(key: &str, value: &str) -> Result<bool> {
     PROC_SYS.ensure(key, value)
 }

@@ -82,10 +82,10 @@ impl Tap<'_> {
             })
     }
 
-    /// Creates the device, which stays down, and sets its owners. It is made persistent last, so
-    /// that the kernel deletes it with its file descriptor after an error.
+    /// Creates the device, leaving it down, and sets its owners. It is made persistent last, so
+    /// that after an error the kernel deletes it when the descriptor is closed.
     fn open_and_persist(&self) -> io::Result<()> {
-        // Fails if the device file is missing, which `tun-rs` would create.
+        // Fail if the device file is missing; otherwise `tun-rs` would create it.
         fs::metadata(TUN_FILE)?;
         let tap = DeviceBuilder::new()
             .name(self.name)

@@ -106,8 +106,7 @@ impl TokenBucket {
         let burst_ticks = u64::from(self.burst) * NANOSECONDS_PER_SECOND / self.rate.max(1) / TICK;
         let burst_ticks = u32::try_from(burst_ticks).unwrap_or(u32::MAX);
         let rate = u32::try_from(self.rate).unwrap_or(u32::MAX);
-        // `struct tc_ratespec`: the second byte is the link layer, and the rate follows eight
-        // bytes.
+        // `struct tc_ratespec`: the second byte is the link layer, and the rate is at offset 8.
         let mut bytes = vec![0, ETHERNET, 0, 0, 0, 0, 0, 0];
         bytes.extend(rate.to_ne_bytes());
         bytes.extend(NO_PEAK_RATE);
@@ -128,7 +127,7 @@ impl TokenBucket {
             Some(rate) => u64::from_ne_bytes(rate),
             None => u64::from(u32_at(parameters, RATE)?),
         };
-        // The kernel reports the burst as the time that it takes at this rate.
+        // The kernel reports the burst as the time it takes to send at this rate.
         let burst_nanoseconds = u128::from(u32_at(parameters, BURST_TICKS)?) * u128::from(TICK);
         let burst = burst_nanoseconds * u128::from(rate) / u128::from(NANOSECONDS_PER_SECOND);
         Some(Self {
@@ -152,8 +151,8 @@ pub fn add_clsact_qdisc(index: u32) -> Request {
     add_filter_qdisc(index, "clsact")
 }
 
-/// The request that adds the queueing discipline `ingress` or `clsact`. Both take the same place on
-/// a link.
+/// Builds the request that adds an `ingress` or `clsact` queueing discipline. Both occupy the same
+/// slot on a link.
 fn add_filter_qdisc(index: u32, name: &str) -> Request {
     let header = TcHeader {
         link: index,
@@ -205,7 +204,7 @@ pub fn redirect_ingress(index: u32, to: u32) -> Request {
     )
 }
 
-/// `struct tc_u32_sel` with one `struct tc_u32_key` of zeros, which matches all packets.
+/// `struct tc_u32_sel` with one all-zero `struct tc_u32_key`, which matches all packets.
 fn selector_of_all_packets() -> Vec<u8> {
     const LENGTH: usize = 32;
     const FLAGS_OFFSET: usize = 0;
@@ -255,13 +254,13 @@ fn delete_qdisc(socket: &mut Socket, header: &TcHeader, kind: &str) -> Result<()
     let object = format!("the {kind} queue of link {}", header.link);
     let request = Request::new(RTM_DELQDISC, 0, &Bytes(message), "delete", object);
     match delete_when_unused(socket, &[request]) {
-        // EINVAL: the queueing discipline has another kind or handle.
+        // EINVAL: the queueing discipline has a different kind or handle.
         Err(error) if error.is_not_found() || error.errno() == Some(Errno::EINVAL) => Ok(()),
         outcome => outcome,
     }
 }
 
-/// Executes `deletion`, and repeats it for up to two seconds: the kernel refuses to delete an
+/// Executes `deletion`, retrying for up to two seconds: the kernel refuses to delete an
 /// ingress queue while another program changes its filters (`qdisc_graft`, net/sched/sch_api.c).
 fn delete_when_unused(socket: &mut Socket, deletion: &[Request]) -> Result<()> {
     const RETRIES: u32 = 200;
@@ -301,12 +300,12 @@ pub struct Qdisc {
     pub link: u32,
     /// Whether the kind is `ingress` or `clsact`, which have filters but no queue.
     pub is_for_filters: bool,
-    /// Whether the kernel has chosen the queueing discipline. Only such a default has no handle.
+    /// Whether this is the kernel's default queueing discipline. Only defaults have no handle.
     pub is_default: bool,
 }
 
-/// The queueing disciplines of all links, without the placeholder `noqueue` with which a virtual
-/// link starts.
+/// The queueing disciplines of all links, except the `noqueue` placeholder that virtual links start
+/// with.
 pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
     let query = TcHeader::selecting(ANY, ANY).encode();
     socket.dump(RTM_GETQDISC, &query, QUEUES, |_, payload| {
@@ -335,8 +334,8 @@ impl Filter {
         Request::new(RTM_DELTFILTER, 0, &message, "delete", object)
     }
 
-    /// `None` for the entries of a dump that only group filters: one for each priority, and the
-    /// hash tables of `u32`.
+    /// Returns `None` for dump entries that merely group filters: the per-priority entries and
+    /// `u32`'s hash tables.
     fn parse(payload: &[u8]) -> Option<Self> {
         /// The bits of a `u32` handle that identify a filter in its hash table (`TC_U32_NODE`).
         const U32_NODE: u32 = 0xfff;
@@ -374,7 +373,7 @@ fn redirect_target(filter: &[u8]) -> Option<u32> {
     u32_at(mirred, LINK_OFFSET)
 }
 
-/// `struct tcmsg`, with which each message about a queueing discipline or a filter begins.
+/// `struct tcmsg`, the header of every queueing discipline or filter message.
 #[derive(Clone, Copy, Debug)]
 struct TcHeader {
     link: u32,
@@ -407,7 +406,7 @@ impl TcHeader {
         words.iter().flat_map(|word| word.to_ne_bytes()).collect()
     }
 
-    /// Reads the words that [`Self::encode`] writes. Those that a short message lacks are 0.
+    /// The inverse of [`Self::encode`]. Fields missing from a short message read as 0.
     fn parse(payload: &[u8]) -> Self {
         let word = |position: usize| u32_at(payload, 4 * position).unwrap_or(0);
         Self {

@@ -49,8 +49,8 @@ pub(crate) fn until_local_route(
     })
 }
 
-/// Returns true when `condition` is true, false after `timeout`. The condition is evaluated after
-/// each event of the multicast `group`.
+/// Waits for `condition`, re-evaluating it after each event in the multicast `group`. Returns false
+/// on timeout.
 fn until(
     socket: &mut Socket,
     group: u32,
@@ -73,7 +73,7 @@ fn until(
         if !has_event {
             return Ok(false);
         }
-        // The content of an event does not matter, because the condition asks the kernel again.
+        // The event's content doesn't matter, because the condition queries the kernel again.
         match events.receive(|_| Ok(())) {
             // Events were lost, possibly the expected one.
             Err(error) if error.errno() == Some(Errno::ENOBUFS) => {}

@@ -10,7 +10,7 @@ use netlink_packet_route::link::{
 use super::message::{RTM_NEWLINK, by_index, create, info};
 use crate::request::Request;
 
-/// A new bridge, which is down.
+/// A bridge to create. It starts out down.
 #[derive(Debug, Default)]
 pub struct Bridge<'a> {
     pub name: &'a str,
@@ -26,18 +26,19 @@ pub struct BridgeInfo {
     pub multicast_snooping: bool,
     /// Whether the bridge sends IGMP and MLD queries.
     pub multicast_querier: bool,
-    /// Whether the host receives all multicast, whichever groups the bridge has snooped.
+    /// Whether the host receives all multicast traffic, regardless of the snooped groups.
     pub multicast_router: bool,
-    /// The least time until the spanning tree protocol lets a new port forward; `None` without STP.
+    /// The minimum time before the spanning tree protocol lets a new port forward; `None` without
+    /// STP.
     pub stp_delay: Option<Duration>,
 }
 
-/// Times of a bridge's IGMP and MLD queries (RFC 2236, section 8).
+/// Timing of a bridge's IGMP and MLD queries (RFC 2236, section 8).
 #[derive(Clone, Copy, Debug)]
 pub struct QueryIntervals {
-    /// The time within which listeners answer.
+    /// How long listeners have to respond.
     pub response: Duration,
-    /// The time between the first two queries of a port.
+    /// The interval between a port's first two queries.
     pub startup: Duration,
 }
 
@@ -72,8 +73,8 @@ impl BridgeInfo {
     }
 }
 
-/// The kernel's STP listens and then learns, each for the forward delay. A daemon such as mstpd can
-/// enable a port at once.
+/// With the kernel's STP, a port spends one forward delay listening and another learning. A
+/// userspace daemon such as mstpd can enable a port immediately.
 fn stp_delay(settings: &[InfoBridge]) -> Option<Duration> {
     if settings.contains(&InfoBridge::StpState(BridgeStpState::UserStp)) {
         return Some(Duration::ZERO);
@@ -90,7 +91,7 @@ fn stp_delay(settings: &[InfoBridge]) -> Option<Duration> {
 }
 
 impl QueryIntervals {
-    /// The intervals of a new bridge.
+    /// The kernel's defaults for a new bridge.
     pub const DEFAULT: Self = Self {
         response: Duration::from_secs(10),
         startup: Duration::from_millis(31_250),
@@ -151,12 +152,12 @@ pub fn set_multicast_router(index: u32, on: bool) -> Request {
     )
 }
 
-/// The request that changes settings of a bridge. `verb` completes "cannot …" in errors.
+/// Builds a request that changes bridge settings. `verb` completes "cannot …" in errors.
 fn set(index: u32, settings: Vec<InfoBridge>, verb: &'static str) -> Request {
     let mut message = by_index(index);
     let data = InfoData::Bridge(settings);
     message.attributes.push(info(InfoKind::Bridge, Some(data)));
-    // `RTM_SETLINK` ignores the settings of a kind. Without `NLM_F_CREATE`, `RTM_NEWLINK` changes
-    // an existing link.
+    // `RTM_SETLINK` ignores kind-specific settings. `RTM_NEWLINK` without `NLM_F_CREATE` changes an
+    // existing link.
     Request::new(RTM_NEWLINK, 0, &message, verb, format!("bridge {index}"))
 }

@@ -20,12 +20,12 @@ const ADDR_GEN_MODE_NONE: u8 = 1;
 /// `IPV4_DEVCONF_ARP_NOTIFY`, include/uapi/linux/ip.h.
 const DEVCONF_ARP_NOTIFY: u16 = 22;
 
-/// Sets a link up. Equals `ip link set dev NAME up`.
+/// Brings a link up. Equals `ip link set dev NAME up`.
 pub fn set_up(index: u32) -> Request {
     set_flags(index, LinkFlags::Up, LinkFlags::Up, "set up")
 }
 
-/// As [`set_up`], for a link of which only the name is known.
+/// Like [`set_up`], but selects the link by name.
 pub fn set_up_by_name(name: &str) -> Request {
     let mut message = by_name(name);
     message.header.flags = LinkFlags::Up;
@@ -34,7 +34,7 @@ pub fn set_up_by_name(name: &str) -> Request {
     Request::new(RTM_SETLINK, 0, &message, "set up", object)
 }
 
-/// Sets a link down. Equals `ip link set dev NAME down`.
+/// Takes a link down. Equals `ip link set dev NAME down`.
 pub fn set_down(index: u32) -> Request {
     set_flags(index, LinkFlags::Up, LinkFlags::empty(), "set down")
 }
@@ -69,8 +69,8 @@ pub fn set_alias(index: u32, alias: &str) -> Request {
     set(index, alias_attribute(alias), "set the alias of")
 }
 
-/// As [`set_alias`], for a link that an earlier request of the same batch creates, so that its
-/// index is unknown.
+/// Like [`set_alias`], but selects the link by name. Useful when an earlier request in the same
+/// batch creates the link, so its index isn't known yet.
 pub fn set_alias_by_name(name: &str, alias: &str) -> Request {
     let mut message = by_name(name);
     message.attributes.push(alias_attribute(alias));

@@ -9,7 +9,7 @@ use crate::socket::Socket;
 // include/uapi/linux/if_link.h
 const IFLA_STATS64: u16 = 23;
 
-/// Counters since the creation of the link (the first fields of `struct rtnl_link_stats64`).
+/// Counters since the link was created (the first fields of `struct rtnl_link_stats64`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     pub rx_packets: u64,
@@ -36,7 +36,7 @@ pub(crate) fn get(socket: &mut Socket, index: u32) -> Result<Option<Counters>> {
     })
 }
 
-/// Parses `struct rtnl_link_stats64`, whose fields have this order. A missing field is 0.
+/// Parses `struct rtnl_link_stats64`. Missing fields read as 0.
 fn parse_statistics(value: &[u8]) -> Counters {
     let (fields, _) = value.as_chunks::<8>();
     let field = |position: usize| {

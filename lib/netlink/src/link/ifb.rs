@@ -5,8 +5,8 @@ use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkMessage};
 use super::message::{create, info};
 use crate::request::Request;
 
-/// A new `ifb` link. It is down: adding a queueing discipline to a link that is up takes an RCU
-/// grace period.
+/// An `ifb` link to create. It starts out down, because adding a queueing discipline to a link that
+/// is up costs an RCU grace period.
 #[derive(Debug)]
 pub struct Ifb<'a> {
     pub name: &'a str,

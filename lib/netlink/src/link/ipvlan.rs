@@ -13,13 +13,13 @@ pub enum IpvlanMode {
     L2,
     /// Layer 3: no broadcasts.
     L3,
-    /// As `L3`, but packets also pass netfilter on the host.
+    /// Like `L3`, but packets also pass through the host's netfilter.
     L3s,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Ipvlan<'a> {
-    /// The link gets the MAC of the parent link.
+    /// The link inherits its parent's MAC.
     pub link: NewLink<'a>,
     pub mode: IpvlanMode,
 }
@@ -34,7 +34,7 @@ impl Ipvlan<'_> {
 }
 
 impl IpvlanMode {
-    /// The mode among the attributes that the kernel reports; `None` if it is missing or unknown.
+    /// Finds the mode in the kernel's attributes; `None` if it is missing or unknown.
     pub(super) fn read(settings: &[InfoIpVlan]) -> Option<Self> {
         settings.iter().find_map(|setting| match setting {
             InfoIpVlan::Mode(IpVlanMode::L2) => Some(Self::L2),

@@ -5,15 +5,15 @@ use netlink_packet_route::link::{InfoData, InfoKind, InfoMacVlan, MacVlanMode};
 use super::new::NewLink;
 use crate::request::Request;
 
-/// Which macvlans of one parent link can communicate (`MACVLAN_MODE_…`,
+/// How macvlans on the same parent link can reach each other (`MACVLAN_MODE_…`,
 /// include/uapi/linux/if_link.h).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MacvlanMode {
-    /// No two macvlans.
+    /// They cannot reach each other.
     Private,
-    /// All macvlans, through an external switch (IEEE 802.1Qbg).
+    /// They reach each other through an external switch (IEEE 802.1Qbg).
     Vepa,
-    /// All macvlans, directly.
+    /// They reach each other directly.
     Bridge,
     /// The parent link has only this macvlan.
     Passthru,
@@ -40,7 +40,7 @@ impl Macvlan<'_> {
 }
 
 impl MacvlanMode {
-    /// The mode among the attributes that the kernel reports; `None` if it is missing or unknown.
+    /// Finds the mode in the kernel's attributes; `None` if it is missing or unknown.
     pub(super) fn read(settings: &[InfoMacVlan]) -> Option<Self> {
         settings.iter().find_map(|setting| match setting {
             InfoMacVlan::Mode(MacVlanMode::Private) => Some(Self::Private),

@@ -45,13 +45,13 @@ const IPV6: [u8; 2] = [0x86, 0xdd];
 pub struct MdbEntry {
     /// Index of the bridge or the VXLAN device.
     pub dev: u32,
-    /// The group. For a VXLAN device, the unspecified address stands for all groups without an
-    /// entry that are not link-local.
+    /// The multicast group. On a VXLAN device, the unspecified address is a catch-all for groups
+    /// that have no entry, except link-local ones.
     pub group: IpAddr,
     /// For a VXLAN device, the underlay address of a peer. Packets to the unspecified address are
     /// dropped.
     pub dst: Option<IpAddr>,
-    /// UDP port of the peer; `None` for the port of the device.
+    /// The peer's UDP port; `None` uses the device's port.
     pub port: Option<u16>,
 }
 
@@ -97,22 +97,21 @@ impl MdbEntry {
     }
 }
 
-/// The entries of all links. The kernel cannot list those of a single link.
+/// Lists the entries of all links, because the kernel can't filter by link.
 pub(crate) fn list(socket: &mut Socket) -> Result<Vec<MdbEntry>> {
     let all_links = 0;
     let messages = socket.dump(RTM_GETMDB, &header(all_links), "the MDB", |_, payload| {
         parse(payload).map(Some)
     });
     match messages {
-        // Before Linux 6.4, the request belongs to the module `bridge`, which may not be loaded
+        // Before Linux 6.4, this request is handled by the `bridge` module, which may not be loaded
         // yet.
         Err(error) if error.is_unsupported() => Ok(Vec::new()),
         messages => Ok(messages?.concat()),
     }
 }
 
-/// Parses the entries of one link. The attribute `MDBA_MDB` contains the groups, and each group its
-/// members.
+/// Parses one link's entries. `MDBA_MDB` contains the groups, and each group contains its members.
 pub(crate) fn parse(payload: &[u8]) -> Result<Vec<MdbEntry>> {
     let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
     // `struct br_port_msg`: the family, padding, and the index of the link.
@@ -132,7 +131,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<MdbEntry>> {
     Ok(entries)
 }
 
-/// Parses one member of a group; `None` for a group of layer 2.
+/// Parses one group member; `None` for a layer 2 group.
 fn parse_member(dev: u32, member: &[u8]) -> Result<Option<MdbEntry>> {
     let (entry, attributes) = split_header::<ENTRY_LENGTH>(ABOUT, member)?;
     let group = match [entry[PROTOCOL_OFFSET], entry[PROTOCOL_OFFSET + 1]] {

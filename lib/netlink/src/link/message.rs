@@ -1,4 +1,4 @@
-//! Encoding that requests about links share.
+//! Encoding helpers shared by all link requests.
 
 use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::link::{
@@ -18,21 +18,22 @@ pub(super) const IFLA_IFALIAS: u16 = 20;
 pub(super) const IFLA_AF_SPEC: u16 = 26;
 pub(super) const IFLA_ALT_IFNAME: u16 = 53;
 
-/// The request that creates a link, and fails if its name exists. `object` names it in errors.
+/// Builds a request that creates a link and fails if the name is taken. `object` names the link in
+/// errors.
 pub(super) fn create(message: &LinkMessage, object: String) -> Request {
     let flags = NLM_F_CREATE | NLM_F_EXCL;
     Request::new(RTM_NEWLINK, flags, message, "create", object)
 }
 
-/// The request that changes one attribute of a link. `verb` completes "cannot …" in errors.
+/// Builds a request that changes one link attribute. `verb` completes "cannot …" in errors.
 pub(super) fn set(index: u32, attribute: LinkAttribute, verb: &'static str) -> Request {
     let mut message = by_index(index);
     message.attributes.push(attribute);
     Request::new(RTM_SETLINK, 0, &message, verb, format!("link {index}"))
 }
 
-/// The request that gives the flags in `mask` their values in `flags`. `verb` completes "cannot …"
-/// in errors.
+/// Builds a request that sets the flags selected by `mask` to their values in `flags`. `verb`
+/// completes "cannot …" in errors.
 pub(super) fn set_flags(
     index: u32,
     mask: LinkFlags,
@@ -59,8 +60,8 @@ pub(super) fn by_name(name: &str) -> LinkMessage {
     message
 }
 
-/// `IFLA_IFALIAS`. The packet crate would append a zero byte, which the kernel counts: an alias of
-/// 255 bytes would be too long.
+/// Encodes `IFLA_IFALIAS` by hand. The packet crate would append a NUL byte, which the kernel
+/// counts, so a 255-byte alias would be too long.
 pub(super) fn alias_attribute(alias: &str) -> LinkAttribute {
     LinkAttribute::Other(DefaultNla::new(IFLA_IFALIAS, alias.as_bytes().to_vec()))
 }
@@ -72,7 +73,7 @@ pub(super) fn info(kind: InfoKind, data: Option<InfoData>) -> LinkAttribute {
     LinkAttribute::LinkInfo(infos)
 }
 
-/// The attribute by which a query omits the counters, which are two thirds of the kernel's reply.
+/// Tells the kernel to omit the counters, which make up two thirds of its reply.
 pub(super) fn without_statistics() -> LinkAttribute {
     LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])
 }

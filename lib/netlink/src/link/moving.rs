@@ -11,7 +11,7 @@ use crate::request::Request;
 const RTM_NEWLINKPROP: u16 = 108;
 const RTM_DELLINKPROP: u16 = 109;
 
-/// Moves a link to another network namespace, with a new name and alias. The link is down there,
+/// Moves a link to another network namespace, with a new name and alias. The link ends up down,
 /// and its index may change. The request contains the file descriptor of `netns`, which must stay
 /// open until the request is executed. Equals `ip link set dev NAME netns NS name NEW alias TEXT`.
 pub fn move_to_netns(index: u32, netns: &Netns, name: &str, alias: &str) -> Request {

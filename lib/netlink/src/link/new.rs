@@ -1,4 +1,4 @@
-//! Properties that new links of several kinds share.
+//! Properties shared by several kinds of new links.
 
 use std::os::fd::{AsFd, AsRawFd};
 
@@ -9,16 +9,16 @@ use super::message::{create, info};
 use crate::netns::Netns;
 use crate::request::Request;
 
-/// A new link, which is down.
+/// A link to create. It starts out down.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NewLink<'a> {
-    /// Must also be unused in the namespace of the handle, which the kernel checks before 6.15.
+    /// Must also be unused in the handle's namespace, which the kernel checks before Linux 6.15.
     pub name: &'a str,
-    /// Network namespace of the new link; `None` for that of the handle.
+    /// The namespace to create the link in; `None` for the handle's namespace.
     pub netns: Option<&'a Netns>,
-    /// Index of the parent link, in the namespace of the handle.
+    /// Index of the parent link, in the handle's namespace.
     pub lower: Option<u32>,
-    /// MTU in bytes; `None` for the kernel's default, usually that of the parent link.
+    /// MTU in bytes; `None` for the kernel's default, usually the parent link's MTU.
     pub mtu: Option<u32>,
     /// MAC address; `None` for the kernel's default.
     pub mac: Option<Mac>,

@@ -17,7 +17,7 @@ const MULTICAST_ONLY: [InfoBridgePort; 6] = [
     InfoBridgePort::MulticastRouter(BridgeMulticastRouterType::Permanent),
 ];
 
-/// New settings of a port; `None` keeps the current value.
+/// Settings to apply to a bridge port; `None` keeps the current value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BridgePort<'a> {
     /// Alias, at most 255 bytes.

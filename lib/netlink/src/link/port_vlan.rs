@@ -86,7 +86,7 @@ fn request(
     )
 }
 
-/// The VLANs of the port `index`. The kernel lists those of all ports.
+/// Lists the VLANs of port `index`. The kernel dumps all ports, so we filter here.
 pub(crate) fn list(socket: &mut Socket, index: u32) -> Result<Vec<PortVlan>> {
     let mut message = LinkMessage::default();
     message.header.interface_family = AddressFamily::Bridge;
@@ -109,7 +109,7 @@ pub(crate) fn list(socket: &mut Socket, index: u32) -> Result<Vec<PortVlan>> {
     Ok(settings.filter_map(as_vlan).collect())
 }
 
-/// `None` for a setting of a port that is no VLAN.
+/// Returns `None` if the port setting is not a VLAN.
 fn as_vlan(setting: AfSpecBridge) -> Option<PortVlan> {
     let AfSpecBridge::VlanInfo(vlan) = setting else {
         return None;

@@ -87,7 +87,7 @@ pub(crate) fn supports_kind(socket: &mut Socket, kind: &str) -> Result<bool> {
     match socket.execute(&[probe]) {
         Err(error) if error.is_unknown_link_kind() => Ok(false),
         Err(error @ Error::Io { .. }) => Err(error),
-        // The kernel has found the kind, and rejects the request for another reason.
+        // The kernel knows the kind, and rejected the request for another reason.
         _ => Ok(true),
     }
 }

@@ -1,5 +1,5 @@
-//! Parses the kernel's description of a link into a [`Link`]. The files of the kinds interpret
-//! their own attributes.
+//! Parses the kernel's description of a link into a [`Link`]. Kind-specific attributes are
+//! interpreted in each kind's own module.
 
 use base::Mac;
 use netlink_packet_route::link::{
@@ -62,10 +62,11 @@ pub struct Link {
     pub promiscuity: u32,
     /// Index of the bridge, bond or VRF that the link belongs to.
     pub master: Option<u32>,
-    /// Index of the other end of a veth pair, in the namespace of that end, or of the parent link.
+    /// For a veth, the other end's index in that end's namespace. Otherwise the parent link's
+    /// index.
     pub peer_index: Option<u32>,
-    /// Id of the network namespace of the other end, as seen from the link's namespace; `None` if
-    /// both are in the same one.
+    /// The id of the other end's network namespace, as seen from this link's namespace; `None` if
+    /// both ends are in the same one.
     pub peer_netns_id: Option<i32>,
     pub alias: Option<String>,
     pub bridge: Option<BridgeInfo>,

@@ -1,4 +1,4 @@
-//! Settings that are changed on links in use and restored later.
+//! Link settings that plugins change on live links and restore later.
 
 use base::Mac;
 use netlink_packet_route::link::{LinkAttribute, LinkFlags};

@@ -20,7 +20,7 @@ use crate::request::Request;
 /// share (`veth_init_queues`).
 #[derive(Debug)]
 pub struct Veth<'a> {
-    /// Name of the end in the namespace of the handle.
+    /// Name of the end that stays in the handle's namespace.
     pub name: &'a str,
     pub peer_name: &'a str,
     pub peer_netns: &'a Netns,

@@ -8,7 +8,7 @@ use crate::request::Request;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Vlan<'a> {
-    /// The link gets the MAC of the parent link.
+    /// The link inherits its parent's MAC.
     pub link: NewLink<'a>,
     /// VLAN id, 0–4094.
     pub id: u16,

@@ -10,7 +10,8 @@ use netlink_packet_route::link::{
 use super::message::{create, info};
 use crate::request::Request;
 
-/// A new VXLAN device. It is not bound to an underlay link, so it is not deleted with one.
+/// A VXLAN device to create. It isn't bound to an underlay link, so deleting that link doesn't
+/// delete the device.
 #[derive(Debug)]
 pub struct Vxlan<'a> {
     pub name: &'a str,
@@ -26,7 +27,7 @@ pub struct VxlanInfo {
     pub vni: u32,
     /// Source address of the outer packets. All peers have the same address family.
     pub local: Option<IpAddr>,
-    /// UDP port, of this node and of the peers.
+    /// The UDP port, both on this node and on the peers.
     pub port: u16,
     /// Whether the device learns FDB entries from received packets.
     pub learning: bool,

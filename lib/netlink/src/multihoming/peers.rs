@@ -1,7 +1,7 @@
-//! Routes that lead to each peer through the interface in the peer's network, so that a new
-//! connection has that interface's address.
+//! Routes each peer through the interface that is in the peer's network, so that new connections
+//! use that interface's address.
 //!
-//! The routes must not apply to a packet that has a source already:
+//! These routes must not apply to packets that already have a source address, hence the rule order:
 //!
 //! ```text
 //! 32000: from ADDRESS lookup TABLE    for each additional interface
@@ -9,9 +9,9 @@
 //! 32002: from all lookup 1999         these routes
 //! ```
 //!
-//! This applies to a container with several interfaces in one subnet, and a *peer* is a destination
-//! that it reaches. The parent module adds the first of these rules, at `PRIORITY`, with tables
-//! whose numbers are above `BASE`.
+//! All this is for containers with several interfaces in one subnet; a *peer* is any destination
+//! that the container reaches. The parent module adds the first rule, at `PRIORITY`, with table
+//! numbers above `BASE`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -30,7 +30,7 @@ const TABLE: u32 = BASE - 1;
 /// How a container reaches a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PeerRoute {
-    /// The address of the outgoing interface, with the prefix length of the subnet.
+    /// The outgoing interface's address, with the subnet's prefix length.
     pub source: IpNetwork,
     /// The gateway; `None` for a peer within the subnet.
     pub gateway: Option<IpAddr>,
@@ -39,8 +39,8 @@ pub struct PeerRoute {
 /// Routes by destination.
 pub type PeerRoutes = BTreeMap<IpNetwork, PeerRoute>;
 
-/// Makes `wanted` the only routes to peers in the container in which `handle` is open. Returns
-/// false if some were left out, because their interface has yet to be added.
+/// Replaces the container's peer routes with `wanted`. `handle` must be open in the container's
+/// namespace. Returns false if some routes were skipped because their interface doesn't exist yet.
 pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
     let addresses = handle.addresses(None)?.into_iter();
     let interfaces: BTreeMap<IpAddr, u32> = addresses
@@ -86,8 +86,8 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
     Ok(is_complete)
 }
 
-/// The two rules that lead packets to [`TABLE`] unless they have a source in the subnet of
-/// `source`, in the order in which they must be added.
+/// The two rules that send packets to [`TABLE`] unless their source is already in `source`'s
+/// subnet, in the order in which they must be added.
 fn rules(source: IpNetwork) -> impl Iterator<Item = SourceRule> {
     // `IpNetwork::new` cannot fail: both prefix lengths are valid for the family.
     let rule = |address: IpAddr, prefix: u8, table: u32, priority: u32| {

@@ -1,10 +1,10 @@
-//! Gives the reply of a UDP server the address that its client has asked.
+//! Makes a UDP server's reply come from the address that the client sent its request to.
 //!
-//! A server on the wildcard address that does not use `IP_PKTINFO` gets its source from the route
-//! to the client, and the client discards a reply from another address. So the container remembers
-//! at which address each datagram has arrived, and corrects the source of those replies that belong
-//! to no such flow. NAT cannot do that: the reply would clash with the conntrack entry of the
-//! request.
+//! A server that listens on the wildcard address without `IP_PKTINFO` gets its source address from
+//! the route to the client, and the client discards replies from an unexpected address. So rules in
+//! the container record which address each datagram arrived at, and rewrite the source of any reply
+//! that doesn't match a recorded flow. NAT can't do this: the reply would clash with the request's
+//! conntrack entry.
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ const TABLE: Table = Table {
 };
 const REQUESTS: &str = "requests";
 const REPLIES: &str = "replies";
-/// For how long a flow is remembered: as long as conntrack keeps a UDP stream.
+/// How long a flow is remembered: as long as conntrack keeps a UDP stream.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The size of each set. The kernel allocates buckets in advance for the lower 16 bits of the size
-/// (`nft_rhash_init`), so its default, which is one less, costs more memory.
+/// The size of each set. The kernel preallocates buckets based on the lower 16 bits of the size
+/// (`nft_rhash_init`), so this uses less memory than the default of 65,535.
 const MAX_FLOWS: u32 = 1 << 16;
 
 /// Writes the table. An existing one is replaced, because it may remember the address of a removed
@@ -40,7 +40,7 @@ pub(super) fn keep_asked_address(netns: &Netns) -> Result<()> {
     }
     fill(&mut transaction);
     match handle.commit(&transaction) {
-        // No rule may change packets in a user namespace. The container works without the table.
+        // Packet rewriting is forbidden in a user namespace. The container works without the table.
         Err(error) if error.errno() == Some(Errno::EPERM) => Ok(()),
         committed => committed,
     }
@@ -80,9 +80,9 @@ fn add_family(transaction: &mut Transaction, family: IpFamily) {
     let request = [KeyPart::Source, KeyPart::SourcePort, KeyPart::Port];
     let request = Concatenation::new(family, &request);
     let flow = request.and(KeyPart::Destination);
-    // `record` adds the key to a set if it gets no parts for a value, as for `flows`. A full set
-    // ends the rule, so `asked` gets no entry while `flows` is full, and a correct reply is never
-    // changed.
+    // Without value parts, as for `flows`, `record` adds the key to a plain set. A full set ends
+    // the rule, so `asked` gets no entry while `flows` is full, and a correct reply is never
+    // rewritten.
     let record = Expr::udp()
         .then(Expr::of_family(family))
         .then(Expr::input_interface("lo", Op::NotEqual))
@@ -91,8 +91,8 @@ fn add_family(transaction: &mut Transaction, family: IpFamily) {
         .then(request.record(asked, &[KeyPart::Destination], TIMEOUT));
     transaction.add_rule(REQUESTS, record, None);
 
-    // A reply has the key of its request in the opposite fields. Its source is changed unless a
-    // request has gone to it.
+    // A reply has its request's key with source and destination swapped. Rewrite its source address
+    // unless a request was sent to that address.
     let reply = [KeyPart::Destination, KeyPart::Port, KeyPart::SourcePort];
     let reply = Concatenation::new(family, &reply);
     let correct = Expr::udp()

@@ -14,7 +14,7 @@ use crate::socket::Socket;
 pub enum Reachability {
     /// The neighbour has answered since the last solicitation.
     Confirmed,
-    /// The MAC is known from an earlier time.
+    /// The MAC is cached, but not recently confirmed.
     Cached,
     /// The MAC is configured.
     Static,
@@ -22,7 +22,7 @@ pub enum Reachability {
     Unknown,
 }
 
-/// A neighbour whose presence is in question.
+/// A neighbour to probe.
 #[derive(Clone, Copy, Debug)]
 pub struct Solicitation {
     /// Index of the link.
@@ -31,8 +31,9 @@ pub struct Solicitation {
 }
 
 impl Solicitation {
-    /// The requests that ask the whole segment. The first one deletes the entry, and fails if there
-    /// is none. Equals [`Self::forget`] and `ip neighbour replace IP dev NAME use`.
+    /// Builds the requests that probe the whole segment. The first one deletes the entry, and fails
+    /// if there is none. Equals [`Self::forget`] followed by `ip neighbour replace IP dev NAME
+    /// use`.
     pub fn broadcast(&self) -> [Request; 2] {
         let mut message = message(self.dev, self.ip, NeighbourState::None);
         message.header.flags = NeighbourFlags::Use;
@@ -48,9 +49,9 @@ impl Solicitation {
         ]
     }
 
-    /// The requests that ask the known MAC, which stays in use. Equals
-    /// `ip neighbour change IP dev NAME nud stale`, then `nud probe`: the kernel sends only when
-    /// the state changes.
+    /// Builds the requests that probe the cached MAC, which stays in use meanwhile. Equals `ip
+    /// neighbour change IP dev NAME nud stale`, then `nud probe`: the kernel only sends a probe
+    /// when the state changes.
     pub fn unicast(&self) -> [Request; 2] {
         [NeighbourState::Stale, NeighbourState::Probe].map(|state| {
             Request::new(

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use super::Netns;
 
-/// All namespaces except that of the calling thread, each once, with a path that refers to it.
+/// Lists every network namespace except the calling thread's, once each, with a path to it.
 ///
-/// The list has what this process can see. A path that cannot be opened is skipped without an
-/// error, because that is normal: processes end at any time, and others are not ours to inspect.
+/// Only namespaces visible to this process are listed. Paths that can't be opened are silently
+/// skipped, because that is normal: processes exit at any time, and we may not inspect all of them.
 /// Without `/proc`, the list is empty.
 pub fn all() -> impl Iterator<Item = (PathBuf, Netns)> {
     let own = Netns::current().ok();
@@ -23,16 +23,16 @@ pub fn all() -> impl Iterator<Item = (PathBuf, Netns)> {
     let paths = named.chain(of_processes()).chain(of_docker);
     paths.filter_map(move |path| {
         let netns = open_if_new(&path, &mut seen_inodes)?;
-        // A namespace that might be our own is left out, so that no caller takes the host for a
+        // Skip a namespace that might be our own, so that no caller mistakes the host for a
         // container.
         let is_own = netns.is_same(own.as_ref()?).ok()?;
         (!is_own).then_some((path, netns))
     })
 }
 
-/// Opens the namespace at `path` and adds it to `seen_inodes`. `None` if it was among them, or
-/// cannot be opened: its process has ended or may not be inspected, or the file is a leftover mount
-/// point.
+/// Opens the namespace at `path` and adds it to `seen_inodes`. Returns `None` if it was already
+/// seen or can't be opened: its process exited or may not be inspected, or the file is a leftover
+/// mount point.
 fn open_if_new(path: &Path, seen_inodes: &mut BTreeSet<u64>) -> Option<Netns> {
     let inode = fs::metadata(path).ok()?.ino();
     let is_new = seen_inodes.insert(inode);
@@ -51,8 +51,8 @@ fn of_processes() -> impl Iterator<Item = PathBuf> {
     processes.map(|process| process.join("ns/net"))
 }
 
-/// The paths in a directory that can be read. Errors are normal: most hosts lack some of the
-/// directories, only root may read Docker's, and entries of `/proc` vanish while it is listed.
+/// Lists a directory, ignoring errors. They are normal here: most hosts lack some of the
+/// directories, only root may read Docker's, and `/proc` entries vanish while we list them.
 fn paths_in(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten();
     entries.filter_map(|entry| Some(entry.ok()?.path()))

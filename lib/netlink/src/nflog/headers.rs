@@ -1,8 +1,8 @@
 //! The addresses and ports at the start of an IP packet.
 //!
 //! The packet is a truncated copy, so its headers are parsed one by one and its total length is
-//! ignored. `etherparse::LaxSlicedPacket` does not fit: it finds no ports in a first fragment or in
-//! SCTP, and it skips an authentication header, which is the packet's protocol here.
+//! ignored. We can't use `etherparse::LaxSlicedPacket`: it finds no ports in a first fragment or in
+//! SCTP, and it skips the authentication header, which we treat as the packet's protocol.
 
 use std::net::IpAddr;
 
@@ -32,14 +32,14 @@ pub struct Headers {
     pub destination: IpAddr,
     /// Protocol number (`IPPROTO_…`).
     pub protocol: u8,
-    /// Destination port; `None` for other protocols than [these](Self::PROTOCOLS_WITH_PORTS), later
-    /// fragments and truncated packets.
+    /// Destination port; `None` for later fragments, truncated packets, and protocols that aren't
+    /// in [`Self::PROTOCOLS_WITH_PORTS`].
     pub port: Option<u16>,
     /// Source port; `None` whenever the destination port is.
     pub source_port: Option<u16>,
-    /// The last eight bytes of the addresses and the eight bytes behind them, which identify the
-    /// packet for a while: without options they contain the ports, and the sequence number of TCP
-    /// or the checksum of UDP. `None` if the packet is shorter.
+    /// The last eight bytes of the addresses plus the next eight bytes, which identify the packet
+    /// for a short time. Without IP options, they include the ports and either the TCP sequence
+    /// number or the UDP checksum. `None` if the packet is shorter.
     pub excerpt: Option<[u8; 16]>,
     /// Whether the packet is a TCP segment that cannot open a connection.
     pub is_midstream: bool,
@@ -118,7 +118,8 @@ impl<'a> IpPacket<'a> {
         let header = Ipv6HeaderSlice::from_slice(packet).ok()?;
         let mut protocol = header.next_header();
         let mut rest = skip(packet, Ipv6Header::LEN);
-        // An extension header begins with the next protocol, so even a truncated one names that.
+        // An extension header starts with the next protocol number, so we can read it even from a
+        // truncated header.
         while [IPV6_HOP_BY_HOP, IPV6_ROUTE, IPV6_FRAG, IPV6_DEST_OPTIONS].contains(&protocol)
             && let Some(&next_protocol) = rest.first()
         {
@@ -134,7 +135,8 @@ impl<'a> IpPacket<'a> {
     }
 }
 
-/// The headers behind an IPv6 extension header; `None` if it is truncated, and in a later fragment.
+/// Skips an IPv6 extension header. Returns `None` if it is truncated or belongs to a later
+/// fragment.
 fn behind_extension(kind: IpNumber, bytes: &[u8]) -> Option<&[u8]> {
     if kind == ip_number::IPV6_FRAG {
         let fragment = Ipv6FragmentHeaderSlice::from_slice(bytes).ok()?;

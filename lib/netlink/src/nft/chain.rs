@@ -1,4 +1,4 @@
-//! Chains: the hooks of base chains, the encoding of new chains, and queries for existing ones.
+//! Chains: base chain hooks, encoding new chains, and querying existing ones.
 
 use netlink_packet_core::Parseable;
 use netlink_packet_netfilter::nftables::{
@@ -16,7 +16,7 @@ pub struct Chain<'a> {
     pub hook: Option<Hook>,
 }
 
-/// The hook of a base chain with the policy `accept`.
+/// Where a base chain attaches. The chain's policy is always `accept`.
 #[derive(Clone, Copy, Debug)]
 pub struct Hook {
     number: InetHookNumber,
@@ -47,7 +47,7 @@ impl Hook {
         priority: 100,
         kind: "nat",
     };
-    /// `type nat hook postrouting priority srcnat - 1`: before the source NAT of other programs.
+    /// `type nat hook postrouting priority srcnat - 1`: before other programs' source NAT.
     pub const EARLY_SNAT_POSTROUTING: Self = Self {
         number: InetHookNumber::PostRouting,
         priority: 99,
@@ -64,7 +64,8 @@ impl Hook {
         kind: "filter",
     };
     /// `type nat hook postrouting priority -199`: sees the first packet of every connection. The
-    /// kernel skips the NAT chains after the one that translates it, and accepts no lower priority.
+    /// kernel skips the remaining NAT chains once one has translated the packet, and accepts no
+    /// lower priority.
     pub const FIRST_SNAT_POSTROUTING: Self = Self {
         priority: -199,
         ..Self::SNAT_POSTROUTING
@@ -143,7 +144,7 @@ impl Hook {
         kind: "filter",
     };
 
-    /// This hook at a later priority, or with a negative offset at an earlier one.
+    /// The same hook with `offset` added to its priority. A positive offset runs later.
     #[must_use]
     pub const fn shifted(self, offset: i32) -> Self {
         Self {

@@ -1,5 +1,4 @@
-//! Elements of sets and maps: their encoding for transactions, and the queries and parsers for
-//! existing ones.
+//! Encodes, queries and parses set and map elements.
 //!
 //! An element's *user data* is bytes that the kernel stores without reading them. It contains the
 //! comment, and optionally a *note*: bytes that a plugin keeps with the element for a later call.
@@ -36,7 +35,7 @@ const NFTA_DATA_VALUE: u16 = 1;
 
 /// The type of a note in an element's user data. libnftnl does not define it, so `nft` ignores it.
 const NOTE: u8 = 0x80;
-/// The maximum length of a note in bytes: what remains of `NFT_USERDATA_MAXLEN` beside the longest
+/// The maximum length of a note in bytes: what is left of `NFT_USERDATA_MAXLEN` after the longest
 /// comment.
 const MAX_NOTE: u8 = 120;
 
@@ -57,8 +56,7 @@ pub enum Value {
     Address(IpAddr),
     /// Destination address and port for NAT.
     AddressPort(IpAddr, u16),
-    /// The packets that the `counter` of an element of a dynamic set has counted. Only the kernel
-    /// sets it.
+    /// The packet count of a dynamic set element's `counter`. Only the kernel sets it.
     Packets(u64),
 }
 
@@ -85,8 +83,8 @@ pub(super) fn attributes(table: Table, set: &str, elements: &[Vec<u8>]) -> Vec<S
     ]
 }
 
-/// Encodes the elements of a set of networks: the first address of each network, and the first one
-/// behind it.
+/// Encodes networks as interval elements: each network's first address, and the first address after
+/// it.
 pub(super) fn intervals(networks: &[IpNetwork]) -> Vec<Vec<u8>> {
     let boundary = |address: IpAddr, flags: SetElementFlags| {
         let Key(key) = address.into();
@@ -105,8 +103,7 @@ pub(super) fn intervals(networks: &[IpNetwork]) -> Vec<Vec<u8>> {
     elements
 }
 
-/// The first address behind a network; `None` if the network ends with the last address of its
-/// family.
+/// The first address after a network; `None` if the network reaches the end of the address space.
 fn address_behind(network: IpNetwork) -> Option<IpAddr> {
     match network.broadcast() {
         IpAddr::V4(last) => u32::from(last)
@@ -125,8 +122,8 @@ pub(super) fn encode(element: &Element) -> Vec<u8> {
 /// Encodes an element, and stores `note` in its user data unless the note is longer than
 /// [`MAX_NOTE`].
 ///
-/// Each element is encoded on its own, because the packet crate computes the lengths of all inner
-/// attributes again at each nesting level.
+/// Each element is encoded separately, because the packet crate recomputes the lengths of all inner
+/// attributes at every nesting level.
 pub(super) fn encode_with_note(element: &Element, note: Option<&[u8]>) -> Vec<u8> {
     let mut attributes = vec![SetElementAttribute::Key(DataAttribute::Value(
         element.key.0.clone(),
@@ -232,8 +229,8 @@ fn get_with<T>(
     socket.get(GET_ELEMENT, &query, object, parse)
 }
 
-/// The elements in the first message of a listing, at a cost that does not grow with the set. The
-/// socket can start no other dump afterwards.
+/// Returns only the elements in the first message of a dump, so the cost doesn't grow with the set.
+/// The socket can't start another dump afterwards.
 pub(super) fn first(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<Element>> {
     let found = socket.start_of_dump(GET_ELEMENT, &list_query(table, set), parse)?;
     // `None`: the kernel does not list the set.
@@ -259,8 +256,8 @@ pub(super) fn list(socket: &mut Socket, table: Table, set: &str) -> Result<Vec<E
     }
 }
 
-/// Parses the elements in a message. The list is split here, because `VecListAttribute` of the
-/// packet crate encodes the whole list for each of its elements.
+/// Parses the elements in a message. We split the list ourselves, because the packet crate's
+/// `VecListAttribute` re-encodes the whole list for each element.
 pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Element>> {
     let malformed = || Error::decode("a set's elements");
     let mut elements = Vec::new();
@@ -325,7 +322,7 @@ fn is_whole(element: &[u8]) -> bool {
     true
 }
 
-/// Converts an element from the form of the packet crate; `None` if it has no key.
+/// Converts an element from the packet crate's representation; `None` if it has no key.
 fn decode(element: ListAttribute<SetElementAttribute>) -> Option<Element> {
     let ListAttribute::Element(attributes) = element else {
         return None;

@@ -1,14 +1,14 @@
-//! Matches and statements of a rule. The documentation of each function shows the syntax of the
-//! `nft` program.
+//! The matches and statements that make up a rule. Each function's documentation shows the
+//! equivalent `nft` syntax.
 //!
-//! The kernel runs a rule as a program for a few registers. One match therefore consists of several
-//! [`Step`]s: one loads a field of the packet into a register, another may mask it, and the last
-//! compares it or looks it up in a set. The helpers in this file use the first register unless they
-//! take another one. An [`Expr`] is a list of encoded steps. A failed comparison or lookup ends the
-//! rule.
+//! The kernel runs a rule as a small program on a few registers, so one match takes several
+//! [`Step`]s: one loads a packet field into a register, another may mask it, and the last compares
+//! it or looks it up in a set. The helpers in this file use the first register unless they are
+//! given another one. An [`Expr`] is a list of encoded steps. A failed comparison or lookup ends
+//! the rule.
 //!
-//! A key of several parts fills consecutive registers of four bytes, from `Reg32_00` on. `Reg1` and
-//! `Reg2` are the registers of 16 bytes that begin at `Reg32_00` and `Reg32_04`.
+//! A concatenated key fills consecutive 4-byte registers, starting at `Reg32_00`. `Reg1` and `Reg2`
+//! are the 16-byte registers that start at `Reg32_00` and `Reg32_04`.
 //!
 //! The constants that begin with `NFT` are from include/uapi/linux/netfilter/nf_tables.h.
 
@@ -43,7 +43,7 @@ use crate::request::emit;
 const LINK_HEADER: u32 = 0;
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
-/// The offsets of the ports in the header of TCP, UDP or SCTP, and their length.
+/// The offsets and length of the ports in a TCP, UDP or SCTP header.
 const SOURCE_PORT_OFFSET: u32 = 0;
 const DESTINATION_PORT_OFFSET: u32 = 2;
 const PORT_LENGTH: u32 = 2;
@@ -58,7 +58,7 @@ const TCP: u8 = Protocol::Tcp.number();
 const UDP: u8 = Protocol::Udp.number();
 const ICMPV6: u8 = 58;
 
-// The numbers that several files of expressions need.
+// Constants shared by the submodules.
 const NFT_REG_1: u32 = 1;
 const NFT_REG32_00: u32 = 8;
 const NFTA_LIST_ELEM: u16 = 1;
@@ -96,13 +96,13 @@ pub struct Expr(Vec<Step>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// `==`; for a network or a range: is part of it.
+    /// `==`. For a network or range, the value must be inside it.
     Equal,
     NotEqual,
 }
 
-/// One encoded expression of the kernel. A step is encoded immediately, because the packet crate
-/// computes the lengths of all inner attributes again at each nesting level.
+/// One encoded kernel expression. Steps are encoded immediately, because the packet crate
+/// recomputes the lengths of all inner attributes at every nesting level.
 #[derive(Clone, Debug)]
 struct Step(Vec<u8>);
 
@@ -124,7 +124,7 @@ impl Step {
 
     /// The name of the expression, such as `cmp`.
     fn name(&self) -> &[u8] {
-        // The headers of the outer attribute and of the name's attribute precede the name.
+        // The name comes after two attribute headers: the outer attribute's and its own.
         let text = skip(&self.0, 2 * ATTRIBUTE_HEADER_LENGTH);
         text.split(|byte| *byte == 0).next().unwrap_or_default()
     }
@@ -204,14 +204,14 @@ fn address_length(family: IpFamily) -> u32 {
     family.choose(4, 16)
 }
 
-/// The kernel's number of an address family.
+/// The kernel's number for an address family.
 fn nfproto(family: IpFamily) -> u8 {
     const NFPROTO_IPV4: u8 = 2;
     const NFPROTO_IPV6: u8 = 10;
     family.choose(NFPROTO_IPV4, NFPROTO_IPV6)
 }
 
-/// The flags of the expression `fib` that select the address to look up.
+/// The `fib` flags that select which address to look up.
 const NFTA_FIB_F_SADDR: u32 = 1;
 const NFTA_FIB_F_DADDR: u32 = 2;
 /// Types of routes, include/uapi/linux/rtnetlink.h.
@@ -307,13 +307,13 @@ impl Expr {
         Self::address_type(NFTA_FIB_F_DADDR, RTN_UNICAST, op)
     }
 
-    /// `fib saddr type local`, or `!= local`: matches packets from an address of this host, or from
-    /// others.
+    /// `fib saddr type local`, or `!= local`: matches packets by whether their source is one of
+    /// this host's addresses.
     pub fn source_is_local(op: Op) -> Self {
         Self::address_type(NFTA_FIB_F_SADDR, RTN_LOCAL, op)
     }
 
-    /// Compares the type of the route to an address, which `address_flag` selects, with
+    /// Looks up the route to the address that `address_flag` selects, and compares its type with
     /// `route_type`.
     fn address_type(address_flag: u32, route_type: u32, op: Op) -> Self {
         const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
@@ -337,7 +337,8 @@ impl Expr {
         ])
     }
 
-    /// `fib saddr oifname "PREFIX*"`: the route to the source uses such an interface.
+    /// `fib saddr oifname "PREFIX*"`: the route back to the source uses an interface with this
+    /// prefix.
     pub fn return_route_uses_prefix(prefix: &str) -> Self {
         const NFT_FIB_RESULT_OIFNAME: u32 = 2;
         Self(vec![
@@ -350,7 +351,7 @@ impl Expr {
         Self(vec![Step::new("notrack", Vec::new())])
     }
 
-    /// `log prefix "PREFIX" group GROUP`: copies the packet to the listener of the group, if it has
+    /// `log prefix "PREFIX" group GROUP`: copies the packet to the group's listener, if there is
     /// one.
     pub fn log(group: u16, prefix: &str) -> Self {
         const NFTA_LOG_GROUP: u16 = 1;
@@ -362,7 +363,7 @@ impl Expr {
         Self(vec![Step::new("log", fields.concat())])
     }
 
-    /// `queue flags bypass to NUMBER`: holds the packet for the reader of the queue, if it has one.
+    /// `queue flags bypass to NUMBER`: holds the packet for the queue's reader, if there is one.
     pub fn queue(number: u16) -> Self {
         const NFTA_QUEUE_NUM: u16 = 1;
         const NFTA_QUEUE_TOTAL: u16 = 2;
@@ -394,7 +395,7 @@ impl Expr {
         verdict(Verdict::Other(NF_DROP))
     }
 
-    /// The modules that provide the expressions, except for those that `nf_tables` itself contains.
+    /// The kernel modules that these expressions need, apart from `nf_tables` itself.
     pub(super) fn modules(&self) -> Vec<&'static str> {
         let mut modules: Vec<_> = self.0.iter().filter_map(Step::module).collect();
         modules.sort_unstable();
@@ -407,13 +408,13 @@ impl Expr {
         steps.concat()
     }
 
-    /// Matches packets of the family of `network` whose address is in that network, or with
-    /// [`Op::NotEqual`] is not.
+    /// Matches packets of `network`'s family whose address is inside the network, or outside it
+    /// with [`Op::NotEqual`].
     fn within(field: AddressField, network: IpNetwork, op: Op) -> Self {
         Self::of_family(IpFamily::of(network.ip())).then(Self::masked(field, network, op))
     }
 
-    /// As [`Self::within`], but does not check the address family.
+    /// Like [`Self::within`], but doesn't check the address family.
     fn masked(field: AddressField, network: IpNetwork, op: Op) -> Self {
         Self(vec![
             field.load(IpFamily::of(network.ip())),
@@ -440,7 +441,7 @@ fn load_constant(register: Register, value: Vec<u8>) -> Step {
     .into()
 }
 
-/// Loads a property of the packet that is not in its headers.
+/// Loads packet metadata.
 fn load_meta(key: MetaKey) -> Step {
     load_meta_into(key, Register::Reg1)
 }
@@ -472,7 +473,7 @@ fn load_destination_port() -> Step {
     load_payload(TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, PORT_LENGTH)
 }
 
-/// Looks up a route as `flags` say, and loads its property `result`.
+/// Does a route lookup according to `flags`, and loads the route property that `result` selects.
 fn look_up_route(result: u32, flags: u32) -> Step {
     const NFTA_FIB_DREG: u16 = 1;
     const NFTA_FIB_RESULT: u16 = 2;
@@ -529,8 +530,8 @@ fn compare_with(value: Vec<u8>, op: Op) -> Step {
     .into()
 }
 
-/// Writes the value that a map has for the loaded key to a register. The rule ends if the map lacks
-/// the key.
+/// Looks up the loaded key in a map and writes the value to a register. The rule ends if the key is
+/// missing.
 fn look_up(map: &str, into: Register) -> Step {
     Expressions::Lookup(vec![
         Lookup::Set(map.to_owned()),
@@ -555,13 +556,13 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Encodes an attribute whose value is a string with a final zero byte.
+/// Encodes a NUL-terminated string attribute.
 fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
     attribute(kind, &[text.as_bytes(), &[0]].concat())
 }
 
-/// Encodes an expression that the packet crate does not support. `fields` are its attributes by
-/// type and value, all of them numbers in network byte order.
+/// Encodes an expression that the packet crate does not support. `fields` are its attributes as
+/// (type, value) pairs; each value is encoded in network byte order.
 fn encode_step(name: &str, fields: &[(u16, u32)]) -> Step {
     let data = fields
         .iter()

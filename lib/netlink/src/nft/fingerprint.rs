@@ -1,12 +1,12 @@
-//! A digest of a table, computed from the transactions that wrote it or from a dump. Both are equal
-//! if the table is unchanged.
+//! A digest of a table, computed either from the transactions that wrote it or from a dump. The two
+//! are equal as long as nobody else has changed the table.
 //!
 //! Requests and dumps have the same message types, so one parser reads both. Elements are hashed in
 //! any order and can be subtracted again: a change costs time in proportion to its own size, and a
 //! set without values costs constant memory.
 //!
 //! A *dynamic* set is one to which rules add elements. These change with the traffic, so they are
-//! no part of a digest.
+//! not part of the digest.
 
 mod digest;
 
@@ -22,9 +22,8 @@ use super::message::{
 use crate::error::Result;
 use crate::socket::Socket;
 
-/// A digest of all in a table that decides about packets, and of its comments. Handles, counters
-/// and the elements of dynamic sets are left out. The default is the fingerprint of a missing
-/// table.
+/// A digest of everything in a table that affects packets, plus its comments. Handles, counters and
+/// the elements of dynamic sets are left out. The default value represents a missing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint {
     /// The digest of the table's own attributes; `None` if the table does not exist.
@@ -49,7 +48,7 @@ struct SetDigest {
     is_dynamic: bool,
     /// The sum of the digests of all keys.
     keys: u64,
-    /// The digests of values by those of their keys, because a deletion names only the key.
+    /// Value digests keyed by key digest, because a deletion only names the key.
     values: BTreeMap<u64, u64>,
 }
 
@@ -63,8 +62,8 @@ impl Fingerprint {
         self.sets.keys().map(|name| &**name)
     }
 
-    /// Whether the table has the sets, chains and rules of `part`. The table may have further sets
-    /// and chains, and any elements.
+    /// Whether the table contains the sets, chains and rules of `part`. Extra sets and chains are
+    /// allowed, and elements are ignored.
     pub fn has_definitions_of(&self, part: &Self) -> bool {
         let has_chain = |(name, chain)| self.chains.get(name) == Some(chain);
         let has_set = |name: &str, set: &SetDigest| {
@@ -77,8 +76,7 @@ impl Fingerprint {
             && part.sets.iter().all(|(name, set)| has_set(name, set))
     }
 
-    /// Whether the table has a chain with this name, but with another hook or policy than in
-    /// `wanted`.
+    /// Whether the table has a chain with this name whose hook or policy differs from `wanted`'s.
     pub(super) fn has_other_hook(&self, wanted: &Self, chain: &str) -> bool {
         match (self.chains.get(chain), wanted.chains.get(chain)) {
             (Some(own), Some(wanted)) => own.definition != wanted.definition,
@@ -108,8 +106,8 @@ impl Fingerprint {
                     chain.rules = digest::append_rule(chain.rules, attributes);
                 }
             }
-            // The transactions that a fingerprint follows delete rules only by flushing their
-            // chain.
+            // Transactions that are tracked by a fingerprint only delete rules by flushing the
+            // whole chain.
             DELETE_RULE => {
                 if let Some(chain) = self.chains.get_mut(name) {
                     chain.rules = 0;
@@ -135,8 +133,8 @@ impl Fingerprint {
 }
 
 impl SetDigest {
-    /// Adds the elements in a message of the type `NEW_ELEMENT`, or subtracts those in one of the
-    /// type `DELETE_ELEMENT`.
+    /// Adds the elements of a `NEW_ELEMENT` message, or subtracts the elements of a
+    /// `DELETE_ELEMENT` message.
     fn record(&mut self, kind: u16, attributes: &[u8]) {
         for digest::ElementDigest { key, value } in digest::elements(attributes) {
             if kind == NEW_ELEMENT {
@@ -162,9 +160,9 @@ pub(super) enum Scope {
 
 /// Computes the fingerprint of a table from the kernel's dumps.
 ///
-/// A transaction in any table marks a running dump as interrupted, so that on a busy host a long
-/// one would never succeed. Only the dump of chains is repeated, because its position counts the
-/// chains of all tables (`nf_tables_dump_chains`).
+/// A transaction on any table marks a running dump as interrupted, so on a busy host retrying a
+/// long dump would never succeed. We only retry the chain dump, because the kernel's cursor for it
+/// counts the chains of all tables (`nf_tables_dump_chains`).
 pub(super) fn read(socket: &mut Socket, table: Table, scope: Scope) -> Result<Fingerprint> {
     let Some(mut found) = read_table(socket, table)? else {
         return Ok(Fingerprint::default());

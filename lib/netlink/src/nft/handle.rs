@@ -1,4 +1,4 @@
-//! A netfilter socket, with the queries and transactions of nftables.
+//! A netfilter socket for nftables queries and transactions.
 
 use netlink_packet_core::{DefaultNla, Parseable};
 use netlink_packet_netfilter::nftables::{GenAttribute, GenMessage};
@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::netns::Netns;
 use crate::socket::Socket;
 
-/// Transactions that [`Handle::commit_with_retry`] tries before it returns the last error.
+/// How many times [`Handle::commit_with_retry`] tries before it returns the last error.
 const MAX_COMMIT_ATTEMPTS: usize = 20;
 
 /// A netfilter socket in one network namespace.
@@ -30,8 +30,8 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// The upper half of the port id of [`Self::of_plugin`]. The kernel assigns only process ids
-    /// and negative numbers.
+    /// The upper half of the port id that [`Self::of_plugin`] uses. The kernel itself only assigns
+    /// process ids and negative numbers.
     pub const PLUGIN_PORT_IDS: u32 = 0x4864_0000;
 
     /// Opens a handle in the network namespace of the calling thread.
@@ -46,9 +46,9 @@ impl Handle {
         })
     }
 
-    /// As [`Self::new`], with a port id by which the daemon tells the transactions of the plugins
-    /// from those of other programs. If the id is in use, the socket gets another one, and its
-    /// transactions cause a needless check.
+    /// Like [`Self::new`], but with a port id that lets the daemon distinguish the plugins'
+    /// transactions from other programs'. If the id is taken, the socket gets another one, and its
+    /// transactions trigger an unnecessary check.
     ///
     /// # Errors
     /// If the kernel does not support netfilter netlink.
@@ -74,11 +74,11 @@ impl Handle {
         &mut self.socket
     }
 
-    /// Executes all changes of `transaction` or none. Equals `nft -f FILE`.
+    /// Applies all changes in `transaction` atomically. Equals `nft -f FILE`.
     ///
     /// # Errors
     /// The kernel's error for the first change that failed; [`Error::RulesetChanged`] if the
-    /// ruleset has another generation than the transaction requires.
+    /// ruleset's generation is not the one that the transaction requires.
     pub fn commit(&mut self, transaction: &Transaction) -> Result<()> {
         transaction.commit(&mut self.socket)
     }
@@ -87,17 +87,18 @@ impl Handle {
     /// between, `fill` is called again with a new transaction, up to 20 times in all. Returns what
     /// the last call of `fill` returned.
     ///
-    /// `fill` reads the ruleset through the handle that it receives. To be sure that nothing
-    /// changes between this read and the commit, it passes the generation that it read first to
-    /// [`Transaction::require_generation`]. A transaction left empty is not sent.
+    /// `fill` reads the ruleset through the handle that it receives. To make sure that nothing
+    /// changes between that read and the commit, it should read the generation first and pass it to
+    /// [`Transaction::require_generation`]. An empty transaction is not sent.
     ///
-    /// Three errors of the commit count as such a change: [`Error::RulesetChanged`], `ENOENT` (an
+    /// Three commit errors count as a concurrent change: [`Error::RulesetChanged`], `ENOENT` (an
     /// object that the transaction refers to was deleted) and `EBUSY` (an object that it deletes is
     /// in use again). The commit is also repeated after `ENOBUFS`.
     ///
     /// # Errors
-    /// Any error of `fill` and any other error of the commit, without a retry. After 20 attempts
-    /// the error of the last commit: [`Error::is_busy`] or [`Error::is_not_found`] holds for it.
+    /// Errors from `fill` and all other commit errors are returned without a retry. After 20
+    /// attempts, returns the last commit error, for which [`Error::is_busy`] or
+    /// [`Error::is_not_found`] is true.
     pub fn commit_with_retry<T>(
         &mut self,
         table: Table,
@@ -118,7 +119,7 @@ impl Handle {
         }
     }
 
-    /// The generation of the ruleset, a number that each transaction of any program changes.
+    /// The ruleset's generation, a number that changes with every transaction by any program.
     ///
     /// # Errors
     /// If the kernel has no nftables (`CONFIG_NF_TABLES`).
@@ -133,8 +134,7 @@ impl Handle {
         Ok(found.flatten().unwrap_or(0))
     }
 
-    /// The port id of the socket, which the notifications about its transactions carry as
-    /// `nlmsg_pid`.
+    /// The socket's port id, which notifications about its transactions carry as `nlmsg_pid`.
     ///
     /// # Errors
     /// If the socket has no address.
@@ -147,13 +147,13 @@ impl Handle {
         Ok(fingerprint::read_table(&mut self.socket, table)?.is_some())
     }
 
-    /// Those of the `candidates` that exist, by a single request. Equals `nft list tables`.
+    /// Returns the `candidates` that exist, using a single request. Equals `nft list tables`.
     pub fn tables_among(&mut self, candidates: &[Table]) -> Result<Vec<Table>> {
         /// `struct nfgenmsg` with `NFPROTO_UNSPEC`. In a reply, its first byte is the family.
         const ALL_FAMILIES: [u8; 4] = [0; 4];
         let mut found = Vec::new();
-        // The list normally fits one datagram, which is consistent in itself. `dump` would repeat it
-        // after every transaction of another program, and finally fail.
+        // The list normally fits in one datagram, which is always self-consistent. `dump` would
+        // retry after every transaction by another program, and eventually fail.
         self.socket
             .scan(GET_TABLE, &ALL_FAMILIES, "tables", |_, payload| {
                 let name = table_name(payload);
@@ -167,7 +167,7 @@ impl Handle {
 
     /// Deletes a table, like `nft destroy table`. Returns whether it existed.
     pub fn delete_table(&mut self, table: Table) -> Result<bool> {
-        // A transaction would make other programs read the ruleset again.
+        // Avoid a needless transaction, which would make other programs reread the ruleset.
         if !self.has_table(table)? {
             return Ok(false);
         }
@@ -180,16 +180,16 @@ impl Handle {
         Ok(true)
     }
 
-    /// The fingerprint of a table as it is. Equals `nft list table`.
+    /// Reads a table's current fingerprint from the kernel. Equals `nft list table`.
     ///
-    /// The result is arbitrary if this table changes meanwhile, and for a moment after a set has
+    /// The result is unreliable if the table changes during the read, and briefly after a set has
     /// grown or shrunk a lot: the kernel skips or repeats elements while it resizes the hash table
     /// (`nft_rhash_walk`, net/netfilter/nft_set_hash.c).
     pub fn fingerprint(&mut self, table: Table) -> Result<Fingerprint> {
         fingerprint::read(&mut self.socket, table, Scope::All)
     }
 
-    /// As [`Self::fingerprint`], without the elements of the sets.
+    /// Like [`Self::fingerprint`], but without the set elements.
     pub fn definitions(&mut self, table: Table) -> Result<Fingerprint> {
         fingerprint::read(&mut self.socket, table, Scope::Definitions)
     }
@@ -221,13 +221,13 @@ impl Handle {
         element::get(&mut self.socket, table, set, key)
     }
 
-    /// The value of a map for this key, in the kernel's encoding; `None` as for [`Self::element`].
+    /// A map's value for this key, in the kernel's encoding; `None` if the element does not exist.
     pub fn value_bytes(&mut self, table: Table, map: &str, key: &Key) -> Result<Option<Vec<u8>>> {
         element::value_bytes(&mut self.socket, table, map, key)
     }
 
-    /// The comment of an element, and the bytes that `Transaction::add_element_with_note` has
-    /// stored with it; `None` unless the element exists and has both.
+    /// An element's comment, and the note that `Transaction::add_element_with_note` stored with it;
+    /// `None` unless the element exists and has both.
     pub fn comment_and_note(
         &mut self,
         table: Table,
@@ -260,8 +260,8 @@ fn parse_generation(payload: &[u8]) -> Result<Option<u32>> {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // Closing a netfilter socket can block for about 10 ms. This leaves the closing to the
-        // kernel.
+        // Closing a netfilter socket can block for about 10 ms, so let the kernel close it in the
+        // background.
         self.deferred_close = deferred_close::defer(&self.socket);
     }
 }

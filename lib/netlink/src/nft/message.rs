@@ -25,7 +25,7 @@ pub const GET_ELEMENT: u16 = SUBSYSTEM | 13;
 pub(super) const DELETE_ELEMENT: u16 = SUBSYSTEM | 14;
 pub(super) const NEW_GENERATION: u16 = SUBSYSTEM | 15;
 pub(super) const GET_GENERATION: u16 = SUBSYSTEM | 16;
-/// The message that requests stateful objects.
+/// The message type for querying stateful objects.
 pub const GET_OBJECT: u16 = SUBSYSTEM | 19;
 pub(super) const GET_FLOWTABLE: u16 = SUBSYSTEM | 23;
 const DESTROY_CHAIN: u16 = SUBSYSTEM | 27;
@@ -41,9 +41,9 @@ const COMMENT: u8 = 0;
 pub enum Family {
     /// IPv4 and IPv6.
     Inet,
-    /// IPv4, the family of the tables of `iptables`.
+    /// IPv4, as used by `iptables`.
     Ipv4,
-    /// IPv6, the family of the tables of `ip6tables`.
+    /// IPv6, as used by `ip6tables`.
     Ipv6,
     /// Frames that pass a bridge.
     Bridge,
@@ -56,7 +56,7 @@ pub struct Table {
 }
 
 impl Family {
-    /// The kernel's number of the family (`NFPROTO_…`).
+    /// The kernel's number for the family (`NFPROTO_…`).
     pub fn number(self) -> u8 {
         self.protocol().into()
     }
@@ -125,8 +125,8 @@ pub(super) fn table_name(payload: &[u8]) -> &str {
     find_name(body(payload), TABLE)
 }
 
-/// The name of the chain or set that a message of type `kind` is about, also by a rule or by
-/// elements; empty for other objects.
+/// The name of the chain or set that a message of type `kind` refers to. For a rule or elements,
+/// that is the containing chain or set. Empty for other objects.
 pub(super) fn chain_or_set_name(kind: u16, payload: &[u8]) -> &str {
     /// `NFTA_RULE_CHAIN`, `NFTA_SET_NAME`, `NFTA_SET_ELEM_LIST_SET`.
     const CHAIN_OR_SET: u16 = 2;
@@ -141,15 +141,14 @@ pub(super) fn chain_or_set_name(kind: u16, payload: &[u8]) -> &str {
     }
 }
 
-/// The value of a string attribute; empty if it is missing or not UTF-8, which none of our names
-/// is.
+/// The value of a string attribute; empty if it is missing or not UTF-8. Our own names are always
+/// UTF-8.
 pub(super) fn find_name(attributes: &[u8], kind: u16) -> &str {
     let text = std::str::from_utf8(find_attribute(attributes, kind));
     text.unwrap_or_default().trim_end_matches('\0')
 }
 
-/// Encodes a comment of at most 127 bytes as the `nft` program does: as an entry of user data, with
-/// a final zero byte.
+/// Encodes a comment of at most 127 bytes as `nft` does: as a NUL-terminated user data entry.
 pub(super) fn encode_comment(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len() + 1).unwrap_or(u8::MAX);
     let mut bytes = vec![COMMENT, length];
@@ -163,10 +162,9 @@ pub fn read_comment(user_data: &[u8]) -> Option<String> {
     Some(text.trim_end_matches('\0').to_owned())
 }
 
-/// The value of this type in user data: bytes that the kernel stores with a rule or an element
-/// without reading them. Each entry consists of a type, a length of one byte, and the value. Any
-/// program can write such data, so an entry that is cut short is no error, and ends the search with
-/// `None`.
+/// Finds the entry of type `wanted` in user data, the opaque bytes that the kernel stores with a
+/// rule or element. Each entry is a type, a one-byte length and the value. Any program can write
+/// user data, so a truncated entry is not an error: it just ends the search with `None`.
 pub(super) fn find_user_data(mut user_data: &[u8], wanted: u8) -> Option<&[u8]> {
     while let [kind, length, rest @ ..] = user_data {
         let (value, behind) = rest.split_at_checked(usize::from(*length))?;

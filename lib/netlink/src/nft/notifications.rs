@@ -19,14 +19,14 @@ pub struct Notifications(Socket);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notification<'a> {
-    /// An object of a table.
+    /// An object in a table changed.
     Changed {
         /// The address family of the table (`NFPROTO_…`).
         family: u8,
         table: &'a str,
         part: TablePart<'a>,
     },
-    /// The queue was full, so that anything may have changed.
+    /// The queue overflowed, so anything may have changed.
     Overrun,
 }
 
@@ -53,8 +53,8 @@ impl Notifications {
         Ok(Self(socket))
     }
 
-    /// Calls `each` with pending notifications, without blocking. If there are more than one call
-    /// handles, the socket stays readable.
+    /// Calls `each` for the pending notifications, without blocking. One call handles a limited
+    /// number; if more are pending, the socket stays readable.
     pub fn drain(&mut self, mut each: impl FnMut(Notification)) -> Result<()> {
         self.0.drain(&mut |received| match received {
             Received::Message(message) => {
@@ -87,7 +87,8 @@ impl<'a> Notification<'a> {
     }
 }
 
-/// Parses a message of type `kind`; `None` for the new generation that ends each transaction.
+/// Parses a message of type `kind`; `None` for the new-generation message that ends each
+/// transaction.
 pub(crate) fn parse(kind: u16, payload: &[u8]) -> Option<Notification<'_>> {
     if kind == NEW_GENERATION {
         return None;

@@ -26,7 +26,7 @@ pub struct RuleInfo {
     pub comment: Option<String>,
 }
 
-/// The properties by which a rule is recognised and deleted.
+/// The properties that we use to recognise and delete a rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleHandle {
     /// Handle, unique within the table.
@@ -37,14 +37,13 @@ pub struct RuleHandle {
     pub jump: Option<String>,
     /// Whether the verdict is `accept`.
     pub accepts: bool,
-    /// The constants that the rule compares packets with or writes to them, such as an address in
-    /// network byte order. A verdict adds an empty one.
+    /// The constants that the rule compares against or writes to packets, such as an address in
+    /// network byte order. A verdict adds an empty entry.
     pub values: Vec<Vec<u8>>,
-    /// The number of packets that its `counter` has counted; 0 if it has none.
+    /// The packet count of the rule's `counter`; 0 if it has none.
     pub packets: u64,
-    /// Whether the rule has `-m conntrack --ctstate
-    /// RELATED,ESTABLISHED,DNAT`, by which the plugin `firewall` recognises the rules of an older
-    /// release.
+    /// Whether the rule has `-m conntrack --ctstate RELATED,ESTABLISHED,DNAT`, which is how the
+    /// `firewall` plugin recognises rules from an older release.
     pub matches_replies_and_dnat: bool,
 }
 
@@ -121,7 +120,7 @@ impl RuleHandle {
         }
     }
 
-    /// Records the match `comment` or `conntrack` of `iptables`, and ignores others.
+    /// Records an iptables `comment` or `conntrack` match, and ignores any other.
     fn record_match(&mut self, fields: &[u8]) {
         const NFTA_MATCH_NAME: u16 = 1;
         const NFTA_MATCH_INFO: u16 = 3;
@@ -138,7 +137,7 @@ impl RuleHandle {
     }
 }
 
-/// A value of eight bytes as a number in network byte order; 0 for any other length.
+/// Reads a big-endian `u64`; 0 if the value isn't eight bytes long.
 fn long_number(value: &[u8]) -> u64 {
     as_array(value).map_or(0, u64::from_be_bytes)
 }

@@ -18,7 +18,7 @@ const VERDICT: u32 = 0xffff_ff00;
 /// `IFNAMSIZ`: the length of an interface name in a key.
 const INTERFACE_LENGTH: usize = 16;
 
-/// The type of a set's keys. The numbers are those of the `nft` program (`datatype.h`).
+/// The type of a set's keys. The type numbers come from `nft` (`datatype.h`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Type {
     /// `ipv4_addr`.
@@ -81,7 +81,7 @@ pub enum Type {
     /// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1`, only for maps to an
     /// address and a port.
     Ipv4ServiceSlot,
-    /// As [`Self::Ipv4ServiceSlot`], with `ip6 daddr`.
+    /// Like [`Self::Ipv4ServiceSlot`], but with `ip6 daddr`.
     Ipv6ServiceSlot,
     /// `ipv4_addr . inet_proto . inet_service . ipv4_addr`.
     Ipv4ServiceClient,
@@ -101,7 +101,7 @@ pub enum Type {
     Ipv6Flow,
 }
 
-/// What all kinds of new sets and maps have.
+/// The properties common to all new sets and maps.
 #[derive(Debug)]
 pub(super) struct Set<'a> {
     pub name: &'a str,
@@ -115,8 +115,8 @@ pub struct DynamicSet<'a> {
     pub key: Type,
     /// Maximum number of elements.
     pub size: u32,
-    /// Time after which elements are removed; `None` for those that count connections, which end
-    /// with the last connection.
+    /// How long elements live. `None` for elements that count connections, which disappear with the
+    /// last connection.
     pub timeout: Option<Duration>,
 }
 
@@ -207,8 +207,7 @@ impl Type {
         }
     }
 
-    /// User data from which the `nft` program takes the byte order of the keys, and for some types
-    /// a `typeof`.
+    /// The user data that tells `nft` the keys' byte order and, for some types, their `typeof`.
     fn user_data(self) -> Vec<u8> {
         /// `NFTNL_UDATA_SET_KEYBYTEORDER` in libnftnl, the length of its value, and the values.
         const BYTE_ORDER: u8 = 0;
@@ -357,7 +356,7 @@ impl Key {
         ip(&self.0)
     }
 
-    /// The key of two equal addresses, which matches the packets from an address to itself.
+    /// A key with the same address twice, which matches packets from an address to itself.
     pub fn pair(address: IpAddr) -> Self {
         Self(Self::from(address).0.repeat(2))
     }
@@ -375,14 +374,14 @@ impl Key {
         key
     }
 
-    /// Appends a number to the key, as a part of the type `mark`, which is in host byte order.
+    /// Appends a number to the key. The part has the type `mark`, so it is in host byte order.
     #[must_use]
     pub fn numbered(mut self, number: u32) -> Self {
         self.0.extend(number.to_ne_bytes());
         self
     }
 
-    /// Reverts [`Key::numbered`].
+    /// The inverse of [`Key::numbered`].
     pub fn split_number(&self) -> Option<(Self, u32)> {
         let (key, number) = self.0.split_last_chunk()?;
         Some((Self(key.to_vec()), u32::from_ne_bytes(*number)))
@@ -394,7 +393,7 @@ impl Key {
         self
     }
 
-    /// Reverts [`Key::with_address`]; `None` if the key is too short.
+    /// The inverse of [`Key::with_address`]; `None` if the key is too short.
     pub fn split_address(&self, family: IpFamily) -> Option<(Self, IpAddr)> {
         let address_length = usize::from(family.bits() / 8);
         let (key, address) = self.0.split_at(self.0.len().checked_sub(address_length)?);
@@ -420,15 +419,15 @@ impl Key {
         key
     }
 
-    /// Reverts [`Key::with_interface`]; `None` if the key does not end with a name.
+    /// The inverse of [`Key::with_interface`]; `None` if the key does not end with a name.
     pub fn split_interface(&self) -> Option<(Self, String)> {
         let (key, name) = self.0.split_last_chunk::<INTERFACE_LENGTH>()?;
         let name = Self(name.to_vec()).as_interface()?;
         Some((Self(key.to_vec()), name))
     }
 
-    /// Reverts [`Key::service`] or [`Key::service_at`]: the address if the key has one, the
-    /// protocol and the port. `None` for a key of another length.
+    /// The inverse of [`Key::service`] or [`Key::service_at`]: returns the address if the key has
+    /// one, the protocol and the port. `None` if the key has the wrong length.
     pub fn as_service(&self) -> Option<(Option<IpAddr>, u8, u16)> {
         let (address, &[protocol, _, _, _, high, low, _, _]) = self.0.split_last_chunk()?;
         let address = if address.is_empty() {
@@ -439,8 +438,8 @@ impl Key {
         Some((address, protocol, u16::from_be_bytes([high, low])))
     }
 
-    /// The key as an interface name; `None` if it has another length or is not UTF-8, which none of
-    /// our names is.
+    /// The key as an interface name; `None` if it has the wrong length or is not UTF-8. Our own
+    /// names are always UTF-8.
     pub fn as_interface(&self) -> Option<String> {
         let bytes = as_array::<INTERFACE_LENGTH>(&self.0)?;
         let name = std::str::from_utf8(&bytes).ok()?;

@@ -1,9 +1,8 @@
 //! The user data from which the `nft` program prints a set's declaration with `typeof`.
 //!
-//! The types of `nft` have no name for the result of `numgen` or for raw bytes, so only such a
-//! declaration lets it load its own listing again. The user data is a tree of fields, each with a
-//! type, a length and a value. The numbers are those of nftables (`expression.h`, `proto.h`) and of
-//! libnftnl (`udata.h`).
+//! `nft` has no named type for the result of `numgen` or for raw bytes, so it can only reload its
+//! own listing if the set is declared this way. The user data is a tree of type-length-value
+//! fields. The constants come from nftables (`expression.h`, `proto.h`) and libnftnl (`udata.h`).
 //!
 //! Three kinds of key need such a declaration: the *target* address of a neighbour advertisement; a
 //! *slot*, the random number that selects an endpoint of a Service; and an *excerpt*, 16 raw bytes
@@ -120,7 +119,7 @@ fn concatenation(parts: &[&[u8]]) -> Vec<u8> {
     expression(EXPR_CONCAT, &fields)
 }
 
-/// An expression: the field 0 with its kind (`EXPR_…`), and the field 1 with its own fields.
+/// Encodes an expression: field 0 holds its kind (`EXPR_…`), and field 1 its own fields.
 fn expression(kind: u32, fields: &[u8]) -> Vec<u8> {
     [field(0, &kind.to_ne_bytes()), field(1, fields)].concat()
 }
@@ -133,7 +132,7 @@ fn numbers(values: &[u32]) -> Vec<u8> {
         .collect()
 }
 
-/// Encodes one field. No value in this file is too long for its length of one byte.
+/// Encodes one field. Every value in this file fits the one-byte length.
 fn field(kind: u8, value: &[u8]) -> Vec<u8> {
     let length = u8::try_from(value.len()).unwrap_or_default();
     [&[kind, length], value].concat()

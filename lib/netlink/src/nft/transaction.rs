@@ -1,8 +1,8 @@
 //! Transactions: the kernel executes all of their messages or none.
 //!
-//! Each method of [`Transaction`] encodes its change at once and appends it to a list of messages.
-//! The commit frames that list as a batch, sends it in one system call, and traces an error back to
-//! the message that has caused it.
+//! Each [`Transaction`] method encodes its change immediately and appends it to a list of messages.
+//! The commit frames that list as a batch, sends it in one system call, and traces any error back
+//! to the message that caused it.
 //!
 //! Nothing reaches the kernel before `Handle::commit`.
 
@@ -51,7 +51,7 @@ const MAX_ELEMENTS_PER_MESSAGE: usize = 200;
 #[derive(Debug)]
 pub struct Transaction {
     table: Table,
-    /// The generation that the ruleset must have at the commit.
+    /// The generation that the ruleset must still have at commit time.
     generation: Option<u32>,
     messages: Vec<BatchMessage>,
     /// The id of the last added set. The kernel requires one for each new set.
@@ -73,7 +73,7 @@ struct BatchMessage {
     kind: u16,
     flags: u16,
     payload: Vec<u8>,
-    /// With `object`, the text of an error: "cannot VERB OBJECT".
+    /// Combined with `object` to form the error message "cannot VERB OBJECT".
     verb: &'static str,
     object: String,
     /// Modules that the request needs besides `nf_tables`.
@@ -90,7 +90,8 @@ impl Transaction {
         }
     }
 
-    /// Makes the commit fail with [`Error::RulesetChanged`] if the ruleset has another generation.
+    /// Makes the commit fail with [`Error::RulesetChanged`] unless the ruleset is still at this
+    /// generation.
     pub fn require_generation(&mut self, generation: u32) {
         self.generation = Some(generation);
     }
@@ -137,8 +138,8 @@ impl Transaction {
         self.add_chain_with_comment(chain, None);
     }
 
-    /// As [`Self::add_chain`]. `iptables` neither shows nor saves the comment, and kernels before
-    /// Linux 5.10 ignore it.
+    /// Like [`Self::add_chain`], but with a comment. `iptables` neither shows nor saves the
+    /// comment, and kernels before Linux 5.10 ignore it.
     pub fn add_chain_with_comment(&mut self, chain: &Chain, comment: Option<&str>) {
         let mut attributes = chain.attributes(self.table);
         attributes.extend(comment.map(encode_comment).map(ChainAttribute::UserData));
@@ -235,7 +236,7 @@ impl Transaction {
         self.push_set(NEW_SET, &attributes, "create", name);
     }
 
-    /// Adds a set for rules that add elements, if it does not exist. Equals `nft add set` with
+    /// Adds a set that rules can add elements to, if it does not exist. Equals `nft add set` with
     /// `flags dynamic`.
     pub fn add_dynamic_set(&mut self, set: &DynamicSet) {
         let id = self.next_set_id();
@@ -265,7 +266,7 @@ impl Transaction {
         self.push_set(NEW_SET, &attributes, "create", map.name);
     }
 
-    /// Adds a map for rules that add elements, if it does not exist. Equals `nft add map` with
+    /// Adds a map that rules can add elements to, if it does not exist. Equals `nft add map` with
     /// `flags dynamic,timeout`.
     pub fn add_dynamic_map(&mut self, dynamic: &DynamicMap) {
         let id = self.next_set_id();
@@ -304,19 +305,19 @@ impl Transaction {
         self.push_elements(set, &encoded, DELETE_ELEMENT, "delete");
     }
 
-    /// Appends the changes that bring a table with the fingerprint `existing` to `definitions`, a
-    /// transaction that would create sets, chains and rules in a missing table. The chains then
-    /// have only the new rules, and the sets keep their elements.
+    /// Appends the changes that bring an existing table in line with `definitions`, a transaction
+    /// that would create its sets, chains and rules from scratch. `existing` is the table's current
+    /// fingerprint. Afterwards the chains hold only the new rules, while the sets keep their
+    /// elements.
     pub fn redefine(&mut self, definitions: &Self, existing: &Fingerprint) {
         let wanted = definitions.fingerprint();
         for message in &definitions.messages {
             let name = chain_or_set_name(message.kind, &message.payload);
-            // The kernel can refuse to add a set again that `nft` has declared in another way.
+            // The kernel may refuse to re-add a set that `nft` declared differently.
             if message.kind == NEW_SET && existing.set_names().any(|set| set == name) {
                 continue;
             }
-            // The kernel cannot change the hook of an existing chain, so such a chain is created
-            // anew.
+            // The kernel can't change an existing chain's hook, so recreate the chain.
             if message.kind == NEW_CHAIN && existing.has_other_hook(&wanted, name) {
                 self.delete_chain(name);
             }
@@ -340,11 +341,12 @@ impl Transaction {
         self.messages.is_empty()
     }
 
-    /// The changes of elements with the names of their sets, in order, for a model of the kernel.
+    /// Lists the element changes in order, each with its set's name, for use in a model of the
+    /// kernel.
     pub fn set_changes(&self) -> impl Iterator<Item = (&str, SetChange)> {
         self.messages().filter_map(|(kind, payload)| {
             let keys = || {
-                // Parsing cannot fail: this transaction has encoded the message itself.
+                // Parsing cannot fail: we encoded the message ourselves.
                 let elements = element::parse(payload).unwrap_or_default();
                 elements.into_iter().map(|element| element.key).collect()
             };
@@ -422,19 +424,20 @@ impl Transaction {
         if self.is_empty() {
             return Ok(());
         }
-        // Memory ends long before the count reaches this limit.
+        // We would run out of memory long before reaching this limit.
         let count = u32::try_from(self.messages.len()).unwrap_or(u32::MAX);
         // Two further messages begin and end the batch.
         let first_sequence = socket.reserve_sequence_numbers(count + 2);
         socket.send(&self.encode(first_sequence))?;
-        // The kernel processes all messages, even after an error, and replies to the failed ones
-        // and to the last change. An error of the whole batch is the reply to its beginning.
+        // The kernel processes all messages, even after an error, and replies to each failed one
+        // and to the last change. An error for the batch as a whole comes as a reply to the begin
+        // message.
         let mut first_failure: Option<(u32, KernelRefusal)> = None;
         let mut done = false;
         while !done {
             socket.receive(|reply| {
                 let position = reply.sequence.wrapping_sub(first_sequence);
-                // The reply is left from an earlier request.
+                // A stale reply to an earlier request.
                 if position > count {
                     return Ok(());
                 }
@@ -494,8 +497,8 @@ impl Transaction {
         bytes
     }
 
-    /// The error for the rejected change at this position of the batch, from 1. The position 0 is
-    /// the whole batch.
+    /// Builds the error for the rejected change at this 1-based position in the batch. Position 0
+    /// means the batch as a whole.
     fn error_at(&self, position: u32, mut refusal: KernelRefusal) -> Error {
         let index = (position as usize).checked_sub(1);
         let Some(message) = index.and_then(|index| self.messages.get(index)) else {
@@ -519,8 +522,8 @@ impl Fingerprint {
 }
 
 impl BatchMessage {
-    /// The remedy if the kernel may lack a module: it then returns `ENOENT`, as for a chain that
-    /// does not exist (net/netfilter/nf_tables_api.c, `nft_expr_type_get`).
+    /// Suggests `modprobe` if the error may be due to a missing module. The kernel reports that as
+    /// `ENOENT`, just like a missing chain (net/netfilter/nf_tables_api.c, `nft_expr_type_get`).
     fn missing_modules(&self, errno: Errno) -> Option<String> {
         let modules = self.modules.join(" ");
         (errno == Errno::ENOENT && !modules.is_empty())

@@ -25,7 +25,7 @@ pub(super) const ABOUT: &str = "a route";
 pub(super) const HEADER_LENGTH: usize = 12;
 /// Length of `struct rtnexthop`.
 const HOP_HEADER_LENGTH: usize = 8;
-/// Length of the address family that `struct rtvia` has before its address.
+/// Length of the address family field that precedes the address in `struct rtvia`.
 const VIA_HEADER_LENGTH: usize = 2;
 
 // include/uapi/linux/rtnetlink.h
@@ -79,8 +79,8 @@ fn is_selected(route: &Route, filter: &RouteFilter) -> bool {
     has_table && has_link && has_protocol
 }
 
-/// The route of a packet to `destination`, through the link `dev` if it is set; `None` if it is
-/// unreachable.
+/// Looks up the route to `destination`, restricted to the link `dev` if given; `None` if the
+/// destination is unreachable.
 pub(crate) fn lookup(
     socket: &mut Socket,
     destination: IpAddr,
@@ -101,8 +101,8 @@ pub(crate) fn lookup(
     }
 }
 
-/// Whether a lookup has failed because there is no route, or one of the type `unreachable`,
-/// `prohibit` or `blackhole`.
+/// Whether a lookup failed because there is no route, or because it hit an `unreachable`,
+/// `prohibit` or `blackhole` route.
 fn is_unreachable(errno: Errno) -> bool {
     matches!(
         errno,
@@ -145,8 +145,8 @@ fn parse_resolved(payload: &[u8]) -> Result<Option<ResolvedRoute>> {
     }))
 }
 
-/// The address in an attribute `RTA_GATEWAY`, or in `RTA_VIA`, which an IPv4 route through an IPv6
-/// router has instead.
+/// Reads the gateway from `RTA_GATEWAY`, or from `RTA_VIA`, which is used instead when an IPv4
+/// route has an IPv6 next hop.
 fn gateway(kind: u16, value: &[u8]) -> Option<IpAddr> {
     match kind {
         RTA_VIA => ip(skip(value, VIA_HEADER_LENGTH)),
@@ -197,12 +197,11 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Route>> {
     let Some(unspecified) = unspecified_address(family) else {
         return Ok(Vec::new());
     };
-    // A cloned route is an entry of the cache, such as a learned path MTU.
+    // A cloned route is a cache entry, such as a learned path MTU.
     if route_type != RTN_UNICAST || flags & RTM_F_CLONED != 0 {
         return Ok(Vec::new());
     }
-    // The kernel accepts no prefix that is longer than its address. A default route has no
-    // `RTA_DST`.
+    // The kernel never accepts a prefix longer than the address. A default route has no `RTA_DST`.
     let Ok(default_dst) = IpNetwork::new(unspecified, prefix_length) else {
         return Ok(Vec::new());
     };

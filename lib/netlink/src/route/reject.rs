@@ -34,8 +34,7 @@ pub struct RejectRoute {
     pub table: u32,
     /// Protocol number (`RTPROT_…`).
     pub protocol: u8,
-    /// Metric; of several routes to one destination, the kernel uses the one with the lowest
-    /// metric.
+    /// The metric. Among routes to the same destination, the lowest wins.
     pub priority: u32,
 }
 
@@ -92,8 +91,7 @@ impl RejectRoute {
                 RejectType::Unreachable => RouteType::Unreachable,
                 RejectType::Prohibit => RouteType::Prohibit,
             },
-            // The number is in the attribute RTA_TABLE, because the field of the header has eight
-            // bits only.
+            // The table number goes in RTA_TABLE, because the header field has only eight bits.
             table: RouteHeader::RT_TABLE_UNSPEC,
             ..RouteHeader::default()
         };
@@ -145,7 +143,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<RejectRoute>> {
         }
         Ok(())
     })?;
-    // The kernel accepts no prefix that is longer than its address.
+    // The kernel never accepts a prefix longer than the address.
     let Ok(dst) = IpNetwork::new(address, prefix_length) else {
         return Ok(None);
     };

@@ -23,20 +23,19 @@ pub const MAIN_TABLE: u32 = 254;
 pub struct Route {
     /// Destination; host bits are ignored.
     pub dst: IpNetwork,
-    /// Gateway. That of an IPv4 route can have an IPv6 address (RFC 8950).
+    /// The gateway. An IPv4 route can have an IPv6 gateway (RFC 8950).
     pub gw: Option<IpAddr>,
     /// Index of the outgoing link.
     pub dev: Option<u32>,
     /// Routing table; `None` for the main table.
     pub table: Option<u32>,
-    /// Scope (`RT_SCOPE_…`); `None` for `link` without a gateway and `universe` with one.
+    /// Scope (`RT_SCOPE_…`). `None` picks `link` if there is no gateway and `universe` if there is.
     pub scope: Option<u8>,
     /// Path MTU in bytes.
     pub mtu: Option<u32>,
     /// Maximum segment size to advertise, in bytes.
     pub advmss: Option<u32>,
-    /// Metric; of several routes to one destination, the kernel uses the one with the lowest
-    /// metric.
+    /// The metric. Among routes to the same destination, the lowest wins.
     pub priority: Option<u32>,
     /// Preferred source address.
     pub src: Option<IpAddr>,
@@ -99,7 +98,7 @@ impl Route {
         self.request(RTM_NEWROUTE, NLM_F_CREATE, "add")
     }
 
-    /// Adds the route after those with the same destination and metric, which keep precedence.
+    /// Adds the route after any others with the same destination and metric, which keep precedence.
     /// Equals `ip route append`.
     pub fn append(&self) -> Request {
         self.request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_APPEND, "append")
@@ -121,7 +120,7 @@ impl Route {
         self.request(RTM_DELROUTE, 0, "delete")
     }
 
-    /// The gateway, unless its address family differs from that of the destination.
+    /// The gateway, if it has the same address family as the destination.
     pub fn gateway_of_own_family(&self) -> Option<IpAddr> {
         self.gw.filter(|gw| gw.is_ipv4() == self.dst.is_ipv4())
     }
@@ -151,8 +150,7 @@ impl Route {
                 .scope
                 .map_or_else(|| self.default_scope(), RouteScope::from),
             kind: RouteType::Unicast,
-            // The table's number is in the attribute RTA_TABLE, because the field of the header has
-            // eight bits only.
+            // The table number goes in RTA_TABLE, because the header field has only eight bits.
             table: RouteHeader::RT_TABLE_UNSPEC,
             ..RouteHeader::default()
         };
@@ -166,8 +164,8 @@ impl Route {
             attributes.push(RouteAttribute::Destination(route_address(network)));
         }
         attributes.push(RouteAttribute::Table(self.table.unwrap_or(MAIN_TABLE)));
-        // The kernel returns gateway and link of a nexthop object in addition to its id, but
-        // accepts only one of them.
+        // The kernel reports a nexthop object's gateway and link along with its id, but a request
+        // may only contain one or the other.
         if self.nexthop_id.is_none() {
             attributes.extend(self.gateway_attribute());
             attributes.extend(self.dev.map(RouteAttribute::Oif));

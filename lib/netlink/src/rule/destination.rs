@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::request::Request;
 use crate::socket::Socket;
 
-/// A rule that selects a table for all packets to a network that have no mark.
+/// A rule that selects a table for all unmarked packets to a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DestinationRule {
     /// Destination addresses; `0.0.0.0/0` and `::/0` match all addresses of the family.
@@ -20,7 +20,7 @@ pub struct DestinationRule {
     pub priority: u32,
     /// Protocol number (`RTPROT_…`).
     pub protocol: u8,
-    /// Routes of the table with this prefix length, or a shorter one, are ignored.
+    /// Ignore the table's routes whose prefix is this long or shorter.
     pub suppressed_prefix: Option<u32>,
 }
 
@@ -48,15 +48,14 @@ impl DestinationRule {
         change.request(&message, object)
     }
 
-    /// `None` if the rule has a condition that not all packets without a mark to its destination
-    /// meet.
+    /// Returns `None` unless the rule matches every unmarked packet to its destination.
     fn from_listed(rule: ListedRule) -> Option<Self> {
         let needs_mark = rule.mark != 0;
         let is_restricted =
             rule.source_length > 0 || rule.input.is_some() || rule.has_other_condition;
-        // VPNs exempt their own packets by `not fwmark MARK`, which all packets without a mark meet.
-        // With a destination, such a rule would not select the packets to that destination alone,
-        // so it is left out.
+        // VPNs exempt their own packets with `not fwmark MARK`, which matches all unmarked packets.
+        // If such a rule also has a destination, the inversion means that it isn't limited to that
+        // destination, so we skip it.
         let applies = if rule.is_inverted {
             needs_mark && rule.destination_length == 0
         } else {
@@ -75,7 +74,7 @@ impl DestinationRule {
     }
 }
 
-/// The rules of both families, in the order of their evaluation.
+/// The rules of both families, in evaluation order.
 pub(crate) fn list(socket: &mut Socket) -> Result<Vec<DestinationRule>> {
     message::list(socket, DestinationRule::from_listed)
 }

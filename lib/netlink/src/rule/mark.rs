@@ -1,4 +1,4 @@
-//! Routing rules that select a table by some bits of the mark, for the packets of one interface.
+//! Routing rules that select a table by input interface and masked packet mark.
 
 use base::IpFamily;
 use netlink_packet_route::rule::RuleAttribute;
@@ -69,7 +69,7 @@ impl MarkRule {
     }
 }
 
-/// The rules of both families, in the order of their evaluation.
+/// The rules of both families, in evaluation order.
 pub(crate) fn list(socket: &mut Socket) -> Result<Vec<MarkRule>> {
     message::list(socket, MarkRule::from_listed)
 }

@@ -1,4 +1,4 @@
-//! The netlink messages of the routing rules that select a table, for all kinds of rules.
+//! Netlink encoding and parsing shared by all kinds of routing rules that select a table.
 
 use std::net::IpAddr;
 
@@ -45,7 +45,7 @@ pub(super) enum Change {
 }
 
 impl Change {
-    /// The request for the rule in `message`. Errors call the rule `object`.
+    /// Builds the request for the rule in `message`. `object` names the rule in errors.
     pub fn request(self, message: &RuleMessage, object: String) -> Request {
         let (kind, flags, verb) = match self {
             Self::Create => (RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, "create"),
@@ -65,8 +65,7 @@ pub(super) fn to_table(
     let mut message = RuleMessage::default();
     message.header.family = family.choose(AddressFamily::Inet, AddressFamily::Inet6);
     message.header.action = RuleAction::ToTable;
-    // The table's number is in the attribute FRA_TABLE, because the field of the header has eight
-    // bits only.
+    // The table number goes in FRA_TABLE, because the header field has only eight bits.
     message.attributes.push(RuleAttribute::Table(table));
     if let Some(priority) = priority {
         message.attributes.push(RuleAttribute::Priority(priority));
@@ -90,7 +89,7 @@ pub(crate) struct ListedRule {
     pub input: Option<String>,
     pub mark: u32,
     pub mask: u32,
-    /// Whether the rule has a condition without a field here, such as a port.
+    /// Whether the rule has a condition that this struct doesn't represent, such as a port.
     pub has_other_condition: bool,
     /// Whether the rule applies to the packets that fail one of its conditions.
     pub is_inverted: bool,
@@ -100,7 +99,7 @@ pub(crate) struct ListedRule {
     pub suppressed_prefix: Option<u32>,
 }
 
-/// The rules of both families that `convert` accepts, in the order of their evaluation.
+/// The rules of both families that `convert` accepts, in evaluation order.
 pub(super) fn list<T>(socket: &mut Socket, convert: fn(ListedRule) -> Option<T>) -> Result<Vec<T>> {
     let query = emit(&RuleMessage::default());
     socket.dump(RTM_GETRULE, &query, "rules", |_, payload| {

@@ -78,8 +78,8 @@ pub(crate) fn split_message(bytes: &[u8]) -> Result<(Incoming<'_>, &[u8])> {
     Ok((message, skip(bytes, length.next_multiple_of(4))))
 }
 
-/// The error in an error message or at the end of a dump; `None` for an acknowledgement and for
-/// other messages.
+/// Extracts the error from an error message or the end of a dump; `None` for acknowledgements and
+/// all other messages.
 pub(crate) fn refusal(message: &Incoming) -> Option<KernelRefusal> {
     if !matches!(message.kind, NLMSG_ERROR | NLMSG_DONE) {
         return None;

@@ -1,5 +1,5 @@
-//! Who may use a TAP device without `CAP_NET_ADMIN`. No crate sets this correctly: `tun-rs` passes
-//! a pointer instead of the id.
+//! Sets who may use a TAP device without `CAP_NET_ADMIN`. No crate does this correctly: `tun-rs`
+//! passes a pointer instead of the id.
 
 #![allow(unsafe_code, reason = "the kernel sets the owner by ioctl only")]
 

@@ -1,4 +1,4 @@
-//! Expressions that decide which pods may connect: lookups of addresses and ports, and rejections.
+//! Expressions for access control between pods: address and port lookups, and rejects.
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -61,14 +61,14 @@ impl Expr {
         self.then(Self(vec![lookup.into()]))
     }
 
-    /// Appends a number to the key of the lookup with which `self` ends. `key` is the type of the
-    /// set's keys, including that number.
+    /// Appends a number to the key of the lookup that ends `self`. `key` is the set's key type,
+    /// including that number.
     #[must_use]
     pub fn numbered(mut self, key: Type, number: u32) -> Self {
         const NFTA_IMMEDIATE_DREG: u16 = 1;
         const NFTA_IMMEDIATE_DATA: u16 = 2;
-        // The key fills registers of four bytes from the first one on, and the number is in the
-        // last of them.
+        // The key fills 4-byte registers starting with the first, and the number goes in the last
+        // one.
         let last_register = NFT_REG32_00 + key.length() / 4 - 1;
         let value = attribute(NFTA_DATA_VALUE, &number.to_ne_bytes());
         let fields = [
@@ -84,7 +84,8 @@ impl Expr {
 
     /// `ip saddr . ip daddr @SET`, or the same for IPv6.
     pub fn addresses_in_set(family: IpFamily, set: &str) -> Self {
-        // One load could read both fields, but `nft` cannot load its own listing of such a rule.
+        // A single load could read both fields, but `nft` would then be unable to reload its own
+        // listing of the rule.
         let register_behind_source = family.choose(Register::Reg32_01, Register::Reg2);
         let destination_offset = AddressField::Destination.offset(family);
         Self::of_family(family).then(Self(vec![
@@ -110,8 +111,8 @@ impl Expr {
             .then(Self(vec![is_in_set(set)]))
     }
 
-    /// `meta l4proto PROTOCOL th dport FIRST-LAST`. The ports are not compared if the range
-    /// contains all of them, so that later fragments match, which have no ports.
+    /// `meta l4proto PROTOCOL th dport FIRST-LAST`. The full port range skips the port comparison,
+    /// so that non-first fragments, which have no ports, also match.
     pub fn destination_ports(protocol: u8, first: u16, last: u16) -> Self {
         let mut steps = vec![load_meta(MetaKey::L4Proto), compare(vec![protocol])];
         let has_all_ports = first == 0 && last == u16::MAX;
@@ -181,7 +182,7 @@ impl Expr {
         Self::reject(NFT_REJECT_ICMPX_UNREACH, PORT_UNREACHABLE)
     }
 
-    /// The statement `reject` with a kind of reply (`NFT_REJECT_…`) and, for ICMP, its code.
+    /// The `reject` statement, with a reply kind (`NFT_REJECT_…`) and, for ICMP, its code.
     fn reject(kind: u32, code: u8) -> Self {
         const NFTA_REJECT_TYPE: u16 = 1;
         const NFTA_REJECT_ICMP_CODE: u16 = 2;

@@ -1,4 +1,4 @@
-//! Lookups with keys that consist of several parts, as load balancing needs them.
+//! Lookups with concatenated keys, as needed for load balancing.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -35,15 +35,14 @@ pub enum KeyPart {
     Port,
     /// `th sport`.
     SourcePort,
-    /// `@nh,96,128`, or `@nh,256,128` for IPv6: the last eight bytes of the addresses and the eight
-    /// bytes behind them, by which the reader of a logged packet finds that packet's element in a
-    /// map.
+    /// `@nh,96,128`, or `@nh,256,128` for IPv6: the last eight bytes of the addresses plus the next
+    /// eight bytes. Whoever reads a logged packet uses them to find that packet's element in a map.
     Excerpt,
     /// `ct original ip saddr`.
     OriginalSource,
     /// `ct original ip daddr`.
     OriginalDestination,
-    /// `ct original proto-dst`. `nft` can load this part only after a match of one protocol.
+    /// `ct original proto-dst`. `nft` only accepts this after a match on a single protocol.
     OriginalPort,
     /// `ct reply ip saddr`.
     ReplySource,
@@ -52,12 +51,12 @@ pub enum KeyPart {
     /// `numgen random mod N`, for the maps with the type `Ipv4ServiceSlot` or `Ipv6ServiceSlot`.
     Random(u32),
     /// The constant N, as `meta mark & 0 | N`, because `nft` cannot list an immediate value in a
-    /// concatenation. `nft` can load such a key only for sets.
+    /// concatenation. When it reloads a listing, `nft` only accepts such a key for sets.
     Number(u32),
 }
 
 impl KeyPart {
-    /// The position of [`Self::Excerpt`] in the network header, in bytes: eight before the end of
+    /// The byte offset of [`Self::Excerpt`] in the network header: eight bytes before the end of
     /// the addresses.
     pub(crate) fn excerpt_offset(family: IpFamily) -> u8 {
         family.choose(12, 32)
@@ -91,7 +90,7 @@ pub struct Concatenation {
     parts: Vec<KeyPart>,
 }
 
-/// A position in a key or value: the index of a register of four bytes, from 0.
+/// A position in a key or value: the zero-based index of a 4-byte register.
 #[derive(Clone, Copy)]
 struct Position(u32);
 
@@ -134,9 +133,9 @@ impl Concatenation {
     /// `update @MAP { KEY timeout TIMEOUT : ct reply ip saddr . ct reply proto-src }`. An existing
     /// element keeps its value.
     ///
-    /// The source of the reply direction is the destination after NAT. The value is not read from
-    /// the packet: with `th dport` as the value, `nft` would omit the match of the protocol from
-    /// its listing, but it needs that match to load the listing again.
+    /// The reply direction's source is the destination after NAT. We avoid reading the value from
+    /// the packet: with `th dport` as the value, `nft` would drop the protocol match from its
+    /// listing, and then be unable to load that listing again.
     pub fn record_destination(&self, map: &str, timeout: Duration) -> Expr {
         self.record(
             map,
@@ -169,15 +168,15 @@ impl Concatenation {
         rule.then(Expr(vec![Step::new("dynset", fields.concat())]))
     }
 
-    /// The expressions that check the address family, and load the key from the first register on.
+    /// Checks the address family, then loads the key starting at the first register.
     fn load_key(&self) -> Expr {
         let mut rule = Expr::of_family(self.family);
         self.push_loads(&self.parts, Position(0), &mut rule.0);
         rule
     }
 
-    /// Appends the steps that load `parts` into consecutive registers from `at` on. Returns the
-    /// position behind them.
+    /// Appends the steps that load `parts` into consecutive registers, starting at `at`. Returns
+    /// the next free position.
     fn push_loads(&self, parts: &[KeyPart], mut at: Position, steps: &mut Vec<Step>) -> Position {
         for part in parts {
             steps.push(self.load_part(*part, at));
@@ -235,8 +234,8 @@ impl Concatenation {
 }
 
 impl Position {
-    /// The number of the register at this position, as the kernel reports it: each fourth register
-    /// has the number of the register of 16 bytes that begins with it (`nft_dump_register`).
+    /// The register number for this position, as the kernel reports it: every fourth register goes
+    /// by the number of the 16-byte register that starts there (`nft_dump_register`).
     fn register(self) -> u32 {
         if self.0.is_multiple_of(4) {
             NFT_REG_1 + self.0 / 4

@@ -1,5 +1,5 @@
-//! Expressions that tell a node's own datagrams from those that it forwards or translates, and that
-//! choose the source port of masqueraded ones.
+//! Expressions that distinguish a node's own datagrams from forwarded or translated ones, and that
+//! choose the source port when masquerading.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -24,10 +24,10 @@ impl Expr {
         Self(vec![load_meta(MetaKey::L4Proto), compare(vec![UDP])])
     }
 
-    /// `udp dport PORT vxlan vni & ~IGNORED == VNI &
-    /// ~IGNORED`: matches the VNIs that differ from `vni` in the bits of `ignored` only.
+    /// `udp dport PORT vxlan vni & ~IGNORED == VNI & ~IGNORED`: matches `vni`, disregarding the
+    /// bits in `ignored`.
     pub fn vxlan_ignoring(port: u16, vni: u32, ignored: u32) -> Self {
-        // Four bytes are compared: the three of the VNI, and a reserved one that the mask clears.
+        // Compare four bytes: the VNI's three, plus a reserved byte that the mask clears.
         let with_reserved_byte = |vni: u32| (vni << 8).to_be_bytes().to_vec();
         Self::udp_destination_port(port).then(Self(vec![
             load_payload(TRANSPORT_HEADER, VNI_OFFSET, 4),
@@ -61,8 +61,8 @@ impl Expr {
         ])
     }
 
-    /// `ip daddr & HOST_MASK == ADDRESS & HOST_MASK`, or the same for IPv6: matches the address at
-    /// the position of `address` in every network with its prefix length.
+    /// `ip daddr & HOST_MASK == ADDRESS & HOST_MASK`, or the same for IPv6: matches any address
+    /// with the same host part as `address`, whatever its network.
     pub fn destination_host_part(address: IpNetwork) -> Self {
         let host_mask: Vec<u8> = octets(address.mask()).iter().map(|byte| !byte).collect();
         let parts = octets(address.ip()).into_iter().zip(&host_mask);

@@ -1,12 +1,12 @@
-//! Expressions that mark DNS queries by UDP, and translate the marked ones.
+//! Expressions that mark UDP DNS queries and translate the marked ones.
 //!
-//! The mark is the reserved bit Z of the header (RFC 1035, section 4.1.1). Unlike the mark of a
-//! packet, it passes through a forwarder.
+//! The mark is the reserved Z bit in the DNS header (RFC 1035, section 4.1.1). Unlike a packet
+//! mark, it survives a DNS forwarder.
 //!
-//! Docker's resolver forwards a container's queries without telling who has asked. With a second
-//! mark, the daemon answers SERVFAIL, and rules in the container *repeat* the query: they turn that
-//! response into a query from the container's own address, and its answer into a response of
-//! Docker's resolver.
+//! Docker's resolver forwards a container's queries without revealing which container asked. If a
+//! query has a second mark, the daemon answers SERVFAIL and rules in the container *repeat* the
+//! query: they turn that response into a query from the container's own address, and then make the
+//! answer look as if it came from Docker's resolver.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
@@ -22,7 +22,7 @@ use super::{
 };
 
 const PORT: u16 = 53;
-/// The flags of a DNS message, which follow its id of two bytes.
+/// The flags of a DNS message, which follow its two-byte id.
 const FLAGS: HeaderField = HeaderField {
     header: TRANSPORT_HEADER,
     offset: UDP_HEADER_LENGTH + 2,
@@ -30,12 +30,12 @@ const FLAGS: HeaderField = HeaderField {
     checksum: UDP_DESTINATION.checksum,
 };
 
-/// The mark in the 16 bits of flags of a DNS message.
+/// The mark's bit in the 16-bit DNS flags.
 pub const DNS_MARK: u16 = 0x0040;
-/// A second mark, the bit AA, which has no meaning in a query. The mark asks for SERVFAIL, so that
+/// A second mark: the AA bit, which has no meaning in a query. It asks for SERVFAIL, so that
 /// [`Expr::repeat_failed_dns_query`] applies.
 pub const DNS_REPEAT_MARK: u16 = 0x0400;
-/// The bit QR and the response code, and their values for SERVFAIL.
+/// A mask for the QR bit and the response code, and their values in a SERVFAIL response.
 const OUTCOME: u16 = 0x800f;
 const SERVER_FAILURE: u16 = 0x8002;
 const RECURSION_DESIRED: u16 = 0x0100;
@@ -56,7 +56,7 @@ impl Expr {
     /// `udp dport PORT @th,80,5 0 @th,89,1 1 @th,96,48 0x100000000`: a standard query with the
     /// mark, one question, and no answer or authority records. Other protocols use port 53, too.
     pub fn marked_dns_query(port: u16) -> Self {
-        /// The bit QR and the opcode, which are 0 in a standard query.
+        /// The QR bit and the opcode, which are 0 in a standard query.
         const KIND: u16 = 0xf800;
         /// The numbers of questions, answers and authority records, which follow the flags.
         const COUNTS: [u8; 6] = [0, 1, 0, 0, 0, 0];
@@ -69,10 +69,10 @@ impl Expr {
 
     /// `ct original zone set 176`, for a marked query before conntrack has seen it.
     ///
-    /// NAT rules see only the first packet of a connection, and the entry of a query outlives its
-    /// socket by 30 seconds. In the default zone, a marked query would follow an unmarked one that
-    /// has had the same source port, and the reverse. Responses stay in the default zone, so they
-    /// need no rule.
+    /// NAT rules see only a connection's first packet, and a query's conntrack entry outlives its
+    /// socket by 30 seconds. In the default zone, a marked query would reuse the entry of an
+    /// earlier unmarked one with the same source port, and vice versa. Responses stay in the
+    /// default zone, so they need no rule.
     pub fn track_dns_query_separately() -> Self {
         const NFTA_CT_SREG: u16 = 4;
         const NFT_CT_ZONE: u32 = 17;
@@ -95,8 +95,8 @@ impl Expr {
             .then(flags_are(DNS_REPEAT_MARK, DNS_REPEAT_MARK))
     }
 
-    /// Turns an IPv4 response with SERVFAIL into a marked query to `server`, from `source` and the
-    /// port of the client. The new query has the id and the question of the client's query.
+    /// Turns an IPv4 SERVFAIL response into a marked query to `server`, sent from `source` and the
+    /// client's port. The new query keeps the original id and question.
     pub fn repeat_failed_dns_query(source: Ipv4Addr, server: SocketAddrV4) -> Self {
         let is_server_failure = Self(vec![
             load_flags(),
@@ -114,8 +114,8 @@ impl Expr {
     }
 
     /// `udp sport set 53 ip saddr set RESOLVER ip daddr set 127.0.0.1`: makes the IPv4 response to
-    /// a repeated query look like that of `resolver`, a loopback address, which the client has
-    /// asked from 127.0.0.1.
+    /// a repeated query appear to come from `resolver`, the loopback address that the client
+    /// queried from 127.0.0.1.
     pub fn respond_as_dns_resolver(resolver: Ipv4Addr) -> Self {
         UDP_SOURCE
             .set(&PORT.to_be_bytes())
@@ -152,8 +152,9 @@ impl Expr {
     }
 }
 
-/// Matches if these `bits` of the flags have this `value`. The `bits` must be adjacent: with a gap,
-/// recent versions of `nft` list another match, which a saved ruleset would then load.
+/// Matches if the flag `bits` equal `value`. The `bits` must be contiguous: if they have a gap,
+/// recent `nft` versions list the match incorrectly, and a saved ruleset would then load the wrong
+/// match.
 fn flags_are(bits: u16, value: u16) -> Expr {
     Expr(vec![
         load_flags(),

@@ -1,7 +1,7 @@
-//! Expressions for frames in a table of the family `bridge`.
+//! Expressions for frames in `bridge` family tables.
 //!
-//! The expressions with a `FrameSource` read fixed offsets, and do not check that the frame has
-//! that protocol: an earlier match or the chain must ensure that.
+//! The expressions that take a `FrameSource` read fixed offsets without checking the frame's
+//! protocol. An earlier match or the chain must ensure that it is the right one.
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -31,7 +31,7 @@ pub enum FrameSource {
     NeighbourAdvertisement,
 }
 
-/// Where a frame has a field.
+/// The location of a field in a frame.
 #[derive(Clone, Copy)]
 struct Location {
     /// The header, such as [`NETWORK_HEADER`].
@@ -111,7 +111,7 @@ impl Expr {
         ]))
     }
 
-    /// `iifname . ether saddr @SET`, or with the MAC of another source; the set has the type
+    /// `iifname . ether saddr @SET`, with the MAC field that `source` selects. The set's type is
     /// `InterfaceMac`.
     pub fn frame_mac_in_set(source: FrameSource, set: &str) -> Self {
         let lookup = Self(vec![is_in_set(set)]);
@@ -134,8 +134,8 @@ impl Expr {
         Self(vec![load_meta(MetaKey::Oifname), is_in_set(set)])
     }
 
-    /// `ip saddr NETWORK`, or with the address of another source, which has the family of
-    /// `network`.
+    /// `ip saddr NETWORK`, with the address field that `source` selects. Its family must match
+    /// `network`'s.
     pub fn frame_address_in(source: FrameSource, network: IpNetwork) -> Self {
         Self(vec![
             source.address().load_into(Register::Reg1),
@@ -145,8 +145,8 @@ impl Expr {
     }
 
     /// Matches an address in `fe80::/64` that is not derived from a MAC: it lacks the bytes `ff:fe`
-    /// in the middle of its interface identifier (RFC 4291, appendix A). `source` has an IPv6
-    /// address.
+    /// in the middle of its interface identifier (RFC 4291, appendix A). `source` must select an
+    /// IPv6 address.
     pub fn frame_address_is_opaque_link_local(source: FrameSource) -> Self {
         /// The offset of `ff:fe` in an address that is derived from a MAC.
         const FILLER_OFFSET: u32 = 11;
@@ -193,8 +193,8 @@ impl Expr {
         ]))
     }
 
-    /// `update @SET { iifname counter }`: counts the frame for its interface, and restarts the
-    /// timeout of that element.
+    /// `update @SET { iifname counter }`: counts the frame against its input interface, and resets
+    /// that element's timeout.
     pub fn count_input_interface(set: &str) -> Self {
         let counter = attribute(NFTA_EXPR_NAME, b"counter\0");
         let fields = [

@@ -1,4 +1,4 @@
-//! Expressions for packets that leave through a gateway: its next hop, and their source NAT.
+//! Expressions for packets that leave through a gateway: next-hop matches and source NAT.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;

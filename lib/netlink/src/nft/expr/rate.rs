@@ -1,5 +1,4 @@
-//! Expressions that limit the rate of packets, and that match TCP handshakes and the user of the
-//! sender.
+//! Expressions for rate limits, TCP handshakes and the sending user.
 
 use base::IpFamily;
 use netlink_packet_core::NLA_F_NESTED;
@@ -29,7 +28,7 @@ impl Expr {
         Self::handshake(any_port, SYN | ACK)
     }
 
-    /// Matches TCP packets that match `ports`, and that have just these `flags` among SYN and ACK.
+    /// Matches TCP packets that match `ports` and whose SYN and ACK bits equal `flags`.
     fn handshake(ports: Self, flags: u8) -> Self {
         let tcp = Self(vec![load_meta(MetaKey::L4Proto), compare(vec![TCP])]);
         tcp.then(ports).then(Self(vec![
@@ -39,8 +38,7 @@ impl Expr {
         ]))
     }
 
-    /// `meta skuid 0`, or `!= 0`: matches packets of processes on this host that run as root, or
-    /// that do not.
+    /// `meta skuid 0`, or `!= 0`: matches locally sent packets by whether the sender runs as root.
     pub fn sender_is_root(op: Op) -> Self {
         Self(vec![
             load_meta(MetaKey::SocketUserId),
@@ -63,8 +61,8 @@ impl Expr {
         Self::address_over_rate(AddressField::Destination, set, family, rate, burst)
     }
 
-    /// Matches the packets over a rate, which the dynamic set keeps for each value of the address
-    /// `field`.
+    /// Matches packets that exceed a rate. The dynamic set tracks the rate separately for each
+    /// value of the address `field`.
     fn address_over_rate(
         field: AddressField,
         set: &str,
@@ -91,7 +89,7 @@ impl Expr {
         ]))
     }
 
-    /// The attributes of the expression `limit` that matches the packets over `rate` per second.
+    /// The attributes of a `limit` expression that matches packets above `rate` per second.
     fn limit(rate: u64, burst: u32) -> Vec<u8> {
         /// `NFTA_LIMIT_RATE`, `NFTA_LIMIT_UNIT` (in seconds), `NFTA_LIMIT_BURST`,
         /// `NFTA_LIMIT_FLAGS` with `NFT_LIMIT_F_INV`.

@@ -1,4 +1,4 @@
-//! Expressions that change packets. Recent kernels reject them in user namespaces
+//! Expressions that rewrite packets. Recent kernels reject them in user namespaces
 //! (`nft_payload_set_init`, net/netfilter/nft_payload.c).
 
 use base::IpFamily;
@@ -57,16 +57,16 @@ const TCP_DESTINATION: HeaderField = HeaderField {
 };
 
 impl Expr {
-    /// `udp dport set PORT`. The packets must have a checksum, as those of Linux's VXLAN devices do
+    /// `udp dport set PORT`. The packets must have a UDP checksum, which Linux's VXLAN devices add
     /// by default.
     pub fn set_udp_destination_port(port: u16) -> Self {
         UDP_DESTINATION.set(&port.to_be_bytes())
     }
 
-    /// `ip daddr set ct original ip daddr tcp dport set ct original proto-dst`, and the same for
-    /// IPv6: one expression for each family. The expressions undo the destination NAT of a TCP
-    /// packet in the original direction, so that the reset of a following `reject` comes from the
-    /// address that the client has connected to.
+    /// `ip daddr set ct original ip daddr tcp dport set ct original proto-dst`, as one expression
+    /// for IPv4 and one for IPv6. Undoes the destination NAT of a TCP packet in the original
+    /// direction, so that the reset from a following `reject` comes from the address that the
+    /// client connected to.
     pub fn restore_tcp_destination() -> [Self; 2] {
         let restore = |family: IpFamily| {
             let original_address = family.choose(NFT_CT_DST_IP, NFT_CT_DST_IP6);

@@ -1,12 +1,14 @@
-//! Matches with which a rule fails cheaply for ordinary packets.
+//! Cheap matches that make a rule fail early for ordinary packets.
 //!
-//! The kernel loads, masks and compares header fields of up to four aligned bytes inline
-//! (`nft_do_chain` in net/netfilter/nf_tables_core.c). Every other expression is a call, also the
-//! test of the family that `ip saddr` implies, and that of the protocol in `udp dport`.
+//! The kernel inlines loads, masks and comparisons on aligned header fields of up to four bytes
+//! (`nft_do_chain` in net/netfilter/nf_tables_core.c). Every other expression costs a function
+//! call, including the family check implied by `ip saddr` and the protocol check implied by `udp
+//! dport`.
 //!
-//! A *screen* uses only such fields, as [`Expr::destination_port`] does. It matches all packets
-//! that it describes, and a few others, so it may only lead to exact matches. A base chain is
-//! cheapest if each rule begins with one, and ordinary packets reach the chain's policy.
+//! A *screen* is a prefilter that uses only such fields, as [`Expr::destination_port`] does. It
+//! matches every packet that it describes plus a few others, so an exact match must follow it. A
+//! base chain is cheapest if every rule starts with a screen and ordinary packets fall through to
+//! the chain's policy.
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -21,27 +23,27 @@ use crate::nft::Key;
 const WORD: u8 = 4;
 
 impl Expr {
-    /// A screen for [`Self::source`].
+    /// A cheap prefilter for [`Self::source`].
     pub fn may_come_from(network: IpNetwork) -> Self {
         inside(AddressField::Source, network)
     }
 
-    /// A screen for [`Self::destination`].
+    /// A cheap prefilter for [`Self::destination`].
     pub fn may_go_to(network: IpNetwork) -> Self {
         inside(AddressField::Destination, network)
     }
 
-    /// A screen for the packets to `network` from other addresses of its family.
+    /// A cheap prefilter for packets that go to `network` from outside it.
     pub fn may_enter(network: IpNetwork) -> Self {
         Self::may_go_to(network).then(outside(AddressField::Source, network))
     }
 
-    /// A screen for the packets from `network` to other addresses of its family.
+    /// A cheap prefilter for packets that go from `network` to outside it.
     pub fn may_leave(network: IpNetwork) -> Self {
         Self::may_come_from(network).then(outside(AddressField::Destination, network))
     }
 
-    /// A screen for [`Self::of_family`], by the version in the header.
+    /// A cheap prefilter for [`Self::of_family`] that checks the IP header's version field.
     pub fn may_be_of(family: IpFamily) -> Self {
         Self(vec![
             load_payload(NETWORK_HEADER, 0, 1),
@@ -50,14 +52,14 @@ impl Expr {
         ])
     }
 
-    /// The opposite of a screen: matches most packets that have no address in `network`, and no
-    /// others. So it may lead to a verdict.
+    /// The opposite of a screen: matches most packets that have no address in `network`, and never
+    /// one that does. It is therefore safe to follow directly with a verdict.
     pub fn surely_avoids(network: IpNetwork) -> Self {
         let differs = |field| word(field, network, 0, Op::NotEqual);
         differs(AddressField::Source).then(differs(AddressField::Destination))
     }
 
-    /// After a match of an interface's name: excludes `name` too, without loading the name again.
+    /// Extends an interface name match to also exclude `name`, without loading the name again.
     #[must_use]
     pub fn nor_named(self, name: &str) -> Self {
         self.then(Self(vec![compare_with(
@@ -66,7 +68,7 @@ impl Expr {
         )]))
     }
 
-    /// A screen for ICMP messages of one type.
+    /// A cheap prefilter for ICMP messages of one type.
     pub(super) fn may_have_type(message_type: u8) -> Self {
         Self(vec![
             load_payload(TRANSPORT_HEADER, 0, 1),
@@ -89,12 +91,13 @@ fn outside(field: AddressField, network: IpNetwork) -> Expr {
     }
 }
 
-/// Compares a word of an address with that of `network`, whatever the packet's family is.
+/// Compares one 32-bit word of an address with the same word of `network`, without checking the
+/// packet's family.
 fn word(field: AddressField, network: IpNetwork, index: u8, op: Op) -> Expr {
     let start = index * WORD;
     let bytes = |address| octets(address)[start.into()..][..WORD.into()].to_vec();
     let offset = field.offset(IpFamily::of(network.ip())) + u32::from(start);
-    // The usual ranges need no mask.
+    // The common /8 and /16 prefixes need no mask.
     if let length @ (8 | 16) = network.prefix() {
         let prefix = bytes(network.network())[..(length / 8).into()].to_vec();
         let load = load_payload(NETWORK_HEADER, offset, (length / 8).into());

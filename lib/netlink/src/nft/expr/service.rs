@@ -47,8 +47,8 @@ impl Expr {
 
     /// `meta l4proto . th dport . iifname @SET`.
     pub fn service_interface_in_set(service: ServiceKey, set: &str) -> Self {
-        // The protocol and the port take one register each, after one for an IPv4 address or four
-        // for an IPv6 address.
+        // The address takes one register for IPv4 or four for IPv6. The protocol and the port
+        // follow with one each.
         let register_behind_port = if service.by_address {
             service
                 .family
@@ -73,7 +73,7 @@ impl Expr {
 
     /// Translates to the address and port that a map has for the loaded key.
     pub(super) fn dnat_by_map(family: IpFamily, map: &str) -> Self {
-        // The lookup writes the address to the first registers, and the port behind it.
+        // The lookup writes the address to the first registers, followed by the port.
         let port_register = family.choose(Register::Reg32_01, Register::Reg2);
         let fields = [
             (NFTA_NAT_TYPE, NFT_NAT_DNAT),
@@ -87,7 +87,7 @@ impl Expr {
         ])
     }
 
-    /// `dnat ip to ip daddr map @MAP`, for a map from address to address. The port stays.
+    /// `dnat ip to ip daddr map @MAP`, for an address-to-address map. The port is unchanged.
     pub fn address_dnat(family: IpFamily, map: &str) -> Self {
         let destination = AddressField::Destination.load(family);
         let fields = [

@@ -1,5 +1,4 @@
-//! Expressions for the mark, the interfaces and the connection of a packet, and jumps to other
-//! chains.
+//! Expressions for a packet's mark, interfaces and conntrack state, and jumps to other chains.
 
 use ipnetwork::IpNetwork;
 use netlink_packet_netfilter::nftables::{
@@ -40,7 +39,7 @@ impl Expr {
         ])
     }
 
-    /// `iif INDEX`, which is cheaper than the name.
+    /// `iif INDEX`, which is cheaper than comparing the name.
     pub fn input_interface_index(index: u32) -> Self {
         Self(vec![
             load_meta(MetaKey::Iif),
@@ -71,9 +70,9 @@ impl Expr {
 
     /// Matches every packet, and makes `nft` list the rest of the rule as a comment.
     ///
-    /// This is for statements that `nft` lists but cannot load. It would refuse a saved ruleset as
-    /// a whole, and the host would boot without its firewall. `nft` prints the name of an interface
-    /// without escaping it, and no interface has a space in its name.
+    /// Use it before statements that `nft` can list but not load. Otherwise `nft` would reject a
+    /// saved ruleset entirely, and the host would boot without its firewall. It works because `nft`
+    /// prints interface names unescaped, and no real interface has a space in its name.
     pub fn rest_is_not_saved() -> Self {
         Self::output_interface("not saved\" #", Op::NotEqual)
     }

@@ -1,7 +1,7 @@
 //! Expressions that the `iptables` program can display, for rules in its tables.
 //!
-//! iptables-nft keeps its rules in nftables, but cannot list a table that has expressions which it
-//! would not write itself. The comment of each function shows the options of `iptables`.
+//! iptables-nft stores its rules in nftables, but can't list a table that contains expressions it
+//! wouldn't write itself. Each function's documentation shows the equivalent `iptables` options.
 
 use std::ffi::CStr;
 
@@ -78,9 +78,8 @@ impl Expr {
         protocol.then(Self::extension("match", c"tcp", REVISION, info.concat()))
     }
 
-    /// The attribute by which a rule declares the protocol TCP; `None` unless the rule has
-    /// [`Self::iptables_tcp_port`]. The kernel accepts that match only in a rule with this
-    /// attribute.
+    /// The attribute that declares a rule's protocol as TCP; `None` unless the rule uses
+    /// [`Self::iptables_tcp_port`]. The kernel rejects that match without this attribute.
     pub(in crate::nft) fn iptables_protocol(&self) -> Option<DefaultNla> {
         const NFTA_RULE_COMPAT: u16 = 5;
         const NFTA_RULE_COMPAT_PROTO: u16 = 1;
@@ -113,7 +112,7 @@ impl Expr {
         Self::extension("target", c"NFQUEUE", REVISION, info.concat())
     }
 
-    /// An extension of iptables, which the module `nft_compat` runs. `kind` is `match` or `target`,
+    /// An iptables extension, run by the `nft_compat` module. `kind` is `match` or `target`,
     /// and `info` is the C structure with the options of this `revision`.
     fn extension(kind: &str, name: &CStr, revision: u32, info: Vec<u8>) -> Self {
         let mut data = encode_attribute(NFTA_MATCH_NAME, name.to_bytes_with_nul().to_vec());

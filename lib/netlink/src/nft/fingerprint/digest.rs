@@ -1,8 +1,8 @@
-//! Digests of the attributes of nftables objects that are equal for a request and for the kernel's
-//! dump of its result.
+//! Digests of nftables objects that come out the same for a request and for the kernel's dump of
+//! the result.
 //!
 //! A dump has the attributes in another order, lacks `NLA_F_NESTED`, adds optional attributes with
-//! the value zero, and renumbers registers. The numbers are those of
+//! the value zero, and renumbers registers. The constants come from
 //! include/uapi/linux/netfilter/nf_tables.h.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -41,7 +41,7 @@ pub(super) fn chain(attributes: &[u8]) -> u64 {
     })
 }
 
-/// The digest of a chain's rules after one more. `rules` is the digest of the earlier ones.
+/// Extends `rules`, the digest of a chain's rules so far, with one more rule.
 pub(super) fn append_rule(rules: u64, attributes: &[u8]) -> u64 {
     const EXPRESSIONS: u16 = 4;
     const USER_DATA: u16 = 7;
@@ -56,7 +56,7 @@ pub(super) fn append_rule(rules: u64, attributes: &[u8]) -> u64 {
     hash((rules, rule))
 }
 
-/// The digest of one expression of a rule, without what changes in the kernel or is added by it.
+/// The digest of one expression in a rule, ignoring anything that the kernel changes or adds.
 fn expression(attributes: &[u8]) -> u64 {
     const NAME: u16 = 1;
     const DATA: u16 = 2;
@@ -81,8 +81,8 @@ fn expression(attributes: &[u8]) -> u64 {
     hash((expression_name, fields))
 }
 
-/// The digest of a register's number. Each fourth register of 32 bits is also one of 128 bits, and
-/// `nft_dump_register` reports it as that, so both numbers get the same digest.
+/// The digest of a register number. Every fourth 32-bit register also starts a 128-bit register,
+/// which is how `nft_dump_register` reports it, so both numbers get the same digest.
 fn register(value: &[u8]) -> u64 {
     const REG_1: u32 = 1;
     const REG32_00: u32 = 8;
@@ -93,8 +93,8 @@ fn register(value: &[u8]) -> u64 {
     }
 }
 
-/// The digest of a constant or a verdict. Unlike with `scalar`, all bytes of a constant count, also
-/// zeros.
+/// The digest of a constant or a verdict. Unlike with `scalar`, every byte of a constant counts,
+/// even zeros.
 fn data(attributes: &[u8]) -> u64 {
     const VERDICT: u16 = 2;
     unordered(attributes, |kind, value| match kind {
@@ -113,12 +113,11 @@ pub(super) fn set(attributes: &[u8]) -> u64 {
     const EXPRESSION: u16 = 17;
     const EXPRESSIONS: u16 = 18;
     unordered(attributes, |kind, value| match kind {
-        // The ranges include the type and length of the keys, and the interval of the garbage
-        // collection.
+        // These ranges include the key type, the key length and the garbage collection interval.
         SET_FLAGS..=DATA_TYPE | POLICY | TIMEOUT..=USER_DATA => scalar(value),
         // An empty description equals a missing one.
         DESCRIPTION => Some(scalars(value)).filter(|digest| *digest != 0),
-        // Our sets have no expressions, so their presence is difference enough.
+        // Our sets have no expressions, so their mere presence is a difference.
         EXPRESSION | EXPRESSIONS => Some(0),
         _ => None,
     })
