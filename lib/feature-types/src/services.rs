@@ -63,7 +63,7 @@ pub struct Conntrack {
     /// Raises `nf_conntrack_max` to this number per CPU core, up to 1,048,576; 0 leaves it
     /// unchanged.
     pub max_per_core: u32,
-    /// The minimum for `nf_conntrack_max`. It may exceed the cap on `max_per_core`.
+    /// Minimum value of `nf_conntrack_max`; it may exceed that upper limit.
     pub min: u32,
     /// Timeout for idle TCP connections; 0 leaves it unchanged.
     pub tcp_established_seconds: u32,
