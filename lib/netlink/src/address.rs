@@ -67,8 +67,8 @@ pub struct Flags {
     pub noprefixroute: bool,
 }
 
-/// Adds an address. Equals `ip address add ADDRESS/LEN [brd +] dev NAME [nodad] [optimistic]
-/// [noprefixroute]`.
+/// Adds an address. Equivalent to
+/// `ip address add ADDRESS/LEN [brd +] dev NAME [nodad] [optimistic] [noprefixroute]`.
 pub fn add(index: u32, network: IpNetwork, flags: Flags) -> Request {
     let mut message = message(index, network);
     if let Some(broadcast) = broadcast(network) {
@@ -95,7 +95,7 @@ pub fn add(index: u32, network: IpNetwork, flags: Flags) -> Request {
     )
 }
 
-/// Deletes an address. Equals `ip address delete ADDRESS/LEN dev NAME`.
+/// Deletes an address. Equivalent to `ip address delete ADDRESS/LEN dev NAME`.
 pub fn delete(index: u32, network: IpNetwork) -> Request {
     Request::new(
         RTM_DELADDR,

@@ -136,7 +136,8 @@ impl Handle {
     }
 
     /// The entries of one address family and protocol, optionally only those with the original
-    /// destination port `port`. Equals `conntrack -L -f FAMILY -p PROTOCOL --orig-port-dst PORT`.
+    /// destination port `port`. Equivalent to
+    /// `conntrack -L -f FAMILY -p PROTOCOL --orig-port-dst PORT`.
     ///
     /// Since Linux 5.8 the kernel does the filtering; older kernels return all entries, and we
     /// filter them here. Either way the kernel scans the entire table, which all namespaces share.
@@ -168,7 +169,7 @@ impl Handle {
     }
 
     /// Returns the entries of both address families that `is_wanted` selects, in a single scan of
-    /// the table. Equals `conntrack -L`.
+    /// the table. Equivalent to `conntrack -L`.
     ///
     /// We don't use the kernel's filter: it compares only one address in one direction, so each
     /// address would need its own scan.
@@ -218,14 +219,14 @@ impl Handle {
         self.execute_deletions(entries.into_iter().map(deletion))
     }
 
-    /// The entry to which a packet belongs, in either direction. Equals `conntrack -G`.
+    /// The entry to which a packet belongs, in either direction. Equivalent to `conntrack -G`.
     pub fn connection(&mut self, protocol: u8, packet: &Tuple) -> Result<Option<Connection>> {
         let query = by_tuple(protocol, packet);
         let found = self.0.get(GET, &query, || object(packet), parse)?;
         Ok(found.flatten())
     }
 
-    /// Deletes entries, ignoring any that have expired. Equals `conntrack -D`.
+    /// Deletes entries, ignoring any that have expired. Equivalent to `conntrack -D`.
     pub fn delete(&mut self, connections: &[Connection]) -> Result<()> {
         self.execute_deletions(connections.iter().map(|connection| {
             let original = &connection.original;

@@ -12,14 +12,14 @@ use crate::error::{Error, Result};
 pub struct Device(PathBuf);
 
 impl Device {
-    /// The PCI device with an address such as `0000:00:1f.6`; `None` if it does not exist. Equals
-    /// `ls /sys/bus/pci/devices`.
+    /// The PCI device with an address such as `0000:00:1f.6`; `None` if it does not exist.
+    /// Equivalent to `ls /sys/bus/pci/devices`.
     pub fn pci(address: &str) -> Option<Self> {
         Self::on_bus("pci", address)
     }
 
-    /// The auxiliary bus device with a name such as `mlx5_core.sf.4`; `None` if it does not
-    /// exist. Equals `ls /sys/bus/auxiliary/devices`.
+    /// The auxiliary bus device with a name such as `mlx5_core.sf.4`; `None` if it does not exist.
+    /// Equivalent to `ls /sys/bus/auxiliary/devices`.
     pub fn auxiliary(name: &str) -> Option<Self> {
         Self::on_bus("auxiliary", name)
     }
@@ -39,15 +39,16 @@ impl Device {
         (!name.is_empty() && !name.contains('/') && path.is_dir()).then_some(Self(path))
     }
 
-    /// The name of the device's driver; `None` without a driver. Equals `readlink DEVICE/driver`.
+    /// The name of the device's driver; `None` without a driver. Equivalent to
+    /// `readlink DEVICE/driver`.
     pub fn driver(&self) -> Option<String> {
         // Anyone may read this symbolic link, so an error means that it does not exist.
         let driver = fs::read_link(self.0.join("driver")).ok()?;
         Some(driver.file_name()?.to_string_lossy().into_owned())
     }
 
-    /// The names of the device's network interfaces, including any under its virtio device. Equals
-    /// `ls DEVICE/net DEVICE/virtio*/net`.
+    /// The names of the device's network interfaces, including any under its virtio device.
+    /// Equivalent to `ls DEVICE/net DEVICE/virtio*/net`.
     ///
     /// # Errors
     /// If the directory cannot be read.

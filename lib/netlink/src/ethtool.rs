@@ -25,7 +25,7 @@ const ETHTOOL_A_BITSET_BIT_VALUE: u16 = 3;
 /// Generic receive offload, which merges incoming segments.
 pub const GRO: &str = "rx-gro";
 
-/// The names of the features that are on; none if the link does not exist. Equals
+/// The names of the features that are on; none if the link does not exist. Equivalent to
 /// `ethtool -k NAME`.
 pub fn active_features(index: u32) -> Result<Vec<String>> {
     let (mut socket, family) = generic::open(ETHTOOL_GENL_NAME)?;
@@ -36,8 +36,8 @@ pub fn active_features(index: u32) -> Result<Vec<String>> {
     Ok(names.unwrap_or_default())
 }
 
-/// Switches a feature on or off. Equals `ethtool -K NAME FEATURE on|off`. A feature that the driver
-/// cannot change stays as it is, without an error.
+/// Switches a feature on or off. Equivalent to `ethtool -K NAME FEATURE on|off`. A feature that the
+/// driver cannot change stays as it is, without an error.
 pub fn set_feature(index: u32, feature: &str, is_on: bool) -> Result<()> {
     let (mut socket, family) = generic::open(ETHTOOL_GENL_NAME)?;
     let mut bit = encode_attribute(ETHTOOL_A_BITSET_BIT_NAME, format!("{feature}\0").into());

@@ -29,19 +29,19 @@ pub struct FdbEntry {
 }
 
 impl FdbEntry {
-    /// Adds the entry, or replaces the one with the same MAC. Equals
+    /// Adds the entry, or replaces the one with the same MAC. Equivalent to
     /// `bridge fdb replace MAC dev NAME dst IP self permanent`.
     pub fn replace(&self) -> Request {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, "replace")
     }
 
     /// Adds another destination for the MAC. Used with the all-zero MAC, which catches all MACs
-    /// that have no entry. Equals `bridge fdb append MAC dev NAME dst IP self permanent`.
+    /// that have no entry. Equivalent to `bridge fdb append MAC dev NAME dst IP self permanent`.
     pub fn append(&self) -> Request {
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_APPEND, "append")
     }
 
-    /// Deletes the entry. Equals `bridge fdb delete MAC dev NAME dst IP self`.
+    /// Deletes the entry. Equivalent to `bridge fdb delete MAC dev NAME dst IP self`.
     pub fn delete(&self) -> Request {
         self.request(RTM_DELNEIGH, 0, "delete")
     }

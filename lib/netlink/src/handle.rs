@@ -57,12 +57,12 @@ impl Handle {
     }
 
     /// The id that links in this namespace use to refer to `netns` ([`Link::peer_netns_id`]);
-    /// `None` if no id is assigned. Equals `ip netns list-id`.
+    /// `None` if no id is assigned. Equivalent to `ip netns list-id`.
     pub fn netns_id(&mut self, netns: &Netns) -> Result<Option<i32>> {
         netns::id(&mut self.0, netns)
     }
 
-    /// The link with this name; `None` if it does not exist. Equals `ip link show NAME`.
+    /// The link with this name; `None` if it does not exist. Equivalent to `ip link show NAME`.
     pub fn link(&mut self, name: &str) -> Result<Option<Link>> {
         link::query::get_by_name(&mut self.0, name)
     }
@@ -98,52 +98,53 @@ impl Handle {
         link::settings::get(&mut self.0, name)
     }
 
-    /// All links. Equals `ip link show`.
+    /// All links. Equivalent to `ip link show`.
     pub fn links(&mut self) -> Result<Vec<Link>> {
         link::query::list(&mut self.0)
     }
 
-    /// The counters of a link; `None` if it does not exist. Equals `ip -s link show dev NAME`.
+    /// The counters of a link; `None` if it does not exist. Equivalent to
+    /// `ip -s link show dev NAME`.
     pub fn counters(&mut self, index: u32) -> Result<Option<Counters>> {
         link::counters::get(&mut self.0, index)
     }
 
-    /// The root queueing discipline of a link if it is a token bucket. Equals
+    /// The root queueing discipline of a link if it is a token bucket. Equivalent to
     /// `tc qdisc show dev NAME root`.
     pub fn token_bucket(&mut self, index: u32) -> Result<Option<tc::TokenBucket>> {
         tc::token_bucket(&mut self.0, index)
     }
 
-    /// The filters of a link's `ingress` queueing discipline. Equals
+    /// The filters of a link's `ingress` queueing discipline. Equivalent to
     /// `tc filter show dev NAME parent ffff:`.
     pub fn ingress_filters(&mut self, index: u32) -> Result<Vec<tc::Filter>> {
         tc::ingress_filters(&mut self.0, index)
     }
 
-    /// Whether a link has the queueing discipline `ingress` or `clsact`. Equals
+    /// Whether a link has the queueing discipline `ingress` or `clsact`. Equivalent to
     /// `tc qdisc show dev NAME ingress`.
     pub fn has_ingress_qdisc(&mut self, index: u32) -> Result<bool> {
         tc::has_ingress_qdisc(&mut self.0, index)
     }
 
-    /// The queueing disciplines of all links. Equals `tc qdisc show`, without `noqueue`.
+    /// The queueing disciplines of all links. Equivalent to `tc qdisc show`, without `noqueue`.
     pub fn qdiscs(&mut self) -> Result<Vec<tc::Qdisc>> {
         tc::qdiscs(&mut self.0)
     }
 
-    /// Deletes the token bucket added by [`tc::TokenBucket::request`], if it exists. Equals
+    /// Deletes the token bucket added by [`tc::TokenBucket::request`], if it exists. Equivalent to
     /// `tc qdisc delete dev NAME root handle 1: tbf`.
     pub fn delete_token_bucket(&mut self, index: u32) -> Result<()> {
         tc::delete_token_bucket(&mut self.0, index)
     }
 
-    /// Deletes a link's `ingress` queueing discipline with its filters, if it exists. Equals
+    /// Deletes a link's `ingress` queueing discipline with its filters, if it exists. Equivalent to
     /// `tc qdisc delete dev NAME ingress`.
     pub fn delete_ingress_qdisc(&mut self, index: u32) -> Result<()> {
         tc::delete_ingress_qdisc(&mut self.0, index)
     }
 
-    /// The VLANs of a bridge port. Equals `bridge vlan show dev NAME`.
+    /// The VLANs of a bridge port. Equivalent to `bridge vlan show dev NAME`.
     pub fn port_vlans(&mut self, index: u32) -> Result<Vec<PortVlan>> {
         link::port_vlan::list(&mut self.0, index)
     }
@@ -173,7 +174,7 @@ impl Handle {
         wait::until_local_route(&mut self.0, index, address.into(), timeout)
     }
 
-    /// The addresses of one link, or of all links. Equals `ip address show [dev NAME]`.
+    /// The addresses of one link, or of all links. Equivalent to `ip address show [dev NAME]`.
     pub fn addresses(&mut self, index: Option<u32>) -> Result<Vec<Address>> {
         address::list(&mut self.0, index)
     }
@@ -194,18 +195,18 @@ impl Handle {
     }
 
     /// The unicast routes of all tables except `local` that match `filter`. A route with several
-    /// equal-cost paths is returned once for each path. Equals `ip route show table all`.
+    /// equal-cost paths is returned once for each path. Equivalent to `ip route show table all`.
     pub fn routes(&mut self, filter: RouteFilter) -> Result<Vec<Route>> {
         route::read::list(&mut self.0, filter)
     }
 
-    /// The blackhole, unreachable and prohibit routes of all tables. Equals
+    /// The blackhole, unreachable and prohibit routes of all tables. Equivalent to
     /// `ip route show table all type blackhole` and the same for the other types.
     pub fn reject_routes(&mut self) -> Result<Vec<RejectRoute>> {
         route::reject::list(&mut self.0)
     }
 
-    /// The routing policy rules. Equals `ip rule show` and `ip -6 rule show`.
+    /// The routing policy rules. Equivalent to `ip rule show` and `ip -6 rule show`.
     pub fn rules(&mut self) -> Result<Vec<SourceRule>> {
         rule::list(&mut self.0)
     }
@@ -220,12 +221,13 @@ impl Handle {
         rule::list_by_mark(&mut self.0)
     }
 
-    /// The permanent neighbours of a link. Equals `ip neighbour show dev NAME nud permanent`.
+    /// The permanent neighbours of a link. Equivalent to
+    /// `ip neighbour show dev NAME nud permanent`.
     pub fn neighbours(&mut self, dev: u32) -> Result<Vec<Neighbour>> {
         neighbour::list(&mut self.0, dev)
     }
 
-    /// The MAC of a neighbour in any state; `None` if it is unknown. Equals
+    /// The MAC of a neighbour in any state; `None` if it is unknown. Equivalent to
     /// `ip neighbour get IP dev NAME`.
     ///
     /// # Errors
@@ -234,7 +236,7 @@ impl Handle {
         neighbour::mac(&mut self.0, dev, ip)
     }
 
-    /// The state of a neighbour. Equals `ip neighbour get IP dev NAME`.
+    /// The state of a neighbour. Equivalent to `ip neighbour get IP dev NAME`.
     ///
     /// # Errors
     /// The kernel's error. Linux before 5.0 cannot query a single neighbour.
@@ -242,18 +244,18 @@ impl Handle {
         Reachability::read(&mut self.0, dev, ip)
     }
 
-    /// The FDB entries of a VXLAN device that have a destination. Equals
+    /// The FDB entries of a VXLAN device that have a destination. Equivalent to
     /// `bridge fdb show dev NAME`.
     pub fn fdb(&mut self, dev: u32) -> Result<Vec<FdbEntry>> {
         fdb::list(&mut self.0, dev)
     }
 
-    /// The MDB entries of all bridges and VXLAN devices. Equals `bridge mdb show`.
+    /// The MDB entries of all bridges and VXLAN devices. Equivalent to `bridge mdb show`.
     pub fn mdb(&mut self) -> Result<Vec<MdbEntry>> {
         link::mdb::list(&mut self.0)
     }
 
-    /// The nexthops that belong to a routing protocol. Equals `ip nexthop show protocol P`.
+    /// The nexthops that belong to a routing protocol. Equivalent to `ip nexthop show protocol P`.
     pub fn nexthops(&mut self, protocol: u8) -> Result<Vec<Nexthop>> {
         nexthop::list(&mut self.0, protocol)
     }
@@ -263,8 +265,8 @@ impl Handle {
         multipath::exists(&mut self.0)
     }
 
-    /// The route that a packet to `destination` would take; `None` if it is unreachable. Equals
-    /// `ip route get ADDRESS`.
+    /// The route that a packet to `destination` would take; `None` if it is unreachable. Equivalent
+    /// to `ip route get ADDRESS`.
     pub fn route_to(&mut self, destination: IpAddr) -> Result<Option<ResolvedRoute>> {
         let any_link = None;
         route::read::lookup(&mut self.0, destination, any_link)

@@ -86,7 +86,7 @@ pub enum Event {
     Overrun,
 }
 
-/// A subscription to events. Poll it for reading, then call [`Monitor::drain`]. Equals
+/// A subscription to events. Poll it for reading, then call [`Monitor::drain`]. Equivalent to
 /// `ip monitor`.
 #[derive(Debug)]
 pub struct Monitor {

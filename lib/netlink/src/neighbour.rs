@@ -35,7 +35,7 @@ pub struct Neighbour {
 }
 
 impl Neighbour {
-    /// Adds the neighbour, or replaces the one with the same address. Equals
+    /// Adds the neighbour, or replaces the one with the same address. Equivalent to
     /// `ip neighbour replace IP lladdr MAC dev NAME nud permanent [protocol P]`.
     pub fn replace(&self) -> Request {
         let mut message = self.message();
@@ -53,7 +53,7 @@ impl Neighbour {
         )
     }
 
-    /// Deletes the neighbour. Equals `ip neighbour delete IP dev NAME`.
+    /// Deletes the neighbour. Equivalent to `ip neighbour delete IP dev NAME`.
     pub fn delete(&self) -> Request {
         self.request(RTM_DELNEIGH, 0, &self.message(), "delete")
     }

@@ -60,8 +60,8 @@ impl Netns {
         }
     }
 
-    /// Creates a namespace at `path`, and its parent directory. Equals `ip netns add`; reverted by
-    /// [`Netns::remove`].
+    /// Creates a namespace at `path`, and its parent directory. Equivalent to `ip netns add`;
+    /// reverted by [`Netns::remove`].
     ///
     /// # Errors
     /// Without `CAP_SYS_ADMIN`, or if `path` exists.
@@ -85,7 +85,7 @@ impl Netns {
     }
 
     /// Unmounts and removes `path`. The kernel deletes the namespace when no process uses it. It is
-    /// not an error if `path` does not exist. Equals `ip netns delete`.
+    /// not an error if `path` does not exist. Equivalent to `ip netns delete`.
     ///
     /// # Errors
     /// If `path` cannot be unmounted or removed.

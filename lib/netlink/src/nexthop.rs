@@ -42,7 +42,7 @@ pub struct Nexthop {
 }
 
 impl Nexthop {
-    /// Adds the nexthop; fails if the id exists. Equals `ip nexthop add …`.
+    /// Adds the nexthop; fails if the id exists. Equivalent to `ip nexthop add …`.
     pub fn create(&self) -> Request {
         self.request(
             RTM_NEWNEXTHOP,
@@ -53,7 +53,7 @@ impl Nexthop {
     }
 
     /// Adds the nexthop, or replaces the one with the same id; routes that use it then use the new
-    /// one. Equals `ip nexthop replace id ID via GW dev NAME [onlink] protocol P`.
+    /// one. Equivalent to `ip nexthop replace id ID via GW dev NAME [onlink] protocol P`.
     pub fn replace(&self) -> Request {
         let flags = NLM_F_CREATE | NLM_F_REPLACE;
         self.request(RTM_NEWNEXTHOP, flags, self.payload(), "replace")
@@ -70,7 +70,7 @@ impl Nexthop {
         message(family, self.protocol, flags, &attributes)
     }
 
-    /// Deletes the nexthop and the routes that use it. Equals `ip nexthop delete id ID`.
+    /// Deletes the nexthop and the routes that use it. Equivalent to `ip nexthop delete id ID`.
     pub fn delete(&self) -> Request {
         let id = [DefaultNla::new(NHA_ID, self.id.to_ne_bytes().to_vec())];
         // The id alone selects the nexthop: the kernel rejects a deletion whose header has a

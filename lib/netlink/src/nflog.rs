@@ -1,5 +1,5 @@
 //! Receives the packets that rules copy to a group with [`Expr::log`](crate::nft::Expr::log).
-//! Equals `tcpdump -i nflog:GROUP`.
+//! Equivalent to `tcpdump -i nflog:GROUP`.
 //!
 //! Kernel side: `net/netfilter/nfnetlink_log.c`, `include/uapi/linux/netfilter/nfnetlink_log.h`.
 

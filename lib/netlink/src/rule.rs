@@ -32,13 +32,13 @@ pub struct SourceRule {
 }
 
 impl SourceRule {
-    /// Adds the rule; fails if an identical one exists. Equals
+    /// Adds the rule; fails if an identical one exists. Equivalent to
     /// `ip rule add from SOURCE table TABLE [priority N] [protocol P]`.
     pub fn create(&self) -> Request {
         self.request(Change::Create)
     }
 
-    /// Deletes the rule. Equals `ip rule delete from SOURCE table TABLE …`.
+    /// Deletes the rule. Equivalent to `ip rule delete from SOURCE table TABLE …`.
     pub fn delete(&self) -> Request {
         self.request(Change::Delete)
     }

@@ -24,7 +24,7 @@ impl<P: AsRef<Path>> Tree<P> {
     }
 
     /// Reads a setting without surrounding white space. `key` is a path such as
-    /// `net/ipv4/ip_forward`, so that dots in interface names need no escaping. Equals
+    /// `net/ipv4/ip_forward`, so that dots in interface names need no escaping. Equivalent to
     /// `sysctl -n KEY`.
     ///
     /// # Errors
@@ -35,7 +35,7 @@ impl<P: AsRef<Path>> Tree<P> {
         Ok(text.trim().to_owned())
     }
 
-    /// Writes a setting. Equals `sysctl -w KEY=VALUE`.
+    /// Writes a setting. Equivalent to `sysctl -w KEY=VALUE`.
     ///
     /// # Errors
     /// If the setting does not exist or cannot be written.

@@ -52,7 +52,7 @@ pub struct Tap<'a> {
 impl Tap<'_> {
     /// Creates the device in the network namespace of the calling thread. The device is down and
     /// persistent. Without owner and group, any process that may open `/dev/net/tun` can use it.
-    /// Equals `ip tuntap add NAME mode tap [user UID] [group GID] [multi_queue]`.
+    /// Equivalent to `ip tuntap add NAME mode tap [user UID] [group GID] [multi_queue]`.
     ///
     /// # Errors
     /// [`Error::is_already_exists`] if a link has this name; [`Error::is_not_found`] if the kernel

@@ -138,12 +138,12 @@ impl TokenBucket {
     }
 }
 
-/// Enables ingress filters on a link. Equals `tc qdisc add dev NAME ingress`.
+/// Enables ingress filters on a link. Equivalent to `tc qdisc add dev NAME ingress`.
 pub fn add_ingress_qdisc(index: u32) -> Request {
     add_filter_qdisc(index, "ingress")
 }
 
-/// Enables filters in both directions on a link. Equals `tc qdisc add dev NAME clsact`.
+/// Enables filters in both directions on a link. Equivalent to `tc qdisc add dev NAME clsact`.
 ///
 /// If the link is up, the kernel drops its outgoing packets for an RCU grace period (`qdisc_graft`,
 /// net/sched/sch_api.c).
@@ -171,8 +171,8 @@ fn add_filter_qdisc(index: u32, name: &str) -> Request {
     )
 }
 
-/// Redirects all incoming packets of a link to the egress of another. Equals `tc filter add dev
-/// NAME ingress protocol all prio 1 u32 match u32 0 0 action mirred egress redirect dev OTHER`.
+/// Redirects all incoming packets of a link to the egress of another. Equivalent to `tc filter add
+/// dev NAME ingress protocol all prio 1 u32 match u32 0 0 action mirred egress redirect dev OTHER`.
 pub fn redirect_ingress(index: u32, to: u32) -> Request {
     const TCA_U32_CLASSID: u16 = 1;
     const TCA_U32_SEL: u16 = 5;
@@ -327,7 +327,8 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Deletes this filter only. Equals `tc filter delete dev NAME ingress prio P handle H KIND`.
+    /// Deletes this filter only. Equivalent to
+    /// `tc filter delete dev NAME ingress prio P handle H KIND`.
     pub fn delete(&self) -> Request {
         let object = format!("a filter of link {}", self.header.link);
         let message = Bytes(self.header.encode());

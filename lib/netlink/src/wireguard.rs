@@ -112,7 +112,8 @@ impl Handle {
         Ok(Self { socket, family })
     }
 
-    /// The configuration of a device; `None` if it does not exist. Equals `wg show NAME dump`.
+    /// The configuration of a device; `None` if it does not exist. Equivalent to
+    /// `wg show NAME dump`.
     pub fn device(&mut self, index: u32) -> Result<Option<DeviceConfig>> {
         let query = message(
             WireguardCmd::GetDevice,
@@ -143,7 +144,7 @@ impl Handle {
         Ok(Some(device))
     }
 
-    /// Changes a device, with one request for many peers. Equals `wg set NAME …`.
+    /// Changes a device, with one request for many peers. Equivalent to `wg set NAME …`.
     ///
     /// # Errors
     /// The kernel's error for the first request that failed.

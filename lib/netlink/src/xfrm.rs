@@ -23,7 +23,7 @@ const GLOBAL_COUNTS_LENGTH: usize = 12;
 const NO_FLAGS: [u8; 4] = [0; 4];
 const ABOUT: &str = "the IPsec policies";
 
-/// Whether the host has any IPsec policy, not counting per-socket ones. Equals
+/// Whether the host has any IPsec policy, not counting per-socket ones. Equivalent to
 /// `ip xfrm policy count`.
 pub fn has_policies() -> Result<bool> {
     /// Remembers that the kernel has no IPsec, because every new socket would trigger another

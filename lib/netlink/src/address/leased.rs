@@ -30,7 +30,7 @@ pub struct LeasedAddress {
 
 impl LeasedAddress {
     /// Adds or renews the address. `mark` becomes its metric, by which `list` finds it again.
-    /// Equals `ip address replace IP dev NAME metric MARK valid_lft SECONDS preferred_lft 0
+    /// Equivalent to `ip address replace IP dev NAME metric MARK valid_lft SECONDS preferred_lft 0
     /// noprefixroute [nodad]`.
     pub fn replace(&self, mark: u32, lifetime: Duration) -> Request {
         let mut message = message(self.link, self.ip.into());
@@ -53,7 +53,7 @@ impl LeasedAddress {
         )
     }
 
-    /// Deletes the address. Equals `ip address delete IP dev NAME`.
+    /// Deletes the address. Equivalent to `ip address delete IP dev NAME`.
     pub fn delete(&self) -> Request {
         delete(self.link, self.ip.into())
     }

@@ -49,7 +49,7 @@ pub(crate) fn prefer_ipv4(
     socket.execute(&requests)
 }
 
-/// Equals `ip address change ADDRESS/LEN dev NAME preferred_lft 0`. The request replaces the
+/// Equivalent to `ip address change ADDRESS/LEN dev NAME preferred_lft 0`. The request replaces the
 /// address's flags, so it repeats the current `flags`.
 fn deprecate(index: u32, network: IpNetwork, flags: u32) -> Request {
     let mut lifetimes = CacheInfo::default();

@@ -84,7 +84,7 @@ pub const DATA_UNACKNOWLEDGED: u8 = 0x10;
 pub const MAXACK_SET: u8 = 0x20;
 
 impl Handle {
-    /// The entry to which a packet belongs, in either direction. Equals `conntrack -G`.
+    /// The entry to which a packet belongs, in either direction. Equivalent to `conntrack -G`.
     pub fn tracked(&mut self, protocol: u8, packet: &Tuple) -> Result<Option<Tracked>> {
         let query = by_tuple(protocol, packet);
         let found = self.0.get(GET, &query, || object(packet), parse)?;
@@ -105,8 +105,8 @@ impl Handle {
         })
     }
 
-    /// Changes the entry to which a TCP packet belongs. Succeeds if the entry has expired. Equals
-    /// `conntrack -U`.
+    /// Changes the entry to which a TCP packet belongs. Succeeds if the entry has expired.
+    /// Equivalent to `conntrack -U`.
     pub fn change_tcp(&mut self, packet: &Tuple, change: &TcpChange) -> Result<()> {
         let mut message = by_tuple(Protocol::Tcp.number(), packet);
         message.extend(change.encode());

@@ -43,7 +43,7 @@ pub struct QueryIntervals {
 }
 
 impl Bridge<'_> {
-    /// Equals `ip link add NAME mtu M type bridge [vlan_filtering 1]`.
+    /// Equivalent to `ip link add NAME mtu M type bridge [vlan_filtering 1]`.
     pub fn request(&self) -> Request {
         let mut message = LinkMessage::default();
         message
@@ -97,7 +97,7 @@ impl QueryIntervals {
         startup: Duration::from_millis(31_250),
     };
 
-    /// Equals `ip link set dev NAME type bridge mcast_query_response_interval R
+    /// Equivalent to `ip link set dev NAME type bridge mcast_query_response_interval R
     /// mcast_startup_query_interval S`.
     pub fn request(&self, index: u32) -> Request {
         let centiseconds =
@@ -110,8 +110,9 @@ impl QueryIntervals {
     }
 }
 
-/// Enables or disables VLAN filtering. Equals `ip link set dev NAME type bridge vlan_filtering
-/// 0|1`. The kernel requires `CONFIG_BRIDGE_VLAN_FILTERING`.
+/// Enables or disables VLAN filtering. Equivalent to
+/// `ip link set dev NAME type bridge vlan_filtering 0|1`. The kernel requires
+/// `CONFIG_BRIDGE_VLAN_FILTERING`.
 pub fn set_vlan_filtering(index: u32, on: bool) -> Request {
     set(
         index,
@@ -120,8 +121,8 @@ pub fn set_vlan_filtering(index: u32, on: bool) -> Request {
     )
 }
 
-/// Enables or disables IGMP and MLD snooping. Equals `ip link set dev NAME type bridge
-/// mcast_snooping 0|1`.
+/// Enables or disables IGMP and MLD snooping. Equivalent to
+/// `ip link set dev NAME type bridge mcast_snooping 0|1`.
 pub fn set_multicast_snooping(index: u32, on: bool) -> Request {
     set(
         index,
@@ -130,14 +131,14 @@ pub fn set_multicast_snooping(index: u32, on: bool) -> Request {
     )
 }
 
-/// Enables or disables IGMP and MLD queries, without which snooped groups expire. Equals
+/// Enables or disables IGMP and MLD queries, without which snooped groups expire. Equivalent to
 /// `ip link set dev NAME type bridge mcast_querier 0|1`.
 pub fn set_multicast_querier(index: u32, on: bool) -> Request {
     let settings = vec![InfoBridge::MulticastQuerier(on)];
     set(index, settings, "set the multicast querier of")
 }
 
-/// Passes all multicast to the host, or restores the default. Equals
+/// Passes all multicast to the host, or restores the default. Equivalent to
 /// `ip link set dev NAME type bridge mcast_router 2|1`.
 pub fn set_multicast_router(index: u32, on: bool) -> Request {
     let kind = if on {

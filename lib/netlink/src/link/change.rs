@@ -20,7 +20,7 @@ const ADDR_GEN_MODE_NONE: u8 = 1;
 /// `IPV4_DEVCONF_ARP_NOTIFY`, include/uapi/linux/ip.h.
 const DEVCONF_ARP_NOTIFY: u16 = 22;
 
-/// Brings a link up. Equals `ip link set dev NAME up`.
+/// Brings a link up. Equivalent to `ip link set dev NAME up`.
 pub fn set_up(index: u32) -> Request {
     set_flags(index, LinkFlags::Up, LinkFlags::Up, "set up")
 }
@@ -34,12 +34,12 @@ pub fn set_up_by_name(name: &str) -> Request {
     Request::new(RTM_SETLINK, 0, &message, "set up", object)
 }
 
-/// Takes a link down. Equals `ip link set dev NAME down`.
+/// Takes a link down. Equivalent to `ip link set dev NAME down`.
 pub fn set_down(index: u32) -> Request {
     set_flags(index, LinkFlags::Up, LinkFlags::empty(), "set down")
 }
 
-/// Enables or disables promiscuous mode. Equals `ip link set dev NAME promisc on|off`.
+/// Enables or disables promiscuous mode. Equivalent to `ip link set dev NAME promisc on|off`.
 pub fn set_promisc(index: u32, on: bool) -> Request {
     let flags = if on {
         LinkFlags::Promisc
@@ -49,12 +49,12 @@ pub fn set_promisc(index: u32, on: bool) -> Request {
     set_flags(index, LinkFlags::Promisc, flags, "set promiscuous mode of")
 }
 
-/// Sets the MTU, in bytes. Equals `ip link set dev NAME mtu BYTES`.
+/// Sets the MTU, in bytes. Equivalent to `ip link set dev NAME mtu BYTES`.
 pub fn set_mtu(index: u32, mtu: u32) -> Request {
     set(index, LinkAttribute::Mtu(mtu), "set the MTU of")
 }
 
-/// Sets the MAC. Equals `ip link set dev NAME address MAC`.
+/// Sets the MAC. Equivalent to `ip link set dev NAME address MAC`.
 pub fn set_mac(index: u32, mac: Mac) -> Request {
     set(
         index,
@@ -64,7 +64,7 @@ pub fn set_mac(index: u32, mac: Mac) -> Request {
 }
 
 /// Sets the alias, at most 255 bytes. The kernel ignores the alias in a request that creates a
-/// link. Equals `ip link set dev NAME alias TEXT`.
+/// link. Equivalent to `ip link set dev NAME alias TEXT`.
 pub fn set_alias(index: u32, alias: &str) -> Request {
     set(index, alias_attribute(alias), "set the alias of")
 }
@@ -78,7 +78,7 @@ pub fn set_alias_by_name(name: &str, alias: &str) -> Request {
     Request::new(RTM_SETLINK, 0, &message, "set the alias of", object)
 }
 
-/// Makes a link announce its IPv4 addresses by gratuitous ARP when it comes up. Equals
+/// Makes a link announce its IPv4 addresses by gratuitous ARP when it comes up. Equivalent to
 /// `sysctl -w net.ipv4.conf.NAME.arp_notify=1`, but needs no access to `/proc`.
 pub fn enable_arp_notify(index: u32) -> Request {
     let enabled = 1_u32.to_ne_bytes().to_vec();
@@ -93,8 +93,8 @@ pub fn enable_arp_notify(index: u32) -> Request {
 
 /// Disables the automatic IPv6 link-local address, for links that only queue packets: the kernel
 /// would announce it and run duplicate address detection. Fails with
-/// [`Error::is_ipv6_disabled`](crate::Error::is_ipv6_disabled) if the link has no IPv6. Equals
-/// `ip link set dev NAME addrgenmode none`.
+/// [`Error::is_ipv6_disabled`](crate::Error::is_ipv6_disabled) if the link has no IPv6. Equivalent
+/// to `ip link set dev NAME addrgenmode none`.
 pub fn disable_address_generation(name: &str) -> Request {
     let mode = encode_attribute(IFLA_INET6_ADDR_GEN_MODE, vec![ADDR_GEN_MODE_NONE]);
     let mut message = by_name(name);
@@ -109,7 +109,7 @@ fn family_settings(family: u16, settings: Vec<u8>) -> LinkAttribute {
     LinkAttribute::Other(DefaultNla::new(IFLA_AF_SPEC | NLA_F_NESTED, of_family))
 }
 
-/// Deletes a link, and the other end if it is a veth. Equals `ip link delete dev NAME`.
+/// Deletes a link, and the other end if it is a veth. Equivalent to `ip link delete dev NAME`.
 pub fn delete(index: u32) -> Request {
     Request::new(
         RTM_DELLINK,

@@ -11,7 +11,7 @@ pub struct Dummy<'a> {
 }
 
 impl Dummy<'_> {
-    /// Equals `ip link add NAME netns NS address MAC type dummy`.
+    /// Equivalent to `ip link add NAME netns NS address MAC type dummy`.
     pub fn request(&self) -> Request {
         self.link.request("dummy", InfoKind::Dummy, None)
     }

@@ -14,7 +14,7 @@ pub struct Ifb<'a> {
 }
 
 impl Ifb<'_> {
-    /// Equals `ip link add NAME mtu BYTES type ifb`.
+    /// Equivalent to `ip link add NAME mtu BYTES type ifb`.
     pub fn request(&self) -> Request {
         let mut message = LinkMessage::default();
         message.attributes = vec![

@@ -25,7 +25,7 @@ pub struct Ipvlan<'a> {
 }
 
 impl Ipvlan<'_> {
-    /// Equals `ip link add link BELOW name NAME netns NS mtu BYTES type ipvlan mode MODE`.
+    /// Equivalent to `ip link add link BELOW name NAME netns NS mtu BYTES type ipvlan mode MODE`.
     pub fn request(&self) -> Request {
         let data = vec![InfoIpVlan::Mode(self.mode.into())];
         self.link

@@ -29,8 +29,8 @@ pub struct Macvlan<'a> {
 }
 
 impl Macvlan<'_> {
-    /// Equals `ip link add link BELOW name NAME netns NS address MAC mtu BYTES type macvlan mode
-    /// MODE bcqueuelen N`.
+    /// Equivalent to `ip link add link BELOW name NAME netns NS address MAC mtu BYTES type macvlan
+    /// mode MODE bcqueuelen N`.
     pub fn request(&self) -> Request {
         let mut data = vec![InfoMacVlan::Mode(self.mode.into())];
         data.extend(self.broadcast_queue.map(InfoMacVlan::BcQueueLen));

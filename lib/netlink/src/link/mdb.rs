@@ -56,13 +56,14 @@ pub struct MdbEntry {
 }
 
 impl MdbEntry {
-    /// Adds a peer to a group of a VXLAN device. Equals
+    /// Adds a peer to a group of a VXLAN device. Equivalent to
     /// `bridge mdb replace dev NAME port NAME grp GROUP permanent dst IP`.
     pub fn replace(&self) -> Request {
         self.request(RTM_NEWMDB, NLM_F_CREATE | NLM_F_REPLACE, "replace")
     }
 
-    /// Removes a peer from a group. Equals `bridge mdb delete dev NAME port NAME grp GROUP dst IP`.
+    /// Removes a peer from a group. Equivalent to
+    /// `bridge mdb delete dev NAME port NAME grp GROUP dst IP`.
     pub fn delete(&self) -> Request {
         self.request(RTM_DELMDB, 0, "delete")
     }

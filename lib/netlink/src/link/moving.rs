@@ -11,9 +11,10 @@ use crate::request::Request;
 const RTM_NEWLINKPROP: u16 = 108;
 const RTM_DELLINKPROP: u16 = 109;
 
-/// Moves a link to another network namespace, with a new name and alias. The link ends up down,
-/// and its index may change. The request contains the file descriptor of `netns`, which must stay
-/// open until the request is executed. Equals `ip link set dev NAME netns NS name NEW alias TEXT`.
+/// Moves a link to another network namespace, with a new name and alias. The link ends up down, and
+/// its index may change. The request contains the file descriptor of `netns`, which must stay open
+/// until the request is executed. Equivalent to
+/// `ip link set dev NAME netns NS name NEW alias TEXT`.
 pub fn move_to_netns(index: u32, netns: &Netns, name: &str, alias: &str) -> Request {
     let mut message = by_index(index);
     message.attributes = vec![
@@ -42,18 +43,18 @@ pub fn move_to_index(index: u32, netns: &Netns, name: &str, new: i32) -> Request
     )
 }
 
-/// Renames a link that is down. Equals `ip link set dev NAME name NEW`.
+/// Renames a link that is down. Equivalent to `ip link set dev NAME name NEW`.
 pub fn rename(index: u32, name: &str) -> Request {
     set(index, LinkAttribute::IfName(name.to_owned()), "rename")
 }
 
 /// Adds an alternative name of at most 127 bytes, which the link keeps in other network namespaces
-/// (Linux 5.5). Equals `ip link property add dev NAME altname OTHER`.
+/// (Linux 5.5). Equivalent to `ip link property add dev NAME altname OTHER`.
 pub fn add_alternative_name(index: u32, other: &str) -> Request {
     alternative_name_request(RTM_NEWLINKPROP, index, other, "add")
 }
 
-/// Deletes an alternative name. Equals `ip link property del dev NAME altname OTHER`.
+/// Deletes an alternative name. Equivalent to `ip link property del dev NAME altname OTHER`.
 pub fn delete_alternative_name(index: u32, other: &str) -> Request {
     alternative_name_request(RTM_DELLINKPROP, index, other, "delete")
 }

@@ -38,8 +38,8 @@ pub struct PortInfo {
 }
 
 impl BridgePort<'_> {
-    /// Equals `ip link set dev NAME alias A` and `bridge link set dev NAME [hairpin on|off]
-    /// [isolated on|off]`.
+    /// Equivalent to `ip link set dev NAME alias A` and
+    /// `bridge link set dev NAME [hairpin on|off] [isolated on|off]`.
     pub fn request(&self, port: &str) -> Request {
         let mut settings = Vec::new();
         settings.extend(self.hairpin.map(InfoBridgePort::HairpinMode));
@@ -48,8 +48,9 @@ impl BridgePort<'_> {
     }
 }
 
-/// Makes a port get all multicast frames and no others, and learn no addresses. Equals `bridge link
-/// set dev NAME learning off hairpin off flood off bcast_flood off mcast_flood on mcast_router 2`.
+/// Makes a port get all multicast frames and no others, and learn no addresses. Equivalent to
+/// `bridge link set dev NAME learning off hairpin off flood off bcast_flood off mcast_flood on
+/// mcast_router 2`.
 pub fn set_multicast_only(port: &str) -> Request {
     set(port, None, MULTICAST_ONLY.into())
 }

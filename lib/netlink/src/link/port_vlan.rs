@@ -26,7 +26,7 @@ pub struct PortVlan {
 }
 
 impl PortVlan {
-    /// Adds the port to a VLAN, untagged and as its PVID. Equals
+    /// Adds the port to a VLAN, untagged and as its PVID. Equivalent to
     /// `bridge vlan add dev NAME vid ID pvid untagged`.
     pub fn add_pvid(index: u32, id: u16) -> Request {
         let vlan = info(
@@ -36,7 +36,8 @@ impl PortVlan {
         request(RTM_SETLINK, index, vec![vlan], "add", id)
     }
 
-    /// Adds the port to a range of VLANs, tagged. Equals `bridge vlan add dev NAME vid MIN-MAX`.
+    /// Adds the port to a range of VLANs, tagged. Equivalent to
+    /// `bridge vlan add dev NAME vid MIN-MAX`.
     pub fn add_tagged(index: u32, min: u16, max: u16) -> Request {
         let vlans = if min == max {
             vec![info(min, BridgeVlanInfoFlags::empty())]
@@ -49,7 +50,7 @@ impl PortVlan {
         request(RTM_SETLINK, index, vlans, "add", min)
     }
 
-    /// Removes the port from a VLAN. Equals `bridge vlan delete dev NAME vid ID`.
+    /// Removes the port from a VLAN. Equivalent to `bridge vlan delete dev NAME vid ID`.
     pub fn delete(index: u32, id: u16) -> Request {
         request(
             RTM_DELLINK,

@@ -24,7 +24,7 @@ pub struct LinkSettings {
     pub tx_queue_length: u32,
 }
 
-/// Enables or disables the reception of all multicast frames. Equals
+/// Enables or disables the reception of all multicast frames. Equivalent to
 /// `ip link set dev NAME allmulticast on|off`.
 pub fn set_all_multicast(index: u32, on: bool) -> Request {
     let flags = if on {
@@ -40,7 +40,7 @@ pub fn set_all_multicast(index: u32, on: bool) -> Request {
     )
 }
 
-/// Sets the length of the transmit queue. Equals `ip link set dev NAME txqueuelen PACKETS`.
+/// Sets the length of the transmit queue. Equivalent to `ip link set dev NAME txqueuelen PACKETS`.
 pub fn set_tx_queue_length(index: u32, packets: u32) -> Request {
     set(
         index,

@@ -38,9 +38,9 @@ const ONE_QUEUE: [LinkAttribute; 2] =
     [LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)];
 
 impl Veth<'_> {
-    /// Equals `ip link add NAME address MAC mtu M master BR up type veth peer name PEER netns NS
-    /// address PEERMAC mtu M`. The request contains the file descriptor of `peer_netns`, which must
-    /// stay open until the request is executed.
+    /// Equivalent to `ip link add NAME address MAC mtu M master BR up type veth peer name PEER
+    /// netns NS address PEERMAC mtu M`. The request contains the file descriptor of `peer_netns`,
+    /// which must stay open until the request is executed.
     pub fn request(&self) -> Request {
         let mut peer = LinkMessage::default();
         peer.attributes = vec![

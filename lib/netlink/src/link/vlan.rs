@@ -15,7 +15,7 @@ pub struct Vlan<'a> {
 }
 
 impl Vlan<'_> {
-    /// Equals `ip link add link BELOW name NAME netns NS mtu BYTES type vlan id ID`.
+    /// Equivalent to `ip link add link BELOW name NAME netns NS mtu BYTES type vlan id ID`.
     pub fn request(&self) -> Request {
         let data = vec![InfoVlan::Id(self.id)];
         self.link

@@ -13,7 +13,7 @@ pub struct Vrf<'a> {
 }
 
 impl Vrf<'_> {
-    /// Equals `ip link add NAME type vrf table TABLE`.
+    /// Equivalent to `ip link add NAME type vrf table TABLE`.
     pub fn request(&self) -> Request {
         let data = vec![InfoVrf::TableId(self.table)];
         self.link
@@ -21,8 +21,8 @@ impl Vrf<'_> {
     }
 }
 
-/// Adds a link to a VRF or bridge, or removes it. Equals `ip link set dev NAME master MASTER` or
-/// `ip link set dev NAME nomaster`.
+/// Adds a link to a VRF or bridge, or removes it. Equivalent to
+/// `ip link set dev NAME master MASTER` or `ip link set dev NAME nomaster`.
 pub fn set_master(index: u32, master: Option<u32>) -> Request {
     // The index 0 means no master.
     let master = LinkAttribute::Controller(master.unwrap_or(0));

@@ -34,7 +34,7 @@ pub struct VxlanInfo {
 }
 
 impl Vxlan<'_> {
-    /// Equals `ip link add NAME up address MAC mtu M type vxlan id VNI local IP dstport PORT
+    /// Equivalent to `ip link add NAME up address MAC mtu M type vxlan id VNI local IP dstport PORT
     /// [no]learning`.
     pub fn request(&self) -> Request {
         let mut settings = vec![

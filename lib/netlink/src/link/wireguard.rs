@@ -13,7 +13,7 @@ pub struct Wireguard<'a> {
 }
 
 impl Wireguard<'_> {
-    /// Equals `ip link add NAME up mtu M type wireguard`.
+    /// Equivalent to `ip link add NAME up mtu M type wireguard`.
     pub fn request(&self) -> Request {
         let mut message = LinkMessage::default();
         message.header.flags = LinkFlags::Up;

@@ -32,8 +32,8 @@ pub struct Solicitation {
 
 impl Solicitation {
     /// Builds the requests that probe the whole segment. The first one deletes the entry, and fails
-    /// if there is none. Equals [`Self::forget`] followed by `ip neighbour replace IP dev NAME
-    /// use`.
+    /// if there is none. Equivalent to [`Self::forget`] followed by
+    /// `ip neighbour replace IP dev NAME use`.
     pub fn broadcast(&self) -> [Request; 2] {
         let mut message = message(self.dev, self.ip, NeighbourState::None);
         message.header.flags = NeighbourFlags::Use;
@@ -49,8 +49,8 @@ impl Solicitation {
         ]
     }
 
-    /// Builds the requests that probe the cached MAC, which stays in use meanwhile. Equals `ip
-    /// neighbour change IP dev NAME nud stale`, then `nud probe`: the kernel only sends a probe
+    /// Builds the requests that probe the cached MAC, which stays in use meanwhile. Equivalent to
+    /// `ip neighbour change IP dev NAME nud stale`, then `nud probe`: the kernel only sends a probe
     /// when the state changes.
     pub fn unicast(&self) -> [Request; 2] {
         [NeighbourState::Stale, NeighbourState::Probe].map(|state| {
@@ -64,7 +64,7 @@ impl Solicitation {
         })
     }
 
-    /// Deletes the entry. Equals `ip neighbour delete IP dev NAME`.
+    /// Deletes the entry. Equivalent to `ip neighbour delete IP dev NAME`.
     pub fn forget(&self) -> Request {
         Request::new(
             RTM_DELNEIGH,

@@ -74,7 +74,7 @@ impl Handle {
         &mut self.socket
     }
 
-    /// Applies all changes in `transaction` atomically. Equals `nft -f FILE`.
+    /// Applies all changes in `transaction` atomically. Equivalent to `nft -f FILE`.
     ///
     /// # Errors
     /// The kernel's error for the first change that failed; [`Error::RulesetChanged`] if the
@@ -142,12 +142,13 @@ impl Handle {
         self.socket.port_id()
     }
 
-    /// Whether a table exists. Equals `nft list tables`.
+    /// Whether a table exists. Equivalent to `nft list tables`.
     pub fn has_table(&mut self, table: Table) -> Result<bool> {
         Ok(fingerprint::read_table(&mut self.socket, table)?.is_some())
     }
 
-    /// Returns the `candidates` that exist, using a single request. Equals `nft list tables`.
+    /// Returns the `candidates` that exist, using a single request. Equivalent to
+    /// `nft list tables`.
     pub fn tables_among(&mut self, candidates: &[Table]) -> Result<Vec<Table>> {
         /// `struct nfgenmsg` with `NFPROTO_UNSPEC`. In a reply, its first byte is the family.
         const ALL_FAMILIES: [u8; 4] = [0; 4];
@@ -180,7 +181,7 @@ impl Handle {
         Ok(true)
     }
 
-    /// Reads a table's current fingerprint from the kernel. Equals `nft list table`.
+    /// Reads a table's current fingerprint from the kernel. Equivalent to `nft list table`.
     ///
     /// The result is unreliable if the table changes during the read, and briefly after a set has
     /// grown or shrunk a lot: the kernel skips or repeats elements while it resizes the hash table
@@ -194,29 +195,29 @@ impl Handle {
         fingerprint::read(&mut self.socket, table, Scope::Definitions)
     }
 
-    /// A chain; `None` if the chain or its table does not exist. Equals `nft list chain`.
+    /// A chain; `None` if the chain or its table does not exist. Equivalent to `nft list chain`.
     pub fn chain(&mut self, table: Table, name: &str) -> Result<Option<ChainInfo>> {
         chain::get(&mut self.socket, table, name)
     }
 
-    /// The chains of a table; empty if it does not exist. Equals `nft list table`.
+    /// The chains of a table; empty if it does not exist. Equivalent to `nft list table`.
     pub fn chains(&mut self, table: Table) -> Result<Vec<ChainInfo>> {
         chain::list(&mut self.socket, table)
     }
 
-    /// The rules of a table; empty if it does not exist. Equals `nft list table`.
+    /// The rules of a table; empty if it does not exist. Equivalent to `nft list table`.
     pub fn rules(&mut self, table: Table) -> Result<Vec<RuleInfo>> {
         rule::list(&mut self.socket, table)
     }
 
-    /// The rules of a chain with their handles; empty if it does not exist. Equals
+    /// The rules of a chain with their handles; empty if it does not exist. Equivalent to
     /// `nft --handle list chain`.
     pub fn rule_handles(&mut self, table: Table, chain: &str) -> Result<Vec<RuleHandle>> {
         rule::handles(&mut self.socket, table, chain)
     }
 
     /// The element with this key; `None` if the element, its set or its table does not exist.
-    /// Equals `nft get element`.
+    /// Equivalent to `nft get element`.
     pub fn element(&mut self, table: Table, set: &str, key: &Key) -> Result<Option<Element>> {
         element::get(&mut self.socket, table, set, key)
     }
@@ -243,7 +244,7 @@ impl Handle {
         element::first(&mut self.socket, table, set)
     }
 
-    /// All elements of a set; empty if it does not exist. Equals `nft list set`.
+    /// All elements of a set; empty if it does not exist. Equivalent to `nft list set`.
     pub fn elements(&mut self, table: Table, set: &str) -> Result<Vec<Element>> {
         element::list(&mut self.socket, table, set)
     }

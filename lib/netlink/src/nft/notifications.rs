@@ -13,7 +13,7 @@ const GROUP: u32 = 7;
 const QUEUE_SIZE: usize = 2 << 20;
 
 /// A subscription to changes of the ruleset. Poll it for reading, then call
-/// [`Notifications::drain`]. Equals `nft monitor`.
+/// [`Notifications::drain`]. Equivalent to `nft monitor`.
 #[derive(Debug)]
 pub struct Notifications(Socket);
 

@@ -96,7 +96,7 @@ impl Transaction {
         self.generation = Some(generation);
     }
 
-    /// Adds the table if it does not exist. Equals `nft add table`.
+    /// Adds the table if it does not exist. Equivalent to `nft add table`.
     pub fn add_table(&mut self) {
         let name = [TableAttribute::Name(self.table.name.to_owned())];
         self.push(
@@ -108,7 +108,7 @@ impl Transaction {
         );
     }
 
-    /// Deletes the table and its contents. Equals `nft delete table`.
+    /// Deletes the table and its contents. Equivalent to `nft delete table`.
     pub fn delete_table(&mut self) {
         let name = [TableAttribute::Name(self.table.name.to_owned())];
         self.push(
@@ -133,7 +133,7 @@ impl Transaction {
         self.add_chain(&Chain { name, hook: None });
     }
 
-    /// Adds a chain of either kind if it does not exist. Equals `nft add chain`.
+    /// Adds a chain of either kind if it does not exist. Equivalent to `nft add chain`.
     pub fn add_chain(&mut self, chain: &Chain) {
         self.add_chain_with_comment(chain, None);
     }
@@ -154,7 +154,7 @@ impl Transaction {
     }
 
     /// Deletes a chain and its rules; fails with `EBUSY` if other rules or elements jump to it.
-    /// Equals `nft flush chain` and `nft delete chain`.
+    /// Equivalent to `nft flush chain` and `nft delete chain`.
     pub fn delete_chain(&mut self, name: &str) {
         let attributes: Vec<ChainAttribute> = chain::by_name(self.table, name);
         self.push(
@@ -166,17 +166,17 @@ impl Transaction {
         );
     }
 
-    /// Appends a rule to a chain. A comment has at most 127 bytes. Equals `nft add rule`.
+    /// Appends a rule to a chain. A comment has at most 127 bytes. Equivalent to `nft add rule`.
     pub fn add_rule(&mut self, chain: &str, rule: Expr, comment: Option<&str>) {
         self.push_rule(chain, rule, comment, NLM_F_APPEND);
     }
 
-    /// Inserts a rule at the beginning of a chain. Equals `nft insert rule`.
+    /// Inserts a rule at the beginning of a chain. Equivalent to `nft insert rule`.
     pub fn insert_rule(&mut self, chain: &str, rule: Expr, comment: Option<&str>) {
         self.push_rule(chain, rule, comment, AT_BEGINNING);
     }
 
-    /// Deletes all rules of a chain. Equals `nft flush chain`.
+    /// Deletes all rules of a chain. Equivalent to `nft flush chain`.
     pub fn flush_chain(&mut self, name: &str) {
         let attributes = [
             RuleAttribute::Table(self.table.name.to_owned()),
@@ -186,7 +186,7 @@ impl Transaction {
         self.push(DELETE_RULE, 0, &attributes, "delete", object);
     }
 
-    /// Deletes a rule. Equals `nft delete rule … handle HANDLE`.
+    /// Deletes a rule. Equivalent to `nft delete rule … handle HANDLE`.
     pub fn delete_rule(&mut self, chain: &str, handle: u64) {
         let attributes = [
             RuleAttribute::Table(self.table.name.to_owned()),
@@ -221,14 +221,14 @@ impl Transaction {
         self.require_modules(modules);
     }
 
-    /// Adds a set if it does not exist. Equals `nft add set`.
+    /// Adds a set if it does not exist. Equivalent to `nft add set`.
     pub fn add_set(&mut self, name: &str, key: Type) {
         let id = self.next_set_id();
         let attributes = Set { name, key }.attributes(self.table, id);
         self.push_set(NEW_SET, &attributes, "create", name);
     }
 
-    /// Adds a map from keys to verdicts if it does not exist. Equals `nft add map` with
+    /// Adds a map from keys to verdicts if it does not exist. Equivalent to `nft add map` with
     /// `type KEY : verdict`.
     pub fn add_verdict_map(&mut self, name: &str, key: Type) {
         let id = self.next_set_id();
@@ -236,15 +236,16 @@ impl Transaction {
         self.push_set(NEW_SET, &attributes, "create", name);
     }
 
-    /// Adds a set that rules can add elements to, if it does not exist. Equals `nft add set` with
-    /// `flags dynamic`.
+    /// Adds a set that rules can add elements to, if it does not exist. Equivalent to `nft add set`
+    /// with `flags dynamic`.
     pub fn add_dynamic_set(&mut self, set: &DynamicSet) {
         let id = self.next_set_id();
         let attributes = set.attributes(self.table, id);
         self.push_set(NEW_SET, &attributes, "create", set.name);
     }
 
-    /// Adds a set of networks if it does not exist. Equals `nft add set` with `flags interval`.
+    /// Adds a set of networks if it does not exist. Equivalent to `nft add set` with
+    /// `flags interval`.
     pub fn add_network_set(&mut self, name: &str, family: IpFamily) {
         let id = self.next_set_id();
         let key = Type::address(family);
@@ -252,29 +253,29 @@ impl Transaction {
         self.push_set(NEW_SET, &attributes, "create", name);
     }
 
-    /// Adds networks to a new set of networks. They must be sorted, and must not overlap. Equals
-    /// `nft add element`.
+    /// Adds networks to a new set of networks. They must be sorted, and must not overlap.
+    /// Equivalent to `nft add element`.
     pub fn add_networks(&mut self, set: &str, networks: &[IpNetwork]) {
         let elements = element::intervals(networks);
         self.push_elements(set, &elements, NEW_ELEMENT, "create");
     }
 
-    /// Adds a data map if it does not exist. Equals `nft add map`.
+    /// Adds a data map if it does not exist. Equivalent to `nft add map`.
     pub fn add_map(&mut self, map: &DataMap) {
         let id = self.next_set_id();
         let attributes = map.attributes(self.table, id, SetFlags::empty());
         self.push_set(NEW_SET, &attributes, "create", map.name);
     }
 
-    /// Adds a map that rules can add elements to, if it does not exist. Equals `nft add map` with
-    /// `flags dynamic,timeout`.
+    /// Adds a map that rules can add elements to, if it does not exist. Equivalent to `nft add map`
+    /// with `flags dynamic,timeout`.
     pub fn add_dynamic_map(&mut self, dynamic: &DynamicMap) {
         let id = self.next_set_id();
         let attributes = dynamic.attributes(self.table, id);
         self.push_set(NEW_SET, &attributes, "create", dynamic.map.name);
     }
 
-    /// Deletes a set or map and its elements; fails with `EBUSY` if a rule uses it. Equals
+    /// Deletes a set or map and its elements; fails with `EBUSY` if a rule uses it. Equivalent to
     /// `nft delete set`, `nft delete map`.
     pub fn delete_set(&mut self, name: &str) {
         let attributes = [
@@ -284,7 +285,7 @@ impl Transaction {
         self.push_set(DELETE_SET, &attributes, "delete", name);
     }
 
-    /// Adds elements to a set or map; fails with `EEXIST` if one exists. Equals
+    /// Adds elements to a set or map; fails with `EEXIST` if one exists. Equivalent to
     /// `nft create element`.
     pub fn add_elements(&mut self, set: &str, elements: &[Element]) {
         let encoded: Vec<_> = elements.iter().map(element::encode).collect();
@@ -298,7 +299,7 @@ impl Transaction {
         self.push_elements(set, &[encoded], NEW_ELEMENT, "create");
     }
 
-    /// Deletes elements by their keys; fails with `ENOENT` if one does not exist. Equals
+    /// Deletes elements by their keys; fails with `ENOENT` if one does not exist. Equivalent to
     /// `nft delete element`.
     pub fn delete_elements(&mut self, set: &str, elements: &[Element]) {
         let encoded: Vec<_> = elements.iter().map(element::encode).collect();

@@ -63,14 +63,14 @@ impl RejectType {
 }
 
 impl RejectRoute {
-    /// Equals `ip route add TYPE DST table T protocol P metric M`.
+    /// Equivalent to `ip route add TYPE DST table T protocol P metric M`.
     pub fn create(&self) -> Request {
         let flags = NLM_F_CREATE | NLM_F_EXCL;
         let message = self.message();
         Request::new(RTM_NEWROUTE, flags, &message, "create", self.object())
     }
 
-    /// Equals `ip route delete TYPE DST table T protocol P metric M`.
+    /// Equivalent to `ip route delete TYPE DST table T protocol P metric M`.
     pub fn delete(&self) -> Request {
         Request::new(RTM_DELROUTE, 0, &self.message(), "delete", self.object())
     }

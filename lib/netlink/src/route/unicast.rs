@@ -92,30 +92,31 @@ impl Route {
     }
 
     /// Adds the route as an additional equal-cost path if the destination exists with another
-    /// gateway. An identical route is an error. Equals `ip route prepend`, for IPv6
+    /// gateway. An identical route is an error. Equivalent to `ip route prepend`, for IPv6
     /// `ip route append`.
     pub fn add_path(&self) -> Request {
         self.request(RTM_NEWROUTE, NLM_F_CREATE, "add")
     }
 
     /// Adds the route after any others with the same destination and metric, which keep precedence.
-    /// Equals `ip route append`.
+    /// Equivalent to `ip route append`.
     pub fn append(&self) -> Request {
         self.request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_APPEND, "append")
     }
 
-    /// Adds the route; fails if the destination exists with the same metric. Equals `ip route add`.
+    /// Adds the route; fails if the destination exists with the same metric. Equivalent to
+    /// `ip route add`.
     pub fn create(&self) -> Request {
         self.request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_EXCL, "create")
     }
 
-    /// Adds the route, or replaces the one with the same destination and metric. Equals
+    /// Adds the route, or replaces the one with the same destination and metric. Equivalent to
     /// `ip route replace`.
     pub fn replace(&self) -> Request {
         self.request(RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, "replace")
     }
 
-    /// Deletes the route. Equals `ip route delete`.
+    /// Deletes the route. Equivalent to `ip route delete`.
     pub fn delete(&self) -> Request {
         self.request(RTM_DELROUTE, 0, "delete")
     }

@@ -25,13 +25,13 @@ pub struct DestinationRule {
 }
 
 impl DestinationRule {
-    /// Adds the rule after the others of its priority. Equals
+    /// Adds the rule after the others of its priority. Equivalent to
     /// `ip rule add to DESTINATION table TABLE …`.
     pub fn create(&self) -> Request {
         self.request(Change::Create)
     }
 
-    /// Deletes the rule. Equals `ip rule delete to DESTINATION table TABLE …`.
+    /// Deletes the rule. Equivalent to `ip rule delete to DESTINATION table TABLE …`.
     pub fn delete(&self) -> Request {
         self.request(Change::Delete)
     }
