@@ -1,4 +1,4 @@
-//! What commands do with the code of a feature, outside a running daemon.
+//! Feature code that CLI commands call directly, outside a running daemon.
 
 pub use gossip::Arrival;
 pub use gossip::transit::is_private;
@@ -24,7 +24,7 @@ use crate::overlay::wireguard::fail_closed;
 /// Checks the content of the files that the membership source reads.
 ///
 /// # Errors
-/// The first problem.
+/// Returns the first problem found.
 pub fn check_membership_files(config: &Config) -> Result<(), Problem> {
     match (config.membership, &config.kubeconfig) {
         (MembershipKind::Static, _) => static_file::check(config),
@@ -35,7 +35,7 @@ pub fn check_membership_files(config: &Config) -> Result<(), Problem> {
 }
 
 /// Creates the kernel objects that block unencrypted pod traffic for `encryption = "required"`, and
-/// removes the port for multicast, which would bypass them.
+/// removes the multicast port, which would bypass them.
 pub fn block_unencrypted(config: &Config) -> Result<(), Problem> {
     fail_closed::apply_at_start(config)?;
     multicast::remove()?;

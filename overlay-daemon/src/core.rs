@@ -33,7 +33,8 @@ pub(crate) use self::producer::produces;
 pub use self::producer::{Produced, SharedLayer};
 pub use self::state::{Exit, ExitGuard, State};
 
-/// A feature of the daemon. Its data are in the [`State`], and [`produces`] declares them.
+/// A feature of the daemon. It keeps its data in the [`State`], and declares that data with
+/// [`produces`].
 #[allow(unused_variables, reason = "the default methods do nothing")]
 pub trait Feature: Any + Sync + std::fmt::Debug {
     /// Starts the tasks and threads, if the configuration enables the feature.
@@ -69,15 +70,15 @@ pub trait Feature: Any + Sync + std::fmt::Debug {
         &[]
     }
 
-    /// Checks that `heddle cleanup` does no harm. Changes nothing.
+    /// Checks that `heddle cleanup` is safe to run, without changing anything.
     ///
     /// # Errors
-    /// Why nothing may be removed.
+    /// If cleanup must not remove anything.
     fn check_cleanup(&self, config: &Config) -> Result<(), Problem> {
         Ok(())
     }
 
-    /// Removes what the feature has created outside `state_dir` and `run_dir`, with this or an
+    /// Removes whatever the feature created outside `state_dir` and `run_dir`, under this or an
     /// earlier configuration.
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {}
 }

@@ -1,5 +1,5 @@
-//! `heddle daemon` and `heddle cleanup`. Both know the features only by their entry points, in
-//! [`FEATURES`].
+//! Implements `heddle daemon` and `heddle cleanup`. Both only use the features through the entry
+//! points in [`FEATURES`].
 
 pub mod cleanup;
 #[cfg(test)]
@@ -23,12 +23,12 @@ use tracing::{info, warn};
 use crate::core::events::{EventDetails, EventKind, EventLog};
 use crate::core::{Context, Error, Exit, Feature};
 
-/// More warnings about the configuration would displace the other events. `heddle config check`
-/// prints all.
+/// Caps the configuration warnings recorded as events, so that they don't push out other events.
+/// `heddle config check` prints them all.
 const MAX_WARNINGS: usize = 10;
 
-/// All features, in the order of their start and of their problems in the status: causes before
-/// effects. Cleanup uses the reverse order.
+/// All features, in startup order. The status lists their problems in the same order, so that
+/// causes come before effects. Cleanup runs in reverse order.
 pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::fast_path::FastPathFeature,
     &crate::load_balancer::LoadBalancerFeature,
@@ -52,10 +52,11 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::api::Api,
 ];
 
-/// Runs the daemon until SIGTERM or SIGINT, or until `load` reads a changed configuration from
-/// `file` after SIGHUP. The kernel objects, the conflist and the claim stay in place. After
-/// [`Exit::Reload`], the caller has to replace the process. Given a text, `load` reads that in
-/// place of the file.
+/// Runs the daemon until SIGTERM or SIGINT, or until a SIGHUP finds a changed configuration. The
+/// kernel objects, the conflist and the pod CIDR claim stay in place. After [`Exit::Reload`], the
+/// caller must re-execute the process.
+///
+/// `load` parses the configuration from the given text, or from `file` if passed `None`.
 pub async fn run(
     config: Config,
     file: &Path,
@@ -87,25 +88,24 @@ pub async fn run(
         result = termination() => result.map(|()| Exit::Stop).map_err(signal_problem),
         result = reload => result.map(|()| Exit::Reload).map_err(signal_problem),
     };
-    // A problem stops the daemon, and is returned after the features have finished.
+    // On an error, shut the features down first, and then return it.
     context.exit(result.clone().unwrap_or(Exit::Stop)).await;
     if result == Ok(Exit::Reload) {
-        // A further SIGHUP would otherwise terminate the new program before it has installed its
-        // handler.
+        // Otherwise a second SIGHUP could kill the new process before it installs its handler.
         reload::block_signal();
         service_manager::report_reload();
     }
     Ok(result?)
 }
 
-/// Forbids core dumps, and raises the limit of open files. The daemon can run without both.
+/// Disables core dumps and raises the open-file limit. Failure of either isn't fatal.
 fn set_resource_limits() {
-    // The memory contains keys.
+    // A core dump would contain private keys.
     if let Err(error) = setrlimit(Resource::RLIMIT_CORE, 0, 0) {
         warn!(%error, "cannot disable core dumps");
     }
-    // Each waiting plugin, each forwarded DNS query and each port of a health check needs a
-    // descriptor, and the usual soft limit is 1,024.
+    // Each waiting plugin, forwarded DNS query and health check port needs a file descriptor, and
+    // the soft limit is usually only 1,024.
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {
@@ -113,7 +113,7 @@ fn set_resource_limits() {
     }
 }
 
-/// Returns when the process has received SIGTERM or SIGINT.
+/// Waits for SIGTERM or SIGINT.
 async fn termination() -> std::io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -132,7 +132,7 @@ fn signal_problem(error: std::io::Error) -> Problem {
     Problem::new("signal handler", error)
 }
 
-/// Records the start as an event, followed by what is wrong with the configuration.
+/// Records a startup event, followed by any warnings about the configuration.
 fn record_start(config: &Config, events: &EventLog) {
     events.record(EventDetails {
         kind: EventKind::Daemon,

@@ -33,13 +33,13 @@ pub struct Uplink {
     pub name: String,
     /// The addresses that peers can reach: at most one of each family, IPv4 first.
     pub endpoints: Vec<IpAddr>,
-    /// Whether the interface is that of a VPN.
+    /// Whether the interface belongs to a VPN.
     pub is_vpn: bool,
-    /// The ranges of that VPN's members.
+    /// The VPN's address ranges.
     pub vpn_ranges: Vec<IpNetwork>,
     /// Whether the daemon keeps the traffic between nodes inside that VPN.
     pub is_confined: bool,
-    /// The problem of an MTU that is too small for the cluster's IPv6 range.
+    /// Set if the MTU is too small for the cluster's IPv6 range.
     pub small_mtu: Option<Problem>,
 }
 
@@ -50,8 +50,8 @@ impl Uplink {
     }
 }
 
-/// The uplink that the VXLAN devices use, or else the one that a daemon would choose without a
-/// membership source.
+/// Returns the uplink that the VXLAN devices use. If there are none, returns the uplink that a
+/// daemon would choose without a membership source.
 ///
 /// # Errors
 /// If there is no such interface, or if it has no usable address.
@@ -67,8 +67,9 @@ pub fn uplink(handle: &mut Handle, config: &Config) -> Result<Uplink, Problem> {
     })
 }
 
-/// The machines on which this host visibly depends: its name servers, the operator's client, and
-/// the other ends of its connections, because sudo hides that client's variable.
+/// Returns addresses that this host evidently depends on: its name servers, the operator's SSH
+/// client, and the remote ends of its established TCP connections. The connections are included
+/// because sudo hides `SSH_CONNECTION`.
 pub fn addresses_in_use() -> Vec<IpAddr> {
     let mut addresses = node_host::resolver_files::servers_of_host();
     let login = std::env::var("SSH_CONNECTION").unwrap_or_default();

@@ -1,21 +1,27 @@
-//! The node daemon: it programs the kernel so that every pod reaches the pods of all other nodes.
+//! The Heddle daemon, which runs on every node and programs the kernel so that local pods can reach
+//! the pods on all other nodes.
+//!
+//! The daemon is a set of *features*, such as the overlay, cluster membership, DNS and network
+//! policy. Each feature starts its own tasks and publishes its results in a shared state, where
+//! other features can watch them. Start reading at `daemon`, which starts the features, and at
+//! `overlay`, which sets up the routes and tunnels between nodes.
 //!
 //! # Entry points
-//! The features are private. Other crates use [`run`], the one-time operations in [`commands`], and
-//! the readers in [`inspect`].
+//! The features are private. Other crates call [`run`] to start the daemon, [`commands`] for
+//! one-off operations, and [`inspect`] for read-only queries.
 //!
 //! # Layout
-//! A module uses only those of its own and of later lines. `docs/develop/architecture.md` describes
-//! each.
+//! The modules are listed from the top layer down, and never depend on a higher layer.
+//! `docs/develop/architecture.md` describes each module.
 //!
-//! - `daemon`: starts the features, and waits for a signal.
-//! - The features, each a folder with one `core::Feature`.
-//! - The shared parts: `enforcement` (compiled rules), `peers` (the channel to other nodes), `kube`
-//!   (the API server), [`nft`] (managed tables), `core` (context, conditions, events, ports, state
-//!   files), `system` (helpers).
+//! - `daemon` starts the features and waits for a signal.
+//! - Each feature has its own folder and implements `core::Feature`.
+//! - The features share `enforcement` (compiled rules), `peers` (the channel to other nodes),
+//!   `kube` (the Kubernetes API), [`nft`] (managed nftables tables), `core` (context, conditions,
+//!   events, ports, state files) and `system` (OS helpers).
 //!
-//! `fuzzing` contains the entry points of the fuzz targets, and `testing` those of the lab. The
-//! shipped programs have neither.
+//! `fuzzing` and `testing` hold the entry points for the fuzz targets and the test lab. Neither is
+//! compiled into the shipped binaries.
 
 mod api;
 mod bgp;

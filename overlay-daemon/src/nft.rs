@@ -10,7 +10,7 @@
 //!
 //! Counters and the elements of dynamic sets are not compared.
 //!
-//! [`log_limit`] and [`destinations`] are the parts that several tables need to log packets.
+//! [`log_limit`] and [`destinations`] are building blocks for tables that log packets.
 
 pub mod destinations;
 #[cfg(test)]
@@ -27,7 +27,7 @@ pub(crate) use self::held::{HeldPackets, without_held_packets};
 pub use self::monitor::Monitor;
 pub use self::table::KernelTable;
 
-/// The tables `filter` of iptables and ip6tables, in their nftables variant.
+/// The `filter` tables of iptables-nft and ip6tables-nft.
 pub(crate) const IPTABLES: [Table; 2] = [
     Table {
         family: Family::Ipv4,
@@ -47,11 +47,11 @@ pub(crate) const IPTABLES: [Table; 2] = [
 pub trait ManagedTable {
     fn name(&self) -> &'static str;
 
-    /// Whether the table has the content that was written or verified. False at first, after drift,
-    /// and after a failed write. Makes no system call.
+    /// Whether the table still matches what was last written or verified. This is false initially,
+    /// after drift, and after a failed write. Makes no system calls.
     fn is_intact(&self) -> bool;
 
-    /// Replaces the table by a new one, to which `fill` adds the content.
+    /// Replaces the table with a new one, which `fill` populates.
     fn replace(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()>;
 
     /// Changes the table without reading it. Rules can be appended, or deleted by flushing their
@@ -61,14 +61,14 @@ pub trait ManagedTable {
     /// The kernel's error, after which the table has to be replaced.
     fn patch(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<()>;
 
-    /// Whether the kernel has exactly the table that [`Self::replace`] would write. The result also
-    /// becomes that of [`Self::is_intact`].
+    /// Whether the kernel has exactly the table that [`Self::replace`] would write. Also updates
+    /// [`Self::is_intact`].
     fn verify(&mut self, fill: impl FnOnce(&mut Transaction)) -> netlink::Result<bool>;
 
     /// Deletes the table. Returns whether it existed.
     fn delete(&mut self) -> netlink::Result<bool>;
 
-    /// The keys that a set has in the kernel; none if the set is missing.
+    /// Reads a set's keys from the kernel. Returns an empty list if the set is missing.
     fn keys(&mut self, set: &str) -> netlink::Result<Vec<Key>>;
 
     /// Patches the table if it is intact, and logs a failure. Returns false if the caller has to
@@ -81,16 +81,17 @@ pub trait ManagedTable {
         match self.patch(fill) {
             Ok(()) => true,
             Err(error) => {
-                // Either another program has just changed the table, or the code that computes the
-                // patch has a defect.
+                // Either another program just changed the table, or there is a bug in the code that
+                // computed the patch.
                 warn!(table = self.name(), %error, "cannot patch the nftables table, so all of it is written again");
                 false
             }
         }
     }
 
-    /// Replaces the table, with its rules that log packets if the kernel has their modules. `fill`
-    /// gets `log_group` first, and `None` for a second attempt without these rules.
+    /// Replaces the table, including its logging rules if the kernel has the modules for them.
+    /// `fill` is first called with `Some(log_group)`. If a module is missing, it is called again
+    /// with `None`, and must omit those rules.
     fn replace_with_log(
         &mut self,
         log_group: u16,
@@ -128,7 +129,7 @@ pub fn lacks_feature(error: &netlink::Error) -> bool {
 
 fn delete_with(handle: &mut Handle, table: Table) -> netlink::Result<bool> {
     // Deleting base chains makes the kernel drop the packets in the daemon's netfilter queue, so
-    // these are released first. A missing table does not need that.
+    // release them first. Skip that if the table doesn't exist.
     if !handle.has_table(table)? {
         return Ok(false);
     }

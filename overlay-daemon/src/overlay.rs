@@ -1,5 +1,15 @@
-//! The overlay: connects this node's pods to those of all peers by VXLAN, direct routes or
-//! WireGuard.
+//! The overlay network, which connects this node's pods to the pods on all other nodes.
+//!
+//! Every node owns a subnet for its pods, its pod CIDR. The overlay keeps a kernel route to each
+//! peer's pod CIDR. Depending on the settings and on where the peer is, that route goes straight
+//! out of the uplink, through VXLAN, or through WireGuard. The overlay also maintains the firewall
+//! rules and sysctls that this traffic needs.
+//!
+//! It works as a reconciliation loop. The `coordinator` task collects the node list, the probe
+//! results and the WireGuard keys, and hands them to the *reconciler*, the thread in `worker`. The
+//! reconciler computes which kernel objects should exist ([`plan`]), compares them with the ones
+//! that do ([`diff`]), writes the differences, and publishes an [`OverlayReport`]. It runs again
+//! when its input changes, when another program touches our objects, and on a timer.
 //!
 //! ```text
 //! Membership, ProbeFindings, keys ──▶ coordinator ──▶ reconciler: plan ──▶ diff ──▶ kernel
@@ -9,24 +19,34 @@
 //! [`plan`] and [`diff`] are pure functions.
 //!
 //! # Terms
+//! The submodules use the following terms. Skip them on a first reading.
 //!
-//! - The *view* is the validated set of nodes, and *findings* are the results of probes. A *plan*
-//!   is the desired state with its input.
-//! - The *reconciler* is the thread in `worker`. In a *pass*, it writes the differences between the
-//!   desired state and the kernel's. A *resync* is a pass that first reads the kernel state again.
-//! - Routes, nexthops and neighbours are *ours* if they have the protocol number `PROTOCOL`.
-//!   *Stale* objects are ours but not desired. *Drift* is a change of our objects by another
-//!   program.
-//! - A *VTEP* is a node's VXLAN device, which has the first address of each of its pod CIDRs. Its
-//!   *number* is its position in `DEVICES`, and that of its local address in `Underlay::endpoints`.
-//!   An *index* is the kernel's interface index. A *tunnel* is a WireGuard device.
-//! - A *hidden* node is behind NAT and cannot be dialed. Two hidden nodes can *punch* a direct
-//!   path, by sending to each other's routers at the same time. Otherwise they use a *relay*, an
-//!   elector that forwards their encrypted packets. A *detour* is the choice of path that the
-//!   probes of the feature `relay` have made.
+//! ## Reconciliation
+//!
+//! - The *view* is the validated set of nodes, and *findings* are probe results.
+//! - A *plan* is the desired state together with the input it was computed from.
+//! - A *pass* is one run of the reconciler. A *resync* is a pass that first rereads the kernel
+//!   state instead of relying on a cached copy.
+//! - Routes, nexthops and neighbours are *ours* if they carry the protocol number `PROTOCOL`.
+//!   *Stale* objects are ours but no longer wanted. *Drift* is a change that another program makes
+//!   to our objects.
+//!
+//! ## Devices
+//!
+//! - A *VTEP* is a node's VXLAN device. It holds the first address of each of the node's pod CIDRs.
+//! - A VTEP's *number* is its position in `DEVICES`, and also the position of its local address in
+//!   `Underlay::endpoints`. An *index* is the kernel's interface index.
+//! - A *tunnel* is a WireGuard device.
+//! - A *direct test* is a probe sent from a VTEP's address to a peer's underlay address.
+//!
+//! ## Nodes behind NAT
+//!
+//! - A *hidden* node is behind NAT, so other nodes cannot connect to it.
+//! - Two hidden nodes can *punch* a direct path by sending to each other's routers at the same
+//!   time. If that fails, they use a *relay*: an elector that forwards their encrypted packets.
+//! - A *detour* records which of these paths the `relay` feature's probes chose for a peer.
 //! - Relayed packets are sent to the peer's *transit address* on the relay's *lane*, a range of
 //!   IPv6 addresses inside the direct tunnels.
-//! - A *direct test* is a probe from a VTEP's address to a peer's underlay address.
 
 mod cleanup;
 pub mod confinement;

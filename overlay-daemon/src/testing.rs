@@ -1,4 +1,4 @@
-//! The parts of features that cases of the lab run in their own process.
+//! Exports the parts of features that lab tests run in their own process.
 
 pub use crate::core::State;
 pub use crate::membership::{Membership, OwnNode, SourceInputs, run as run_membership};

@@ -1,4 +1,4 @@
-//! A copy on disk of what a server has reported, so that a rebooted node works while that server is
+//! Caches a server's data on disk, so that a rebooted node keeps working while the server is
 //! unreachable.
 
 use std::io::{self, BufWriter, Write};
@@ -36,7 +36,7 @@ pub struct Cache<T> {
 }
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
-    /// `consequence` completes the warning if the file cannot be written.
+    /// `consequence` is appended to the warning if the file can't be written.
     pub fn new(state: &State, path: PathBuf, consequence: &'static str) -> Self {
         Self {
             path,
@@ -46,24 +46,25 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Cache<T> {
         }
     }
 
-    /// Reads the file of an earlier daemon. A damaged file is [set aside](state_file::set_aside).
+    /// Reads the file that a previous daemon left. A damaged file is [set
+    /// aside](state_file::set_aside).
     pub fn load(&self) -> Option<T> {
         state_file::load(&self.path, IfDamaged::SetAside)
     }
 
-    /// Schedules a write of the value, which happens within two seconds or at exit, unless a newer
-    /// value replaces it. Does not block. A failed write is repeated.
+    /// Schedules `value` to be written within two seconds or at exit, unless a newer value replaces
+    /// it first. Doesn't block. Failed writes are retried.
     pub fn store(&self, value: T) {
         self.store_with(|| Some(value));
     }
 
-    /// Starts the scheduled writes of all caches without their delay.
+    /// Starts the scheduled writes of all caches immediately.
     pub fn hurry(&self) {
         self.writes.hurry();
     }
 
-    /// As [`Self::store`], for a value that is expensive to copy: the writing thread calls `value`.
-    /// `None` keeps the previous value.
+    /// Like [`Self::store`], but for values that are expensive to copy: `value` is called on the
+    /// writer thread. If it returns `None`, the previous value is kept.
     pub fn store_with(&self, value: impl FnOnce() -> Option<T> + Send + 'static) {
         let path = self.path.clone();
         let consequence = self.consequence;

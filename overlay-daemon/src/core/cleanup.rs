@@ -25,7 +25,7 @@ impl Cleanup {
         }
     }
 
-    /// Removes a directory with its content. A mount point remains, but is empty.
+    /// Removes a directory recursively. A mount point is only emptied.
     pub fn remove_directory(&mut self, directory: &Path) {
         let existed = remove_directory(directory).map_err(|error| {
             let cause = format!("cannot remove the directory: {error}");
@@ -57,8 +57,8 @@ fn remove_directory(directory: &Path) -> io::Result<bool> {
     }
 }
 
-/// The name of a subdirectory, if there is one. Heddle creates none, so such a directory is shared
-/// with other programs, as /var/lib would be.
+/// Returns the name of a subdirectory, if there is one. Heddle creates no subdirectories, so
+/// finding one means that `directory` is shared with other programs, like /var/lib.
 fn foreign_subdirectory(directory: &Path) -> io::Result<Option<OsString>> {
     let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,

@@ -1,7 +1,7 @@
-//! What is wrong with this node at one moment. The node is ready if and only if no feature reports
+//! A snapshot of what is wrong with this node. The node is ready if and only if no feature reports
 //! a problem.
 //!
-//! A fault of another node, or one without an effect on new pods, is a warning.
+//! Faults on other nodes, and faults that don't affect new pods, are only warnings.
 
 use node_api::Problem;
 use node_api::status::Warning;
@@ -41,14 +41,14 @@ impl Conditions {
         self.problems.extend(problems.into_iter().map(condition));
     }
 
-    /// Reports what the operator should know, although the node is ready.
+    /// Reports something that the operator should know but that doesn't affect readiness.
     pub fn warn(&mut self, warnings: impl IntoIterator<Item = Warning>) {
         self.warnings.extend(warnings);
     }
 
-    /// Reports that a starting feature does not know yet whether it has a problem with this impact.
-    /// The node is not ready, but what an earlier daemon has published stays valid, so that a
-    /// restart disturbs nothing.
+    /// Reports that a starting feature doesn't know yet whether it has a problem with this impact.
+    /// The node isn't ready, but whatever the previous daemon published stays valid, so that a
+    /// restart causes no disruption.
     pub fn wait(&mut self, impact: Impact) {
         self.unknown = self.unknown.max(Some(impact));
     }

@@ -1,4 +1,4 @@
-//! The tasks of the daemon, from their start to its exit.
+//! Runs the daemon's tasks from startup to exit.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -20,20 +20,20 @@ use super::{Exit, Feature, Produced, State};
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the exit waits for the threads of [`Context::spawn_thread`].
 const THREAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time between a change and the comparison of the status. Changes that are reverted within it
-/// cause no event.
+/// How long to wait after a change before comparing status documents. Changes that are reverted
+/// within this time cause no event.
 const COMPARISON_DELAY: Duration = Duration::from_secs(1);
 /// With more than 1,000 peers the delay is longer, because a comparison blocks the other tasks for
 /// about a microsecond per peer.
 const DELAY_PER_PEER: Duration = Duration::from_millis(1);
-/// How long the problems of a starting node cause no events.
+/// For this long after startup, problems don't cause events.
 const START_TIME: Duration = Duration::from_secs(10);
 
-/// What a feature starts with.
+/// Passed to each feature when it starts.
 #[derive(Debug)]
 pub struct Context {
-    /// The configuration. A feature switches off what this host cannot do, for itself and the later
-    /// features.
+    /// The configuration. A feature may switch off settings that this host can't support, which
+    /// also affects the features started after it.
     pub config: Config,
     pub state: State,
     tasks: JoinSet<Result<(), Problem>>,
@@ -60,19 +60,19 @@ impl Context {
         context
     }
 
-    /// Runs a task on the thread that the features share, after all of them have started. The task
-    /// must not block, and its error ends the daemon.
+    /// Runs a task on the features' shared thread, once all features have started. The task must
+    /// not block. If it returns an error, the daemon exits.
     pub fn spawn(&mut self, task: impl Future<Output = Result<(), Problem>> + Send + 'static) {
         self.tasks.spawn(task);
     }
 
-    /// As [`Self::spawn`], for a task that cannot fail.
+    /// Like [`Self::spawn`], but for a task that never finishes.
     pub fn spawn_endless(&mut self, task: impl Future<Output = Infallible> + Send + 'static) {
         self.spawn(async move { match task.await {} });
     }
 
-    /// Runs a task with deadlines on its own thread, together with the tasks that it spawns. All
-    /// are dropped before the daemon exits.
+    /// Runs a time-sensitive task, and any tasks that it spawns, on a dedicated thread. They are
+    /// all dropped before the daemon exits.
     pub fn spawn_thread(
         &mut self,
         name: &'static str,
@@ -118,7 +118,7 @@ impl Context {
         });
     }
 
-    /// Evaluates conditions and events again after each change of an output.
+    /// Re-evaluates conditions and events whenever the output `T` changes.
     pub fn track<T: Produced + Default + Send + Sync>(&mut self) {
         let mut output = self.state.watch::<T>();
         let changes = self.changes.clone();
@@ -143,8 +143,8 @@ impl Context {
         pending().await
     }
 
-    /// Ends the daemon in order: waits for the exit guards of the features, ends their threads, and
-    /// writes the caches.
+    /// Shuts down gracefully: waits for the features' exit guards, stops their threads, and flushes
+    /// the caches.
     pub async fn exit(self, exit: Exit) {
         let guards_dropped = timeout(EXIT_TIMEOUT, self.state.exit(exit)).await;
         if guards_dropped.is_err() {
@@ -172,8 +172,8 @@ async fn update_health(state: State, mut changes: watch::Receiver<()>) -> Infall
     }
 }
 
-/// Waits until the node is ready, for [`START_TIME`] at most. Each start passes through problems,
-/// such as a conflist that is not written yet, and these are no events.
+/// Waits up to [`START_TIME`] for the node to become ready. Every startup goes through transient
+/// problems, such as a conflist that hasn't been written yet, and these shouldn't become events.
 async fn wait_for_start(state: &State, mut changes: watch::Receiver<()>) {
     let deadline = Instant::now() + START_TIME;
     while !state.conditions().is_ready() {
@@ -196,8 +196,8 @@ async fn record_events(state: State, mut changes: watch::Receiver<()>) -> Infall
         // The status below includes the changes during the delay.
         changes.mark_unchanged();
         let status = state.status();
-        // Until the overlay has made its first pass, the outputs have their initial values, which
-        // are not events.
+        // Before the overlay's first pass, the outputs only hold initial values, which shouldn't
+        // cause events.
         if status.passes > 0 {
             let events = state.events_between(&previous, &status);
             state.events().record_all(events);

@@ -19,7 +19,7 @@ use super::Metrics;
 
 const MAX_EVENTS: usize = 200;
 
-/// The last events, and the number of events by kind. Clones share their content.
+/// The most recent events, and a count per kind. Clones share the same log.
 #[derive(Clone, Debug, Default)]
 pub struct EventLog(watch::Sender<Ring>);
 
@@ -31,14 +31,14 @@ struct Ring {
 }
 
 impl EventLog {
-    /// Logs and keeps an event.
+    /// Logs and stores an event.
     pub fn record(&self, details: EventDetails) {
         self.record_all(vec![details]);
     }
 
-    /// Logs and keeps events that were noticed at the same time, causes before their effects. A
-    /// repeated event is counted and moved to the end, so that an unstable peer does not displace
-    /// all other events.
+    /// Logs and stores events that were noticed together. Pass causes before their effects. A
+    /// repeated event is counted and moved to the end, so that a flapping peer doesn't push out all
+    /// other events.
     pub fn record_all(&self, events: Vec<EventDetails>) {
         for event in &events {
             let object = &event.object;
@@ -60,7 +60,7 @@ impl EventLog {
         }
     }
 
-    /// The kept events, oldest first.
+    /// The stored events, oldest first.
     pub fn recent(&self) -> Vec<Event> {
         self.0.borrow().events.iter().cloned().collect()
     }
@@ -78,8 +78,8 @@ impl EventLog {
 }
 
 impl Ring {
-    /// Appends an event. If an equal one is kept, the new one takes over its id and count, and
-    /// replaces it.
+    /// Appends an event. If an identical event is already stored, the new one replaces it and
+    /// inherits its id and count.
     fn add(&mut self, details: EventDetails, at: Timestamp) {
         *self.counts.entry(details.kind).or_default() += 1;
         let (id, count) = match self.remove_equal(&details) {
@@ -89,8 +89,8 @@ impl Ring {
                 (self.last_id, 1)
             }
         };
-        // A repeated event keeps its id, which its earlier effects name as their cause. It must not
-        // become its own cause through one of them.
+        // A repeated event keeps its id, because its earlier effects refer to it. Make sure that it
+        // doesn't become its own cause through one of those effects.
         let cause = cause::of(&details, at, &self.events).filter(|cause| *cause != id);
         self.events.push_back(Event {
             id,

@@ -1,5 +1,5 @@
-//! The [conditions](super::conditions) as other programs get them: without problems that end before
-//! anybody should react.
+//! The node's health as reported to other programs: the [conditions](super::conditions), minus
+//! problems that are too short-lived to react to.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use super::conditions::{Condition, Conditions, Impact};
 /// A verdict for each [`Impact`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Whether new pods should start here: for the Node's condition and the service manager.
+    /// Whether new pods should start here. Used for the Node condition and the service manager.
     pub new_pods: Verdict,
-    /// Whether the plugins may assign addresses: for CNI STATUS.
+    /// Whether the plugins may assign addresses. Used for CNI STATUS.
     pub addresses: Verdict,
-    /// Whether running pods are connected: for announced routes.
+    /// Whether running pods are connected. Decides whether routes are announced.
     pub traffic: Verdict,
 }
 
@@ -42,7 +42,7 @@ impl HealthTracker {
     /// Computes the health of a running daemon, and remembers since when each impact has had a
     /// problem.
     pub fn update(&mut self, conditions: &Conditions, now: Instant) -> Health {
-        // An impact that already had a problem keeps its time.
+        // If an impact already had a problem, keep its deadline.
         let due = |impact| {
             self.due
                 .get(&impact)
@@ -63,13 +63,13 @@ impl HealthTracker {
         self.health.clone()
     }
 
-    /// When the health can change without a change of the conditions.
+    /// The next time at which the health can change even if the conditions don't.
     pub fn next_change(&self, now: Instant) -> Option<Instant> {
         self.due.values().copied().filter(|due| *due > now).min()
     }
 
-    /// The verdict about the problems whose impact is at least `threshold`. While such a problem is
-    /// too young to count, the `previous` verdict stays.
+    /// Returns the verdict for problems whose impact is at least `threshold`. While such a problem
+    /// is too recent to count, the `previous` verdict is kept.
     fn verdict(
         &self,
         conditions: &Conditions,
@@ -98,8 +98,9 @@ impl HealthTracker {
     }
 }
 
-/// A problem without a remedy, such as a missing conflist, usually follows from one that has a
-/// remedy. Other programs get only one message, so it includes that problem.
+/// Adds the likely root cause to a condition. A problem without a remedy, such as a missing
+/// conflist, is usually caused by one that has a remedy. Other programs only get one message, so it
+/// has to include both.
 fn with_cause(condition: &Condition, conditions: &Conditions) -> Condition {
     let mut condition = condition.clone();
     if condition.problem.remedy.is_none()
@@ -120,8 +121,8 @@ fn delay(impact: Impact) -> Duration {
         Impact::NoAddresses => Duration::ZERO,
         // The overlay repairs most faults within a second.
         Impact::NoTraffic => Duration::from_secs(3),
-        // Longer than a starting daemon needs to list the objects of the API server, or to read its
-        // copy.
+        // Longer than a starting daemon takes to list its objects from the API server or read them
+        // from its on-disk cache.
         Impact::NoNewPods => Duration::from_secs(10),
     }
 }

@@ -1,5 +1,5 @@
-//! The metrics of one request, in the OpenMetrics text format. There are no series for single peers
-//! or pods, to bound their number.
+//! Collects the metrics for one scrape, in the OpenMetrics text format. To keep cardinality
+//! bounded, there are no per-peer or per-pod series.
 
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -9,8 +9,8 @@ use prometheus_client::registry::{Metric, Registry};
 
 type Labels = Vec<(&'static str, String)>;
 
-/// Collects the values of all features. Names get the prefix `heddle_`, those of counters also the
-/// suffix `_total`.
+/// Collects metrics from all features. Names get the prefix `heddle_`, and counter names also get
+/// the suffix `_total`.
 #[derive(Debug)]
 pub struct Metrics(Registry);
 
@@ -83,7 +83,7 @@ impl Metrics {
     }
 }
 
-/// The value of a gauge; `i64::MAX` for one that does not fit.
+/// Converts a gauge value, using `i64::MAX` if it doesn't fit.
 fn saturate(value: impl TryInto<i64>) -> i64 {
     value.try_into().unwrap_or(i64::MAX)
 }

@@ -1,5 +1,5 @@
-//! Ports that the daemon can do without. While another process holds one, the daemon continues,
-//! names that process, and retries.
+//! Binds ports that the daemon can run without. While another process holds such a port, the daemon
+//! keeps running, warns about that process, and retries.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -52,8 +52,8 @@ impl Binding {
     }
 }
 
-/// The ports that the daemon cannot use, with a warning for each configuration key and protocol.
-/// Clones share their content.
+/// The ports that the daemon can't bind, with one warning per setting and protocol. Clones share
+/// the same list.
 #[derive(Clone, Debug, Default)]
 pub struct UnavailablePorts(watch::Sender<BTreeMap<(String, Protocol), Warning>>);
 
@@ -62,7 +62,7 @@ impl UnavailablePorts {
         self.0.borrow().values().cloned().collect()
     }
 
-    /// Calls `bind` until it succeeds. Until then, the port has a warning.
+    /// Calls `bind` until it succeeds, and reports a warning for the port in the meantime.
     pub async fn bind<T, F>(&self, binding: Binding, bind: impl Fn() -> F) -> T
     where
         F: Future<Output = io::Result<T>>,
@@ -83,7 +83,7 @@ impl UnavailablePorts {
                     }
                     return socket;
                 }
-                // The holder is searched once, because this reads the directories of all processes.
+                // Look up the port's holder only once, because that scans every process in /proc.
                 Err(error) if !is_reported => {
                     let warning = warning(binding, &error);
                     warn!(remedy = warning.remedy, "{}", warning.text);

@@ -1,7 +1,7 @@
-//! Which feature provides a value of the [`State`](super::State).
+//! Declares which feature produces each value in the [`State`](super::State).
 //!
-//! A type without a producer does not compile. A producer that the daemon does not start ends the
-//! daemon, so that no feature reads a default value forever.
+//! Using a type that has no producer is a compile error. Using a type whose producer isn't among
+//! the daemon's features stops the daemon, so that no feature reads a default value forever.
 
 use std::any::{Any, TypeId, type_name};
 
@@ -9,13 +9,14 @@ use node_api::Problem;
 
 use super::Feature;
 
-/// An output, a shared value, or the message of a queue. [`produces`] implements it.
+/// A type that is used as an output, a shared value or a queue message. Implement it with
+/// [`produces`].
 pub trait Produced: 'static {
     /// The feature that publishes the value or reads the queue, or [`SharedLayer`].
     type Producer: 'static;
 }
 
-/// The producer of what exists in every daemon.
+/// The producer of values that belong to no feature and always exist.
 #[derive(Debug)]
 pub struct SharedLayer;
 

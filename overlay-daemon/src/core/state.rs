@@ -1,4 +1,4 @@
-//! The data that features share, and what the daemon reports about all of them.
+//! The state shared between features, and the status and metrics collected from them.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -58,27 +58,27 @@ impl State {
         &self.0.network
     }
 
-    /// The one value of a type whose clones share their content. The first user creates the value,
-    /// so the order of the features does not matter.
+    /// Returns the shared instance of `T`, whose clones must share their contents. The first caller
+    /// creates it, so the order of the features doesn't matter.
     pub fn shared<T: Produced + Clone + Default + Send>(&self) -> T {
         self.value::<T, _>()
     }
 
-    /// Where a feature publishes its output of this type. The output has its default value while
-    /// the feature is off.
+    /// Returns the sender on which a feature publishes its output `T`. The output keeps its default
+    /// value while the feature is off.
     pub fn output<T: Produced + Default + Send + Sync>(&self) -> watch::Sender<T> {
         self.value::<T, _>()
     }
 
-    /// Follows an output. The current value counts as a change.
+    /// Subscribes to an output. The current value counts as a change.
     pub fn watch<T: Produced + Default + Send + Sync>(&self) -> watch::Receiver<T> {
         let mut receiver = self.output().subscribe();
         receiver.mark_changed();
         receiver
     }
 
-    /// Makes the caller the receiver of all messages of this type. Only the first call for a type
-    /// has that effect: a later one returns a closed queue.
+    /// Makes the caller the receiver of all messages of type `T`. Later calls for the same type
+    /// return a closed queue.
     pub fn open_queue<T: Produced + Send>(&self, capacity: usize) -> mpsc::Receiver<T> {
         let (sender, receiver) = mpsc::channel(capacity);
         let slot = self.value::<T, Arc<OnceLock<_>>>();
@@ -86,8 +86,8 @@ impl State {
         receiver
     }
 
-    /// The queue for messages of this type. The queue is closed while its feature is off. A sender
-    /// that is taken before `open_queue` has been called stays closed.
+    /// Returns a sender for messages of type `T`. The queue is closed while its feature is off, and
+    /// a sender obtained before `open_queue` is called stays closed.
     pub fn queue<T: Produced + Send>(&self) -> mpsc::Sender<T> {
         let opened = self.value::<T, Arc<OnceLock<_>>>().get().cloned();
         opened.unwrap_or_else(|| {
@@ -96,18 +96,19 @@ impl State {
         })
     }
 
-    /// Returns when a value is used whose producer is not among the features.
+    /// Waits until someone uses a value whose producer isn't among the features.
     pub async fn missing_producer(&self) -> Problem {
         self.0.missing_producer.wait().await.clone()
     }
 
-    /// A clone of the container of type `V` (a channel, or the value itself) for the data of type
-    /// `T`. The first call creates the container, and checks that `T` has a producer.
+    /// Returns a clone of the container `V` (a channel, or the value itself) that holds `T`. The
+    /// first call creates the container and checks that `T` has a producer.
     fn value<T: Produced, V: Clone + Default + Send + 'static>(&self) -> V {
         let mut values = self.0.values.lock();
         let create = || -> Box<dyn Any + Send> {
             if let Err(problem) = check_producer::<T>(self.0.features) {
-                // `set` fails if a problem is already set, and that one ends the daemon.
+                // `set` only fails if a problem is already set, and that problem stops the daemon
+                // anyway.
                 let _ = self.0.missing_producer.set(problem);
             }
             Box::new(V::default())
@@ -135,7 +136,7 @@ impl State {
         self.shared()
     }
 
-    /// Whether the daemon is about to exit, possibly for good. A reload does not count.
+    /// Whether the daemon is shutting down, as opposed to running or reloading.
     pub fn is_stopping(&self) -> bool {
         *self.0.exit.borrow() == Some(Exit::Stop)
     }
@@ -145,7 +146,7 @@ impl State {
         self.0.reload.notify_one();
     }
 
-    /// Returns after [`Self::request_reload`].
+    /// Waits until [`Self::request_reload`] is called.
     pub async fn reload_requested(&self) {
         self.0.reload.notified().await;
     }
@@ -171,8 +172,8 @@ impl State {
         conditions
     }
 
-    /// Publishes the output [`Health`] for the current conditions. Returns the time at which the
-    /// health can change although the conditions do not.
+    /// Publishes the [`Health`] for the current conditions. Returns the next time at which the
+    /// health can change even if the conditions don't.
     pub fn update_health(&self) -> Option<Instant> {
         let conditions = self.conditions();
         let now = Instant::now();
@@ -228,12 +229,12 @@ impl State {
     }
 }
 
-/// Why the process ends.
+/// Why the daemon is exiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// The process has received SIGTERM or SIGINT, or cannot continue.
     Stop,
-    /// The process replaces itself by a daemon with another configuration.
+    /// The process is re-executing itself with a new configuration.
     Reload,
 }
 
@@ -242,7 +243,7 @@ pub enum Exit {
 pub struct ExitGuard(watch::Receiver<Option<Exit>>);
 
 impl ExitGuard {
-    /// Returns when the daemon wants to exit. All tasks still run.
+    /// Waits until the daemon wants to exit. All tasks are still running at that point.
     pub async fn requested(&mut self) {
         let is_state_dropped = self.0.wait_for(Option::is_some).await.is_err();
         if is_state_dropped {

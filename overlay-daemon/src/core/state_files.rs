@@ -1,15 +1,15 @@
-//! Writes the files in `state_dir`, which have to survive a power failure. fsync(2) can take
-//! seconds, so no task or timed thread calls it.
+//! Writes the files in `state_dir`, which must survive a power failure. fsync(2) can take seconds,
+//! so it is never called from an async task or a time-sensitive thread.
 //!
-//! - [`write`] is for a file that must be on disk before the caller goes on.
-//! - A [cache](super::cache) is written later, and at exit.
-//! - [`write_blocking`] is for the start of a feature, before any task runs.
+//! - Use [`write`] if the file must be on disk before the caller continues.
+//! - Use a [cache](super::cache) if it can be written later, or at exit.
+//! - Use [`write_blocking`] while a feature is starting, before any task runs.
 //!
-//! A failed write either fails the change, or is repeated until it succeeds. A cache repeats it by
-//! itself; a loop that writes its own file has a [`WriteRetry`].
+//! A failed write must either fail the operation or be retried until it succeeds. Caches retry
+//! automatically, and a loop that writes its own file uses a [`WriteRetry`].
 //!
-//! A file is never overwritten after a failed read. Its feature either waits until it is readable,
-//! or sets the file aside and begins again: see [`node_host::state_file`].
+//! A file is never overwritten after a failed read. Its feature either waits until the file is
+//! readable, or sets it aside and starts afresh: see [`node_host::state_file`].
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -28,7 +28,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-/// Changes of a cache within this time are written together.
+/// Cache updates within this time are batched into one write.
 const WRITE_DELAY: Duration = Duration::from_secs(2);
 /// The time between a failed write and the next attempt.
 pub const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -42,13 +42,13 @@ pub async fn write(path: PathBuf, bytes: Vec<u8>) -> io::Result<()> {
     spawn_blocking(move || write_blocking(&path, &bytes)).await?
 }
 
-/// As [`write`], on the caller's thread.
+/// Like [`write`], but blocks the calling thread.
 pub fn write_blocking(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace(path, |file| file.write_all(bytes))
 }
 
-/// Replaces a file atomically and durably by what `write` produces. Creates its directory if it is
-/// missing.
+/// Atomically and durably replaces a file with the output of `write`. Creates the directory if it
+/// is missing.
 pub(super) fn replace(
     path: &Path,
     write: impl FnOnce(&mut File) -> io::Result<()>,
@@ -59,15 +59,15 @@ pub(super) fn replace(
     files::replace_with(path, 0o600, Durability::Fsync, write)
 }
 
-/// Remembers that the last write of a file has failed. The owner's loop waits for [`Self::due`]
-/// among its events, and writes in each pass while [`Self::is_pending`].
+/// Remembers whether the last write of a file failed. The owning loop should wait on [`Self::due`]
+/// alongside its other events, and retry the write on each iteration while [`Self::is_pending`].
 #[derive(Debug, Default)]
 pub struct WriteRetry {
     is_pending: bool,
 }
 
 impl WriteRetry {
-    /// Only the first of consecutive failures is logged.
+    /// Records a write's result. Only the first of several consecutive failures is logged.
     pub fn record(&mut self, written: Result<(), impl Display>) {
         if let Err(error) = &written
             && !self.is_pending
@@ -81,7 +81,7 @@ impl WriteRetry {
         self.is_pending
     }
 
-    /// Returns after [`RETRY_DELAY`] if the last write has failed, and otherwise never.
+    /// Sleeps for [`RETRY_DELAY`] if the last write failed. Otherwise never returns.
     pub async fn due(&self) {
         if self.is_pending {
             sleep(RETRY_DELAY).await;
@@ -91,8 +91,8 @@ impl WriteRetry {
     }
 }
 
-/// Takes the new content of a file on the writing thread. `None` if there is none, in which case an
-/// earlier update that has failed is still repeated.
+/// Produces a file's next update, on the writer thread. Returns `None` if there is nothing new, in
+/// which case an earlier failed update is still retried.
 type Job = Box<dyn FnOnce() -> Option<FileUpdate> + Send>;
 
 /// Writes or deletes a file. The error is the text for the log.
@@ -100,13 +100,13 @@ type FileUpdate = Box<dyn Fn() -> Result<(), String> + Send>;
 
 type UnfinishedUpdates = BTreeMap<PathBuf, (FileUpdate, WriteRetry)>;
 
-/// The latest write of each cache. Clones share them.
+/// The latest pending write for each cache. Clones share the same queue.
 #[derive(Clone, Default)]
 pub(super) struct PendingWrites {
     jobs: Arc<Mutex<BTreeMap<PathBuf, Job>>>,
     added: Arc<Notify>,
     hurried: Arc<Notify>,
-    /// Locked during a flush, so that an older content never replaces a newer one.
+    /// Held during a flush, so that older contents never overwrite newer ones.
     unfinished: Arc<tokio::sync::Mutex<UnfinishedUpdates>>,
 }
 
@@ -130,7 +130,7 @@ impl PendingWrites {
             let has_failed = !self.unfinished.lock().await.is_empty();
             tokio::select! {
                 () = self.added.notified() => {
-                    // The timeout is the usual end of this wait.
+                    // This wait normally ends by timing out.
                     let _ = timeout(WRITE_DELAY, self.hurried.notified()).await;
                 }
                 () = sleep(RETRY_DELAY), if has_failed => {}
@@ -139,8 +139,8 @@ impl PendingWrites {
         }
     }
 
-    /// Runs the pending writes on another thread. Returns when they and all earlier writes have
-    /// ended.
+    /// Runs the pending writes on another thread, and waits until they and all earlier writes have
+    /// finished.
     pub async fn flush(&self) {
         let mut unfinished = Arc::clone(&self.unfinished).lock_owned().await;
         let jobs = std::mem::take(&mut *self.jobs.lock());

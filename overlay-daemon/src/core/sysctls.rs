@@ -1,5 +1,5 @@
-//! Changes sysctls of the host. They are written only if they differ. The previous values are saved
-//! for `heddle cleanup`.
+//! Sets host sysctls that don't already have the desired value, and saves their previous values for
+//! `heddle cleanup`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +18,7 @@ use tracing::{debug, info};
 
 use crate::system::clocks::boot_id;
 
-/// Held while a thread changes the file.
+/// Serializes updates to the file of saved values.
 static SAVING: Mutex<()> = Mutex::new(());
 
 /// The values of a sysctl before and after the daemon set it.
@@ -42,8 +42,8 @@ impl SavedValue {
     }
 }
 
-/// The sysctls that the daemon has changed, by their keys. Changes in earlier boots are left out:
-/// the administrator may have set those sysctls since.
+/// Returns the sysctls that the daemon has changed, by key. Changes from earlier boots are omitted,
+/// because the administrator may have set those sysctls since.
 pub fn changed(config: &Config) -> BTreeMap<String, SavedValue> {
     read(config).unwrap_or_else(|error| {
         // Without the file nothing is restored. The next `save` warns of the damage, and sets the
@@ -58,14 +58,13 @@ fn read(config: &Config) -> io::Result<BTreeMap<String, SavedValue>> {
     let mut saved: BTreeMap<String, SavedValue> =
         files::read_json(&file(config), Limit::Large)?.unwrap_or_default();
     let boot = boot_id();
-    // A value without a boot id was written by a release up to 0.2.0, possibly in this boot, so it
-    // stays.
+    // Keep values without a boot id: a release up to 0.2.0 wrote them, possibly during this boot.
     saved.retain(|_, value| value.boot.is_none() || value.boot == boot);
     Ok(saved)
 }
 
-/// Whether a sysctl has this value. False if it is missing, or if it cannot be read, which is
-/// logged.
+/// Whether a sysctl has this value. Returns false if it is missing or unreadable, and logs the
+/// latter.
 pub fn has_value(config: &Config, key: &str, value: &str) -> bool {
     match Tree::new(&config.sysctl_dir).get(key) {
         Ok(found) => found == value,
@@ -95,8 +94,8 @@ pub fn ensure(config: &Config, key: &str, value: &str) -> Result<(), Problem> {
         Err(error) if error.is_not_found() => return Ok(()),
         Err(error) => return Err(failed(&error)),
     };
-    // The sysctls of the overlay's VXLAN and WireGuard devices, whose names are part of the key,
-    // are deleted together with these devices, so there is nothing to restore.
+    // The sysctls of our own VXLAN and WireGuard devices disappear with those devices, so there is
+    // nothing to restore.
     if !key.contains(DEVICE) && !key.contains(TUNNEL) {
         save(config, key, before, value).map_err(|error| {
             let file = file(config).display().to_string();
@@ -115,10 +114,10 @@ fn save(config: &Config, key: &str, before: String, now: &str) -> io::Result<()>
         state_file::set_aside(&file(config), error);
         BTreeMap::new()
     });
-    // The sysctls of an interface disappear with it, so their entries are dropped.
+    // Drop the entries for sysctls that have disappeared along with their interface.
     let tree = Tree::new(&config.sysctl_dir);
     saved.retain(|key, _| !tree.get(key).is_err_and(|error| error.is_not_found()));
-    // An entry from an earlier run contains the original value, so it is kept.
+    // If there is already an entry, it holds the original value, so keep that.
     let before = saved.remove(key).map_or(before, |earlier| earlier.before);
     let value = SavedValue {
         before,
@@ -127,8 +126,8 @@ fn save(config: &Config, key: &str, before: String, now: &str) -> io::Result<()>
     };
     saved.insert(key.to_owned(), value);
     fs::create_dir_all(&config.state_dir)?;
-    // The reconciler does not wait for the disk: a power failure that loses the file also resets
-    // the sysctls.
+    // No fsync, so the reconciler doesn't wait for the disk. A power failure that loses the file
+    // also resets the sysctls.
     let content = serde_json::to_vec_pretty(&saved)?;
     files::replace(&file(config), &content, 0o600, Durability::None)
 }

@@ -12,15 +12,16 @@ use crate::core::Cleanup;
 #[error("{}", .0.iter().join("; "))]
 pub struct CleanupError(pub Vec<Problem>);
 
-/// Removes the conflist, the kernel objects and the files of the daemon, and restores the sysctls.
+/// Removes the conflist and the daemon's kernel objects and files, and restores the sysctls.
 /// Returns what was removed.
 ///
-/// The claim of the node CIDR is deleted with the files. The electors release the node CIDR after
-/// `heddle forget`.
+/// The node CIDR claim is deleted along with the files, but the electors only release the CIDR
+/// after `heddle forget`.
 ///
 /// # Errors
-/// If there are pods on the bridge: a runtime needs the conflist to delete them, so nothing is
-/// removed. Otherwise everything that could not be removed; the rest has been removed.
+/// If there are pods on the bridge, fails without removing anything, because the runtime needs the
+/// conflist to delete them. Otherwise the error lists whatever couldn't be removed, and everything
+/// else is gone.
 pub fn cleanup(config: &Config) -> Result<Vec<String>, CleanupError> {
     check_cleanup(config).map_err(|problem| CleanupError(vec![problem]))?;
     let mut cleanup = Cleanup::default();
@@ -36,7 +37,7 @@ pub fn cleanup(config: &Config) -> Result<Vec<String>, CleanupError> {
     }
 }
 
-/// Checks that [`cleanup`] would not refuse. Changes nothing.
+/// Checks that [`cleanup`] is allowed to run, without changing anything.
 ///
 /// # Errors
 /// If there are pods on the bridge.

@@ -1,4 +1,4 @@
-//! Whether a daemon that has not started yet could open its ports.
+//! Checks that the daemon's ports are free before it is started.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -11,13 +11,14 @@ use node_api::names::TUNNEL;
 
 use crate::system::port_holder::bind_error;
 
-/// Stands for the gateway address: only a socket for all addresses conflicts with either.
+/// A stand-in for the gateway address. For both, only a socket bound to the wildcard address causes
+/// a conflict.
 const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 176);
 
-/// Opens each port of a node with gossip for a moment.
+/// Briefly binds each port that a gossip node needs.
 ///
 /// # Errors
-/// The first port that another program holds.
+/// If another program holds one of the ports.
 pub fn check_ports(config: &Config) -> Result<(), Problem> {
     let links = Handle::new()?.links()?;
     let mut ports = Vec::new();
@@ -32,7 +33,7 @@ pub fn check_ports(config: &Config) -> Result<(), Problem> {
             )?;
         }
     }
-    // VXLAN devices share a port.
+    // VXLAN devices can share a port, so an existing one isn't a conflict.
     if !links
         .iter()
         .any(|link| link.kind.as_deref() == Some("vxlan"))
@@ -70,7 +71,7 @@ fn check(key: &str, protocol: Protocol, address: SocketAddr) -> Result<(), Probl
             )
             .with_remedy(remedy))
         }
-        // Other errors, as on a host without IPv6, show no holder.
+        // Other errors, such as those on a host without IPv6, don't mean that the port is taken.
         _ => Ok(()),
     }
 }

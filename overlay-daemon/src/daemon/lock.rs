@@ -1,4 +1,4 @@
-//! Only one daemon can use a run directory.
+//! Ensures that only one daemon uses a run directory.
 
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::OpenOptionsExt;
@@ -7,8 +7,8 @@ use nix::fcntl::OFlag;
 use node_api::Problem;
 use node_api::config::Config;
 
-/// Locks `run_dir` until the returned file is closed. Processes without privileges must not be able
-/// to open the file: flock(2) requires no write access, so they could keep the daemon from
+/// Locks `run_dir` until the returned file is closed. Unprivileged processes must not be able to
+/// open the file at all: flock(2) doesn't need write access, so they could stop the daemon from
 /// starting.
 pub(super) fn lock(config: &Config) -> Result<File, Problem> {
     let path = config.run_dir.join("lock");

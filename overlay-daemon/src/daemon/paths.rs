@@ -1,4 +1,4 @@
-//! Checks the files and directories of the configuration before the daemon uses them.
+//! Checks the configured files and directories before the daemon uses them.
 
 use std::fs;
 use std::path::Path;
@@ -11,12 +11,12 @@ use tracing::warn;
 
 use crate::cni::conflist::Conflist;
 
-/// Checks the credentials of the membership source.
+/// Checks that the membership source's credentials are readable.
 ///
 /// # Errors
-/// If the restrictions of the daemon prevent reading one of the files.
+/// If the daemon's restricted permissions prevent it from reading one of the files.
 pub fn check_credentials(config: &Config) -> Result<(), Problem> {
-    // The daemon waits for a `nodes_file` that it cannot read.
+    // An unreadable `nodes_file` isn't fatal: the daemon waits for it.
     if config.membership == MembershipKind::Static {
         return Ok(());
     }
@@ -24,14 +24,14 @@ pub fn check_credentials(config: &Config) -> Result<(), Problem> {
     files.try_for_each(|(key, file)| access::check_readable(&format!("\"{key}\""), file))
 }
 
-/// Checks the directories to which the daemon writes. With its files from an earlier run, the
-/// daemon can work without writing, for example on a disk that has become read-only: then the
-/// problem is only logged.
+/// Checks the directories that the daemon writes to. If its files from an earlier run exist, the
+/// daemon can work without writing, for example on a disk that has become read-only. In that case
+/// the problem is only logged.
 ///
 /// # Errors
 /// If another user can redirect a directory, or if the daemon needs to write to it and cannot.
 pub(crate) fn check_directories(config: &Config) -> Result<(), Problem> {
-    // An unreadable directory counts as empty, so that its check below is strict.
+    // Treat an unreadable directory as empty, which makes write access mandatory below.
     let has_state = fs::read_dir(&config.state_dir).is_ok_and(|mut files| files.next().is_some());
     let has_conflist = Conflist::new(config).exists();
     check_directory("\"run_dir\"", &config.run_dir, Writing::Required)?;

@@ -1,4 +1,4 @@
-//! SIGHUP: decides whether the daemon can continue with a changed configuration.
+//! Handles SIGHUP by deciding whether the daemon can safely switch to a changed configuration.
 //! `heddle config check` and `heddle config set` ask for the same decision.
 
 mod changes;
@@ -24,12 +24,12 @@ const MAX_QUEUED_CHECKS: usize = 8;
 
 produces!(Reload: CheckRequest);
 
-/// The routes for `heddle config`. [`requested`] answers their requests.
+/// Provides the HTTP routes for `heddle config`. [`requested`] answers the requests.
 #[derive(Debug)]
 pub struct Reload;
 
 struct CheckRequest {
-    /// The text to judge in place of the file.
+    /// Proposed configuration text to check instead of the file.
     proposal: Option<String>,
     result: oneshot::Sender<ProposalVerdict>,
 }
@@ -46,16 +46,16 @@ impl Feature for Reload {
     }
 }
 
-/// Blocks SIGHUP, which otherwise terminates a process until [`requested`] handles it. The mask
-/// survives execve(2).
+/// Blocks SIGHUP, which would kill the process until [`requested`] installs its handler. The signal
+/// mask survives execve(2).
 pub fn block_signal() {
     // Fails only for an invalid argument.
     let _ = SigSet::from(Signal::SIGHUP).thread_block();
 }
 
-/// Returns when the process has received SIGHUP and `load` returns another configuration that a
-/// restarted daemon can use. The log contains the reason if it cannot. `load` reads `file`,
-/// or the text that it is given.
+/// Waits for a SIGHUP after which `load` returns a changed configuration that is safe to restart
+/// with. If it isn't safe, logs the reason and keeps waiting. `load` parses the given text, or
+/// `file` if passed `None`.
 ///
 /// # Errors
 /// If the signal cannot be handled.
@@ -67,7 +67,8 @@ pub async fn requested(
 ) -> std::io::Result<()> {
     let mut checks = state.open_queue(MAX_QUEUED_CHECKS);
     let mut hangup = signal(SignalKind::hangup())?;
-    // The daemon before a reload has blocked the signal. This fails only for an invalid argument.
+    // After a reload, the signal is still blocked from the previous daemon. This only fails for an
+    // invalid argument.
     let _ = SigSet::from(Signal::SIGHUP).thread_unblock();
     let check_change =
         |new: &Config| changes::check(current, new, &Usage::read(current, new, state));
@@ -86,12 +87,12 @@ pub async fn requested(
                 let refusal = match (&new, proposal) {
                     (Ok(new), None) => check_change(new).err(),
                     (Ok(new), Some(_)) => check_change(new).err().map(changes::for_proposal),
-                    // The command reports an invalid file by itself.
+                    // The CLI reports an invalid file itself.
                     (Err(_), None) => None,
                     (Err(problem), Some(_)) => Some(problem.clone()),
                 };
                 let verdict = verdict(current, file, new.as_ref().ok(), refusal);
-                // A client that has gone needs no result.
+                // Ignore the error if the client has disconnected.
                 let _ = result.send(verdict);
             }
         }
@@ -106,18 +107,18 @@ fn verdict(
 ) -> ProposalVerdict {
     ProposalVerdict {
         reload: ReloadVerdict {
-            // A file that has disappeared keeps the name with which the daemon was started.
+            // If the file has disappeared, report the path that the daemon was started with.
             file: file.canonicalize().unwrap_or_else(|_| file.to_owned()),
             refusal: refusal.map(|problem| problem.to_string()),
         },
         is_in_force: new == Some(current),
-        // A configuration that was read from TOML serializes to it.
+        // A configuration parsed from TOML always serializes back to TOML.
         settings: toml::Table::try_from(current).unwrap_or_default(),
     }
 }
 
-/// Checks a proposed change on a node whose daemon is stopped, as far as that is possible without
-/// knowing the peers.
+/// Checks a proposed change while the daemon is stopped, as far as that is possible without knowing
+/// the peers.
 pub fn check_change_offline(old: &Config, new: &Config) -> Result<(), Problem> {
     changes::check(old, new, &Usage::offline(old, new)).map_err(changes::for_proposal)
 }

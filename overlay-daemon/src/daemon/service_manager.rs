@@ -1,4 +1,4 @@
-//! Tells systemd (`Type=notify`) the state of the daemon.
+//! Reports the daemon's state to systemd (`Type=notify`).
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use tokio::time::timeout;
 use crate::core::health::{Health, Verdict};
 use crate::system::notify::notify;
 
-/// Container runtimes start after the daemon. The runtimes wait this long for a node that cannot
-/// get ready, for example without its electors.
+/// The longest that we delay container runtimes, which start after the daemon, if the node can't
+/// become ready, for example because its electors are unreachable.
 const MAX_STARTUP_DELAY: Duration = Duration::from_secs(5);
 
-/// Reports the end of the start-up when pods can be added, or after [`MAX_STARTUP_DELAY`]. Then
-/// reports each change of the health, which `systemctl status` shows.
+/// Tells systemd that startup is complete once pods can be added, or after [`MAX_STARTUP_DELAY`].
+/// Then reports every health change, for `systemctl status` to show.
 pub(super) async fn report_health(mut health: watch::Receiver<Health>) -> Infallible {
     let ready = health.wait_for(|health| health.new_pods == Verdict::Ok);
-    // The start-up also ends after a timeout: the status then says why the node is not ready.
+    // On timeout, report startup as complete anyway. The status says why the node isn't ready.
     let _ = timeout(MAX_STARTUP_DELAY, ready).await;
     loop {
-        // READY=1 has no effect after the first time, so each message makes up for a lost one.
+        // Repeating READY=1 is harmless, and makes up for a lost message.
         let status = status(&health.borrow_and_update().new_pods);
         notify(&format!("READY=1\nSTATUS={status}"), &[]);
         let is_state_dropped = health.changed().await.is_err();
@@ -32,8 +32,8 @@ pub(super) async fn report_health(mut health: watch::Receiver<Health>) -> Infall
     }
 }
 
-/// Reports that the process is about to replace itself. Its successor reports the end of the
-/// reload, as that of a start-up.
+/// Reports that the process is about to re-execute itself. The new process ends the reload by
+/// reporting its startup as usual.
 pub fn report_reload() {
     // Reading this clock cannot fail on Linux.
     let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from);
@@ -41,7 +41,8 @@ pub fn report_reload() {
     notify(&format!("RELOADING=1\nMONOTONIC_USEC={microseconds}"), &[]);
 }
 
-/// The text for `systemctl status`, in one line: a line feed would start another assignment.
+/// Formats the text for `systemctl status`. It must be a single line, because a newline would start
+/// another assignment in the notification.
 fn status(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Ok => "ready".to_owned(),

@@ -1,4 +1,4 @@
-//! Removes the kernel objects of the overlay, and restores the sysctls.
+//! Removes the overlay's kernel objects and restores the sysctls.
 
 use itertools::Itertools;
 use netlink::{Handle, link, nft};
@@ -19,7 +19,7 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         Ok(removed) => cleanup.removed.extend(removed),
         Err(error) => cleanup.problems.push(error.into()),
     }
-    // Each writer deletes what its argument does not ask for, so an empty argument removes all of
+    // Each writer deletes whatever isn't in its argument, so passing an empty one removes all of
     // its objects.
     let rejecting = Handle::new()
         .and_then(|mut handle| reject_routes::replace(&mut handle, &[], OWN_CIDR_METRIC));
@@ -41,14 +41,15 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     let rules = Handle::new().and_then(|mut handle| routing_rules::write(&mut handle, &[]));
     cleanup.record("routing rules", rules.map(|count| count > 0));
     sysctls::restore(config, cleanup);
-    // Last, so that no other packet is forwarded in between.
+    // Delete this table last: it blocks unrelated traffic until the forwarding sysctls are
+    // restored.
     cleanup.record(
         format!("nftables table inet {}", forwarding::TABLE.name),
         delete_table(forwarding::TABLE),
     );
 }
 
-/// Deletes routes, nexthops and VXLAN devices. Returns their description, if there were any.
+/// Deletes our routes, nexthops and VXLAN devices. Returns a summary, or `None` if there were none.
 fn remove_paths() -> netlink::Result<Option<String>> {
     let mut handle = Handle::new()?;
     let observed = Observed::read(&mut handle)?;
@@ -63,7 +64,7 @@ fn remove_paths() -> netlink::Result<Option<String>> {
     if requests.is_empty() {
         return Ok(None);
     }
-    // An object that the kernel has already deleted together with another one is no error.
+    // The kernel may already have deleted an object along with one that it depended on.
     handle.execute_ignoring(requests, netlink::Error::is_not_found)?;
     let counts = [
         format!("{} routes", routes.len()),

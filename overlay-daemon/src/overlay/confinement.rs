@@ -12,17 +12,17 @@ use node_api::names::{PROTOCOL, is_overlay_device};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confinement {
-    /// The ranges of the VPN's members. Peers outside them stay reachable on other interfaces: the
-    /// gateway of a VPN can have some in its LAN.
+    /// The VPN's address ranges. Peers outside these ranges stay reachable on other interfaces,
+    /// because a VPN gateway may have peers on its LAN.
     pub vpn_ranges: Vec<IpNetwork>,
-    /// The interface and destination of each route with which another program leads a part of these
-    /// ranges, or of the cluster's, elsewhere: to a second tunnel, or to an overlapping network.
+    /// The interface and destination of other programs' routes that send part of the VPN or cluster
+    /// ranges elsewhere, such as to a second tunnel or an overlapping network.
     pub exceptions: BTreeSet<(String, IpNetwork)>,
 }
 
 impl Confinement {
-    /// `None` without the setting, and where other programs may route the cluster's ranges too:
-    /// with Kubernetes, with BGP and during a migration.
+    /// Returns `None` if `underlay` isn't set, or if other programs may also route the cluster's
+    /// ranges: on Kubernetes, with BGP, and during a migration.
     pub(super) fn read(
         handle: &mut Handle,
         config: &Config,
@@ -44,7 +44,7 @@ impl Confinement {
         });
         let mut exceptions = BTreeSet::new();
         for index in routes.iter().filter_map(|route| route.dev).unique() {
-            // The link can just have been deleted.
+            // The link may have just been deleted.
             let Some(link) = handle.link_by_index(index)? else {
                 continue;
             };

@@ -1,12 +1,14 @@
-//! `max_connections_per_pod`: counts the conntrack entries of each pod, and blocks new connections
-//! of those that have reached the limit.
+//! Enforces `max_connections_per_pod` by counting each pod's conntrack entries and blocking new
+//! connections from pods at the limit.
 //!
-//! A count walks through the whole table, so it has its own thread, and happens only if a pod can
-//! have reached the limit: the table has at least as many entries, and the pods have opened enough
-//! connections since the last count. A connection belongs to the pod that opened it, so that nobody
-//! else can get a pod blocked. [`crate::overlay::firewall::limits`] has the rules.
+//! Counting walks the whole conntrack table, so it runs on its own thread, and only when a pod
+//! could have reached the limit: the table must have at least that many entries, and the pods must
+//! have opened enough connections since the last count. A connection counts against the pod that
+//! opened it, so nobody else can get a pod blocked. The rules are in
+//! [`crate::overlay::firewall::limits`].
 //!
-//! `ct count` of nftables would walk through the connections of an address for each new one.
+//! We don't use nftables' `ct count`, because it walks all of an address's connections for each new
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,19 +32,19 @@ use crate::overlay::firewall::limits::{self, BLOCK_TIMEOUT, POD_CONNECTIONS, blo
 
 const TABLE_SIZE: &str = "net/netfilter/nf_conntrack_count";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// While the table is small, the thread sleeps, and a task reads the size at a time when the daemon
-/// wakes up anyway.
+/// How often a task checks the table size while the table is small and the thread is parked. The
+/// checks coincide with the daemon's other wakeups.
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a count, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 9;
-/// The upper bound of the pause after a count, and the age at which blocks are renewed. Both
-/// together are below [`BLOCK_TIMEOUT`].
+/// The longest pause after a count, and also the age at which blocks are renewed. The two must add
+/// up to less than [`BLOCK_TIMEOUT`].
 const RENEWAL: Duration = Duration::from_secs(BLOCK_TIMEOUT.as_secs() / 3);
-/// The maximum age of a count while the table is large: the counter of new connections restarts
+/// Recount at least this often while the table is large, because the new-connection counter resets
 /// when the rules are replaced.
 const MAX_AGE: Duration = Duration::from_secs(60);
-/// Bounds the memory of a count. A pod without the source check can use every address of an IPv6
-/// CIDR.
+/// Bounds the memory used for counting. A pod that is exempt from the source check can use every
+/// address in an IPv6 CIDR.
 const MAX_ADDRESSES: usize = 65_536;
 
 /// Starts the thread, and the task that wakes it when the conntrack table grows. Does nothing if
@@ -75,8 +77,8 @@ pub fn start(context: &mut Context) -> Result<(), Problem> {
     Ok(())
 }
 
-/// The number of conntrack entries; 0 until the kernel tracks connections, because the sysctl is
-/// missing until then.
+/// Returns the number of conntrack entries, or 0 if connection tracking isn't active yet and the
+/// sysctl doesn't exist.
 fn table_size() -> u64 {
     match sysctl::get(TABLE_SIZE) {
         // The kernel always reports a number.
@@ -100,28 +102,28 @@ struct Limiter {
     last: Option<ConnectionCount>,
     /// When the timeouts of all blocked addresses were last restarted.
     renewed: Instant,
-    /// Opened when the table is large for the first time.
+    /// Opened the first time the table gets large.
     sockets: Option<(nft::Handle, conntrack::Handle)>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct ConnectionCount {
-    /// The largest number of connections of a pod.
+    /// The connection count of the busiest pod.
     most: u64,
-    /// The counter of new connections of all pods before the count.
+    /// The new-connection counter, which covers all pods, as read before counting.
     opened: u64,
     end: Instant,
     duration: Duration,
 }
 
 impl ConnectionCount {
-    /// Whether the next count is due. `age` is the time since this one, and `opened` the current
-    /// counter of new connections.
+    /// Whether it is time to count again. `age` is the time since this count, and `opened` is the
+    /// current value of the new-connection counter.
     fn is_outdated(&self, age: Duration, opened: u64, limit: u64) -> bool {
-        // A lower counter has restarted, so any number of connections may be new.
+        // If the counter went down, it was reset, and any number of connections may be new.
         let new = opened.checked_sub(self.opened).unwrap_or(limit);
         let has_paused = age >= RENEWAL.min(self.duration * PAUSE_FACTOR);
-        // A flood does not wait for the pause.
+        // Skip the pause during a flood.
         let is_flood = new >= limit;
         let may_be_reached = self.most + new >= limit;
         is_flood || (has_paused && (may_be_reached || age >= MAX_AGE))
@@ -129,8 +131,8 @@ impl ConnectionCount {
 }
 
 impl Limiter {
-    /// The loop of the thread. Polls while a pod is blocked or may be soon, and otherwise sleeps
-    /// until it is woken.
+    /// The thread's main loop. Polls while a pod is blocked or close to the limit, and parks
+    /// otherwise.
     fn run(mut self, report: &watch::Receiver<OverlayReport>) {
         let mut has_failed = false;
         // `has_changed` fails when the daemon's state is dropped, which ends the thread.
@@ -154,7 +156,7 @@ impl Limiter {
         }
     }
 
-    /// Whether the last count has found a pod at the limit.
+    /// Whether the last count found a pod at the limit.
     fn has_blocked(&self) -> bool {
         self.last.is_some_and(|last| last.most >= self.limit)
     }
@@ -184,13 +186,12 @@ impl Limiter {
 
         let start = Instant::now();
         let owners_before = owners(&self.network);
-        // The entries of an address that has changed its owner during the count can be those of the
-        // previous pod.
+        // If an address changes owner while we count, its entries may belong to the previous pod.
         let is_same_pod = |ip: &IpAddr| owners_before.get(ip) == owners(&self.network).get(ip);
         let mut blocked = limits::blocked_addresses(nft)?;
         let mut counts = count(conntrack, cidrs, |ip, count| {
-            // A flood prolongs the count, so a pod is blocked as soon as it reaches the limit. Each
-            // count passes the limit once, so the leases are not read again for each further
+            // A flood makes counting slow, so block a pod as soon as it reaches the limit. A pod's
+            // count equals the limit only once, which avoids rereading the leases for every further
             // connection.
             if count != self.limit || !is_same_pod(&ip) {
                 return;
@@ -200,7 +201,7 @@ impl Limiter {
                 return;
             }
             if let Err(error) = block(nft, &blocked, Timeouts::Keep) {
-                // The call after the count tries again, and returns its error.
+                // The `block` call after the count retries, and returns any error.
                 debug!(%error, pod = %ip, "cannot block a pod during the count");
             }
         })?;
@@ -224,8 +225,8 @@ impl Limiter {
     }
 }
 
-/// The owner of each leased address; none if the leases cannot be read. The caller only compares
-/// two results, so the limit is enforced without them, too.
+/// Returns the owner of each leased address, or an empty map if the leases can't be read. The
+/// caller only compares two results, so the limit is still enforced in that case.
 fn owners(network: &str) -> BTreeMap<IpAddr, Option<Owner>> {
     let leases = leases(network).unwrap_or_else(|problem| {
         debug!(%problem, "cannot tell whether addresses have changed their pods");
@@ -254,7 +255,7 @@ fn count(
             *count += 1;
             on_progress(ip, *count);
         }
-        // No entry is collected: the counts suffice.
+        // Don't collect the entry; we only need the counts.
         false
     })?;
     Ok(counts)
@@ -267,8 +268,8 @@ enum Timeouts {
     Restart,
 }
 
-/// Makes `wanted` the content of the sets of blocked addresses. These sets are dynamic, so this is
-/// no drift of the managed table.
+/// Replaces the blocked addresses with `wanted`. The sets are dynamic, so changing them doesn't
+/// count as drift in the managed table.
 fn block(
     nft: &mut nft::Handle,
     wanted: &BTreeSet<IpAddr>,

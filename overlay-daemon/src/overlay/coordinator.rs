@@ -1,5 +1,5 @@
-//! Combines the outputs of other features into the reconciler's input, and tells the membership
-//! source this node's addresses.
+//! Combines other features' outputs into the reconciler's input, and reports this node's addresses
+//! to the membership source.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -45,7 +45,8 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
             () = ticks::until(view_expiry) => {}
             Ok(()) = report.changed() => {
                 publish_endpoints(&config, &report.borrow_and_update(), &membership.borrow(), &endpoints);
-                // A report follows a pass, so there is time to copy the view for the next change.
+                // A report means that a pass just finished, so use the idle time to copy the view
+                // for the next change.
                 views.prepare();
                 continue;
             }
@@ -77,8 +78,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
             view,
             is_complete: membership.is_settled,
             findings: Arc::new(ProbeFindings {
-                // The addresses of NAT routers are known to the membership source, not to the
-                // probes.
+                // NAT router addresses come from the membership source, not from the probes.
                 translated: membership.translated.clone(),
                 ..ProbeFindings::clone(&findings.borrow_and_update())
             }),
@@ -90,17 +90,17 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
     }
 }
 
-/// Tells the membership source the underlay addresses of this node. The last ones stay published
-/// while there is no uplink, and until a pass has used the addresses under which the source knows
-/// this node.
+/// Reports this node's underlay addresses to the membership source. The previous addresses stay
+/// published while there is no uplink, and until a pass has taken the source's current
+/// `known_addresses` into account.
 fn publish_endpoints(
     config: &Config,
     report: &OverlayReport,
     membership: &Membership,
     endpoints: &watch::Sender<Vec<IpAddr>>,
 ) {
-    // In Kubernetes, the addresses of the Node select the uplink, so an earlier choice may be
-    // wrong.
+    // On Kubernetes, the Node object's addresses select the uplink, so a choice made before we have
+    // seen the Node may be wrong.
     let awaits_node = config.membership == MembershipKind::Kubernetes && !membership.is_known;
     if let Some(underlay) = &report.underlay
         && !awaits_node

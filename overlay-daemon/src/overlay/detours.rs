@@ -1,4 +1,5 @@
-//! The choice between a relay and the direct path, which the feature `relay` makes for the overlay.
+//! Whether to reach a peer directly or through a relay. The `relay` feature decides, and the
+//! overlay applies the decision.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,17 +10,17 @@ use serde::{Deserialize, Serialize};
 /// The paths to the peers that have needed a relay.
 pub type Detours = BTreeMap<NodeId, Detour>;
 
-/// The path to a peer, as probes have chosen it.
+/// The path that the probes chose for a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Detour {
     /// The relay in use or in reserve.
     pub relay: Option<NodeId>,
-    /// Whether the packets of pods use `relay` instead of the direct path.
+    /// Whether pod traffic goes through `relay` instead of the direct path.
     pub is_relayed: bool,
-    /// Between hidden nodes: where the peer is tried or reached directly.
+    /// Between two hidden nodes, the address at which we reach the peer directly, or try to.
     pub endpoint: Option<SocketAddr>,
-    /// Whether the path loses the probes of the overlay. A change causes a pass, in case a late
-    /// packet has led WireGuard to another relay.
+    /// Whether overlay probes are being lost on this path. A change triggers a pass, in case a late
+    /// packet made WireGuard roam to another relay.
     #[serde(skip)]
     pub is_troubled: bool,
 }

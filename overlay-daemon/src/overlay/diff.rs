@@ -1,4 +1,4 @@
-//! The differences between the observed state and the desired state, as changes of kernel objects.
+//! Compares the observed state with the desired state, and lists the kernel changes needed.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use node_api::names::{DEVICES, PROTOCOL};
 use crate::overlay::observed::{Observed, ObservedDevice};
 use crate::overlay::plan::{AffectedKeys, Desired, Device, Interface, PeerNexthop, PeerRoute};
 
-/// A change of one kernel object.
+/// A change to one kernel object.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// Creates the VXLAN device with this number.
@@ -33,12 +33,12 @@ pub enum Change {
     DeleteFdb(FdbEntry),
     ReplaceNeighbour(Neighbour),
     DeleteNeighbour(Neighbour),
-    /// Adds a nexthop. Fails if there is one with this id, even if it is not ours.
+    /// Adds a nexthop. Fails if the id is taken, even by a nexthop that isn't ours.
     AddNexthop(Nexthop),
     ReplaceNexthop(Nexthop),
     DeleteNexthop(Nexthop),
-    /// Adds a route. Fails if there is one to this destination, even if it is not ours, unless
-    /// [`Desired::appends_routes`].
+    /// Adds a route. Unless [`Desired::appends_routes`] is set, this fails if any route to the
+    /// destination exists, even one that isn't ours.
     AddRoute(Route),
     ReplaceRoute(Route),
     DeleteRoute(Route),
@@ -51,9 +51,9 @@ pub struct DeviceId {
     pub index: u32,
 }
 
-/// The changes of the VXLAN devices themselves, except for the deletion of an unnecessary one.
-/// These changes can delete other objects, so the caller has to read the kernel state again
-/// afterwards.
+/// Returns the changes to the VXLAN devices themselves. Deleting a device that is merely unused is
+/// left to [`stale`]. These changes can delete other objects, so the caller must reread the kernel
+/// state afterwards.
 pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut creations = Vec::new();
@@ -64,8 +64,8 @@ pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
                 name,
                 index: link.index,
             };
-            // The VXLAN attributes of a device cannot be changed. A device for which this node has
-            // no underlay address is deleted too.
+            // A device's VXLAN attributes can't be changed in place. Also delete a device for which
+            // this node has no underlay address.
             let is_reusable = link.vxlan == wanted.map(|device| device.info);
             if !is_reusable {
                 changes.push(Change::DeleteDevice(id));
@@ -78,8 +78,7 @@ pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
             creations.push(Change::CreateDevice(number));
         }
     }
-    // The kernel allows only one device with the same VNI, port and address family, so the
-    // deletions are first.
+    // Delete before creating: the kernel allows only one device per VNI, port and address family.
     changes.extend(creations);
     changes
 }
@@ -88,9 +87,9 @@ fn device_settings(wanted: &Device, link: &Link, id: DeviceId) -> Vec<Change> {
     let mut changes = Vec::new();
     let has_other_mac = link.mac != Some(wanted.mac);
     if has_other_mac {
-        // A device that stays up keeps the link-local address of its old MAC. After a clone was
-        // renamed, that address is the gateway to the original, and the kernel refuses a nexthop
-        // with a local gateway.
+        // Take the device down, or it keeps the link-local address derived from its old MAC. On a
+        // cloned and renamed node, that address is also the gateway to the original node, and the
+        // kernel rejects a nexthop whose gateway is local.
         changes.push(Change::SetDown(id));
         changes.push(Change::SetMac(id, wanted.mac));
     }
@@ -103,9 +102,9 @@ fn device_settings(wanted: &Device, link: &Link, id: DeviceId) -> Vec<Change> {
     changes
 }
 
-/// The changes for desired objects that are missing or different, in the order of their
-/// dependencies. `uplink` is an interface index. Only `affected` objects are compared, if given.
-/// Objects that require a missing VXLAN device are left out.
+/// Returns the changes that create or correct the desired objects, in dependency order. `uplink` is
+/// an interface index. If `affected` is given, only those objects are compared. Objects that need a
+/// missing VXLAN device are skipped.
 pub fn missing(
     desired: &Desired,
     observed: &Observed,
@@ -123,7 +122,7 @@ pub fn missing(
     changes
 }
 
-/// The index of the outgoing interface of a nexthop; `None` if that device is missing.
+/// Returns the index of the nexthop's outgoing interface, or `None` if the device is missing.
 fn interface_index(nexthop: &PeerNexthop, observed: &Observed, uplink: u32) -> Option<u32> {
     match nexthop.interface {
         Interface::Vxlan(device) => observed.index(device),
@@ -169,7 +168,7 @@ fn missing_routes(
     affected: Option<&AffectedKeys>,
     changes: &mut Vec<Change>,
 ) {
-    // While all devices exist, these two flags save a lookup of the nexthop for each route.
+    // In the common case that all devices exist, these flags save a nexthop lookup per route.
     let lacks_vxlan = (0..DEVICES.len())
         .any(|number| desired.needs_device(number) && observed.index(number).is_none());
     let lacks_tunnel = !desired.tunnel_peers.is_empty() && observed.tunnels.contains(&None);
@@ -192,8 +191,8 @@ fn missing_routes(
             None | Some([]) => changes.push(Change::AddRoute(route())),
             Some([found])
                 if found.nexthop_id == Some(wanted.nexthop) && found.mtu == wanted.mtu => {}
-            // Our routes follow those of a previous overlay. The kernel would replace the first
-            // route to this destination, which is not ours.
+            // Our routes sit behind the previous overlay's. A replace would hit the first route to
+            // this destination, which isn't ours, so delete and add instead.
             Some(found) if desired.appends_routes => {
                 changes.extend(found.iter().cloned().map(Change::DeleteRoute));
                 changes.push(Change::AddRoute(route()));
@@ -226,7 +225,8 @@ fn missing_on_device(
             port: wanted.peer_port,
         };
         let found = found.map(Vec::as_slice).unwrap_or_default();
-        // VXLAN sends a copy to each destination of a MAC address, so all others are deleted.
+        // VXLAN sends a copy to every destination listed for a MAC, so delete all but the right
+        // one.
         let mut wrong = found.iter().filter(|found| **found != entry);
         if !found.contains(&entry) {
             changes.push(Change::ReplaceFdb(entry));
@@ -244,8 +244,8 @@ fn missing_on_device(
     }
 }
 
-/// The deletions of our objects that are not part of the desired state, in the reverse order of
-/// their dependencies. Only `affected` objects are compared, if given.
+/// Returns the changes that delete our unwanted objects, in reverse dependency order. If `affected`
+/// is given, only those objects are compared.
 pub fn stale(
     desired: &Desired,
     observed: &Observed,
@@ -296,9 +296,9 @@ fn stale_on_device(
     changes.extend(entries.copied().map(Change::DeleteFdb));
 }
 
-/// Each key of `desired` with its desired value and, if there is one, its observed value; only for
-/// `keys`, if given. Without `keys`, both maps are iterated in parallel, which is faster than a
-/// lookup of each key.
+/// Yields each key in `desired` with its desired value and its observed value, if any. If `keys` is
+/// given, only those keys are visited. Otherwise the two maps are walked in step, which is faster
+/// than looking up each key.
 fn join<'a, K: Ord, A, B>(
     desired: &'a BTreeMap<K, A>,
     observed: &'a BTreeMap<K, B>,
@@ -315,7 +315,7 @@ fn join<'a, K: Ord, A, B>(
     }))
 }
 
-/// The observed entries whose keys are not desired; only for `keys`, if given.
+/// Yields the observed entries that aren't in `desired`, restricted to `keys` if given.
 fn undesired<'a, K: Ord, A, B>(
     observed: &'a BTreeMap<K, A>,
     desired: &'a BTreeMap<K, B>,
@@ -352,8 +352,8 @@ impl Change {
         }
     }
 
-    /// The event that the kernel sends for this change. `None` for changes that can affect other
-    /// objects, so that a resync has to follow.
+    /// The event that the kernel sends for this change. Returns `None` if the change can affect
+    /// other objects and must therefore be followed by a resync.
     pub fn event(&self) -> Option<Event> {
         match self {
             Change::ReplaceFdb(entry) => Some(Event::Neighbour(entry.dev)),
@@ -367,8 +367,8 @@ impl Change {
         }
     }
 
-    /// Applies this change to the cached kernel state. Changes of the devices other than their
-    /// deletion are ignored: they require a new dump.
+    /// Applies this change to the cached kernel state. Device changes other than deletion are
+    /// ignored, because they require a fresh dump.
     pub fn record(self, observed: &mut Observed) {
         match self {
             Change::CreateDevice(_)
@@ -470,7 +470,7 @@ impl Change {
             Change::AddRoute(route) if desired.appends_routes => route.append(),
             Change::AddRoute(route) => route.create(),
             Change::ReplaceRoute(route) => {
-                // Without any metric, the kernel would keep those of the old route
+                // If the new route has no metrics at all, the kernel keeps the old route's
                 // (`fib_find_info_nh`, net/ipv4/fib_semantics.c).
                 let mut route = route.clone();
                 route.mtu.get_or_insert(0);
@@ -481,7 +481,7 @@ impl Change {
     }
 }
 
-/// For the log, in the words of iproute2.
+/// Formats the change in iproute2 syntax, for the log.
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         match self {

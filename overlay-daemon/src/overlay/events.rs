@@ -1,5 +1,5 @@
-//! Events of this node's addresses, of its peers and of kernel objects, from the differences
-//! between two status documents. The texts suit both Kubernetes and plain hosts.
+//! Derives events about this node's addresses, its peers and kernel objects by comparing two status
+//! documents. The messages are worded to suit both Kubernetes and plain hosts.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use node_api::status::{Peer, PeerState, Status};
 
 use crate::core::events::{EventDetails, EventKind};
 
-/// If the same happens to more peers, there is one event for all of them.
+/// If more peers than this change in the same way, they share a single event.
 const MAX_EVENTS_PER_CHANGE: usize = 8;
-/// The number of peers that such an event names.
+/// How many peers a shared event lists by name.
 const MAX_NAMED_PEERS: usize = 3;
 
 /// The events between two documents, causes before their effects.
@@ -127,10 +127,10 @@ fn node_event(
     }
 }
 
-/// An event for each kind of kernel object that was written. If no change of this node or of its
-/// peers explains the writes, they are a repair.
+/// Returns an event for each kind of kernel object that was written. Writes are reported as a
+/// repair unless a change to this node or its peers explains them.
 fn kernel_events(old: &Status, new: &Status) -> Vec<EventDetails> {
-    // The first pass of a daemon writes whatever differs, which is no repair either.
+    // A daemon's first pass writes whatever differs, which isn't a repair either.
     let has_cause = old.passes == 0 || !has_same_node(old, new) || !has_same_paths(old, new);
     let mut events = Vec::new();
     // `changes` counts the writes since the start, by kind of object.
@@ -161,7 +161,7 @@ fn kernel_events(old: &Status, new: &Status) -> Vec<EventDetails> {
     events
 }
 
-/// A number of kernel objects of one kind, such as `2 FDB entries`.
+/// Formats a count of kernel objects, such as `2 FDB entries`.
 fn count_objects(count: u64, kind: &str) -> String {
     let regular_plural = format!("{kind}s");
     let (singular, plural) = match kind {
@@ -174,7 +174,7 @@ fn count_objects(count: u64, kind: &str) -> String {
     format!("{count} {}", if count == 1 { singular } else { plural })
 }
 
-/// Whether the properties of this node on which the kernel objects depend are unchanged.
+/// Whether this node is unchanged in everything that the kernel objects depend on.
 fn has_same_node(old: &Status, new: &Status) -> bool {
     let keys_hash = |status: &Status| status.encryption.as_ref().map(|state| state.keys_hash);
     old.pod_cidrs == new.pod_cidrs
@@ -195,7 +195,7 @@ fn has_same_paths(old: &Status, new: &Status) -> bool {
     old.peers.len() == new.peers.len() && old.peers.iter().zip(&new.peers).all(is_same)
 }
 
-/// A change of a peer. Changes with the same `text` can be combined into one event.
+/// A change to one peer. Changes with the same `text` can be combined into one event.
 struct PeerEvent<'a> {
     name: &'a str,
     kind: EventKind,
@@ -205,7 +205,8 @@ struct PeerEvent<'a> {
     remedy: Option<String>,
 }
 
-/// The events of added, changed and removed peers. Equal changes of many peers become one event.
+/// Returns events for added, changed and removed peers. The same change to many peers becomes one
+/// event.
 fn peer_events(old: &Status, new: &Status) -> Vec<EventDetails> {
     let mut changes = Vec::new();
     let pairs = new
@@ -310,8 +311,7 @@ fn path_change<'a>(name: &'a str, old: &Peer, new: &Peer) -> Option<PeerEvent<'a
     })
 }
 
-/// The change of the state of a peer, if there is one. `probing` causes no event, because another
-/// state follows.
+/// Returns an event if the peer's state changed. `probing` is transient, so it gets no event.
 fn state_change<'a>(name: &'a str, old: Option<&Peer>, new: &Peer) -> Option<PeerEvent<'a>> {
     if old.is_some_and(|old| old.state == new.state) {
         return None;

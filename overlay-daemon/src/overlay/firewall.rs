@@ -1,20 +1,22 @@
-//! The nftables table `inet heddle`. Each module adds the chains and rules of one job:
+//! The `inet heddle` nftables table. Each submodule adds the chains and rules for one job:
 //!
 //! - `sources`, `direct_access`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
-//! - `detoured`: an exception to one of them
-//! - `drops`: what happens to their packets
+//! - `detoured`: an exception to the `uplink_source` guard
+//! - `drops`: counts, logs and drops the packets that a guard rejects
 //! - `masquerade`: source NAT
 //! - `vpn_only`: keeps the traffic between nodes inside a VPN
 //! - `tailscale`: keeps Tailscale's tunnel out of the overlay that runs over it
 //!
-//! `writer` writes the table, and [`forward`] the rules in that of iptables.
+//! `writer` writes the table, and [`forward`] adds rules to iptables' FORWARD chain.
 //!
 //! A *guard* is a group of rules that protects the node or other pods, and can be disabled by name.
-//! The lists of chains pair each name with its hook, which is `None` for a regular chain.
+//! The `CHAINS` constants pair each chain's name with its hook, which is `None` for a regular
+//! chain.
 //!
-//! The ports of nodes are guarded on the receiving node, after destination NAT and IPVS. A sender
-//! cannot know all addresses of nodes, dropping by port alone breaks pods that use the same ports,
-//! and a check of the payload sees only the first segment of a `UDP_SEGMENT` packet.
+//! A node's ports are guarded on the receiving node, after destination NAT and IPVS. Guarding them
+//! on the sender wouldn't work: it can't know every node address, dropping by port alone would
+//! break pods that use the same ports, and a payload check only sees the first segment of a
+//! `UDP_SEGMENT` packet.
 
 mod detoured;
 mod direct_access;
@@ -51,19 +53,18 @@ use crate::system::vpn::Vpn;
 const PEERS_V4: &str = "peers4";
 const PEERS_V6: &str = "peers6";
 const PEER_SETS: [&str; 2] = [PEERS_V4, PEERS_V6];
-/// All rules for packets of this host are in one chain, because the kernel enters it with every
-/// VXLAN packet.
+/// The single chain for locally generated packets. Every outgoing VXLAN packet passes this hook, so
+/// additional chains would be costly.
 const OUTPUT: &str = "output";
-/// The first packets of connections that leave this host. The kernel evaluates a NAT chain for no
-/// others.
+/// Sees only the first packet of each connection that leaves this host, because it is a NAT chain.
 const NEW_CONNECTIONS: &str = "new-connections";
 const CHAINS: [(&str, Option<Hook>); 2] = [
     (OUTPUT, Some(Hook::RAW_OUTPUT)),
     (NEW_CONNECTIONS, Some(Hook::FIRST_SNAT_POSTROUTING)),
 ];
 
-/// The optional rules in the table, which need modules of their own. Each value includes the
-/// previous ones.
+/// Which optional rules the table contains. These need extra kernel modules. Each level includes
+/// the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Extras {
     Nothing,
@@ -84,21 +85,22 @@ pub struct Firewall {
     exclude: Vec<IpNetwork>,
     /// See [`Config::admitted_networks`].
     admitted_networks: Option<Vec<IpNetwork>>,
-    /// Whether the host reaches other nodes' pods from an address of its pod CIDR on every path.
+    /// Whether the host always uses an address from its pod CIDR to reach other nodes' pods,
+    /// regardless of the path.
     has_overlay_source: bool,
     /// The ranges of pod addresses in the whole cluster.
     cluster_cidrs: Vec<IpNetwork>,
     /// The UDP port of VXLAN packets on the underlay.
     vxlan_port: u16,
-    /// The UDP port that the VXLAN devices open. If it differs from `vxlan_port`, nftables rewrites
-    /// the port of received packets.
+    /// The UDP port that the VXLAN devices listen on. If it differs from `vxlan_port`, nftables
+    /// rewrites the port of incoming packets.
     local_vxlan_port: u16,
     vni: u32,
     /// Whether the VNI for multicast belongs to the overlay too.
     has_multicast: bool,
     /// The UDP ports that the guard [`overlay_ports`] protects.
     ports: Vec<u16>,
-    /// Those of them that WireGuard uses on the underlay.
+    /// The subset of `ports` that WireGuard uses on the underlay.
     tunnel_ports: Vec<u16>,
     /// The underlay address at which most VXLAN packets arrive.
     endpoint: Option<IpAddr>,
@@ -111,7 +113,7 @@ pub struct Firewall {
     status_port: Option<u16>,
     /// Whether some peers send encrypted packets, and others unencrypted ones.
     is_encryption_optional: bool,
-    /// The maximum number of connections of a pod.
+    /// The maximum number of connections per pod.
     connection_limit: Option<u32>,
     has_relays: bool,
     has_forward_rules: bool,
@@ -120,16 +122,16 @@ pub struct Firewall {
     disabled_guards: Vec<Guard>,
     /// The nflog group for the packets that guards drop.
     log_group: u16,
-    /// Equal for tables that differ only in `peers` and `detoured`.
+    /// A hash of the rules. Tables that differ only in `peers` and `detoured` have the same id.
     rules_id: String,
     peers: BTreeSet<IpAddr>,
-    /// The pod CIDRs of peers in this node's segment that use VXLAN until their direct path works
-    /// again.
+    /// Pod CIDRs of peers on this node's segment that are falling back to VXLAN until their direct
+    /// path works again.
     pub(super) detoured: BTreeSet<IpNetwork>,
 }
 
 impl Firewall {
-    /// The table without peers.
+    /// Creates the table's contents, with no peers yet.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
         let firewall = Self {
             local_vxlan_port: underlay.vxlan_port,
@@ -141,7 +143,8 @@ impl Firewall {
         firewall.with_rules_id()
     }
 
-    /// The table of a node that waits for the interface `uplink`, which may be that of a VPN.
+    /// Creates the table's contents for a node whose `uplink` doesn't exist yet, for example
+    /// because its VPN is down.
     pub fn without_uplink(
         own: &Node,
         uplink: &str,
@@ -155,7 +158,7 @@ impl Firewall {
         firewall.with_rules_id()
     }
 
-    /// What does not depend on the state of the uplink.
+    /// Fills in the fields that don't depend on the uplink's state.
     fn configured(own: &Node, uplink: &str, config: &Config) -> Self {
         let ports = config.guarded_ports().into_iter();
         Self {
@@ -197,8 +200,7 @@ impl Firewall {
     }
 
     fn with_rules_id(mut self) -> Self {
-        // The id covers all optional rules, so it does not depend on the modules that the kernel
-        // has.
+        // Hash all optional rules, so that the id doesn't depend on which modules the kernel has.
         self.rules_id = rule_comment(&self.rules(Extras::Log));
         self
     }
@@ -217,8 +219,7 @@ impl Firewall {
         self.peers.contains(endpoint)
     }
 
-    /// Adds the sets, chains and rules to a new table, with `peers` instead of the field of that
-    /// name.
+    /// Adds the sets, chains and rules to a new table. Uses `peers` rather than `self.peers`.
     fn fill(&self, transaction: &mut Transaction, peers: &BTreeSet<IpAddr>, extras: Extras) {
         for (name, key) in [(PEERS_V4, Type::Ipv4Address), (PEERS_V6, Type::Ipv6Address)] {
             transaction.add_set(name, key);
@@ -272,9 +273,9 @@ impl Firewall {
         rules.into_list()
     }
 
-    /// Drops the ICMP redirects to pods. With NetworkPolicies or Services, the pods of a node reach
+    /// Drops ICMP redirects to pods. With NetworkPolicies or Services, pods on the same node reach
     /// each other through the gateway. A redirect would make them bypass it, and IPv6 has no sysctl
-    /// against sending one.
+    /// to turn redirects off.
     fn add_redirect_filter(&self, rules: &mut FirewallRules) {
         for family in IpFamily::ALL {
             let to_pods =
@@ -283,7 +284,7 @@ impl Firewall {
         }
     }
 
-    /// The destinations to which the routes of the overlay lead.
+    /// The ranges that the overlay routes.
     pub fn routed_ranges(&self) -> Vec<IpNetwork> {
         let mut ranges = self.pod_ranges().to_vec();
         if self.has_relays {
@@ -302,31 +303,30 @@ impl Firewall {
         }
     }
 
-    /// Packets to a transit address; `None` without relays. The table of `wireguard::fail_closed`
-    /// admits such packets only from nodes.
+    /// Matches packets to a transit address, or returns `None` if there are no relays. The table in
+    /// `wireguard::fail_closed` only admits such packets from nodes.
     fn transit(&self) -> Option<Expr> {
         self.has_relays
             .then(|| Expr::destination(transit::PREFIX, Op::Equal))
     }
 
-    /// Packets that have arrived on the uplink. A saved rule with its index would not load at boot,
-    /// before the interface exists.
+    /// Matches packets that arrived on the uplink. Matches by name, because a saved rule with an
+    /// interface index would fail to load at boot, before the interface exists.
     fn on_uplink(&self) -> Expr {
         Expr::input_interface(&self.uplink, Op::Equal)
     }
 
-    /// Packets of this overlay, as they are on the underlay.
+    /// Matches this overlay's VXLAN packets as they appear on the underlay.
     fn vxlan(&self) -> Expr {
         self.vxlan_to(self.vxlan_port)
     }
 
-    /// Packets of this overlay as a VXLAN device receives them, after their port may have been
-    /// rewritten.
+    /// Matches this overlay's VXLAN packets as the device receives them, after any port rewrite.
     fn local_vxlan(&self) -> Expr {
         self.vxlan_to(self.local_vxlan_port)
     }
 
-    /// VXLAN packets to this port with the VNI of this overlay, or with its VNI for multicast.
+    /// Matches VXLAN packets to `port` that carry this overlay's VNI or its multicast VNI.
     fn vxlan_to(&self, port: u16) -> Expr {
         if self.has_multicast {
             Expr::vxlan_ignoring(port, self.vni, MULTICAST_VNI_BIT)
@@ -335,14 +335,14 @@ impl Firewall {
         }
     }
 
-    /// The tests of direct paths, which have addresses of VXLAN devices but do not use the route to
-    /// them.
+    /// Matches the probes that test a direct path. They carry VXLAN device addresses, but don't
+    /// follow the route for those addresses.
     fn direct_test(&self) -> Expr {
         Expr::udp_payload(self.probe_port, *Kind::DirectTest.magic())
     }
 }
 
-/// Packets to the underlay address of a peer.
+/// Matches packets to a peer's underlay address, one expression per family.
 fn to_peers() -> [Expr; 2] {
     [
         Expr::destination_in_set(IpFamily::Ipv4, PEERS_V4),
@@ -350,7 +350,7 @@ fn to_peers() -> [Expr; 2] {
     ]
 }
 
-/// The addresses from which the kernel's table accepts VXLAN packets.
+/// Reads the addresses that the kernel's table accepts VXLAN packets from.
 pub fn accepted_peers(handle: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
     addresses_in(handle, PEER_SETS)
 }
@@ -364,7 +364,7 @@ fn addresses_in(handle: &mut Handle, sets: [&str; 2]) -> netlink::Result<BTreeSe
     Ok(addresses)
 }
 
-/// The elements for these peers, by set.
+/// Converts peer addresses to set elements, grouped by set name.
 fn peer_elements<'a>(peers: impl Iterator<Item = &'a IpAddr>) -> [(&'static str, Vec<Element>); 2] {
     let mut ipv4 = Vec::new();
     let mut ipv6 = Vec::new();

@@ -1,17 +1,18 @@
-//! Makes the host forward the packets of the cluster, and no others that it would not forward
-//! without Heddle.
+//! Makes the host forward cluster traffic, without turning it into a router for anything else.
 //!
-//! The global switches stay the signal of other programs. Docker sets the policy of FORWARD to DROP
-//! only if it finds them off, and an administrator turns them on to make the host a router.
+//! Other programs attach meaning to the global forwarding switches: Docker sets the FORWARD policy
+//! to DROP only if it finds them off, and administrators turn them on to make the host a router. So
+//! we need to be able to tell when someone else has enabled forwarding:
 //!
-//! - IPv4: the daemon sets `forwarding` of each interface with an address, but not `ip_forward`.
-//!   Another program has enabled forwarding if `ip_forward` is 1.
-//! - IPv6: the daemon sets `all/forwarding`, the only switch, and then `default/forwarding` back to
-//!   zero. Another program has enabled forwarding if that is 1, which each write of `all` sets.
+//! - IPv4: the daemon sets `forwarding` on each interface that has an address, and leaves
+//!   `ip_forward` alone. If `ip_forward` is 1, someone else set it.
+//! - IPv6: `all/forwarding` is the only switch. The daemon sets it, then resets
+//!   `default/forwarding` to 0. Every write to `all` also sets `default`, so if `default` is 1,
+//!   someone else enabled forwarding.
 //!
-//! Until then, the table `inet heddle_forwarding` drops new connections that arrive on those
-//! interfaces and are not for the cluster or a published port. Kubernetes requires the global
-//! switches, so its nodes get these and no table.
+//! Until someone else does, the `inet heddle_forwarding` table drops new connections that arrive on
+//! those interfaces, unless they are for the cluster or a published port. Kubernetes requires the
+//! global switches, so there we set them and create no table.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -36,7 +37,7 @@ pub(super) const TABLE: Table = Table {
 const CHAIN: &str = "forward";
 pub(super) const IPV6_DEFAULT: &str = "net/ipv6/conf/default/forwarding";
 
-/// Keeps the sysctls and the table.
+/// Maintains the forwarding sysctls and the table.
 #[derive(Debug)]
 pub(super) struct HostForwarding<T> {
     table: T,
@@ -46,15 +47,15 @@ pub(super) struct HostForwarding<T> {
 /// The content of the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Restriction {
-    /// The interfaces from which the host forwards a family only because of Heddle.
+    /// The interfaces, per family, that forward packets only because of Heddle.
     interfaces: Vec<(IpFamily, String)>,
-    /// Those of the interfaces that are bridges.
+    /// The names in `interfaces` that are bridges.
     foreign_bridges: BTreeSet<String>,
     ranges: Vec<IpNetwork>,
     bridge: String,
 }
 
-/// Reads and sets the host's forwarding during one write.
+/// Access to the host's links and forwarding sysctls for the duration of one write.
 struct HostAccess<'a> {
     config: &'a Config,
     uplink: &'a str,
@@ -93,7 +94,7 @@ impl<T: ManagedTable> HostForwarding<T> {
             .iter()
             .chain(&ipv6)
             .filter(|link| link.kind.as_deref() == Some("bridge"));
-        // The table precedes the sysctls, so that no other packet passes in between.
+        // Write the table before the sysctls, so that no unrelated packet slips through in between.
         let count = self.restrict(Restriction {
             interfaces,
             foreign_bridges: bridges.map(|link| link.name.clone()).collect(),
@@ -129,10 +130,10 @@ pub(super) fn is_global(config: &Config) -> bool {
     config.membership == MembershipKind::Kubernetes
 }
 
-/// Whether a runtime relies on the IPv6 forwarding that Heddle has enabled.
+/// Whether a container runtime relies on the IPv6 forwarding that Heddle enabled.
 pub(super) fn has_later_runtime(config: &Config) -> netlink::Result<bool> {
     let route = &mut Handle::new()?;
-    // A host can be cleaned up while it has no uplink.
+    // Cleanup must also work on a host that has no uplink.
     let uplink = &Underlay::find(route, config).map_or_else(|_| "lo".into(), |uplink| uplink.name);
     let mut host = HostAccess {
         config,
@@ -144,15 +145,15 @@ pub(super) fn has_later_runtime(config: &Config) -> netlink::Result<bool> {
 }
 
 impl HostAccess<'_> {
-    /// The interfaces that forward IPv4 only because of Heddle, or will.
+    /// Returns the interfaces that forward IPv4 only because of Heddle, or are about to.
     fn restricted_ipv4(&mut self) -> netlink::Result<Vec<Link>> {
         if is_global(self.config) || self.sysctl_is(global_key(IpFamily::Ipv4), "1") {
             return Ok(Vec::new());
         }
-        // These are the sysctls that a daemon has changed since the boot.
+        // The sysctls that this or a previous daemon changed since boot.
         let changed = sysctls::changed(self.config);
         let mut links = self.interfaces(IpFamily::Ipv4)?;
-        // The administrator can have enabled single interfaces.
+        // The administrator may have enabled forwarding on individual interfaces.
         links.retain(|link| {
             let key = interface_key(IpFamily::Ipv4, &link.name);
             self.sysctl_is(&key, "0") || changed.contains_key(&key)
@@ -160,13 +161,13 @@ impl HostAccess<'_> {
         Ok(links)
     }
 
-    /// The interfaces that forward IPv6 only because of Heddle, or will. `is_needed` tells whether
-    /// the cluster has IPv6 ranges.
+    /// Returns the interfaces that forward IPv6 only because of Heddle, or are about to.
+    /// `is_needed` is true if the cluster has IPv6 ranges.
     fn restricted_ipv6(&mut self, is_needed: bool) -> netlink::Result<Vec<Link>> {
         let all = global_key(IpFamily::Ipv6);
         let is_off = self.sysctl_is(all, "0");
-        // Forwarding is Heddle's if it is about to enable it, or if it has done so and no other
-        // program has written the switch since.
+        // Forwarding is ours if we are about to enable it, or if we enabled it and no other program
+        // has written the switch since.
         let is_ours = if is_off {
             is_needed
         } else {
@@ -180,8 +181,9 @@ impl HostAccess<'_> {
         Ok(links)
     }
 
-    /// A runtime that has created its network after Heddle has found IPv6 forwarding enabled, and
-    /// has written nothing. Its links have inherited the 0 of `default/forwarding`.
+    /// Whether `link` belongs to a runtime that created its network after Heddle started. Such a
+    /// runtime found IPv6 forwarding enabled and wrote nothing, so its links inherited the 0 in
+    /// `default/forwarding`.
     fn is_of_later_runtime(&self, link: &Link) -> bool {
         matches!(link.kind.as_deref(), Some("bridge" | "veth"))
             && link.name != self.uplink
@@ -194,7 +196,7 @@ impl HostAccess<'_> {
         if is_global(self.config) {
             ensure(self.config, global_key(IpFamily::Ipv4), "1")?;
         }
-        // Network managers can disable forwarding for single interfaces, also while `ip_forward`
+        // Network managers can disable forwarding on individual interfaces, even while `ip_forward`
         // is 1.
         let names = restricted
             .iter()
@@ -206,8 +208,8 @@ impl HostAccess<'_> {
         Ok(())
     }
 
-    /// Enables IPv6 forwarding, while the `restricted` interfaces and the uplink keep accepting
-    /// router advertisements.
+    /// Enables IPv6 forwarding, making sure that the `restricted` interfaces and the uplink keep
+    /// accepting router advertisements.
     fn enable_ipv6(&self, restricted: &[Link]) -> Result<(), Problem> {
         // With forwarding enabled, `accept_ra` = 1 ignores router advertisements, so that the
         // default route would expire (Documentation/networking/ip-sysctl.rst).
@@ -228,7 +230,7 @@ impl HostAccess<'_> {
             // This value marks the global switch as Heddle's: see the top of this file.
             Tree::new(&self.config.sysctl_dir).set(IPV6_DEFAULT, "0")?;
         }
-        // These interfaces are routers in neighbour discovery.
+        // These interfaces must act as routers in neighbour discovery.
         let own = DEVICES
             .into_iter()
             .chain(TUNNELS)
@@ -239,14 +241,14 @@ impl HostAccess<'_> {
         Ok(())
     }
 
-    /// Whether a sysctl has this value. False if it is missing, as for a deleted interface, or
-    /// unreadable.
+    /// Whether a sysctl has this value. Returns false if the sysctl is unreadable or missing, for
+    /// example because its interface was deleted.
     fn sysctl_is(&self, key: &str, value: &str) -> bool {
         sysctls::has_value(self.config, key, value)
     }
 
-    /// The uplink, the links to BGP routers, and the interfaces of other programs with an address
-    /// of the family that is valid beyond its link.
+    /// Returns the uplink, the links to BGP routers, and other programs' interfaces that have a
+    /// routable address in `family`.
     fn interfaces(&mut self, family: IpFamily) -> netlink::Result<Vec<Link>> {
         let is_routable = |address: IpAddr| match address {
             IpAddr::V4(address) => family == IpFamily::Ipv4 && !address.is_loopback(),
@@ -274,8 +276,8 @@ impl HostAccess<'_> {
 }
 
 impl Restriction {
-    /// Adds the chain that accepts the traffic of the cluster, and drops all else from the
-    /// restricted interfaces.
+    /// Adds the chain that accepts cluster traffic and drops everything else from the restricted
+    /// interfaces.
     fn fill(&self, transaction: &mut Transaction) {
         transaction.add_base_chain(CHAIN, Hook::FORWARD);
         let mut accepted = vec![
@@ -288,7 +290,8 @@ impl Restriction {
                 .iter()
                 .map(|range| Expr::destination(*range, Op::Equal)),
         );
-        // With br_netfilter, the frames of a bridge's guests pass this hook without being routed.
+        // With br_netfilter, frames between a bridge's ports hit this hook even though they aren't
+        // routed.
         for name in &self.foreign_bridges {
             accepted.push(
                 Expr::input_interface(name, Op::Equal)

@@ -1,4 +1,4 @@
-//! The observed state: our kernel objects as they are.
+//! The observed state: our objects as they currently exist in the kernel.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ pub struct Observed {
     pub routes: BTreeMap<IpNetwork, Vec<Route>>,
 }
 
-/// A VXLAN device. A missing one has no addresses, FDB entries and neighbours.
+/// A VXLAN device and its objects. All fields are empty if the device doesn't exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedDevice {
     pub link: Option<Link>,
@@ -33,7 +33,7 @@ pub struct ObservedDevice {
 }
 
 impl Observed {
-    /// Reads all objects. This takes six dumps for one VXLAN device and nine for two, independent
+    /// Reads all objects. This takes six dumps with one VXLAN device and nine with two, regardless
     /// of the number of peers.
     pub fn read(handle: &mut Handle) -> netlink::Result<Self> {
         let mut observed = Self::default();
@@ -41,8 +41,8 @@ impl Observed {
         Ok(observed)
     }
 
-    /// Reads all objects again. `continues` is called between the dumps; if it returns false, so
-    /// does this function, and the remaining objects keep their old state.
+    /// Rereads all objects, calling `continues` between dumps. If it returns false, this stops and
+    /// returns false, leaving the remaining objects in their old state.
     pub fn refresh(
         &mut self,
         handle: &mut Handle,
@@ -68,7 +68,7 @@ impl Observed {
         devices.find(|device| device.index() == Some(index))
     }
 
-    /// Reads our nexthops and routes again. Returns false if `continues` has interrupted this.
+    /// Rereads our nexthops and routes. Returns false if `continues` stopped it early.
     fn refresh_routes(
         &mut self,
         handle: &mut Handle,
@@ -97,8 +97,7 @@ impl ObservedDevice {
         self.link.as_ref().map(|link| link.index)
     }
 
-    /// Reads the device with this name and its objects again. Returns false if `continues` has
-    /// interrupted this.
+    /// Rereads the named device and its objects. Returns false if `continues` stopped it early.
     fn refresh(
         &mut self,
         handle: &mut Handle,
@@ -129,8 +128,8 @@ impl ObservedDevice {
     }
 }
 
-/// Groups the values by their keys. Most keys have one value: `vec![value]` allocates space for
-/// one, `Vec::push` on an empty vector for four.
+/// Groups values by key. Most keys have a single value, so this uses `vec![value]`, which allocates
+/// room for one element; pushing to an empty `Vec` would allocate four.
 fn group_by_key<K: Ord, V>(pairs: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
     let mut groups = BTreeMap::new();
     for (key, value) in pairs {

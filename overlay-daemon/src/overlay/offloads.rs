@@ -1,8 +1,8 @@
 //! Switches GRO off on the VXLAN devices.
 //!
-//! An Ethernet uplink with GRO has already merged the segments in VXLAN packets. A second attempt
-//! on the device would cost each packet a queue of its own, which the shortcut of the fast path
-//! cannot enter. Other uplinks, such as the tunnel of a VPN, may merge nothing.
+//! An Ethernet uplink with GRO has already merged the segments inside VXLAN packets. Running GRO
+//! again on the VXLAN device would send every packet through an extra queue, which the fast path's
+//! shortcut cannot enter. Other uplinks, such as a VPN tunnel, may not merge anything.
 
 use netlink::{Handle, Link, ethtool};
 use node_api::names::DEVICES;
@@ -23,8 +23,8 @@ pub(super) struct Offloads {
 }
 
 impl Offloads {
-    /// Configures GRO on the VXLAN devices, unless that was done for these links. A failure is only
-    /// logged, because it costs only speed.
+    /// Configures GRO on the VXLAN devices, once per set of links. Failures are only logged,
+    /// because they only affect performance.
     pub fn configure(&mut self, route: &mut Handle, links: OffloadedLinks) {
         if self.configured == Some(links) {
             return;

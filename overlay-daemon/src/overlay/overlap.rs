@@ -12,8 +12,8 @@ use super::underlay::Underlay;
 use super::uplink::main_table;
 use crate::core::Error;
 
-/// Checks at the start that the cluster CIDRs overlap neither the underlay addresses nor the routes
-/// of other programs.
+/// Checks at startup that the cluster CIDRs don't overlap the underlay addresses or other programs'
+/// routes.
 pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
     let mut handle = Handle::new().map_err(Problem::from)?;
     let endpoints = match Underlay::find(&mut handle, config) {
@@ -24,8 +24,8 @@ pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
             Vec::new()
         }
     };
-    // Only a new cluster of hosts can choose another range. Elsewhere, `doctor` and on Kubernetes
-    // the conditions name the routes that do harm.
+    // Only a new, non-Kubernetes cluster can still choose another range. Otherwise, harmful routes
+    // are reported by `doctor`, and on Kubernetes also as conditions.
     let is_member =
         config.membership == MembershipKind::Kubernetes || NODE.path(&config.state_dir).exists();
     let foreign = if is_member {
@@ -34,7 +34,7 @@ pub(super) fn check_routes(config: &Config) -> Result<(), Error> {
         foreign_routes(&mut handle, config).map_err(Problem::from)?
     };
     if let Err(problem) = config.validate_for_host(&endpoints, &foreign) {
-        // A stored range of an earlier cluster would otherwise prevent every start.
+        // Otherwise a range saved from a previous cluster would make every start fail.
         config.forget_discovered_cidrs();
         return Err(Error::Configuration(problem));
     }

@@ -1,8 +1,8 @@
 //! Routes that reject packets to this node's pod CIDRs while the bridge does not exist.
 //!
-//! Routers have a route to these CIDRs as soon as the node owns them, but only the first pod
-//! creates the bridge. Until then, the default route would return each packet to the router until
-//! its TTL expires.
+//! Routers learn a route to these CIDRs as soon as the node owns them, but the bridge is only
+//! created with the first pod. Until then, our default route would bounce each packet back to the
+//! router until its TTL expired.
 
 use ipnetwork::IpNetwork;
 use netlink::Handle;
@@ -13,13 +13,13 @@ use super::reject_routes;
 
 #[derive(Debug, Default)]
 pub(super) struct OwnCidrRoutes {
-    /// Whether the last write left none, so that there is nothing to repair.
+    /// Whether the last write left no routes, in which case there is nothing to repair.
     are_absent: bool,
 }
 
 impl OwnCidrRoutes {
-    /// Makes `cidrs` the destinations of the routes if routers know this node's CIDRs, by BGP or
-    /// native routing, and otherwise removes them. Returns the number of changed routes.
+    /// Installs reject routes for `cidrs` if routers know this node's CIDRs, through BGP or native
+    /// routing, and removes the routes otherwise. Returns the number of routes changed.
     pub fn write(
         &mut self,
         handle: &mut Handle,

@@ -1,15 +1,15 @@
-//! The desired state: which kernel objects follow from the set of nodes, this node's uplink, and
-//! the configuration.
+//! Computes the desired state: the kernel objects needed for a given set of nodes, uplink and
+//! configuration.
 //!
-//! The outer packets of a VXLAN device have one address family. Two nodes use IPv4 if both have it,
-//! and a second device exists only while a peer requires the other family: it doubles the work of a
-//! resync. A device in external mode would need an encapsulation on every route, which nexthop
-//! objects with a gateway lack. A peer's nexthop has the same id on all devices, so one replacement
-//! moves all its routes.
+//! A VXLAN device's outer packets are either all IPv4 or all IPv6. Two nodes use IPv4 if both have
+//! it. A second device doubles the work of a resync, so it exists only while some peer needs the
+//! other family. A single device in external mode would need an encapsulation on every route, which
+//! nexthop objects with a gateway lack. A peer's nexthop has the same id on all devices, so
+//! replacing the nexthop moves all of the peer's routes at once.
 //!
-//! With `previous_devices`, routes are appended behind those of the other overlay. Replacing
-//! flannel's routes would interrupt pods when Heddle is removed, because flannel writes them only
-//! at its start, and a higher metric would have to stay after the migration.
+//! If `previous_devices` is set, our routes are appended behind the other overlay's. Replacing
+//! flannel's routes would cut pods off if Heddle were removed again, because flannel only writes
+//! them at startup. A higher metric would work, but would have to stay after the migration.
 
 mod affected;
 mod incremental;
@@ -39,11 +39,10 @@ use crate::overlay::wireguard::state::{TunnelPeer, TunnelState};
 const MISSING_KEY: &str = "it has no WireGuard key, but \"encryption\" is \"required\": set \"encryption\" to \"preferred\" on it first";
 const COPIED_KEY: &str = "its WireGuard key is also this node's: delete wireguard.key in its \"state_dir\", and restart its daemon";
 
-/// The complete desired state. Objects of ours that are not part of it are deleted.
+/// The complete desired state. Any of our objects that aren't listed here are deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Desired {
-    /// The VXLAN devices that are possible with this node's underlay addresses, in the order of
-    /// [`DEVICES`].
+    /// The VXLAN devices that this node's underlay addresses allow, in [`DEVICES`] order.
     pub devices: Vec<Device>,
     /// Nexthop objects by id.
     pub nexthops: BTreeMap<u32, PeerNexthop>,
@@ -51,12 +50,13 @@ pub struct Desired {
     pub tunnel_peers: BTreeMap<String, TunnelPeer>,
     /// Routes by destination: the pod CIDRs of peers, and transit addresses.
     pub routes: BTreeMap<IpNetwork, PeerRoute>,
-    /// Whether routes of `previous_devices` to the same destinations have precedence.
+    /// Whether to append our routes, so that existing routes through `previous_devices` take
+    /// precedence.
     pub appends_routes: bool,
     pub firewall: Firewall,
     /// How each peer is reached, by name.
     pub peers: Peers,
-    /// Whether two nexthops had the same id, so that one of them got the next free id.
+    /// Whether two nexthops hashed to the same id, so that one had to take the next free id.
     has_id_collision: bool,
 }
 
@@ -70,11 +70,11 @@ pub struct Device {
     pub mtu: u32,
     /// The first address of each of this node's pod CIDRs.
     pub addresses: BTreeSet<IpNetwork>,
-    /// FDB entries: the VTEP MAC address of a peer and its underlay address.
+    /// FDB entries, mapping each peer's VTEP MAC to its underlay address.
     pub fdb: BTreeMap<Mac, IpAddr>,
-    /// The UDP port of the peers, unless it is that of the device.
+    /// The peers' UDP port, if it differs from the device's own.
     pub peer_port: Option<u16>,
-    /// Permanent neighbours: the gateway address of a peer and its VTEP MAC address.
+    /// Permanent neighbours, mapping each peer's gateway address to its VTEP MAC.
     pub neighbours: BTreeMap<IpAddr, Mac>,
 }
 
@@ -93,13 +93,12 @@ pub enum Interface {
     Tunnel(TunnelDevice),
 }
 
-/// A route to a pod CIDR of a peer.
+/// A route to a peer's pod CIDR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerRoute {
     /// The id of the nexthop object.
     pub nexthop: u32,
-    /// The size in bytes of the largest packet for this destination, if it is less than the MTU of
-    /// the outgoing interface.
+    /// The route's MTU in bytes, if it is lower than the outgoing interface's.
     pub mtu: Option<u32>,
 }
 
@@ -119,7 +118,7 @@ pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> De
         has_id_collision: false,
     };
     let peers = view.nodes().filter(|node| node.name != own.name);
-    // `collect` fills the nodes of the B-tree, which repeated `insert` would leave half empty.
+    // `collect` packs the B-tree's nodes, whereas repeated `insert` would leave them half empty.
     let mut planned = Vec::new();
     for peer in peers {
         let paths = desired.add(peer, own, underlay, config);
@@ -159,15 +158,15 @@ fn device(number: usize, own: &Node, underlay: &Underlay, config: &Config) -> De
 }
 
 impl Desired {
-    /// Whether the VXLAN device with this number has to exist: the first one always, the second one
-    /// only for its peers.
+    /// Whether the VXLAN device with this number must exist. The first device always does; the
+    /// second only while a peer uses it.
     pub fn needs_device(&self, number: usize) -> bool {
         let device = self.devices.get(number);
         device.is_some_and(|device| number == 0 || !device.fdb.is_empty())
     }
 
-    /// Adds the kernel objects that lead to a peer. Returns how the peer is reached, and why not if
-    /// a pod CIDR is left out.
+    /// Adds the kernel objects needed to reach a peer. Returns the paths to the peer, including the
+    /// reason if one of its pod CIDRs had to be skipped.
     fn add(&mut self, peer: &Node, own: &Node, underlay: &Underlay, config: &Config) -> PeerPaths {
         let (vtep, other_endpoint) = underlay.vteps(peer);
         let mut paths = PeerPaths {
@@ -187,8 +186,7 @@ impl Desired {
             return paths;
         }
         if config.encryption == Encryption::Required && peer.tunnel_keys.is_none() {
-            // A new Node of Kubernetes has neither a key nor a pod CIDR until its daemon has
-            // started.
+            // A new Kubernetes Node has neither a key nor a pod CIDR until its daemon starts.
             if !peer.pod_cidrs.is_empty() {
                 paths.fail(MISSING_KEY.to_owned());
             }
@@ -199,8 +197,8 @@ impl Desired {
         if let Some(state) = tunnel_state
             && let Some(keys) = peer.tunnel_keys
         {
-            // The kernel ignores a peer with the device's own key, so that each pass would add it
-            // again.
+            // The kernel ignores a peer that has the device's own key, so every pass would try to
+            // add it again.
             if keys.keys.iter().any(|key| state.own.keys.contains(key)) {
                 paths.fail(COPIED_KEY.to_owned());
                 return paths;
@@ -231,8 +229,8 @@ impl Desired {
             tunnel_endpoint: tunnel_peer.as_ref().and_then(TunnelPeer::dialed),
             is_filtered: paths.is_filtered,
         };
-        // WireGuard gets these CIDRs even while the routes do not use it yet, so that it accepts
-        // the peer's packets.
+        // Allow these CIDRs in WireGuard even before our routes use it, so that it accepts the
+        // peer's packets.
         let mut allowed_ips = BTreeSet::new();
         for &cidr in &peer.pod_cidrs {
             if let Some(conflict) = conflict_with_own(cidr, own, underlay) {
@@ -260,12 +258,12 @@ impl Desired {
         paths
     }
 
-    /// Adds the route to one pod CIDR of a peer, with its nexthop. Records in `paths` the path and
-    /// its MTU, or why there is none.
+    /// Adds the route and nexthop for one of a peer's pod CIDRs. Records the path and its MTU in
+    /// `paths`, or the reason why there is no path.
     fn add_route(&mut self, cidr: IpNetwork, ways: &PossiblePaths, paths: &mut PeerPaths) {
         let PossiblePaths { peer, underlay, .. } = *ways;
-        // The peer may return to the direct path before this node, so the firewall keeps accepting
-        // its pods on the uplink.
+        // The peer may switch back to the direct path before we do, so the firewall must keep
+        // accepting its pods' packets on the uplink.
         if ways.is_detoured(cidr) {
             self.firewall.detoured.insert(cidr);
         }
@@ -274,8 +272,8 @@ impl Desired {
             Err(NoPath(reason)) => return paths.fail(reason),
         };
         let id = self.add_nexthop(&peer.name, nexthop.path(), nexthop);
-        // The route gets the measured MTU if that is below the planned one. `paths` keeps the
-        // planned one, up to which the probes measure.
+        // Use the measured MTU for the route if it is lower than the planned MTU. `paths` keeps the
+        // planned MTU, which is the upper bound for the probes.
         let route_mtu = ways.route_mtu(cidr, nexthop.interface);
         let planned_mtu = route_mtu.unwrap_or_else(|| ways.interface_mtu(nexthop.interface));
         let measured_mtu = underlay.findings.route_mtu(&peer.name, &cidr);
@@ -357,7 +355,8 @@ impl Desired {
         Ok(self.add_vxlan_entries(mac, gateway_in_overlay(has_ipv6), vtep))
     }
 
-    /// Adds the routes to the transit addresses behind the direct tunnel to a peer, with this MTU.
+    /// Adds routes with this MTU to the transit addresses that are reached through the peer's
+    /// direct tunnel.
     fn add_transit_routes(
         &mut self,
         node: &Node,
@@ -393,8 +392,8 @@ impl Desired {
         }
     }
 
-    /// Adds a nexthop, and returns its id: a hash of the peer's name and the path, or the next free
-    /// id if another nexthop has that one.
+    /// Adds a nexthop and returns its id. The id is a hash of the peer's name and the path; on a
+    /// collision, the next free id is used.
     fn add_nexthop(&mut self, name: &str, path: &str, nexthop: PeerNexthop) -> u32 {
         let mut id = nexthop_id(name, path);
         while self
@@ -419,7 +418,7 @@ struct PossiblePaths<'a> {
     peer: &'a Node,
     underlay: &'a Underlay,
     config: &'a Config,
-    /// The address for VXLAN; `None` without a common address family.
+    /// The peer's VXLAN endpoint, or `None` if the two nodes share no address family.
     vtep: Option<Vtep>,
     /// The WireGuard device that carries the packets; `None` if they are not encrypted.
     tunnel_device: Option<TunnelDevice>,
@@ -436,8 +435,8 @@ impl PossiblePaths<'_> {
         endpoints.find(|ip| ip.is_ipv4() == cidr.is_ipv4())
     }
 
-    /// The [endpoint](Self::endpoint) for `cidr`, if packets of pods may be sent to it as they are:
-    /// unencrypted, and through no router with NAT.
+    /// The [endpoint](Self::endpoint) for `cidr`, if pod packets may be sent there unencapsulated:
+    /// encryption isn't required, and the address isn't a NAT router's.
     fn plain_endpoint(&self, cidr: IpNetwork) -> Option<IpAddr> {
         if self.config.encryption == Encryption::Required {
             return None;
@@ -446,12 +445,12 @@ impl PossiblePaths<'_> {
             .filter(|ip| !self.underlay.findings.translated.contains(ip))
     }
 
-    /// Whether probes have found that the direct path to this underlay address loses packets.
+    /// Whether probes found that the direct path to this underlay address loses packets.
     fn is_direct_path_broken(&self, endpoint: IpAddr) -> bool {
         self.is_filtered || self.underlay.findings.unreachable.contains(&endpoint)
     }
 
-    /// Whether `cidr` would use the direct path if that worked.
+    /// Whether `cidr` would use the direct path if that path weren't broken.
     fn is_detoured(&self, cidr: IpNetwork) -> bool {
         self.config.routing == Routing::Auto
             && self
@@ -484,14 +483,14 @@ impl PossiblePaths<'_> {
         }
     }
 
-    /// The MTU in bytes that the route to `cidr` needs according to the routes of the underlay;
-    /// `None` if that of its interface fits.
+    /// The MTU in bytes for the route to `cidr`, derived from the underlay's routes. `None` means
+    /// that the interface's MTU is fine.
     fn route_mtu(&self, cidr: IpNetwork, interface: Interface) -> Option<u32> {
         let underlay = self.underlay;
         match interface {
-            // The interfaces of pods have the MTU of the overlay. With br_netfilter, this node
-            // joins fragments, and would forward them as one packet that fits the uplink, but not
-            // the interface of the destination.
+            // Pod interfaces have the overlay MTU. With br_netfilter, this node reassembles
+            // fragments, and would otherwise forward a packet that fits the uplink but not the
+            // destination pod's interface.
             Interface::Uplink => {
                 let overlay_mtu = underlay.overlay_mtu();
                 let path_mtu = self
@@ -507,7 +506,7 @@ impl PossiblePaths<'_> {
         }
     }
 
-    /// The size in bytes of the largest packet of a pod that an interface carries.
+    /// The largest pod packet, in bytes, that `interface` can carry.
     fn interface_mtu(&self, interface: Interface) -> u32 {
         let overlay_mtu = self.underlay.overlay_mtu();
         match interface {
@@ -517,8 +516,8 @@ impl PossiblePaths<'_> {
     }
 }
 
-/// The WireGuard device for the packets to a peer, and the peer's key on it. If encryption is
-/// optional, there is none before the first handshake.
+/// Returns the WireGuard device to use for a peer, and the peer's key on that device. If encryption
+/// is optional, returns `None` until the first handshake.
 fn usable_tunnel(
     state: &TunnelState,
     peer: &TunnelPeer,
@@ -530,7 +529,7 @@ fn usable_tunnel(
     is_usable.then(|| (device, device.public_key(&peer.keys)))
 }
 
-/// Why a route to this pod CIDR of a peer would take addresses away from this node, if it would.
+/// Returns a reason if routing the peer's `cidr` would divert some of this node's own addresses.
 fn conflict_with_own(cidr: IpNetwork, own: &Node, underlay: &Underlay) -> Option<String> {
     if let Some(ip) = underlay.endpoints.iter().find(|ip| cidr.contains(**ip)) {
         return Some(format!(
@@ -544,8 +543,8 @@ fn conflict_with_own(cidr: IpNetwork, own: &Node, underlay: &Underlay) -> Option
 }
 
 impl PeerNexthop {
-    /// The word for this path in the hash that gives the id of the nexthop. All devices of the
-    /// overlay share one word, so replacing the nexthop moves all routes to another device at once.
+    /// The path's name in the hash that yields the nexthop id. All overlay devices share one name,
+    /// so replacing the nexthop moves all routes to another device at once.
     fn path(self) -> &'static str {
         match (self.interface, self.gateway) {
             (Interface::Vxlan(_) | Interface::Tunnel(_), _) => "vxlan",
@@ -555,7 +554,7 @@ impl PeerNexthop {
     }
 }
 
-/// Why there is no path to a peer whose address families differ from those of this node.
+/// Explains why a peer that shares no address family with this node is unreachable.
 fn missing_family(own: &[IpAddr]) -> String {
     match own {
         [IpAddr::V4(_)] => "it has no IPv4 address on the underlay, and this node has only IPv4",

@@ -1,13 +1,13 @@
-//! Our unreachable routes. The metric of each tells its purpose, and is higher than that of any
-//! route that forwards.
+//! Manages our `unreachable` routes. A route's metric identifies its purpose, and is higher than
+//! the metric of any forwarding route.
 
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
 use netlink::{Handle, RejectRoute, RejectType};
 use node_api::names::PROTOCOL;
 
-/// Makes `cidrs` the destinations of our routes with this metric; an empty list deletes them all.
-/// Returns the number of changed routes.
+/// Replaces our unreachable routes that have this metric with routes to `cidrs`. An empty list
+/// deletes them all. Returns the number of routes changed.
 pub(super) fn replace(
     handle: &mut Handle,
     cidrs: &[IpNetwork],

@@ -26,12 +26,12 @@ pub struct ReconcilerInput {
     pub revision: u64,
     /// This node. Its endpoints are not used: the reconciler reads them from the kernel.
     pub own: Node,
-    /// The addresses under which the membership source knows this node, which select the uplink.
+    /// This node's addresses according to the membership source. They select the uplink.
     pub known_addresses: KnownAddresses,
     /// All nodes. `None` while they are unknown; until then the reconciler does not write.
     pub view: Option<Arc<View>>,
-    /// Whether the view contains every node. After its start, a membership source needs time to
-    /// learn about all nodes; until then the reconciler does not delete kernel objects.
+    /// Whether the view contains every node. A membership source needs time after startup to learn
+    /// about all nodes, and the reconciler deletes no kernel objects until it has.
     pub is_complete: bool,
     /// See [`Underlay::findings`].
     pub findings: Arc<ProbeFindings>,
@@ -47,7 +47,7 @@ pub struct ReconcilerInput {
 pub struct OverlayReport {
     /// The uplink and its addresses; `None` while there is no usable uplink.
     pub underlay: Option<Underlay>,
-    /// The input with which `underlay` was selected.
+    /// The known addresses that `underlay` was selected with.
     pub known_addresses: KnownAddresses,
     /// How each peer is reached, by name.
     pub peers: Arc<Peers>,
@@ -57,7 +57,7 @@ pub struct OverlayReport {
     pub problems: Vec<Problem>,
     /// See [`Underlay::small_mtu`].
     pub small_mtu: Option<Problem>,
-    /// Why the VXLAN devices do not use the configured port, if so.
+    /// Why the VXLAN devices use a port other than the configured one, if they do.
     pub replaced_port: Option<String>,
     /// This node's pod CIDRs in the last pass that reached the desired state. `None` before the
     /// first such pass.

@@ -1,4 +1,4 @@
-//! Tells the channel to the peers which nodes the overlay reaches.
+//! Tells the peer channel which nodes the overlay can reach.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
@@ -20,8 +20,8 @@ pub(super) struct RoutedNodes {
     index: Mutex<AddressIndex>,
 }
 
-/// The sorted addresses of the peers. The first lookup after a change builds it, so a node that
-/// gets only probes has none.
+/// The peers' addresses, sorted. Built on the first lookup after a change, so a node that only
+/// receives probes never builds it.
 #[derive(Debug, Default)]
 struct AddressIndex {
     peers: Weak<Peers>,
@@ -48,8 +48,8 @@ impl RoutedNodes {
 impl Roster for RoutedNodes {
     fn overlay_address(&self, to: IpAddr) -> Option<IpAddr> {
         let report = self.report.borrow();
-        // The VXLAN device has the network address of each pod CIDR. Peers expect the lowest one of
-        // a family.
+        // The VXLAN device holds each pod CIDR's network address. Peers expect the lowest one in
+        // the family.
         let addresses = report
             .programmed_cidrs
             .iter()

@@ -1,8 +1,9 @@
-//! A feature that remembers routes must forget them before the overlay deletes what they lead to.
+//! Lets the overlay flush another feature's route cache before deleting objects that the cached
+//! routes refer to.
 
 use std::sync::{Arc, OnceLock};
 
-/// The callback that empties the cache of a feature that remembers routes. Clones share it.
+/// A callback that flushes a feature's route cache. Clones share the callback.
 #[derive(Clone, Default)]
 pub(crate) struct RouteCache(Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>);
 
@@ -12,7 +13,7 @@ impl RouteCache {
         self.0.get_or_init(|| Box::new(flush));
     }
 
-    /// Makes the feature forget its routes, if one has registered.
+    /// Runs the callback, if one is registered.
     pub(super) fn flush(&self) {
         if let Some(flush) = self.0.get() {
             flush();

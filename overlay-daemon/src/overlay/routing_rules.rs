@@ -1,12 +1,13 @@
-//! Keeps the packets of the cluster out of a VPN that takes all traffic by a routing rule, as an
-//! exit node of Tailscale does.
+//! Keeps cluster traffic out of a VPN that captures all traffic with a routing rule, as Tailscale
+//! does when it uses an exit node.
 //!
-//! A rule of ours in front of that one leads them to the main table. It exists only while it is
-//! needed, because the kernel's lookups are faster without rules. A rule or route that names the
-//! cluster's addresses is the administrator's intention, and keeps its effect.
+//! We insert our own rule ahead of the VPN's to send cluster traffic to the main table. Our rule
+//! exists only while it is needed, because route lookups are faster without rules. A rule or route
+//! that explicitly targets the cluster's addresses is assumed to be intentional, and stays
+//! effective.
 //!
-//! A *diversion* is a rule of another program that precedes the main table, with the route in its
-//! table that takes the packets to a range.
+//! A *diversion* is another program's rule that comes before the main table, together with the
+//! route in that rule's table that captures a range.
 
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
@@ -14,7 +15,8 @@ use netlink::{DestinationRule, Handle};
 use node_api::names::PROTOCOL;
 use node_host::routing_rules::{self, Diversion};
 
-/// Makes our rules those that these ranges need. Returns the number of changed rules.
+/// Adds the rules that `ranges` need and deletes our other rules. Returns the number of rules
+/// changed.
 pub(super) fn write(handle: &mut Handle, ranges: &[IpNetwork]) -> netlink::Result<usize> {
     let rules = routing_rules::list(handle)?.into_iter();
     let (own, foreign): (Vec<_>, Vec<_>) =
@@ -35,8 +37,8 @@ pub(super) fn write(handle: &mut Handle, ranges: &[IpNetwork]) -> netlink::Resul
     Ok(count)
 }
 
-/// The rule that leads `range` to the main table in front of a diversion. `None` if the diversion
-/// is meant for this range, or if no rule can precede it.
+/// Returns a rule that sends `range` to the main table ahead of the diversion. Returns `None` if
+/// the diversion targets this range on purpose, or if no rule can precede it.
 fn bypass(Diversion { rule, route }: &Diversion, range: IpNetwork) -> Option<DestinationRule> {
     // A rule or route that is at least as specific as the range is meant for it.
     let names_range = rule.destination.prefix().max(route.dst.prefix()) >= range.prefix();
@@ -48,8 +50,8 @@ fn bypass(Diversion { rule, route }: &Diversion, range: IpNetwork) -> Option<Des
         table: MAIN_TABLE,
         priority: rule.priority.checked_sub(1)?,
         protocol: PROTOCOL,
-        // An address of no node goes where it would without this rule, and not to the main table's
-        // default route.
+        // Ignore the main table's default route, so that an address that belongs to no node is
+        // routed as it would be without this rule.
         suppressed_prefix: Some(0),
     })
 }

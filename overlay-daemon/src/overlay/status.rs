@@ -1,4 +1,4 @@
-//! What the operator learns about the overlay: conditions, status and metrics.
+//! Reports the overlay's conditions, status and metrics.
 
 use itertools::Itertools;
 use node_api::Severity;
@@ -13,8 +13,8 @@ use crate::core::{Metrics, State};
 use crate::membership::source::Outage;
 use crate::membership::{Membership, PeerLiveness};
 
-/// Adds the problems and warnings of the last pass. A peer that cannot be programmed is no
-/// condition: otherwise one invalid node would make all others unready.
+/// Adds the problems and warnings from the last pass. A peer that can't be programmed doesn't
+/// count, or a single invalid node would make all the others unready.
 pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     let report = state.watch::<OverlayReport>();
     let report = report.borrow();
@@ -39,8 +39,8 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     }));
 }
 
-/// A warning if the uplink has none of the addresses under which the other nodes know this one.
-/// This is no problem, because a router may translate the known address.
+/// Warns if the uplink has none of the addresses that other nodes use for this node. This is only a
+/// warning, because a router may be translating the address.
 fn unknown_endpoints(report: &OverlayReport) -> Option<Warning> {
     let underlay = report.underlay.as_ref()?;
     let known = &report.known_addresses;
@@ -61,8 +61,7 @@ fn unknown_endpoints(report: &OverlayReport) -> Option<Warning> {
     ))
 }
 
-/// Adds the peers, the uplink, the state of the encryption and the counters of the reconciler to
-/// the status.
+/// Adds the peers, uplink, encryption state and reconciler counters to the status.
 pub(super) fn fill(state: &State, status: &mut Status) {
     let report = state.watch::<OverlayReport>();
     let membership = state.watch::<Membership>();
@@ -117,7 +116,8 @@ fn add_outage(status: &mut Status, name: &str, outage: &Outage) {
     peer.down_since = Some(outage.since);
 }
 
-/// The status of a peer. A programmed peer is `probing` until the results of the probes are added.
+/// Builds a peer's status. A programmed peer shows as `probing` until the probe results are filled
+/// in.
 fn peer(paths: &PeerPaths, liveness: PeerLiveness, counters: &TunnelCounters) -> Peer {
     Peer {
         state: match liveness {
@@ -137,7 +137,7 @@ fn peer(paths: &PeerPaths, liveness: PeerLiveness, counters: &TunnelCounters) ->
     }
 }
 
-/// One word for the paths to all pod CIDRs of a peer.
+/// Summarizes the paths to all of a peer's pod CIDRs as a single value.
 fn summarize_paths(paths: &PeerPaths) -> PeerPath {
     let uses = |path| paths.paths.iter().any(|(_, found)| *found == path);
     if uses(Path::Native) {

@@ -1,8 +1,7 @@
-//! The sysctls of the overlay's own devices, and the restoration of all sysctls that the daemon has
-//! changed.
+//! Sets the sysctls on the overlay's devices, and restores all sysctls that the daemon changed.
 //!
-//! For each sysctl of the host that it changes, the daemon saves the value `before` and the one
-//! that it has written, `now`.
+//! For each host sysctl that it changes, the daemon saves the original value (`before`) and the
+//! value it wrote (`now`).
 
 use std::sync::Once;
 
@@ -37,9 +36,9 @@ pub fn configure(config: &Config) -> Vec<Problem> {
         ensure(&interface_key(IpFamily::Ipv4, device), "1");
         ensure(&format!("net/ipv6/conf/{device}/accept_ra"), "0");
     }
-    // Loose mode, because a packet can arrive through VXLAN and its reply can leave on the direct
-    // path, or by the overlay that Heddle replaces. The kernel uses the maximum of this value and
-    // that of `all`.
+    // Use loose mode, because a packet can arrive through VXLAN while its reply leaves on the
+    // direct path, or through the overlay that Heddle is replacing. The kernel uses the higher of
+    // this value and the one in `all`.
     let previous = config.previous_devices.iter().map(String::as_str);
     for device in DEVICES.into_iter().chain(TUNNELS).chain(previous) {
         ensure(&format!("net/ipv4/conf/{device}/rp_filter"), "2");
@@ -47,10 +46,10 @@ pub fn configure(config: &Config) -> Vec<Problem> {
     problems
 }
 
-/// Sets the sysctls of a new device before peers can send to it. The kernel would drop their IPv4
-/// packets.
+/// Sets a new device's sysctls before peers can send to it. Otherwise the kernel would drop their
+/// IPv4 packets.
 pub fn prepare_new_device(config: &Config) {
-    // Each pass ends with `configure`, and reports the problems of that call.
+    // Each pass ends by calling `configure` again, and reports any problems then.
     let _problems = configure(config);
 }
 
@@ -58,16 +57,16 @@ pub fn prepare_new_device(config: &Config) {
 /// Redirects share their rate limit with all ICMP errors for a pod (`ip_rt_send_redirect` in
 /// net/ipv4/route.c), so it is not enough to drop them.
 ///
-/// The kernel sends them if `all` or the interface says so. Other interfaces thus keep their own
-/// setting.
+/// The kernel sends redirects if they are enabled in either `all` or the interface, so clearing
+/// `all` leaves other interfaces with their own setting.
 pub fn stop_redirects(config: &Config, ranges: &[IpNetwork]) {
     static WARNING: Once = Once::new();
     let mut keys = vec![
         "net/ipv4/conf/all/send_redirects".to_owned(),
         format!("net/ipv4/conf/{}/send_redirects", config.bridge),
     ];
-    // IPv6 has no such switch. Where all traffic between local pods is routed, only the limit for
-    // the whole host remains.
+    // IPv6 redirects can't be turned off. If all traffic between local pods is routed, the only
+    // option is to lift the host-wide ICMPv6 rate limit.
     let has_ipv6_pods = ranges.iter().any(IpNetwork::is_ipv6);
     let routes_local_pods = config.network_policy
         || config.services
@@ -82,19 +81,20 @@ pub fn stop_redirects(config: &Config, ranges: &[IpNetwork]) {
     }
 }
 
-/// Restores the saved values, except for those that have been changed since, and those on which
-/// another program may rely.
+/// Restores the saved values, unless someone has changed the sysctl since or another program may
+/// rely on it.
 pub fn restore(config: &Config, cleanup: &mut Cleanup) {
     let tree = Tree::new(&config.sysctl_dir);
     let global_keys = IpFamily::ALL.map(global_key);
     let saved = sysctls::changed(config).into_iter();
-    // The global switches are first, because whether the other sysctls are needed depends on them.
+    // Restore the global switches first, because they determine whether the other sysctls are still
+    // needed.
     let (global, others): (Vec<_>, Vec<_>) =
         saved.partition(|(key, _)| global_keys.contains(&key.as_str()));
     for (key, value) in global.into_iter().chain(others) {
         let may_have_users = may_have_users(config, &key).unwrap_or_else(|error| {
             cleanup.problems.push(error.into());
-            // In doubt, forwarding stays enabled.
+            // When in doubt, leave forwarding enabled.
             true
         });
         let is_needed = may_have_users || is_relied_on(config, &key, &value);
@@ -112,10 +112,10 @@ pub fn restore(config: &Config, cleanup: &mut Cleanup) {
     }
 }
 
-/// Whether `key` is a global switch for forwarding, and the links of another program may need it.
+/// Whether `key` is a global forwarding switch that another program's links may need.
 fn may_have_users(config: &Config, key: &str) -> netlink::Result<bool> {
     if key == global_key(IpFamily::Ipv6) && has_value(config, IPV6_DEFAULT, "0") {
-        // Links that are older than the daemon's write have done without forwarding.
+        // Links that existed before the daemon enabled forwarding evidently don't need it.
         has_later_runtime(config)
     } else if IpFamily::ALL.map(global_key).contains(&key) {
         has_routed_links(config)
@@ -129,19 +129,19 @@ fn may_have_users(config: &Config, key: &str) -> netlink::Result<bool> {
 fn is_relied_on(config: &Config, key: &str, value: &SavedValue) -> bool {
     let ipv4 = global_key(IpFamily::Ipv4);
     let ipv6 = global_key(IpFamily::Ipv6);
-    // No other sysctl shows who needs `ip_forward`; `restore` judges that by the links of other
-    // programs.
+    // No other sysctl reveals who needs `ip_forward`. `restore` looks at other programs' links
+    // instead.
     if key == ipv4 {
         false
     } else if key == ipv6 {
-        // Outside Kubernetes, the daemon has reset the default to 0, and another program's write of
-        // `all` sets it again.
+        // Outside Kubernetes, the daemon reset `default` to 0. It only returns to 1 if another
+        // program writes to `all`.
         value.is_of_this_boot()
             && has_value(config, IPV6_DEFAULT, "1")
             && !super::forwarding::is_global(config)
     } else if key.starts_with("net/ipv4/conf/") && key.ends_with("/forwarding") {
-        // The global switch is still on after its own restoration, so the host keeps forwarding.
-        // The same holds for IPv6 below.
+        // If the global switch is still on after being restored, the host is meant to keep
+        // forwarding. The same goes for IPv6 below.
         has_value(config, ipv4, "1")
     } else if key.starts_with("net/ipv6/conf/") {
         has_value(config, ipv6, "1")
@@ -151,8 +151,8 @@ fn is_relied_on(config: &Config, key: &str, value: &SavedValue) -> bool {
     }
 }
 
-/// Whether another program has a bridge or a tunnel with an address. That program may have found
-/// forwarding enabled, and left it at that.
+/// Whether another program has a bridge or tunnel with an address. That program may have found
+/// forwarding already enabled and silently relied on it.
 fn has_routed_links(config: &Config) -> netlink::Result<bool> {
     let mut handle = Handle::new()?;
     let addresses = handle.addresses(None)?;

@@ -34,8 +34,8 @@ pub struct Underlay {
     pub confinement: Option<Confinement>,
     /// The routes through this interface.
     pub routes: Vec<UplinkRoute>,
-    /// The UDP port that the VXLAN devices open. It differs from the configured one while another
-    /// process holds that.
+    /// The UDP port that the VXLAN devices listen on. Differs from the configured port while
+    /// another process holds that port.
     pub vxlan_port: u16,
     /// Whether packets to peers can be encapsulated.
     pub uses_vxlan: bool,
@@ -46,30 +46,30 @@ pub struct Underlay {
     pub tunnels: Option<Arc<TunnelState>>,
 }
 
-/// Underlay addresses of peers that cannot be used as usual.
+/// Peer underlay addresses that need special handling.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProbeFindings {
-    /// Addresses in the same layer 2 segment to which packets with pod addresses are lost.
+    /// Addresses on our layer 2 segment that don't receive packets with pod addresses.
     pub filtered: BTreeSet<IpAddr>,
     /// Addresses that do not respond, while the other address of the same peer does.
     pub unreachable: BTreeSet<IpAddr>,
-    /// Addresses of routers with NAT, which pass no packets with pod addresses. The membership
-    /// source knows them.
+    /// Addresses of NAT routers, which don't forward packets with pod addresses. Supplied by the
+    /// membership source.
     pub translated: BTreeSet<IpAddr>,
-    /// The size in bytes of the largest packet of a pod that reaches a peer, by its name, if that
-    /// is less than the uplink suggests.
+    /// The measured path MTU for pod packets, in bytes, by peer name. Only present if it is lower
+    /// than the uplink suggests.
     pub path_mtus: BTreeMap<String, u32>,
 }
 
 impl ProbeFindings {
-    /// The MTU that probes have found for the route to a pod CIDR of a peer.
+    /// The measured MTU for the route to one of a peer's pod CIDRs.
     pub fn route_mtu(&self, peer: &str, cidr: &IpNetwork) -> Option<u32> {
         Some(min_route_mtu(cidr).max(*self.path_mtus.get(peer)?))
     }
 
-    /// The MTU of the routes to the transit addresses behind a peer, if relayed packets of
-    /// [`MIN_IPV6_MTU`] do not fit into its path. The kernel then fragments them inside the tunnel,
-    /// where no router can drop the fragments.
+    /// The MTU for routes to the transit addresses behind a peer, if its path is too small for
+    /// relayed packets of size [`MIN_IPV6_MTU`]. The kernel then fragments them inside the tunnel,
+    /// where routers can't drop the fragments.
     pub fn transit_mtu(&self, peer: &str) -> Option<u32> {
         let needed = MIN_IPV6_MTU + tunnel_overhead(gossip::transit::PREFIX.ip());
         self.route_mtu(peer, &gossip::transit::PREFIX)
@@ -99,8 +99,7 @@ pub struct UplinkRoute {
     /// Whether the destination is in the layer 2 segment of the uplink. False for a tunnel without
     /// layer 2, such as WireGuard.
     pub is_on_link: bool,
-    /// The next router; `None` if the destination is behind no router, or behind one of the other
-    /// address family.
+    /// The next-hop router. `None` if there is none, or if its address is in the other family.
     pub gateway: Option<IpAddr>,
     /// The path MTU in bytes, if the route has one.
     pub mtu: Option<u32>,
@@ -115,8 +114,8 @@ pub const MIN_IPV6_MTU: u32 = 1280;
 const MIN_IPV4_MTU: u32 = 576;
 
 impl Underlay {
-    /// Reads the uplink that the VXLAN devices use, or else the one that a daemon would choose
-    /// without a membership source.
+    /// Finds the uplink that the VXLAN devices use. If there are none, picks the uplink that a
+    /// daemon would choose without a membership source.
     ///
     /// # Errors
     /// If there is no such interface, or if it has no usable address.
@@ -141,13 +140,13 @@ impl Underlay {
         let routes = handle
             .routes(through_uplink)?
             .into_iter()
-            // The overlay's own direct routes use the uplink too, but say nothing about the
+            // Skip the overlay's own direct routes: they use the uplink, but don't describe the
             // underlay.
             .filter(|route| route.nexthop_id.is_none() && route.protocol != Some(PROTOCOL))
             .map(|route| UplinkRoute {
                 dst: route.dst,
-                // A default route without a gateway does not describe a segment, and a link without
-                // a MAC address has none.
+                // A default route without a gateway doesn't describe a segment, and a link without
+                // a MAC address isn't on one.
                 is_on_link: route.gw.is_none() && route.dst.prefix() > 0 && link.mac.is_some(),
                 gateway: route.gateway_of_own_family(),
                 mtu: route.mtu,
@@ -174,8 +173,8 @@ impl Underlay {
         })
     }
 
-    /// The MTU of pods in bytes: that of the first VXLAN device, or that of the WireGuard devices,
-    /// which is lower. Without both, it is that of the uplink.
+    /// The pod MTU in bytes. This is the WireGuard devices' MTU if encryption is on, otherwise the
+    /// first VXLAN device's (which is higher), or the uplink's if neither is used.
     pub fn overlay_mtu(&self) -> u32 {
         match self.tunnels {
             Some(_) => self.tunnel_mtu(),
@@ -184,8 +183,8 @@ impl Underlay {
         }
     }
 
-    /// The problem of an MTU that is too small for the IPv6 range among `cidrs`. The kernel removes
-    /// IPv6 from such interfaces, so that no pod starts.
+    /// Returns a problem if `cidrs` includes an IPv6 range and the pod MTU is too small for IPv6.
+    /// The kernel disables IPv6 on such interfaces, so no pod could start.
     pub fn small_mtu(&self, cidrs: &[IpNetwork], membership: MembershipKind) -> Option<Problem> {
         let range = cidrs.iter().find(|cidr| cidr.is_ipv6())?;
         let left = self.overlay_mtu();
@@ -215,15 +214,16 @@ impl Underlay {
         self.mtu.saturating_sub(overhead.unwrap_or_default())
     }
 
-    /// The MTU of the WireGuard devices for relayed packets in bytes. These packets are encrypted
-    /// twice. If that leaves too little for IPv6, the kernel fragments them in between.
+    /// The MTU, in bytes, of the WireGuard devices that carry relayed packets. These packets are
+    /// encrypted twice. If that leaves too little room for IPv6, the kernel fragments them between
+    /// the two layers.
     pub fn relayed_mtu(&self) -> u32 {
         let overhead = tunnel_overhead(gossip::transit::PREFIX.ip());
         self.tunnel_mtu().saturating_sub(overhead).max(MIN_IPV6_MTU)
     }
 
-    /// The path MTU within WireGuard to the peer at an underlay address in bytes, if it is less
-    /// than [`Self::tunnel_mtu`].
+    /// The path MTU in bytes inside WireGuard to the peer at `ip`, if it is lower than
+    /// [`Self::tunnel_mtu`].
     pub fn tunnel_path_mtu(&self, ip: IpAddr) -> Option<u32> {
         let mtu = self
             .path_mtu(ip)
@@ -252,8 +252,8 @@ impl Underlay {
                 .all(|device| is_ipv6_enabled(config, device.name()))
     }
 
-    /// The underlay address of a peer that VXLAN uses, and its other one, if this node has both
-    /// address families too. Both nodes prefer IPv4, so that they select the same family.
+    /// Returns the peer's underlay address to use for VXLAN, plus its other address if both nodes
+    /// are dual-stack. Both nodes prefer IPv4, so they pick the same family.
     pub fn vteps(&self, peer: &Node) -> (Option<Vtep>, Option<IpAddr>) {
         let vtep = |device: usize| {
             let own = self.endpoints.get(device)?;
@@ -273,13 +273,13 @@ impl Underlay {
         }
     }
 
-    /// The path MTU to an underlay address in bytes, if it is less than the MTU of the uplink.
+    /// The path MTU in bytes to `ip`, if it is lower than the uplink's MTU.
     pub fn path_mtu(&self, ip: IpAddr) -> Option<u32> {
         let mtu = self.route_to(ip).and_then(|route| route.mtu);
         mtu.filter(|mtu| *mtu < self.mtu)
     }
 
-    /// The path MTU within VXLAN to the peer at an underlay address in bytes, if it is less than
+    /// The path MTU in bytes inside VXLAN to the peer at `ip`, if it is lower than
     /// [`Self::device_mtu`].
     pub fn overlay_path_mtu(&self, ip: IpAddr) -> Option<u32> {
         self.path_mtu(ip)
@@ -291,8 +291,8 @@ impl Underlay {
         self.route_to(ip).is_some_and(|route| route.is_on_link)
     }
 
-    /// To which host packets for an address are sent: the address itself, or a router. `None` if
-    /// there is no route.
+    /// Returns the next hop for `ip`, which is either a router or `ip` itself, or `None` if there
+    /// is no route.
     pub fn gateway_to(&self, ip: IpAddr) -> Option<IpAddr> {
         let route = self.route_to(ip)?;
         route.gateway.or_else(|| route.is_on_link.then_some(ip))
@@ -312,8 +312,8 @@ fn vxlan_overhead(outer: IpAddr) -> u32 {
     }
 }
 
-/// The overhead of WireGuard in bytes: the outer IP header, UDP, and the header and the
-/// authentication tag of WireGuard.
+/// WireGuard's overhead in bytes: outer IP header, UDP header, WireGuard header and authentication
+/// tag.
 fn tunnel_overhead(outer: IpAddr) -> u32 {
     match outer {
         IpAddr::V4(_) => 20 + 8 + 16 + 16,
@@ -321,8 +321,8 @@ fn tunnel_overhead(outer: IpAddr) -> u32 {
     }
 }
 
-/// Whether IPv6 is enabled on a device of the overlay or, if that does not exist, on new
-/// interfaces. False if the kernel has no IPv6.
+/// Whether IPv6 is enabled on `device`. Falls back to the default for new interfaces if the device
+/// doesn't exist. Returns false if the kernel lacks IPv6.
 fn is_ipv6_enabled(config: &Config, device: &str) -> bool {
     let tree = Tree::new(&config.sysctl_dir);
     for name in [device, "default"] {

@@ -1,14 +1,14 @@
 //! Chooses the uplink and this node's underlay addresses. The first rule that applies selects the
 //! interface:
 //!
-//! 1. the key `underlay`
-//! 2. the interface with an address under which the membership source knows this node; with gossip,
-//!    one in the subnet of an elector
-//! 3. the interface of a default route, which stays in use while it works, even if there is a
-//!    better default route
+//! 1. the `underlay` setting
+//! 2. the interface that has one of this node's addresses according to the membership source; with
+//!    gossip, an interface in an elector's subnet
+//! 3. the interface of a default route, which stays in use as long as it works, even if a better
+//!    default route appears
 //!
-//! A known address on a loopback or dummy interface, as hosts in a routed fabric have, is used
-//! through the interface of rule 1 or 3.
+//! Hosts in a routed fabric often have their known address on a loopback or dummy interface. We
+//! then use that address, but choose the uplink by rule 1 or 3.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -32,7 +32,7 @@ pub(super) fn select(
 ) -> Result<(Link, Vec<IpAddr>), Problem> {
     let current = current_endpoints(handle)?;
     let candidates = local_candidates(handle, config, known)?;
-    // The interfaces that rule 2 offers, and the addresses from which the endpoints are chosen.
+    // Collect the candidate interfaces for rule 2, and the addresses to choose endpoints from.
     let mut known_links = Vec::new();
     let mut addresses = Vec::new();
     for address in &candidates {
@@ -80,8 +80,8 @@ fn configured_link(handle: &mut Handle, name: &str) -> Result<Link, Problem> {
     })
 }
 
-/// Rules 2 and 3: one of `known_links`, if possible that of the default route. Without any, the
-/// interface of the default route.
+/// Rules 2 and 3: picks one of `known_links`, preferring the default route's interface. If
+/// `known_links` is empty, picks the default route's interface.
 fn automatic_link(
     handle: &mut Handle,
     known_links: Vec<Link>,
@@ -103,8 +103,8 @@ fn automatic_link(
     })
 }
 
-/// The local addresses of the VXLAN devices. These are the underlay addresses in use, also by an
-/// earlier daemon.
+/// Returns the VXLAN devices' local addresses: the underlay addresses in use, which a previous
+/// daemon may have chosen.
 pub(super) fn current_endpoints(handle: &mut Handle) -> netlink::Result<Vec<IpAddr>> {
     let mut current = Vec::new();
     for name in DEVICES {
@@ -120,9 +120,9 @@ pub(super) fn main_table() -> RouteFilter {
     }
 }
 
-/// The addresses of this host that rule 2 selects. The first group with a match decides: the
-/// preferred known addresses, the other known ones, the addresses of electors, and finally any
-/// address in the subnet of an elector.
+/// Returns the local addresses that match rule 2. Tries these groups in order and stops at the
+/// first match: the preferred known addresses, the other known addresses, the electors' addresses,
+/// and any address in an elector's subnet.
 fn local_candidates(
     handle: &mut Handle,
     config: &Config,
@@ -145,15 +145,15 @@ fn local_candidates(
     Ok(local)
 }
 
-/// The IP addresses among the configured electors of gossip. Names are left out, because resolving
-/// them can block.
+/// Returns the gossip electors that are configured as IP addresses. Hostnames are skipped, because
+/// resolving them can block.
 fn elector_addresses(config: &Config) -> Vec<IpAddr> {
     if config.membership != MembershipKind::Gossip {
         return Vec::new();
     }
     let parse = |elector: &String| {
         let with_port = elector.parse::<SocketAddr>().map(|address| address.ip());
-        // What parses as neither is a name.
+        // Anything else is a hostname.
         with_port.or_else(|_| elector.parse()).ok()
     };
     config.electors.iter().filter_map(parse).collect()
@@ -176,8 +176,8 @@ fn default_devices(routes: &[Route]) -> Vec<u32> {
     defaults.iter().filter_map(|route| route.dev).collect()
 }
 
-/// The first of the links with the indices `devices` that has a carrier and one of the `current`
-/// addresses; otherwise the first one that exists.
+/// Returns the first link in `devices` that has a carrier and one of the `current` addresses, or
+/// else the first link that exists.
 fn default_link(
     handle: &mut Handle,
     devices: &[u32],
@@ -185,7 +185,7 @@ fn default_link(
 ) -> netlink::Result<Option<Link>> {
     let mut first = None;
     for index in devices {
-        // The link can just have been deleted.
+        // The link may have just been deleted.
         let Some(link) = handle.link_by_index(*index)? else {
             continue;
         };
@@ -198,9 +198,9 @@ fn default_link(
     Ok(first)
 }
 
-/// At most one address of each family, IPv4 first: a known one, the current one if it is still
-/// usable, or one that is likely to stay. Floating addresses are usually secondary or have the
-/// prefix length of a single host.
+/// Picks at most one address per family, IPv4 first. Prefers a known address, then the current one
+/// if it is still usable, then one that is likely to be permanent. Floating addresses are usually
+/// secondary, or are a /32 or /128.
 fn endpoints(addresses: &[Address], known: &[IpAddr], current: &[IpAddr]) -> Vec<IpAddr> {
     // False sorts first, so each element is a reason against an address, the strongest first.
     let drawbacks = |address: &&Address| {

@@ -1,8 +1,9 @@
-//! Encryption of the overlay by WireGuard: its devices and keys, and the barriers for unencrypted
+//! Encrypts the overlay with WireGuard: manages the devices and keys, and blocks unencrypted
 //! packets.
 //!
-//! The *barriers* are the routes and the nftables table that drop unencrypted packets if encryption
-//! is required. Without that setting, applying them removes those of an earlier configuration.
+//! The *barriers* are the routes and the nftables table that drop unencrypted packets when
+//! encryption is required. When it isn't, applying the barriers removes any that an earlier
+//! configuration left behind.
 
 pub(super) mod counters;
 pub mod devices;
@@ -31,8 +32,8 @@ use crate::core::{Cleanup, Context, Error, Metrics, State};
 
 produces!(super::Overlay: Option<Encryption>, Option<devices::OwnKeys>, Option<encryption::TunnelSummary>, counters::TunnelCounters, RotateKey);
 
-/// Sets up the barriers before anything else. With encryption, then publishes the keys, and starts
-/// the tasks for counters, silent peers and key rotation.
+/// Sets up the barriers first. Then, if encryption is on, publishes the keys and starts the tasks
+/// for counters, silent peers and key rotation.
 pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     if let Err(error) = fail_closed::apply_at_start(&context.config) {
         if context.config.encryption == Encryption::Required {
@@ -49,7 +50,7 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     keys::publish(&state, &own);
     state.output().send_replace(Some(config.encryption));
     context.spawn_endless(counters::run(state.output()));
-    // Only a cluster with relays has hidden nodes, which that task observes.
+    // This task watches hidden nodes, which only exist in clusters with relays.
     if config.relayed_ports().is_some() {
         context.spawn_endless(silent_peers::run(state.clone()));
     }
@@ -108,8 +109,8 @@ pub(super) fn routes() -> Router<State> {
     Router::new().route("/rotate-key", post(rotate_key))
 }
 
-/// Starts the replacement of the key; a full queue means that one is already requested. Responds
-/// with 501 if this node cannot replace its key.
+/// Starts a key rotation. A full queue means that one was already requested. Responds with 501 if
+/// this node can't rotate its key.
 async fn rotate_key(extract::State(state): extract::State<State>) -> StatusCode {
     match state.queue().try_send(RotateKey) {
         Ok(()) | Err(TrySendError::Full(_)) => StatusCode::ACCEPTED,

@@ -1,4 +1,4 @@
-//! The reconciler's thread. This file has its loop:
+//! The reconciler thread. This file contains the main loop, and the submodules do the rest:
 //!
 //! - `schedule` decides when a pass is due
 //! - `inbox` and `kernel_events` wake the thread
@@ -34,19 +34,19 @@ trait Host {
     /// Returns at the deadline, or earlier if something may have happened.
     fn wait(&mut self, deadline: Instant) -> Wakeup;
 
-    /// Applies an input against the cached kernel state. Unless the outcome is in sync, a resync
-    /// has to follow.
+    /// Applies an input against the cached kernel state. A resync must follow unless the outcome is
+    /// `InSync`.
     fn apply_input(&mut self, input: &ReconcilerInput) -> PassOutcome;
 
     /// Reads the kernel state and writes the differences.
     fn resync(&mut self, input: &ReconcilerInput, resync: Resync) -> PassOutcome;
 
-    /// Writes what depends on other programs: the rules in FORWARD, forwarding, and routing rules.
-    /// This is no pass.
+    /// Writes the state that depends on other programs: FORWARD rules, forwarding sysctls and
+    /// routing rules. This doesn't count as a pass.
     fn adapt_to_host(&mut self);
 }
 
-/// What has happened during a wait.
+/// What happened during a wait.
 #[derive(Debug, Default)]
 struct Wakeup {
     input: Option<ReconcilerInput>,
@@ -62,8 +62,8 @@ struct OverlayWorker<H> {
     input: Option<ReconcilerInput>,
 }
 
-/// Starts the thread in the network namespace of the caller. It does not access the kernel before
-/// the first input.
+/// Starts the thread in the caller's network namespace. The thread doesn't touch the kernel until
+/// it gets its first input.
 pub(super) fn start(config: Config, state: &State) -> Result<Inbox, Problem> {
     let cannot_start =
         |error: std::io::Error| Problem::new("reconciler", format!("cannot start: {error}"));
@@ -93,7 +93,8 @@ impl<H: Host> OverlayWorker<H> {
     fn step(&mut self) {
         let wakeup = self.host.wait(self.schedule.deadline());
         if let Some(input) = wakeup.input {
-            // Passes write nothing while the nodes are unknown, so they need no gap.
+            // Passes write nothing while the nodes are unknown, so they don't need to be spaced
+            // out.
             let gap = if input.view.is_some() {
                 MIN_PASS_GAP
             } else {

@@ -1,4 +1,5 @@
-//! Which event explains a new one, so that one failure is one entry in a list of events.
+//! Finds the earlier event that explains a new one, so that a failure and its effects show up as a
+//! single entry in event lists.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,8 +9,8 @@ use node_api::Severity;
 
 use super::{Event, EventDetails, EventKind};
 
-/// An event explains only those that follow within this time, in which a failed peer becomes
-/// suspect, down and removed.
+/// An event can only explain events that follow within this time. It is long enough for a failed
+/// peer to become suspect, go down and be removed.
 const MAX_DELAY: Duration = Duration::from_secs(600);
 
 /// The kinds of events that make the daemon write kernel objects.
@@ -22,15 +23,15 @@ const CAUSES_OF_WRITES: [EventKind; 6] = [
     EventKind::PeerPath,
 ];
 
-/// The id of the event that explains `new`, which is noticed at the time `at`. If that event has a
-/// cause itself, this is the id of that cause, so there is only one level.
+/// Returns the id of the event that explains `new`, which was noticed at `at`. If that event has a
+/// cause itself, returns that cause instead, so chains are only one level deep.
 ///
-/// - A problem, the path or the removal of a peer is explained by the first problem of this peer,
-///   or that of the underlay.
-/// - Another problem: by that of the underlay.
-/// - A change of a path: by a simultaneous change of the underlay.
-/// - Objects written to the kernel: by the simultaneous change of the node or of peers.
-/// - Readiness: by a simultaneous problem, or its end.
+/// - A peer's problem, path change or removal is explained by the peer's first problem, or else by
+///   an underlay problem.
+/// - Any other problem is explained by an underlay problem.
+/// - A path change can also be explained by a simultaneous underlay change.
+/// - Kernel writes are explained by a simultaneous change to the node or its peers.
+/// - A readiness change is explained by a problem that began or ended at the same time.
 pub fn of(new: &EventDetails, at: Timestamp, events: &VecDeque<Event>) -> Option<u64> {
     let history = History { events, now: at };
     let underlay_problem = || history.unresolved(|event| event.kind == EventKind::Underlay);
@@ -55,7 +56,7 @@ pub fn of(new: &EventDetails, at: Timestamp, events: &VecDeque<Event>) -> Option
     Some(explanation.cause.unwrap_or(explanation.id))
 }
 
-/// The kept events, as seen from the time of a new one.
+/// The stored events, viewed from the time of a new event.
 #[derive(Clone, Copy)]
 struct History<'a> {
     events: &'a VecDeque<Event>,
@@ -70,7 +71,8 @@ impl<'a> History<'a> {
             .take_while(move |event| self.now.duration_since(event.at).unsigned_abs() <= MAX_DELAY)
     }
 
-    /// The newest matching event if it reports an error: no later event has resolved that error.
+    /// Returns the newest matching event if it is an error, which means that nothing has resolved
+    /// it yet.
     fn unresolved(self, matches: impl Fn(&EventDetails) -> bool) -> Option<&'a Event> {
         let newest = self.recent().find(|event| matches(&event.details))?;
         (newest.details.severity == Severity::Error).then_some(newest)

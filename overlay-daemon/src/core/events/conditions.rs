@@ -1,12 +1,12 @@
-//! Events of the node's problems and its readiness.
+//! Events about the node's problems and readiness.
 
 use node_api::status::{About, Status, Warning};
 use node_api::{Problem, Severity};
 
 use super::{EventDetails, EventKind};
 
-/// An event for each problem of the node that appears or disappears, and for a change of its
-/// readiness. Problems of peers are part of the events of peers.
+/// Returns an event for each node problem that appeared or disappeared, and for a change in
+/// readiness. Peer problems are covered by the peer events.
 pub fn of_conditions(old: &Status, new: &Status) -> Vec<EventDetails> {
     let mut events = Vec::new();
     let only_in = |status: &Status, other: &Status| -> Vec<Problem> {

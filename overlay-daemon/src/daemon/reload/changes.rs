@@ -1,7 +1,7 @@
-//! Decides for each key of the configuration whether a change would cut containers off.
+//! Decides, for each setting, whether changing it would cut containers off.
 //!
-//! The pattern in [`check`] names every field of [`Config`], so a new key does not compile until it
-//! has a rule or a reason to need none.
+//! [`check`] destructures every field of [`Config`], so a new setting doesn't compile until it is
+//! given a rule or a reason why it needs none.
 
 use ipnetwork::IpNetwork;
 use node_api::config::{Config, Encryption, MembershipKind, Routing, Secret};
@@ -10,7 +10,7 @@ use node_api::{Problem, contains};
 
 use super::usage::Usage;
 
-/// Why a change is refused, and how to make it nevertheless.
+/// Why a change is refused, and how to make it anyway.
 #[derive(Clone, Copy)]
 struct Harm {
     reason: &'static str,
@@ -73,10 +73,10 @@ const IN_USE: Harm = Harm {
     remedy: "stop them first, or accept that with `systemctl restart heddle`",
 };
 
-/// Checks that the daemon can replace `old` by `new`.
+/// Checks that the daemon can switch from `old` to `new`.
 ///
 /// # Errors
-/// The first key whose change would cut containers off.
+/// Names the first setting whose change would cut containers off.
 pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Problem> {
     let Config {
         node_name,
@@ -117,7 +117,7 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
         source_exemptions: _,
         ingress_policy: _,
         chained_plugins: _,
-        // Deciding which traffic passes is the purpose of these keys.
+        // These settings are meant to change which traffic passes.
         masquerade_exclude: _,
         direct_access: _,
         max_connections_per_pod: _,
@@ -140,7 +140,7 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
         etcd_password: _,
         kubeconfig: _,
         api_servers: _,
-        // The packets of running containers arrive with any value.
+        // Running containers stay connected whatever these are set to.
         previous_devices: _,
         key_rotation_days: _,
         fast_path: _,
@@ -159,8 +159,7 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
         warnings: _,
         discovered_cidrs: _,
     } = new;
-    // Returns the refusal with this harm if the key has changed, and if the condition holds or
-    // there is none.
+    // Refuses the change with `$harm` if the setting changed and the optional condition holds.
     macro_rules! refuse {
         ($key:ident, $harm:expr) => {
             if *$key != old.$key {
@@ -227,8 +226,8 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
 
     let mut peers = usage.peers.iter();
     let has_relays = peers.any(|peer| peer.is_hidden || peer.relay.is_some());
-    // Without the step through "preferred", this node and a peer would use different paths. So
-    // "required" is accepted only when each peer that has a path is reached by WireGuard.
+    // Without going through "preferred", this node and a peer would use different paths. So only
+    // accept "required" once every peer that has a path is reached through WireGuard.
     let skips_preferred = match (old.encryption, *encryption) {
         (Encryption::Required, Encryption::Off) => has_peers,
         (_, Encryption::Required) => {
@@ -272,13 +271,14 @@ fn excludes_pod_cidr(old: &Config, new: &Config, pod_cidrs: &[IpNetwork]) -> boo
         .any(|cidr| admits(old, *cidr) && !admits(new, *cidr))
 }
 
-/// Whether this node, with the keys of `new`, and the nodes with the keys `in_force` could decrypt
-/// each other's gossip. A node encrypts with its first key, and decrypts with any.
+/// Whether this node, using the keys in `new`, and the other nodes, using the `in_force` keys,
+/// could decrypt each other's gossip. A node encrypts with its first key and decrypts with any of
+/// them.
 fn keys_fit(old: &Config, new: &Config, in_force: &[String]) -> bool {
     let in_force: Vec<&str> = in_force.iter().map(String::as_str).collect();
     let mut keys = Vec::new();
     for key in &new.keys {
-        // A key that a rotation has replaced stands for the keys in force.
+        // A configured key that a rotation has since replaced stands for the currently active keys.
         if old.keys.contains(key) && !in_force.contains(&key.reveal()) {
             keys.extend(&in_force);
         } else {
@@ -291,10 +291,10 @@ fn keys_fit(old: &Config, new: &Config, in_force: &[String]) -> bool {
     encrypts_for(&keys, &in_force) && encrypts_for(&in_force, &keys)
 }
 
-/// The problem that refuses the change of `key`, with the old and the new value.
+/// Builds the error that refuses a change to `key`, showing the old and new values.
 fn refusal(key: &str, old: &Config, new: &Config, harm: Harm) -> Problem {
     let value = |config: &Config| {
-        // The configuration always serializes; otherwise the message would only lack the values.
+        // Serializing can't fail, and if it did the message would merely lack the values.
         let values = toml::Table::try_from(config).unwrap_or_default();
         values
             .get(key)

@@ -1,4 +1,5 @@
-//! What depends on the running configuration, and what a new one would find on this host.
+//! Gathers the facts for a reload decision: what relies on the running configuration, and what the
+//! new one would find on this host.
 
 use std::net::IpAddr;
 
@@ -15,22 +16,23 @@ use crate::core::State;
 use crate::membership::source::GossipInForce;
 use crate::overlay::underlay::Underlay;
 
-/// What a change could cut off. A fact that cannot be read counts as a reason to refuse.
+/// What a configuration change could disrupt. Anything that can't be read counts as a reason to
+/// refuse.
 #[derive(Debug, Default)]
 pub(super) struct Usage {
     pub has_pods: bool,
-    /// The peers that are not known to be lost. A node without any may correct the values that all
-    /// nodes share.
+    /// The peers that may still be working. A node with no such peers is free to correct
+    /// cluster-wide settings.
     pub peers: Vec<Peer>,
     /// The pod CIDRs of this node and of `peers`.
     pub pod_cidrs: Vec<IpNetwork>,
-    /// The gossip keys in force. The first one encrypts.
+    /// The active gossip keys. The first one is used to encrypt.
     pub keys: Vec<String>,
-    /// Whether the new `underlay` has other addresses, or none.
+    /// Whether the new `underlay` selects different addresses, or none.
     pub moves_underlay: bool,
-    /// Whether the new `nodes_file` has another content.
+    /// Whether the new `nodes_file` has different contents.
     pub replaces_nodes: bool,
-    /// Whether the new `encryption` needs a WireGuard that the kernel lacks.
+    /// Whether the new `encryption` needs WireGuard and the kernel lacks it.
     pub lacks_wireguard: bool,
 }
 
@@ -53,7 +55,8 @@ impl Usage {
         }
     }
 
-    /// Without a daemon. The ranges count as used, since other hosts may have containers in them.
+    /// Like [`Self::read`], for when no daemon is running. The cluster ranges count as in use,
+    /// since other hosts may have containers in them.
     pub fn offline(current: &Config, new: &Config) -> Self {
         let mut usage = Self::of_host(current, new);
         usage.has_pods |= current.cluster_identity() != new.cluster_identity();
@@ -74,7 +77,8 @@ impl Usage {
     }
 }
 
-/// Whether a configuration selects these underlay addresses. False if it selects no uplink.
+/// Whether `config` selects exactly these underlay addresses. Returns false if it selects no
+/// uplink.
 fn selects_endpoints(config: &Config, endpoints: &[IpAddr]) -> bool {
     let found = Handle::new()
         .map_err(Problem::from)
@@ -88,7 +92,7 @@ fn selects_endpoints(config: &Config, endpoints: &[IpAddr]) -> bool {
     }
 }
 
-/// `None` for an unreadable file, which thus differs from every readable one.
+/// Returns `None` for an unreadable file, so that it compares unequal to any readable one.
 fn nodes_file_content(config: &Config) -> Option<Vec<u8>> {
     files::read_up_to(&config.nodes_file, Limit::Nodes)
         .inspect_err(|error| debug!(%error, "cannot read \"nodes_file\""))
@@ -104,7 +108,7 @@ fn has_wireguard() -> bool {
     })
 }
 
-/// Whether a peer is not known to be lost.
+/// Whether a peer may still be working, that is, it isn't known to be unreachable, down or failed.
 fn may_work(peer: &Peer) -> bool {
     !matches!(
         peer.state,

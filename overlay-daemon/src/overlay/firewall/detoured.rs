@@ -1,6 +1,8 @@
-//! The pod CIDRs of peers in this node's segment that are reached through VXLAN until their direct
-//! path works again. One of two nodes is the first to return to that path, so the guard
-//! `uplink_source` accepts these sources as it does those of direct peers.
+//! Exempts detoured peers from the `uplink_source` guard.
+//!
+//! A detoured peer is on this node's segment, but is reached through VXLAN until its direct path
+//! works again. The peer may switch back before we do, so the guard has to accept its pod CIDRs on
+//! the uplink, just as for a direct peer.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The guard `direct_access`: outsiders, including the containers of other drivers, reach only the
-//! published ports of pods.
+//! The `direct_access` guard. Outsiders, including containers on other drivers' networks, can only
+//! reach a pod's published ports.
 
 use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::Guard;
@@ -9,9 +9,9 @@ use super::rules::FirewallRules;
 use super::{Firewall, PEERS_V4, PEERS_V6};
 
 const FORWARD: &str = "forward";
-/// The packets that may come from outside the pods' ranges, and go into them.
+/// The chain for packets that may be entering the pod ranges from outside.
 const ENTERING: &str = "entering";
-/// Those of them that are not admitted.
+/// The chain for entering packets that no rule has admitted.
 const OUTSIDERS: &str = "outsiders";
 pub(super) const CHAINS: [(&str, Option<Hook>); 3] = [
     (OUTSIDERS, None),
@@ -29,7 +29,8 @@ impl Firewall {
             Expr::ct_status_dnat(),
             // The source check decides which addresses a pod may use.
             Expr::input_interface(&self.bridge, Op::Equal),
-            // On a direct path, a host without the setting uses its underlay address.
+            // On a direct path, a peer that doesn't set `direct_access` sends from its underlay
+            // address.
             Expr::source_in_set(IpFamily::Ipv4, PEERS_V4),
             Expr::source_in_set(IpFamily::Ipv6, PEERS_V6),
         ];
@@ -46,9 +47,9 @@ impl Firewall {
                 Expr::goto(OUTSIDERS),
             );
         }
-        // With br_netfilter, the hook also sees the frames of guests on the host's bridges, which
-        // can be nodes themselves. A packet that stays in the uplink's segment is the peer's
-        // matter.
+        // With br_netfilter, this hook also sees frames from guests on the host's bridges, and
+        // those guests may be nodes themselves. If a packet stays on the uplink's segment, it is up
+        // to the peer to filter it.
         let to_direct_peer = Expr::output_interface(&self.uplink, Op::Equal)
             .then(Expr::input_interface(&self.uplink, Op::NotEqual));
         for to_pods in [

@@ -1,4 +1,4 @@
-//! The chains in which the guards count, log and drop their packets.
+//! The chains that count, log and drop the packets rejected by the guards.
 
 use netlink::nft::{Expr, Op};
 use node_api::Guard;
@@ -8,8 +8,8 @@ use super::{Extras, Firewall};
 use crate::nft::log_limit;
 
 impl Firewall {
-    /// Fills the chain of each enabled guard. It counts and drops every packet and, if the kernel
-    /// can, logs those within the rate limit.
+    /// Fills each enabled guard's chain. The chain counts and drops every packet. If the kernel
+    /// supports logging, it also logs them, up to a rate limit.
     pub(super) fn add_drops(&self, rules: &mut FirewallRules, extras: Extras) {
         let guards: Vec<_> = Guard::ALL
             .into_iter()
@@ -17,8 +17,8 @@ impl Firewall {
             .collect();
         let has_log = extras >= Extras::Log && !guards.is_empty();
         if has_log {
-            // The chain `log_limit::CHAIN` drops the packets above the rate limits, so only the
-            // others return to be logged.
+            // `log_limit::CHAIN` drops packets that exceed the rate limits, so only the rest come
+            // back to be logged.
             let is_outside = |_| Expr::input_interface(&self.bridge, Op::NotEqual);
             for rule in log_limit::rules(is_outside, &Expr::drop_packet()) {
                 rules.add(log_limit::CHAIN, Expr::default(), rule);

@@ -1,10 +1,11 @@
-//! Accepts packets of pods and Services in the chain FORWARD of iptables (its nftables variant),
-//! while its policy is DROP, as Docker and ufw set it.
+//! Accepts pod and Service traffic in the FORWARD chain of iptables-nft while its policy is DROP,
+//! as set by Docker and ufw.
 //!
-//! An `accept` in our own table cannot override that policy. The rules are kept at the end of the
-//! chain, so that they replace only the policy, and no rule of the administrator. They have no
-//! chain of their own: `iptables -F; iptables -X` would fail if it were filled again in between.
-//! Their comments identify them, also after `iptables-save` and `iptables-restore`.
+//! An `accept` in our own table can't override that policy. We keep our rules at the end of the
+//! chain, so that they override only the policy and none of the administrator's rules. We don't use
+//! a separate chain, because `iptables -F; iptables -X` would fail if we refilled it between the
+//! two commands. The rules are identified by their comments, which survive `iptables-save` and
+//! `iptables-restore`.
 
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Family, Handle, RuleHandle, Table};
@@ -16,8 +17,8 @@ use crate::nft::{IPTABLES, Monitor};
 
 const FORWARD: &str = "FORWARD";
 const COMMENT_PREFIX: &str = "heddle: pods ";
-/// The comment of the rules of the plugin `firewall`, which also keeps one at the end. It only
-/// accepts packets.
+/// The comment on the `firewall` plugin's rules. That plugin also keeps a rule at the end of the
+/// chain, which may follow ours because it only accepts packets.
 const PLUGIN_COMMENT: &str = "heddle";
 
 /// The packets that the rules accept.
@@ -26,17 +27,16 @@ pub struct Accepted<'a> {
     pod_ranges: &'a [IpNetwork],
     /// The other networks that may open connections to pods; `None` for all.
     admitted: Option<&'a [IpNetwork]>,
-    /// Whether to accept the connections that the table of the Services has marked.
+    /// Whether to accept connections that the Services table has marked.
     has_services: bool,
     /// Whether to accept the packets that this node relays.
     has_relays: bool,
 }
 
-/// Keeps the rules in the chains of both address families.
+/// Maintains our rules in the IPv4 and IPv6 FORWARD chains.
 #[derive(Debug)]
 pub(in crate::overlay) struct ForwardRules {
     nft: Handle,
-    /// Whether the last write has failed.
     has_failed: bool,
 }
 
@@ -56,9 +56,9 @@ impl ForwardRules {
         })
     }
 
-    /// Updates the chains, and returns how many have changed. The chains belong to another program,
-    /// so an error is only logged, once, and does not affect the node's readiness. `heddle doctor`
-    /// reports the effect.
+    /// Updates the chains and returns how many changed. The chains belong to another program, so an
+    /// error doesn't affect the node's readiness and is only logged once. `heddle doctor` reports
+    /// the consequences.
     pub fn write(&mut self, desired: &Firewall) -> usize {
         let accepted = if desired.has_forward_rules {
             Accepted {
@@ -91,10 +91,11 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
         .iter()
         .partition(|range| range.is_ipv4());
     let mut count = 0;
-    // `IPTABLES` has the table of IPv4 first, then that of IPv6.
+    // `IPTABLES` lists IPv4 first, then IPv6.
     for (table, ranges) in IPTABLES.into_iter().zip([v4, v6]) {
-        // A published port is as open as on the runtime's own bridge. Only Docker overrides the
-        // policy for it, and only in the families whose table it manages.
+        // A published port should be as open as it is on the runtime's own bridge. Only Docker
+        // overrides the DROP policy for published ports, and only in the families whose table it
+        // manages.
         let has_docker = nft.chain(table, DOCKER_CHAIN)?.is_some();
         let admitted = accepted.admitted.filter(|_| !has_docker);
         let mut rules: Vec<_> = ranges
@@ -122,9 +123,9 @@ pub fn apply(nft: &mut Handle, accepted: Accepted) -> netlink::Result<usize> {
     Ok(count)
 }
 
-/// Makes `rules`, each a comment and the packets to accept, our rules at the end of the chain
-/// FORWARD of one table. A chain whose policy accepts gets none. Returns whether the chain has
-/// changed.
+/// Replaces our rules at the end of the table's FORWARD chain with `rules`, each a comment and a
+/// match for packets to accept. If the chain's policy is ACCEPT, no rules are needed. Returns
+/// whether the chain changed.
 fn apply_to_table(
     nft: &mut Handle,
     table: Table,
@@ -156,7 +157,7 @@ fn apply_to_table(
     })
 }
 
-/// The comment and the packets of each rule for a range.
+/// Returns the comment and the match for each rule that `range` needs.
 fn rules_for_range(range: IpNetwork, admitted: Option<&[IpNetwork]>) -> Vec<(String, Expr)> {
     let rule = |verb: &str, network: IpNetwork, packets: Expr| {
         (format!("{COMMENT_PREFIX}{verb} {network}"), packets)

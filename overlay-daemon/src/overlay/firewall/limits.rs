@@ -1,8 +1,8 @@
-//! The guards `connection_limit` and `status_rate`.
+//! The `connection_limit` and `status_rate` guards.
 //!
-//! The kernel can count the connections of an address (`ct count`), but walks through a list of
-//! them for each new one. So the daemon counts them ([`crate::overlay::connection_limit`]), and the
-//! rules only look up the source address in a set.
+//! The kernel can count an address's connections (`ct count`), but it walks a list of them for each
+//! new one. So the daemon does the counting ([`crate::overlay::connection_limit`]), and the rules
+//! only look up the source address in a set.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,36 +15,36 @@ use node_api::Guard;
 use super::rules::FirewallRules;
 use super::{Extras, Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};
 
-/// The first packets of connections to this host.
+/// Sees the first packet of each connection to this host.
 const LOCAL_CONNECTIONS: &str = "local-connections";
-/// The first packets of the connections of pods. The last rule counts those that pass.
+/// Sees the first packet of each connection from a pod. The last rule counts the packets that pass.
 pub const POD_CONNECTIONS: &str = "pod-connections";
 pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [
     (POD_CONNECTIONS, None),
     (LOCAL_CONNECTIONS, Some(Hook::FIRST_SNAT_INPUT)),
 ];
 
-/// The addresses whose new connections are dropped, by address family. The plugin `bridge` deletes
-/// the address of a new pod.
+/// The sets of addresses whose new connections are dropped, one per family. The `bridge` plugin
+/// removes an address when it goes to a new pod.
 const BLOCKED: [&str; 2] = [BLOCKED_V4, BLOCKED_V6];
-/// The lifetime of a blocked address in its set, so that a stopped daemon blocks no pod
-/// permanently.
+/// How long an address stays blocked unless renewed, so that no pod stays blocked forever if the
+/// daemon stops.
 pub const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sets with a token bucket for each address.
 const RATES_V4: &str = "rates4";
 const RATES_V6: &str = "rates6";
 /// After this time without a new connection, a bucket is full again.
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of elements in the sets of blocked addresses and of token buckets: a node has
-/// fewer pods.
+/// The capacity of the blocked-address and token-bucket sets. A node has fewer pods than this.
 const MAX_PODS: u32 = 65_536;
-/// A pod can open as many connections at once as its limit, and as many again each second, but at
-/// least this number. This bounds the entries that a flood creates before the daemon reacts. Closed
-/// connections do not count for the limit, so a small one is no measure for a legitimate rate.
+/// The floor for a pod's connection rate limit. Both the burst and the per-second rate equal the
+/// pod's connection limit, or this value if that is higher. The rate limit bounds how many entries
+/// a flood creates before the daemon reacts. The floor is needed because closed connections don't
+/// count towards the connection limit, so a small limit says nothing about the legitimate rate.
 const MIN_CONNECTION_RATE: u32 = 65_536;
 
-/// Connections per second to the status port by processes on this host that do not run as root.
-/// Above it, they could keep kubelet's probes from being answered.
+/// How many connections per second local non-root processes may open to the status port. Without a
+/// limit, they could starve kubelet's probes.
 const MAX_STATUS_RATE: u64 = 50;
 const MAX_STATUS_BURST: u32 = 100;
 
@@ -77,9 +77,9 @@ impl Firewall {
         }
     }
 
-    /// Adds the rules that drop the new connections of blocked or flooding pods, and count all
-    /// others. There is a limit only with masquerading, so `masqueraded_cidrs` has all pod CIDRs of
-    /// this node.
+    /// Adds rules that drop new connections from blocked or flooding pods, and count all others.
+    /// The limit only applies with masquerading, so `masqueraded_cidrs` covers all of this node's
+    /// pod CIDRs.
     pub(super) fn add_connection_limit(&self, rules: &mut FirewallRules, extras: Extras) {
         let Some(limit) = self.connection_limit else {
             return;
@@ -87,7 +87,8 @@ impl Firewall {
         let guard = Guard::ConnectionLimit;
         for cidr in &self.masqueraded_cidrs {
             for chain in [NEW_CONNECTIONS, LOCAL_CONNECTIONS] {
-                // The node itself has addresses of the range, for example for kubelet's probes.
+                // The node has addresses in this range too, and uses them for kubelet's probes, for
+                // example.
                 let pods = Expr::may_come_from(*cidr)
                     .then(Expr::source(*cidr, Op::Equal))
                     .then(Expr::source_is_local(Op::NotEqual));
@@ -108,13 +109,13 @@ impl Firewall {
                 rules.drop(POD_CONNECTIONS, flood, guard);
             }
         }
-        // This rule must be the last of its chain, where `connection_limit` reads its counter.
+        // This rule must come last in its chain, because that is where `connection_limit` reads the
+        // counter.
         let all = Expr::default().counted();
         rules.add(POD_CONNECTIONS, all, Expr::return_from_chain());
     }
 
-    /// Adds the rule that limits the rate at which local users other than root connect to the
-    /// status port.
+    /// Adds the rule that rate-limits connections to the status port from local non-root users.
     pub(super) fn add_status_limit(&self, rules: &mut FirewallRules, extras: Extras) {
         if let Some(port) = self.status_port
             && extras >= Extras::RateLimits

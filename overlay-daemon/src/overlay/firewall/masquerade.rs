@@ -1,4 +1,5 @@
-//! Source NAT for packets that leave the cluster, and for those of the host that enter the overlay.
+//! Source NAT for packets that leave the cluster, and for the host's own packets that enter the
+//! overlay.
 
 use netlink::nft::{Expr, Hook, Op};
 use node_api::names::{DEVICE, TUNNEL};
@@ -24,8 +25,9 @@ impl Firewall {
         self.add_masquerading(rules);
     }
 
-    /// Gives the host's connections to other nodes' pods the address of its VXLAN device. All that
-    /// the cluster sends then has a source in its ranges, and firewalls need to accept no other.
+    /// Rewrites the source of the host's connections to other nodes' pods to the VXLAN device's
+    /// address. All cluster traffic then comes from the cluster's ranges, so firewalls only need to
+    /// accept those.
     fn add_overlay_source(&self, rules: &mut FirewallRules) {
         if !self.has_overlay_source {
             return;
@@ -50,14 +52,14 @@ impl Firewall {
         if self.masqueraded_cidrs.is_empty() {
             return;
         }
-        // Packets to transit addresses, by which nodes reach each other through relays, keep their
-        // source: it identifies the node.
+        // Don't translate packets to transit addresses, which nodes use to reach each other through
+        // relays. Their source address identifies the node.
         if let Some(transit) = self.transit() {
             rules.add(SOURCE_NAT, transit, Expr::return_from_chain());
         }
-        // Packets of processes on this host with the address of the uplink to pods of other nodes.
-        // A strict reverse path filter would drop them there, because they arrive through VXLAN.
-        // WireGuard accepts only addresses of the peer's pod CIDRs.
+        // Masquerade packets that local processes send from the uplink's address to other nodes'
+        // pods. They arrive through VXLAN, so a strict reverse path filter on the peer would drop
+        // them, and WireGuard only accepts sources in the sender's pod CIDRs.
         for device in [DEVICE, TUNNEL] {
             for cidr in &self.cluster_cidrs {
                 let hosts = Expr::output_interface_prefix(device, Op::Equal)
@@ -66,13 +68,13 @@ impl Firewall {
                 rules.add(SOURCE_NAT, hosts, Expr::masquerade());
             }
         }
-        // The test of a direct path must keep its source in the pod CIDR, because it checks whether
+        // A direct-path probe must keep its pod CIDR source, since its purpose is to check whether
         // the underlay passes such packets.
         rules.add(SOURCE_NAT, self.direct_test(), Expr::return_from_chain());
         self.skip_excluded(rules, SOURCE_NAT);
         for cidr in &self.masqueraded_cidrs {
             let pods = || Expr::source(*cidr, Op::Equal);
-            // Replies to this port would be taken for VXLAN packets.
+            // Pick another source port, or the replies would be mistaken for VXLAN packets.
             let vxlan_port = Expr::udp().then(Expr::source_port(self.vxlan_port, Op::Equal));
             let replaced = Expr::masquerade_randomly();
             rules.add(SOURCE_NAT, pods().then(vxlan_port), replaced);
@@ -80,8 +82,7 @@ impl Firewall {
         }
     }
 
-    /// Adds rules that return from `chain` for the destinations to which packets are not
-    /// masqueraded.
+    /// Adds rules that return from `chain` for destinations that are excluded from masquerading.
     pub(super) fn skip_excluded(&self, rules: &mut FirewallRules, chain: &'static str) {
         for network in &self.exclude {
             let excluded = Expr::destination(*network, Op::Equal);

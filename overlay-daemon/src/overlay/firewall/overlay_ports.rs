@@ -1,10 +1,11 @@
-//! The guard `overlay_ports`: no datagram of a pod reaches the VXLAN, WireGuard, gossip or probe
-//! port of a node. The same ports of pods and of other hosts are ordinary ports.
+//! The `overlay_ports` guard, which stops pods from sending datagrams to a node's VXLAN, WireGuard,
+//! gossip or probe port. The same port numbers on pods and other hosts stay reachable.
 //!
-//! The receiving node decides, after destination NAT, because only it knows all of its addresses.
-//! It recognises a pod by the interface or the source address. Masquerading would give the datagram
-//! the address of a peer, so the sending node selects a source port from [`POD_SOURCE_PORTS`],
-//! which no node uses for its own datagrams. It drops datagrams to known peers itself.
+//! The receiving node decides, after destination NAT, because only it knows all of its own
+//! addresses. It recognises pod traffic by the interface or the source address. Masquerading would
+//! make a pod's datagram look like a peer's, so the sending node gives it a source port from
+//! [`POD_SOURCE_PORTS`], which nodes never use themselves. The sending node also drops datagrams to
+//! peers that it knows.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -19,8 +20,9 @@ use super::rules::FirewallRules;
 use super::{Firewall, NEW_CONNECTIONS, to_peers};
 
 const GUARD: Guard = Guard::OverlayPorts;
-/// Below every range of ephemeral ports, from which VXLAN devices take their source ports, and
-/// above the well-known ports that filters against reflection attacks drop.
+/// Source ports that mark a datagram as a pod's. The range is below the ephemeral ports, which
+/// VXLAN devices send from, and above the well-known ports that filters against reflection attacks
+/// block.
 pub const POD_SOURCE_PORTS: RangeInclusive<u16> = 600..=1023;
 
 /// All packets from the bridge, before destination NAT.
@@ -29,12 +31,12 @@ pub(super) const FROM_PODS: &str = "from-pods";
 const POD_VXLAN: &str = "pod-vxlan";
 /// All packets for this node.
 const INPUT: &str = "input";
-/// Datagrams to one of the ports on this node.
+/// Datagrams to a guarded port on this node.
 const OWN_PORTS: &str = "own-ports";
-/// The first datagrams of flows to one of the ports elsewhere.
+/// The first datagram of each flow to a guarded port on another host.
 const REMOTE_PORTS: &str = "remote-ports";
-/// The datagrams of [`REMOTE_PORTS`] that come from a pod or were translated, and leave the cluster
-/// CIDRs.
+/// Datagrams from [`REMOTE_PORTS`] that leave the cluster CIDRs, and either come from a pod or were
+/// translated.
 const LEAVING_PORTS: &str = "leaving-ports";
 pub(super) const CHAINS: [(&str, Option<Hook>); 6] = [
     (POD_VXLAN, None),
@@ -54,9 +56,9 @@ impl Firewall {
         }
     }
 
-    /// Adds the rules that drop the datagrams of pods to the guarded ports of this node.
+    /// Adds the rules that drop datagrams from pods to this node's guarded ports.
     fn add_receiver_rules(&self, rules: &mut FirewallRules) {
-        // WireGuard packets that no rule below would drop.
+        // Accept early the WireGuard packets that no rule below would drop.
         for &port in &self.tunnel_ports {
             let addresses = self.pod_ranges().iter().copied().map(Expr::surely_avoids);
             let of_hosts = addresses
@@ -64,8 +66,8 @@ impl Firewall {
                 .then(self.on_uplink());
             rules.add_for_port(INPUT, port, of_hosts, Expr::accept());
         }
-        // The VXLAN packets of peers, which the source check has accepted and exempted from
-        // tracking.
+        // Accept peers' VXLAN packets, which the source check has already verified and marked as
+        // untracked.
         let of_peers = Expr::destination_port(self.local_vxlan_port)
             .then(Expr::ct_state_untracked())
             .then(self.on_uplink());
@@ -90,8 +92,8 @@ impl Firewall {
         for translated in self.translated() {
             rules.drop(OWN_PORTS, translated, GUARD);
         }
-        // A daemon sends from the port on which it receives. If that is a source port of pods, the
-        // source port proves nothing.
+        // A daemon sends from the port that it listens on. If that port is in `POD_SOURCE_PORTS`,
+        // the source port doesn't prove that a pod sent the datagram.
         let daemon_uses_pod_port = self
             .ports
             .iter()
@@ -100,8 +102,8 @@ impl Firewall {
             let masqueraded = Expr::udp().then(Expr::source_ports(&POD_SOURCE_PORTS, Op::Equal));
             rules.drop(OWN_PORTS, masqueraded, GUARD);
         }
-        // Probes use the addresses of the VXLAN devices. `heddle check` sends them from a pod, to
-        // which the daemon only echoes.
+        // Accept probes, which use the VXLAN devices' addresses. `heddle check` sends probes from a
+        // pod, and the daemon only echoes those.
         let uplink = self.on_uplink();
         accept(rules, uplink.then(self.direct_test()));
         for vtep in self.own_vteps() {
@@ -110,8 +112,8 @@ impl Firewall {
                 Expr::udp_destination_port(self.probe_port).then(vtep),
             );
         }
-        // All other datagrams with an address of the pod ranges, or out of the overlay, count as
-        // those of pods.
+        // Treat any other datagram as a pod's if it has an address in the pod ranges or arrived
+        // through the overlay.
         for cidr in self.pod_ranges() {
             rules.drop(OWN_PORTS, Expr::source(*cidr, Op::Equal), GUARD);
             rules.drop(OWN_PORTS, Expr::destination(*cidr, Op::Equal), GUARD);
@@ -125,9 +127,9 @@ impl Firewall {
         }
     }
 
-    /// Packets to the addresses of this node's VXLAN device. A node that joins gets these addresses
-    /// before its table is rewritten, and peers probe them at once. Until then it has no pods, and
-    /// so no other address in the ranges of pods.
+    /// Matches packets to this node's VXLAN device addresses. A joining node gets those addresses
+    /// before its table is rewritten, and peers probe them immediately. So while it has no pod
+    /// CIDR, match the whole cluster range: it has no pods yet, and thus no other address there.
     fn own_vteps(&self) -> Vec<Expr> {
         let destinations = if self.pod_cidrs.is_empty() {
             self.cluster_cidrs.clone()
@@ -143,9 +145,9 @@ impl Firewall {
             .collect()
     }
 
-    /// Adds the rules for the datagrams of pods to the guarded ports of other hosts: those to a
-    /// peer are dropped, and masqueraded ones get a port from [`POD_SOURCE_PORTS`]. These rules see
-    /// only the first datagram of a flow, after destination NAT. Replies are not affected.
+    /// Adds the rules for datagrams from pods to guarded ports on other hosts. Datagrams to a peer
+    /// are dropped, and masqueraded ones get a port from [`POD_SOURCE_PORTS`]. These rules only see
+    /// a flow's first datagram, after destination NAT, so replies aren't affected.
     fn add_sender_rules(&self, rules: &mut FirewallRules) {
         for port in &self.ports {
             rules.add_for_port(
@@ -166,8 +168,7 @@ impl Firewall {
                 rules.drop(REMOTE_PORTS, translated.then(vtep.clone()), GUARD);
             }
         }
-        // A pod's port is an ordinary port, and a node protects its own addresses in these ranges
-        // itself.
+        // Ports on pods aren't guarded, and each node protects its own addresses in the pod ranges.
         for cidr in self.pod_ranges() {
             skip(rules, Expr::destination(*cidr, Op::Equal));
         }
@@ -184,7 +185,7 @@ impl Firewall {
             rules.drop(LEAVING_PORTS, peer, GUARD);
         }
         if self.has_egress {
-            // The holder of the pod's egress address selects the source port.
+            // The node that holds the pod's egress address picks the source port.
             let selected = Expr::mark_has_any(EGRESS_MARK_MASK);
             rules.add(LEAVING_PORTS, selected, Expr::return_from_chain());
         }
@@ -199,9 +200,9 @@ impl Firewall {
         }
     }
 
-    /// Adds the rules that check every datagram of a pod to the VXLAN port, not only the first,
-    /// because VXLAN has no authentication. This covers replies, which keep their ports,
-    /// masquerading by other programs, and nodes whose version relies on the sender.
+    /// Adds rules that check every datagram from a pod to the VXLAN port, not just a flow's first,
+    /// because VXLAN is unauthenticated. This covers replies (which keep their ports), masquerading
+    /// by other programs, and nodes whose Heddle version relies on the sender to filter.
     fn add_vxlan_rules(&self, rules: &mut FirewallRules) {
         let port = Expr::destination_port(self.vxlan_port);
         rules.add(FROM_PODS, port, Expr::goto(POD_VXLAN));
@@ -209,11 +210,12 @@ impl Firewall {
             let datagrams = Expr::udp_destination_port(self.vxlan_port).then(peer);
             rules.drop(POD_VXLAN, datagrams, GUARD);
         }
-        // Broadcasts and multicasts may be for pods too. The chain `input` drops the node's copy.
+        // Broadcasts and multicasts may be meant for pods too. The `input` chain drops the node's
+        // copy.
         let local = Expr::destination_is_remote(Op::NotEqual);
         rules.add(POD_VXLAN, local, Expr::return_from_chain());
-        // The VNI of this overlay may be sent only to pods: neither out of their ranges, nor to the
-        // addresses that nodes have in them.
+        // Packets with this overlay's VNI may only go to pods, so drop them if they leave the pod
+        // ranges or go to a node's own address within them.
         let outside = self
             .pod_ranges()
             .iter()
@@ -223,15 +225,15 @@ impl Firewall {
         }
     }
 
-    /// Datagrams that a Service has directed to a port without authentication.
+    /// Matches datagrams that a Service redirected to one of the unauthenticated ports.
     fn translated(&self) -> impl Iterator<Item = Expr> {
         let ports = [self.vxlan_port, self.local_vxlan_port, self.probe_port];
         ports.into_iter().sorted().dedup().flat_map(translated_to)
     }
 
-    /// Matches for packets to certain addresses of every node, such as its gateway. `addresses`
-    /// returns these for a pod CIDR of this node. Each match covers the same position in all pod
-    /// CIDRs of that size.
+    /// Matches packets to an address that every node has in its pod CIDR, such as the gateway.
+    /// `addresses` returns those addresses for one of this node's pod CIDRs, and each match covers
+    /// the same offset in every pod CIDR of that size.
     fn on_each_node(&self, addresses: fn(IpNetwork) -> Vec<IpAddr>) -> Vec<Expr> {
         let mut matches = Vec::new();
         for own in &self.pod_cidrs {
@@ -255,8 +257,8 @@ impl Firewall {
     }
 }
 
-/// Datagrams to a port after destination NAT, or after IPVS, which does not set the status of the
-/// connection.
+/// Matches datagrams that were redirected to `port`, by destination NAT or by IPVS. IPVS needs its
+/// own match because it doesn't set the conntrack DNAT status.
 fn translated_to(port: u16) -> [Expr; 2] {
     [Expr::ct_status_dnat(), Expr::ct_original_port_differs(port)]
         .map(|connection| Expr::udp_destination_port(port).then(connection))

@@ -1,4 +1,4 @@
-//! A list of rules under construction.
+//! A builder for the table's list of rules.
 
 use netlink::nft::Expr;
 use node_api::Guard;
@@ -24,7 +24,7 @@ impl<'a> FirewallRules<'a> {
         self.list.push((chain, packets.then(action)));
     }
 
-    /// As [`Self::add`], for packets that all have this destination port, which is their screen.
+    /// Like [`Self::add`], but checks the destination port first, as a cheap prefilter.
     pub fn add_for_port(&mut self, chain: &'static str, port: u16, packets: Expr, action: Expr) {
         self.add(chain, Expr::destination_port(port).then(packets), action);
     }

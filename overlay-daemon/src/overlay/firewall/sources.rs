@@ -1,13 +1,13 @@
-//! The guards `vxlan_source` and `uplink_source`, and the exemption of VXLAN packets from
+//! The `vxlan_source` and `uplink_source` guards, and the rules that exempt VXLAN packets from
 //! connection tracking.
 //!
-//! VXLAN packets are accepted from peers only, on the interface that leads to the peer. Packets
-//! with the address of a pod are accepted on the uplink only if the route to that pod uses it. The
-//! number of rules depends on neither peers nor pods.
+//! VXLAN packets are only accepted from peers, and only on the interface that leads to the peer.
+//! Packets with a pod's source address are only accepted on the uplink if the route to that pod
+//! uses the uplink. The number of rules doesn't grow with the number of peers or pods.
 //!
-//! `destination_is_remote(Op::NotEqual)` matches the packets that this host may receive, including
+//! `destination_is_remote(Op::NotEqual)` matches packets that this host may receive, including
 //! broadcasts and multicasts. The VXLAN port is *replaced* while another process holds it: the
-//! devices then open another one, to which these rules redirect the packets of peers.
+//! devices then listen on another port, and these rules redirect peers' packets there.
 
 use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::Guard;
@@ -18,7 +18,7 @@ use super::rules::FirewallRules;
 use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, detoured, to_peers};
 
 const SOURCE_CHECK: &str = "source-check";
-/// The packets that any of the rules may concern.
+/// Packets that passed the base chain's prefilters and need a closer look.
 const UNUSUAL: &str = "unusual";
 const FROM_UPLINK: &str = "from-uplink";
 const VXLAN_PEERS: &str = "vxlan-peers";
@@ -38,22 +38,23 @@ impl Firewall {
         self.add_dispatch(rules);
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
-        // Connection tracking is useless for VXLAN packets: the ports of both directions differ.
+        // Tracking VXLAN packets is pointless, because the two directions use different ports.
         let untracked = Expr::notrack().then(Expr::accept());
         rules.add_for_port(OUTPUT, self.vxlan_port, self.vxlan(), untracked);
     }
 
-    /// Fills the base chain. Without encryption, its first rule accepts nearly all VXLAN packets.
+    /// Fills the base chain with cheap prefilters (screens). Without encryption, the first rule
+    /// accepts nearly all VXLAN packets.
     fn add_screens(&self, rules: &mut FirewallRules) {
         if self.is_port_replaced() {
-            // Packets straight to the replacement port would bypass the rules for the port on the
-            // underlay.
+            // Packets sent straight to the replacement port would bypass the rules for the
+            // configured port.
             let other = self
                 .local_vxlan()
                 .then(Expr::destination_is_remote(Op::NotEqual));
             rules.drop(SOURCE_CHECK, other, Guard::VxlanSource);
         } else if let Some(own) = self.endpoint {
-            // Without the VNI: the datagrams of a peer itself are accepted with any.
+            // No need to check the VNI: a peer's own datagrams are accepted with any VNI.
             let received = Expr::destination_port(self.vxlan_port)
                 .then(Expr::udp())
                 .then(self.on_uplink())
@@ -78,7 +79,7 @@ impl Firewall {
         }
     }
 
-    /// Sorts the packets by the interface on which they have arrived.
+    /// Dispatches packets by the interface that they arrived on.
     fn add_dispatch(&self, rules: &mut FirewallRules) {
         rules.add(UNUSUAL, self.on_uplink(), Expr::jump(FROM_UPLINK));
         let from = |interface: &str| Expr::input_interface(interface, Op::Equal);
@@ -88,8 +89,7 @@ impl Firewall {
             rules.add(UNUSUAL, decapsulated, Expr::accept());
         }
 
-        // From other interfaces, for example those of containers that another program has
-        // connected.
+        // What remains came from other interfaces, such as those of another program's containers.
         let forged = self.vxlan().then(Expr::return_route_missing());
         rules.drop(UNUSUAL, forged, Guard::VxlanSource);
         rules.add(UNUSUAL, self.vxlan(), Expr::jump(VXLAN_PEERS));
@@ -102,7 +102,7 @@ impl Firewall {
         }
     }
 
-    /// Fills the chains for packets on the uplink. One with the source address of a pod is dropped
+    /// Fills the chains for packets on the uplink. A packet with a pod's source address is dropped
     /// unless the route to that pod uses the uplink, or is about to.
     fn add_uplink_check(&self, rules: &mut FirewallRules) {
         rules.add(FROM_UPLINK, self.vxlan(), Expr::jump(VXLAN_PEERS));
@@ -111,8 +111,8 @@ impl Firewall {
             rules.add(FROM_UPLINK, forged, Expr::jump(FORGED));
         }
         rules.add(FROM_UPLINK, Expr::default(), Expr::accept());
-        // The tests of a direct path arrive on the uplink while the routes still use VXLAN. The
-        // chain `detoured` accepts the pods of a peer that has returned to the direct path first.
+        // Direct-path probes arrive on the uplink while the routes still use VXLAN. The `detoured`
+        // chain accepts pods of a peer that switched back to the direct path before we did.
         let test = self.direct_test().then(Expr::destination_is_local());
         rules.add(FORGED, test, Expr::accept());
         rules.add(FORGED, Expr::default(), Expr::jump(detoured::CHAIN));
@@ -125,11 +125,11 @@ impl Firewall {
         rules.drop(FORGED, Expr::default(), Guard::UplinkSource);
     }
 
-    /// Fills the chain for VXLAN packets. It accepts those of peers without tracking them, and
-    /// drops all others that are for this node.
+    /// Fills the chain for VXLAN packets. It accepts peers' packets without tracking them, and
+    /// drops all others addressed to this node.
     fn add_vxlan_check(&self, rules: &mut FirewallRules) {
-        // Pods can run an overlay of their own. No peer sends to the addresses that this node has
-        // in their ranges.
+        // Let pods run their own overlay. But peers never send to this node's own addresses in the
+        // pod ranges, so drop those packets.
         for cidr in self.pod_ranges() {
             let to_pods = || Expr::destination(*cidr, Op::Equal);
             let to_node = to_pods().then(Expr::destination_is_remote(Op::NotEqual));
@@ -151,13 +151,13 @@ impl Firewall {
         rules.drop(VXLAN_PEERS, for_node, Guard::VxlanSource);
     }
 
-    /// Whether the VXLAN devices have opened another port than the configured one.
+    /// Whether the VXLAN devices listen on a port other than the configured one.
     fn is_port_replaced(&self) -> bool {
         self.local_vxlan_port != self.vxlan_port
     }
 }
 
-/// Datagrams of a peer itself, not of its pods, in one address family.
+/// Matches datagrams in `family` that a peer sent itself, as opposed to its pods.
 fn from_peer(family: IpFamily) -> Expr {
     let peers = Expr::source_in_set(family, family.choose(PEERS_V4, PEERS_V6));
     Expr::source_ports(&POD_SOURCE_PORTS, Op::NotEqual).then(peers)

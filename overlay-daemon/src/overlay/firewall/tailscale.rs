@@ -1,4 +1,4 @@
-//! Rules for the packets of tailscaled itself, on a node whose underlay is Tailscale.
+//! Rules for tailscaled's own packets, on a node whose underlay is Tailscale.
 //!
 //! tailscaled marks its sockets so that their packets bypass its routing table. A VXLAN packet
 //! inherits the mark and would take the default route instead of the VPN. WireGuard replaces the
@@ -16,8 +16,8 @@ const MARK_MASK: u32 = 0x00ff_0000;
 const BYPASS_MARK: u32 = 0x0008_0000;
 
 const UNMARK: &str = "tailscale";
-/// After destination NAT has chosen the output interface, and after other programs' rules that may
-/// read the mark.
+/// Runs after destination NAT has determined the output interface, and after other programs' rules
+/// that may read the mark.
 pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(UNMARK, Some(Hook::LAST_POSTROUTING))];
 
 impl Firewall {

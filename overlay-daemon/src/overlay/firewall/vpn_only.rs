@@ -1,9 +1,9 @@
 //! Keeps the traffic between nodes inside the VPN that the setting `underlay` names.
 //!
-//! Three kinds of packets would follow the default route unencrypted: those for a peer whose routes
-//! are gone, those for this node's pods while the bridge does not exist, and VXLAN packets after the
-//! VPN has withdrawn its own routes. Unreachable routes would stop them too, but also the host's
-//! other traffic to these ranges.
+//! Without this chain, three kinds of packets would follow the default route unencrypted: packets
+//! for a peer whose routes are gone, packets for this node's pods while the bridge doesn't exist,
+//! and VXLAN packets after the VPN has withdrawn its routes. Unreachable routes would stop them
+//! too, but would also block the host's other traffic to these ranges.
 
 use netlink::nft::{Expr, Handle, Hook, Op};
 use node_api::names::{DEVICE, TUNNEL};
@@ -13,7 +13,8 @@ use super::Firewall;
 use super::rules::FirewallRules;
 
 pub const VPN_ONLY: &str = "vpn-only";
-/// After source NAT, which gives the host's own connections to pods an address of its pod CIDR.
+/// Runs after source NAT, which gives the host's own connections to pods an address from its pod
+/// CIDR.
 pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(VPN_ONLY, Some(Hook::LAST_POSTROUTING))];
 
 /// The number of packets that the chain has dropped since the table was written.
@@ -50,7 +51,8 @@ impl Firewall {
         }
     }
 
-    /// Packets of this node's pods for the cluster, and those of other nodes for this one.
+    /// Matches packets from this node's pods to the cluster, and from other nodes to this node's
+    /// pods.
     fn between_pods(&self) -> Vec<Expr> {
         let mut packets = Vec::new();
         for &range in &self.cluster_cidrs {

@@ -1,5 +1,5 @@
-//! Writes the table `inet heddle`. It is replaced only if more than its peers differ, so that
-//! counters and blocked addresses survive.
+//! Writes the `inet heddle` table. If only the peers differ, the table is patched rather than
+//! replaced, so that its counters and blocked addresses survive.
 //!
 //! The *peers* are the underlay addresses from which the table accepts VXLAN packets.
 
@@ -17,7 +17,7 @@ use crate::overlay::stale::StaleObjects;
 #[derive(Debug)]
 pub struct TableWriter<T> {
     table: T,
-    /// The optional rules that the kernel is not known to lack.
+    /// The optional rules to write. Lowered when the kernel turns out to lack a module.
     extras: Extras,
     /// The content after the last successful write.
     written: Option<Written>,
@@ -39,8 +39,8 @@ impl<T: ManagedTable> TableWriter<T> {
         }
     }
 
-    /// Writes the differences, and returns the number of transactions. Reads the table only at
-    /// first and after drift. If the kernel lacks a module, tries again with fewer optional rules.
+    /// Writes the differences and returns the number of transactions. The table is only read on the
+    /// first call and after drift. If the kernel lacks a module, retries with fewer optional rules.
     pub fn write(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
         let mut result = self.synchronize(desired, stale);
         let before = self.extras;
@@ -51,7 +51,7 @@ impl<T: ManagedTable> TableWriter<T> {
             }
         }
         if result.is_err() {
-            // Leaving out rules has not helped, so the next write tries all of them again.
+            // Omitting rules didn't help, so restore them for the next write.
             self.extras = before;
         } else if self.extras == Extras::Nothing && before != Extras::Nothing {
             warn!("the kernel lacks nft_limit: the rate of new connections is not limited");
@@ -59,7 +59,8 @@ impl<T: ManagedTable> TableWriter<T> {
         result
     }
 
-    /// As [`Self::write`], if only the peers with these `addresses` can differ from the last write.
+    /// Like [`Self::write`], but assumes that only the peers at `addresses` changed since the last
+    /// write.
     pub fn write_peers(
         &mut self,
         desired: &Firewall,
@@ -90,8 +91,8 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(())
     }
 
-    /// Makes the kernel's table the desired one: by a patch if it has the desired rules, otherwise
-    /// by replacing it. Returns the number of transactions.
+    /// Brings the kernel's table up to date. Patches it if it already has the desired rules, and
+    /// replaces it otherwise. Returns the number of transactions.
     fn synchronize(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
         let found = match self.current_peers(desired) {
             Some(peers) => peers.clone(),
@@ -99,8 +100,8 @@ impl<T: ManagedTable> TableWriter<T> {
         };
         let mut wanted = desired.peers.clone();
         if stale == StaleObjects::Keep {
-            // Before this daemon's first write, the kernel's peers are those of an earlier daemon.
-            // After it, any difference from the written ones is drift, which is not kept.
+            // Before our first write, keep the peers that the previous daemon left in the kernel.
+            // After that, keep only the peers that we wrote, since anything else is drift.
             let kept = self
                 .written
                 .as_ref()
@@ -129,7 +130,7 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(1)
     }
 
-    /// The peers of the table, if it is known to have the desired rules.
+    /// Returns the table's peers, if the table is known to have the desired rules.
     fn current_peers(&self, desired: &Firewall) -> Option<&BTreeSet<IpAddr>> {
         let written = self.written.as_ref()?;
         (written.rules_id == desired.rules_id && self.table.is_intact()).then_some(&written.peers)
@@ -143,8 +144,8 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(peers)
     }
 
-    /// Records the kernel's table as written if it is the desired one with these peers. Returns
-    /// whether it is.
+    /// Checks whether the kernel already has the desired table with these peers, and if so records
+    /// it as written.
     fn adopt(&mut self, desired: &Firewall, peers: BTreeSet<IpAddr>) -> netlink::Result<bool> {
         let is_equal = self
             .table
@@ -155,8 +156,8 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(is_equal)
     }
 
-    /// Adds and removes these peers, and updates the detoured CIDRs. Returns the number of
-    /// transactions; `None` if the patch has failed, so that the whole table has to be written.
+    /// Adds and removes peers, and updates the detoured CIDRs. Returns the number of transactions,
+    /// or `None` if the patch failed and the whole table must be rewritten.
     fn try_patch(
         &mut self,
         desired: &Firewall,

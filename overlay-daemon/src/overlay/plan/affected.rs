@@ -1,4 +1,4 @@
-//! The keys of the objects in which two plans can differ.
+//! Tracks which objects can differ between two plans.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use node_api::names::vtep_gateway;
 
 use super::Desired;
 
-/// The keys of the objects of changed peers. All other objects are the same in both plans.
+/// The keys of all objects that belong to changed peers. Everything else is the same in both plans.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AffectedKeys {
     /// MAC addresses in the FDBs of all devices.
@@ -21,18 +21,17 @@ pub struct AffectedKeys {
     pub nexthops: BTreeSet<u32>,
     /// Keys of [`Desired::routes`].
     pub routes: BTreeSet<IpNetwork>,
-    /// The underlay addresses that the firewall of exactly one of the plans accepts.
+    /// Underlay addresses that the firewall accepts in one plan but not the other.
     pub endpoints: BTreeSet<IpAddr>,
 }
 
 impl AffectedKeys {
-    /// Adds the keys of all objects that a plan can contain for a peer. For a changed peer, call it
-    /// with the plan before the removal of the old node, and with the plan after the addition of
-    /// the new one.
+    /// Adds the keys of every object that `plan` may contain for `peer`. For a changed peer, call
+    /// this twice: before removing the old node from the plan, and after adding the new one.
     pub(super) fn add(&mut self, peer: &Node, plan: &Desired) {
         for endpoint in peer.endpoints.iter().filter(|ip| plan.firewall.accepts(ip)) {
-            // An address that both the old and the new plan accept is unchanged, so its second call
-            // removes it.
+            // An address that both plans accept hasn't changed, so the second call removes it
+            // again.
             let is_in_both_plans = self.endpoints.remove(endpoint);
             if !is_in_both_plans {
                 self.endpoints.insert(*endpoint);

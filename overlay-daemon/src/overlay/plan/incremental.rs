@@ -2,8 +2,8 @@
 //!
 //! `overlay/convergence_tests.rs` compares the result with a plan from scratch.
 //!
-//! A node has a *conflict* if it is invalid or shares a unique value, such as
-//! an address, with another one.
+//! A node has a *conflict* if it is invalid, or if it shares a value that must be unique, such as
+//! an address, with another node.
 
 use std::sync::Arc;
 
@@ -54,17 +54,17 @@ impl Plan {
         &self.desired
     }
 
-    /// The objects in which the desired state can differ from that of the previous plan; `None` if
-    /// it was computed from scratch.
+    /// The objects that may differ from the previous plan, or `None` if this plan was computed from
+    /// scratch.
     pub fn affected(&self) -> Option<&AffectedKeys> {
         self.affected.as_ref()
     }
 
-    /// Updates this plan for the peers that differ in `view`. `None` if a plan from scratch is
-    /// needed, because the objects of these peers may depend on other nodes: with relays, colliding
-    /// nexthop ids, or conflicts.
+    /// Updates this plan for the peers that differ in `view`. Returns `None` if planning must start
+    /// from scratch because their objects may depend on other nodes, which is the case with relays,
+    /// nexthop id collisions and conflicts.
     fn replace_changed_peers(mut self, view: &Arc<View>, config: &Config) -> Option<Self> {
-        // Transit routes are not tracked by peer: with WireGuard, each pass reads all peers from
+        // Transit routes aren't tracked per peer. With WireGuard, each pass reads all peers from
         // the kernel anyway.
         let has_transit = self
             .underlay
@@ -119,7 +119,7 @@ impl Desired {
             let Some(route) = self.routes.remove(cidr) else {
                 continue;
             };
-            // The routes of both address families can share a nexthop, which the first one removes.
+            // The IPv4 and IPv6 routes can share a nexthop, so it may already be gone.
             let Some(nexthop) = self.nexthops.remove(&route.nexthop) else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! How each peer is reached, and the differences between two such maps.
+//! How each peer is reached, and which peers changed between two plans.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,8 +11,8 @@ use netlink::wireguard::PublicKey;
 
 use crate::overlay::wireguard::pairs::TunnelDevice;
 
-/// The peers by name. Copies share their entries, because the reconciler publishes one for each
-/// change.
+/// The peers by name. Entries are shared between copies of the map, because the reconciler
+/// publishes a copy on every change.
 pub type Peers = BTreeMap<Arc<str>, Arc<PeerPaths>>;
 
 /// How packets get to a peer.
@@ -20,9 +20,9 @@ pub type Peers = BTreeMap<Arc<str>, Arc<PeerPaths>>;
 pub enum Path {
     /// Encapsulated, through a VXLAN device.
     Vxlan,
-    /// Unchanged, through the uplink: the peer is in the same layer 2 segment.
+    /// Unencapsulated, through the uplink to a peer on the same layer 2 segment.
     Direct,
-    /// Unchanged, through the uplink and routers of the underlay.
+    /// Unencapsulated, through the uplink and the underlay's routers.
     Native,
     /// Encrypted, through a WireGuard device.
     Wireguard,
@@ -31,17 +31,17 @@ pub enum Path {
 /// How a peer is reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerPaths {
-    /// The path to each of its pod CIDRs, sorted. Unreachable CIDRs are missing.
+    /// The path to each of the peer's pod CIDRs, sorted by CIDR. Unreachable CIDRs are omitted.
     pub paths: Vec<(IpNetwork, Path)>,
     /// The peer's underlay address.
     pub endpoint: Option<IpAddr>,
-    /// The peer's underlay address of the other address family, which is used if `endpoint` does
-    /// not respond. `None` if one of the nodes has only one family.
+    /// The peer's underlay address in the other family, used if `endpoint` doesn't respond. `None`
+    /// unless both nodes are dual-stack.
     pub other_endpoint: Option<IpAddr>,
-    /// The size in bytes of the largest packet that fits all paths and the interface of a pod.
-    /// Probes may find that less arrives.
+    /// The largest packet, in bytes, that fits all paths and a pod's interface. Probes may find
+    /// that the real limit is lower.
     pub mtu: Option<u32>,
-    /// Why some of its pod CIDRs are not reachable.
+    /// Why some of the peer's pod CIDRs are unreachable.
     pub problem: Option<String>,
     /// Whether VXLAN is used because packets with pod addresses are lost on the direct path.
     pub is_filtered: bool,
@@ -75,7 +75,7 @@ pub struct PeerChange<'a> {
     pub new: Option<&'a PeerPaths>,
 }
 
-/// The differences, by name. Shared entries are compared by address only.
+/// Yields the peers that differ, in name order. Shared entries only cost a pointer comparison.
 pub fn changed_peers<'a>(old: &'a Peers, new: &'a Peers) -> impl Iterator<Item = PeerChange<'a>> {
     let pairs = old.iter().merge_join_by(new, |(a, _), (b, _)| {
         if Arc::ptr_eq(a, b) {

@@ -1,4 +1,4 @@
-//! The last handshakes and the traffic of the WireGuard peers, from the counters of the kernel.
+//! Polls the kernel for each WireGuard peer's last handshake and traffic counters.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,15 +22,15 @@ use crate::overlay::wireguard::pairs::{Pair, TunnelDevice};
 use crate::system::clocks::wall_time;
 
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval grows with the number of peers, so that the CPU time of an idle daemon does not.
+/// The interval grows with the number of peers, to keep an idle daemon's CPU usage flat.
 const READ_INTERVAL_PER_PEER: Duration = Duration::from_millis(30);
 
-/// The counters of encrypted and of dropped packets.
+/// Counters for encrypted traffic and for dropped unencrypted packets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TunnelCounters {
     /// The peers of each device by public key.
     peers: [BTreeMap<PublicKey, Peer>; 4],
-    /// The numbers of sent and of received packets: see [`fail_closed::unencrypted_drops`].
+    /// Dropped packets as (sent, received). See [`fail_closed::unencrypted_drops`].
     dropped: (u64, u64),
 }
 
@@ -45,14 +45,14 @@ impl TunnelCounters {
         })
     }
 
-    /// The section of the status for a node with these keys.
+    /// Builds the status document's encryption section.
     pub fn encryption_state(
         &self,
         state: &State,
         keys: TunnelKeys,
         keys_hash: u64,
     ) -> EncryptionState {
-        // Relayed packets pass the direct pair too.
+        // Count only the direct pair, since relayed packets pass through it too.
         let direct = Pair::Direct
             .devices()
             .map(|device| &self.peers[device.position()]);
@@ -79,7 +79,7 @@ impl TunnelCounters {
 
 pub(super) async fn run(out: watch::Sender<TunnelCounters>) -> Infallible {
     loop {
-        // The kernel can be busy with other devices for seconds.
+        // The read can block for seconds while the kernel is busy with other devices.
         match spawn_blocking(read).await {
             Ok(Ok(counters)) => {
                 out.send_replace(counters);

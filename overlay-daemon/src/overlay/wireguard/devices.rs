@@ -1,8 +1,8 @@
-//! The WireGuard devices. They come in pairs: one carries the traffic, and the key of the other one
-//! can be replaced.
+//! Creates and configures the WireGuard devices. They come in pairs, so that one can carry the
+//! traffic while the other's key is replaced.
 //!
-//! Packets to a peer use a device after its first handshake with that peer, so that both nodes know
-//! each other's keys.
+//! Traffic to a peer moves to a device after that device's first handshake with the peer, which
+//! proves that both nodes know each other's keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ use crate::system::ebpf::lacks_tcx;
 use crate::system::port_holder::port_holder;
 
 const KIND: &str = "wireguard";
-/// Some routers drop a mapping after 30 s, and only the hidden side can open it again.
+/// Some NAT routers drop a mapping after 30 s, and only the node behind the router can reopen it.
 pub(super) const KEEPALIVE_SECONDS: u16 = 20;
 
 /// The private keys of this node's WireGuard devices.
@@ -63,20 +63,19 @@ pub struct DesiredTunnels<'a> {
     pub state: &'a TunnelState,
     /// The peers by name.
     pub peers: &'a BTreeMap<String, TunnelPeer>,
-    /// The addresses of the devices. They are those of the VXLAN device, so that peers see the same
-    /// source address in this node's packets.
+    /// The devices' addresses. They match the VXLAN device's, so that peers see the same source
+    /// address on either path.
     pub addresses: Option<&'a BTreeSet<IpNetwork>>,
     /// The MTU in bytes of the devices for direct packets.
     pub mtu: u32,
     /// The MTU in bytes of the devices for relayed packets.
     pub relayed_mtu: u32,
-    /// Whether other peers are removed.
+    /// Whether to remove peers that aren't in `peers`.
     pub stale: StaleObjects,
 }
 
 impl DesiredTunnels<'_> {
-    /// The UDP port of a device. The first one has the configured port, and the others have the
-    /// next ones.
+    /// A device's UDP port. The devices use consecutive ports, starting at the configured one.
     fn port(&self, device: TunnelDevice) -> u16 {
         self.config
             .wireguard_port
@@ -90,8 +89,8 @@ impl DesiredTunnels<'_> {
         }
     }
 
-    /// The interval in seconds of the keepalives of a device to a peer, or 0 for none. Only a
-    /// hidden node sends them, to keep the mapping of its router open.
+    /// The keepalive interval in seconds for a peer on `device`, or 0 for none. Only a hidden node
+    /// sends keepalives, to keep its router's NAT mapping open.
     fn keepalive(&self, device: TunnelDevice, peer: &TunnelPeer) -> u16 {
         let is_hidden = self
             .state
@@ -114,7 +113,7 @@ pub struct Tunnels {
     first_handshakes: [FirstHandshakes; 4],
     removals: [Removals; 4],
     removal_delay: Duration,
-    /// Why each device does not use its port, if so.
+    /// For each device, why it isn't using its configured port, if it isn't.
     port_conflicts: [Option<String>; 4],
 }
 
@@ -126,7 +125,7 @@ struct ObservedTunnel {
 }
 
 impl Tunnels {
-    /// Opens the socket for WireGuard. Stale peers stay for `removal_delay`.
+    /// Opens the WireGuard netlink socket. Stale peers are kept for `removal_delay`.
     ///
     /// # Errors
     /// If the kernel does not support WireGuard.
@@ -148,8 +147,8 @@ impl Tunnels {
         Ok(())
     }
 
-    /// Reads the link with this name; `None` if it is missing. A link of another kind counts as a
-    /// device without key and peers.
+    /// Reads the named link, or returns `None` if it is missing. A link of another kind is treated
+    /// as a device with no key and no peers.
     fn read(&mut self, route: &mut Handle, name: &str) -> netlink::Result<Option<ObservedTunnel>> {
         let Some(link) = route.link(name)? else {
             return Ok(None);
@@ -183,8 +182,8 @@ impl Tunnels {
         self.removals.iter().filter_map(Removals::deadline).min()
     }
 
-    /// See [`TunnelState::established`], as of the last [`Self::refresh`]. The handshakes of a
-    /// device whose key changes do not count.
+    /// Computes [`TunnelState::established`] as of the last [`Self::refresh`]. Handshakes on a
+    /// device whose key is about to change don't count.
     pub fn established(&self, own: &TunnelKeys) -> [BTreeSet<PublicKey>; 4] {
         TunnelDevice::ALL.map(|device| match &self.observed[device.position()] {
             Some(found) if found.device.public_key == Some(device.public_key(own)) => {
@@ -220,7 +219,7 @@ impl Tunnels {
                     self.create(route, device, other, desired)?
                 }
             };
-            // Another program can have deleted the new device at once.
+            // Another program may have deleted the new device right away.
             if let Some(observed) = observed {
                 count += self.configure(route, device, observed, desired)?;
             }
@@ -228,8 +227,8 @@ impl Tunnels {
         Ok(count)
     }
 
-    /// Creates a device, and reads it. `obstacle` is a link of another kind with its name, which is
-    /// deleted first.
+    /// Creates a device and reads it back. `obstacle` is a non-WireGuard link with the same name,
+    /// which is deleted first.
     fn create(
         &mut self,
         route: &mut Handle,
@@ -268,8 +267,8 @@ impl Tunnels {
         let mut changes = changes(&observed.device, device, desired);
         // The removal of a stale peer is held back for a while, because packets may still use it.
         self.removals[device.position()].postpone(&mut changes, Instant::now(), self.removal_delay);
-        // A first handshake fails if both nodes start it at once. It is repeated by adding the peer
-        // again, in a pass without other changes.
+        // A first handshake fails if both nodes start it at the same time. Retry it by re-adding
+        // the peer, in a pass that has no other changes.
         let handshakes = &mut self.first_handshakes[device.position()];
         if changes.is_empty() {
             changes = handshakes.take_repetitions(&observed.device, Instant::now());
@@ -294,9 +293,9 @@ impl Tunnels {
         Ok(count)
     }
 
-    /// Sets the UDP port of a device, and returns whether it has changed. Any user can hold the
-    /// configured port. The device then keeps the port that the kernel has selected, which peers
-    /// learn from its handshakes.
+    /// Sets a device's UDP port, and returns whether it changed. Any local user can bind the
+    /// configured port. The device then keeps the port that the kernel picked, and peers learn that
+    /// port from its handshakes.
     fn set_port(
         &mut self,
         device: TunnelDevice,
@@ -312,7 +311,7 @@ impl Tunnels {
             .change(observed.link.index, &[DeviceChange::SetPort(port)]);
         match changed {
             Err(error) if error.errno() == Some(Errno::EADDRINUSE) => {
-                // The holder is searched once, because this reads the directories of all processes.
+                // Look up the port's holder only once, because that scans every process in /proc.
                 self.port_conflicts[device.position()] = known.or_else(|| {
                     let holder = port_holder(Protocol::Udp, port);
                     let name = device.name();
@@ -339,7 +338,7 @@ fn prepare_for_fast_path(route: &mut Handle, link: &Link) {
     }
 }
 
-/// Deletes the devices, which an earlier configuration has created. Returns whether there were any.
+/// Deletes any devices left over from an earlier configuration. Returns whether there were any.
 pub fn delete(route: &mut Handle) -> netlink::Result<bool> {
     let mut requests = Vec::new();
     for name in TUNNELS {
@@ -353,7 +352,7 @@ pub fn delete(route: &mut Handle) -> netlink::Result<bool> {
     Ok(exist)
 }
 
-/// The changes of MTU, state and addresses.
+/// Returns the requests that fix a device's MTU, link state and addresses.
 fn link_changes(
     observed: &ObservedTunnel,
     device: TunnelDevice,
@@ -384,8 +383,7 @@ fn link_changes(
     requests
 }
 
-/// The changes of the key and the peers of a device, from its observed state to the desired
-/// one.
+/// Returns the changes that bring a device's key and peers to the desired state.
 fn changes(
     observed: &DeviceConfig,
     device: TunnelDevice,
@@ -395,7 +393,7 @@ fn changes(
         keys, state, peers, ..
     } = desired;
     let mut changes = Vec::new();
-    // A device that gets another key counts as having no peers.
+    // If the device gets a new key, treat it as having no peers.
     let gets_new_key = observed.public_key != Some(device.public_key(&state.own));
     if gets_new_key {
         changes.push(DeviceChange::SetKey(
@@ -404,7 +402,7 @@ fn changes(
     }
     let mut wanted = BTreeSet::new();
     for peer in peers.values() {
-        // A peer without an endpoint on this device does not belong to it.
+        // Skip peers that this device doesn't serve.
         let Some(endpoint) = peer.endpoint(device) else {
             continue;
         };
@@ -417,19 +415,20 @@ fn changes(
         };
         let current = found.and_then(|found| found.endpoint);
         let endpoint = match endpoint {
-            // The port is that of the peer's last packet: see `Tunnels::set_port`.
+            // Keep the port of the peer's last packet, which may not be the configured one: see
+            // `Tunnels::set_port`.
             Endpoint::Host(ip) => current
                 .filter(|current| current.ip() == ip)
                 .or(Some(SocketAddr::new(ip, desired.port(device)))),
-            // A hidden peer is reached at the source of its last packet. An attempt to pass its
-            // router overrides that source; after the attempt has succeeded, its address is only
-            // the start.
+            // A hidden peer is reached at the source of its last packet. A hole-punching attempt
+            // overrides that address. Once the attempt has succeeded, the punched address is only
+            // the initial value.
             Endpoint::Learned => current,
             Endpoint::Attempt(address) => Some(address),
             Endpoint::Punched(address) => current.or(Some(address)),
         };
-        // The second device of a pair gets a peer only for a key rotation, but keeps it up to date
-        // afterwards.
+        // A pair's second device only gets a peer during a key rotation, but the peer is kept up to
+        // date afterwards.
         if found.is_some() || state.needs(device, &peer.keys) {
             let settings = Peer {
                 endpoint,
@@ -444,15 +443,15 @@ fn changes(
         let stale = observed.peers.keys().filter(|key| !wanted.contains(*key));
         changes.extend(stale.map(|key| DeviceChange::RemovePeer(*key)));
     }
-    // An address may move to another peer, so its removal comes first. False sorts first, and the
-    // sort is stable.
+    // An address may move from one peer to another, so removals go first. `false` sorts first, and
+    // the sort is stable.
     changes.sort_by_key(|change| !matches!(change, DeviceChange::RemoveAllowedIps(_)));
     changes
 }
 
-/// The changes that give the peer with this key the `wanted` settings. A peer with a handshake is
-/// changed in steps instead of being set anew, so that it loses no packet to the addresses that it
-/// keeps.
+/// Returns the changes that give a peer the `wanted` settings. A peer that has completed a
+/// handshake is updated incrementally instead of being replaced, so that no packets to its
+/// unchanged addresses are lost.
 fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<DeviceChange> {
     let Peer {
         endpoint,

@@ -1,8 +1,7 @@
-//! The part of the reconciler's passes that depends on `encryption`: the devices, the barriers, and
-//! the removal of both.
+//! The encryption step of the reconciler's passes, which sets up or removes the WireGuard devices
+//! and the barriers.
 //!
-//! A pass calls `with_handshakes`, which
-//! reads the devices, before `write`, and ends with `summarize`.
+//! A pass first calls `with_handshakes` to read the devices, then `write`, and finally `summarize`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,13 +20,14 @@ use super::state::{TunnelPeer, TunnelState};
 use crate::membership::sites::Transit;
 use crate::nft::{KernelTable, Monitor};
 
-/// The delay until the first check for missing handshakes, which cause no event.
+/// The delay before first polling for outstanding handshakes. The kernel sends no event for them.
 const MIN_HANDSHAKE_DELAY: Duration = Duration::from_millis(50);
 const MAX_HANDSHAKE_DELAY: Duration = Duration::from_secs(30);
-/// After encryption was disabled, peers use the devices until they have learned of it.
+/// How long to keep the devices after encryption is turned off. Peers keep using them until they
+/// learn of the change.
 const REMOVAL_DELAY: Duration = Duration::from_secs(20);
-/// How long a stale peer stays with `"preferred"`. Below [`REMOVAL_DELAY`], so that its session
-/// does not outlive its device.
+/// How long to keep a stale peer in `"preferred"` mode. Shorter than [`REMOVAL_DELAY`], so that the
+/// session doesn't outlive the peer's device.
 const PEER_REMOVAL_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -36,8 +36,8 @@ pub(in crate::overlay) struct Encryptor {
     tunnels: Option<Tunnels>,
     /// The table of [`fail_closed`]; `None` unless encryption is required.
     barriers: Option<KernelTable>,
-    /// When the devices of an earlier configuration are deleted; `None` if that is done, or if
-    /// encryption is on.
+    /// When to delete the devices left over from an earlier configuration. `None` once that is
+    /// done, or if encryption is on.
     removal: Option<Instant>,
     lacks_handshakes: bool,
     handshake_delay: Backoff,
@@ -52,20 +52,20 @@ pub struct TunnelSummary {
     pub has_ipv6: bool,
     /// See [`TunnelState::transit`].
     pub transit: Option<Arc<Transit>>,
-    /// A hash of the keys of all nodes, of the relays and of the choices between them.
+    /// A hash of all nodes' keys, the relays, and the detours.
     pub keys_hash: u64,
     /// Whether a peer is replacing its key.
     pub has_rotating_peer: bool,
-    /// Whether a handshake with a peer is missing, for each key.
+    /// For each key slot, whether a handshake with some peer is outstanding.
     pub lacks_handshakes: [bool; 2],
     /// Why devices do not use their configured ports.
     pub port_conflicts: Vec<String>,
 }
 
 impl Encryptor {
-    /// Opens what the configured `encryption` needs. Fails if encryption is on and the kernel does
-    /// not support WireGuard. `on_drift` is called when another program has changed the table of
-    /// the barriers.
+    /// Sets up whatever the `encryption` setting needs. Fails if encryption is on and the kernel
+    /// doesn't support WireGuard. `on_drift` is called when another program changes the barriers'
+    /// table.
     pub fn new(
         config: &Config,
         monitor: &Monitor,
@@ -97,8 +97,7 @@ impl Encryptor {
             .unwrap_or_default()
     }
 
-    /// The work that depends on neither the uplink nor the peers: repairs the barriers, and deletes
-    /// unused devices.
+    /// Repairs the barriers and deletes unused devices. Neither depends on the uplink or the peers.
     pub fn maintain(&mut self, route: &mut Handle, config: &Config) -> netlink::Result<()> {
         if let Some(table) = &mut self.barriers {
             fail_closed::apply(route, table, config)?;
@@ -123,8 +122,7 @@ impl Encryptor {
         Ok(state)
     }
 
-    /// Writes the differences from the devices as they were read, and returns the number of
-    /// changes.
+    /// Updates the devices from their last-read state, and returns the number of changes.
     pub fn write(
         &mut self,
         route: &mut Handle,
@@ -171,8 +169,8 @@ impl Encryptor {
         }
     }
 
-    /// The time until the next check of the devices; `None` without missing handshakes and stale
-    /// peers.
+    /// The time until the devices should be checked again, or `None` if there are no outstanding
+    /// handshakes and no stale peers.
     pub fn check_delay(&self) -> Option<Duration> {
         let removal = self.tunnels.as_ref().and_then(Tunnels::next_removal);
         let until_removal =

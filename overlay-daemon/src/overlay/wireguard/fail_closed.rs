@@ -1,12 +1,14 @@
-//! `encryption = "required"`: drops unencrypted packets with addresses of pods, whatever the state
-//! of the WireGuard devices, their routes and the daemon.
+//! Enforces `encryption = "required"` by dropping unencrypted pod traffic, whatever state the
+//! WireGuard devices, their routes and the daemon are in.
 //!
-//! There are two independent barriers. Routes reject packets to the cluster CIDRs that have no
-//! route to a peer. An nftables table drops packets on all interfaces except the bridge of the pods
-//! and the WireGuard devices. Both stay when the daemon ends.
+//! There are two independent barriers. Reject routes catch packets to the cluster CIDRs that match
+//! no peer's route. An nftables table drops pod packets on all interfaces except the pod bridge and
+//! the WireGuard devices. Both stay in place when the daemon exits.
 //!
-//! The table also confines the transit addresses to the tunnels, and to the ports of the nodes that
-//! need them.
+//! The table also confines the transit addresses to the tunnels, and to the node ports that need
+//! them.
+//!
+//! A *screen* is a cheap prefilter rule that lets most packets skip the full checks.
 
 use gossip::transit;
 use ipnetwork::IpNetwork;
@@ -23,7 +25,7 @@ use crate::overlay::rule_comment::rule_comment;
 
 const POSTROUTING: &str = "postrouting";
 const PREROUTING: &str = "prerouting";
-/// Ordinary pod traffic ends in these two chains, and so skips the remaining screens.
+/// Ordinary pod traffic is accepted in these two chains, and so skips the remaining screens.
 const TO_PODS: &str = "to-pods";
 const FROM_PODS: &str = "from-pods";
 const SENT: &str = "sent";
@@ -32,14 +34,14 @@ const RECEIVED: &str = "received";
 const TRANSIT: &str = "transit";
 const LOOPBACK: &str = "lo";
 
-/// As [`apply`], when the daemon starts, or for a node without one.
+/// Like [`apply`], but opens its own handles. Used at daemon startup and when no daemon is running.
 pub fn apply_at_start(config: &Config) -> netlink::Result<bool> {
     let mut table = KernelTable::unmonitored(ENCRYPTION_TABLE)?;
     apply(&mut Handle::new()?, &mut table, config)
 }
 
-/// Creates the barriers if the configuration requires encryption, otherwise removes them. Returns
-/// whether there was a difference.
+/// Creates the barriers if encryption is required, and removes them otherwise. Returns whether
+/// anything changed.
 pub fn apply(
     route: &mut Handle,
     table: &mut impl ManagedTable,
@@ -58,8 +60,8 @@ pub fn apply(
     Ok(has_changed)
 }
 
-/// The numbers of unencrypted packets that the nftables table has dropped since its creation: sent
-/// and received ones.
+/// Returns how many unencrypted packets the nftables table has dropped since it was created, as
+/// (sent, received).
 pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
     let mut count = |chain| -> netlink::Result<u64> {
         let rules = nft.rule_handles(ENCRYPTION_TABLE, chain)?;
@@ -68,8 +70,7 @@ pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
     Ok((count(SENT)?, count(RECEIVED)?))
 }
 
-/// Writes or removes the routes that reject unencrypted packets. Returns whether there was a
-/// difference.
+/// Writes or removes the routes that reject unencrypted packets. Returns whether anything changed.
 fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
     let is_required = config.encryption == Encryption::Required;
     let mut cidrs = if is_required {
@@ -77,8 +78,8 @@ fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
     } else {
         Vec::new()
     };
-    // A kernel without IPv6 refuses this route, and cannot send to transit addresses either. If the
-    // check fails, the route is attempted, which reports an error.
+    // A kernel without IPv6 rejects this route, but can't send to transit addresses either. If the
+    // check itself fails, try the route anyway and let that report any error.
     let has_ipv6 = std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true);
     if has_ipv6 && config.relayed_ports().is_some() {
         cidrs.push(transit::PREFIX);
@@ -87,8 +88,7 @@ fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
     Ok(changed_routes > 0)
 }
 
-/// Writes or removes the table that drops unencrypted packets. Returns whether there was a
-/// difference.
+/// Writes or removes the table that drops unencrypted packets. Returns whether anything changed.
 fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Result<bool> {
     if config.encryption != Encryption::Required {
         return table.delete();
@@ -136,7 +136,7 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
         rules.push((RECEIVED, accept(Expr::input_interface(name, Op::Equal))));
     }
 
-    // On all other interfaces, no packet to a pod leaves, and none of a pod unless it was
+    // On all other interfaces, drop outgoing packets to pods, and packets from pods that weren't
     // masqueraded.
     let cidrs = || config.cluster_cidrs.iter().copied();
     rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::destination(cidr, Op::Equal)))));
@@ -149,7 +149,7 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
         rules.extend(cidrs().map(|cidr| (SENT, drop(Expr::source(cidr, Op::Equal)))));
     }
 
-    // Neither VXLAN packets for this node nor packets of pods may arrive on those interfaces.
+    // On those other interfaces, also drop incoming pod packets and VXLAN packets for this node.
     let vxlan = Expr::vxlan(config.vxlan_port, config.vni);
     rules.push((
         RECEIVED,
@@ -159,7 +159,7 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     rules
 }
 
-/// The screens in front of [`SENT`]. They select every packet that it may drop, and few others.
+/// The prefilters for [`SENT`]. They select every packet that it might drop, and few others.
 fn sent_screens(config: &Config) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
     for &cidr in &config.cluster_cidrs {
@@ -173,7 +173,7 @@ fn sent_screens(config: &Config) -> Vec<(&'static str, Expr)> {
     rules
 }
 
-/// The screens in front of [`RECEIVED`].
+/// The prefilters for [`RECEIVED`].
 ///
 /// [`FROM_PODS`] accepts everything from the tunnels and the bridge, so packets with a transit
 /// address must not reach it. Transit addresses are IPv6, which lets IPv4 skip their screens.
@@ -203,8 +203,9 @@ fn received_screens(config: &Config) -> Vec<(&'static str, Expr)> {
     rules
 }
 
-/// The rules that confine the transit addresses; none without relays. A relay may use any source on
-/// its lane, so such a source must reach neither a pod nor another service of the host.
+/// Returns the rules that confine the transit addresses, or none if there are no relays. A relay
+/// can send from any address on its lane, so packets from those addresses must not reach pods or
+/// the host's other services.
 fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let Some(ports) = config.relayed_ports() else {
         return Vec::new();
@@ -226,7 +227,7 @@ fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
             drop(Expr::input_interface_prefix(TUNNEL, Op::NotEqual)),
         ),
         (TRANSIT, drop(Expr::source(transit::PREFIX, Op::NotEqual))),
-        // A relay would otherwise keep state for each pair of nodes.
+        // Otherwise a relay would keep conntrack state for every pair of nodes.
         (
             TRANSIT,
             Expr::destination_is_remote(Op::Equal).then(Expr::notrack()),

@@ -1,9 +1,9 @@
-//! Repeats first handshakes of WireGuard that have crossed.
+//! Retries initial WireGuard handshakes that crossed in flight.
 //!
 //! Two nodes that learn each other's keys at the same time both send an initiation. Each discards
-//! its own handshake when it answers the other one, and the kernel tries again only after five
-//! seconds (`REKEY_TIMEOUT`, drivers/net/wireguard/messages.h). Adding the peer again starts a
-//! handshake at once. Only the node with the lower key does so.
+//! its own handshake when it answers the other's, and the kernel only retries after five seconds
+//! (`REKEY_TIMEOUT`, drivers/net/wireguard/messages.h). Re-adding the peer starts a new handshake
+//! immediately. Only the node with the lower key does this.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use netlink::wireguard::{DeviceChange, DeviceConfig, Peer, PublicKey};
 /// Longer than the round trip of most underlays.
 const HANDSHAKE_TIME: Duration = Duration::from_millis(250);
 
-/// The peers that were recently added to a device, with the time.
+/// The peers that were recently added to a device, and when.
 #[derive(Debug, Default)]
 pub(super) struct FirstHandshakes(BTreeMap<PublicKey, Instant>);
 
@@ -32,8 +32,8 @@ impl FirstHandshakes {
         }
     }
 
-    /// Forgets the peers whose first handshake should be complete. Returns the changes that repeat
-    /// it for those whose handshake has crossed ours.
+    /// Forgets the peers whose first handshake should be complete by now. Returns the changes that
+    /// retry the handshake with those whose initiation crossed ours.
     pub fn take_repetitions(&mut self, device: &DeviceConfig, now: Instant) -> Vec<DeviceChange> {
         let mut changes = Vec::new();
         for (key, added) in std::mem::take(&mut self.0) {
@@ -54,7 +54,7 @@ impl FirstHandshakes {
     }
 }
 
-/// The changes that add a peer again with the same settings.
+/// Returns the changes that remove a peer and re-add it with the same settings.
 pub(super) fn renewal(key: PublicKey, peer: &Peer) -> [DeviceChange; 2] {
     [
         DeviceChange::RemovePeer(key),

@@ -1,16 +1,16 @@
-//! The WireGuard keys of this node: their file, and their replacement without packet loss.
+//! Stores this node's WireGuard keys, and rotates them without losing packets:
 //!
 //! 1. Both devices have the old key. On command, the second device gets a new one.
 //! 2. After handshakes with all peers, the traffic uses the second device.
 //! 3. After [`HANDOVER_TIME`], the first device gets the new key.
 //! 4. After handshakes with all peers, the traffic uses the first device again.
 //!
-//! The file contains the keys of both devices, so that a restarted daemon continues. The age of the
-//! key can take the place of the command.
+//! A rotation also starts when the key gets too old. The key file holds both devices' keys, so a
+//! restarted daemon can resume a rotation.
 //!
-//! With one device, packets would be lost between the moments when two nodes change to the new key.
-//! A node does not begin while a peer is replacing its key, since their packets may use the second
-//! device.
+//! With a single device, packets would be lost while one node has switched to the new key and the
+//! other hasn't. A node doesn't start a rotation while a peer is rotating, because the traffic
+//! between them may be using the second device.
 
 use std::convert::Infallible;
 use std::fs;
@@ -40,21 +40,21 @@ use crate::membership::OwnNode;
 const FILE: StateFile = node_api::state_files::WIREGUARD_KEY;
 /// Peers that have not completed a handshake within this time are probably down.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time in which all peers learn that they should use the other device.
+/// How long to allow for all peers to learn that they should use the other device.
 const HANDOVER_TIME: Duration = Duration::from_secs(10);
 /// A peer that has not completed its rotation within this time is probably down.
 const PEER_ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
-/// The interval at which the age of the key is read. The first check is after [`HANDOVER_TIME`],
-/// when the peers are known.
+/// How often to check the key's age. The first check happens after [`HANDOVER_TIME`], once the
+/// peers are known.
 const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// The delay after the file could not be written.
+/// How long to wait before retrying a failed write of the key file.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const SECONDS_PER_DAY: u64 = 86_400;
 const FIRST: usize = KeySlot::First.position();
 const SECOND: usize = KeySlot::Second.position();
 
-/// Reads the keys, or creates them at the first start. A damaged file is set aside: peers get the
-/// new public key from this node. `None` if encryption is off.
+/// Loads the keys, or creates them on first start. Returns `None` if encryption is off. A damaged
+/// file is set aside and a new key generated, which peers then learn from this node.
 pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     if config.encryption == Encryption::Off {
         return Ok(None);
@@ -68,8 +68,8 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
         }
         Err(error) => return Err(file_problem(config, &error)),
     };
-    // A clone needs a key of its own. `nodes_file` names the key, so there the administrator
-    // decides.
+    // A cloned node needs its own key. With static membership, the key is listed in `nodes_file`,
+    // so replacing it is up to the administrator.
     let is_copied = config.membership != MembershipKind::Static
         && identity::is_copied(&config.state_dir, &config.node_name, host_addresses);
     let stored: Option<Vec<_>> = if is_copied {
@@ -77,7 +77,7 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     } else {
         text.lines().map(decode_key).collect()
     };
-    // The file has one line, or one for each device during a replacement.
+    // The file has one line, or one per device during a rotation.
     let private = match stored.as_deref() {
         Some([key]) => [*key, *key],
         Some([first, second]) => [*first, *second],
@@ -102,8 +102,8 @@ pub fn load_keys(config: &Config) -> Result<Option<OwnKeys>, Problem> {
     Ok(Some(keys))
 }
 
-/// The age of the key in whole days, according to its file. `None` if the age is unknown: there is
-/// no accessible file, or the clock is before its creation.
+/// The key's age in whole days, based on the file's modification time. Returns `None` if the file
+/// is inaccessible or its timestamp is in the future.
 pub fn key_age_days(config: &Config) -> Option<u64> {
     let file = match fs::metadata(FILE.path(&config.state_dir)) {
         Ok(file) => file,
@@ -112,7 +112,7 @@ pub fn key_age_days(config: &Config) -> Option<u64> {
             return None;
         }
     };
-    // Linux always has the time of the last write, and `elapsed` fails only for one in the future.
+    // Linux always provides the modification time, and `elapsed` only fails if it is in the future.
     let written = file.modified().ok()?;
     let age = written.elapsed().ok()?;
     Some(age.as_secs() / SECONDS_PER_DAY)
@@ -149,7 +149,7 @@ fn file_problem(config: &Config, error: &io::Error) -> Problem {
     )
 }
 
-/// The command `heddle rotate-key`.
+/// A request from `heddle rotate-key`.
 #[derive(Debug)]
 pub(super) struct RotateKey;
 
@@ -162,7 +162,7 @@ pub(super) fn publish(state: &State, keys: &OwnKeys) {
         .send_replace(Some(keys.public()));
 }
 
-/// Replaces the keys for each command, and when they are `key_rotation_days` old.
+/// Rotates the keys on each command, and whenever they are `key_rotation_days` old.
 pub(super) async fn replace_keys(
     config: Config,
     state: State,
@@ -172,8 +172,7 @@ pub(super) async fn replace_keys(
     let config = &config;
     let mut tunnels = state.watch::<Option<TunnelSummary>>();
     loop {
-        // Different keys mean that an earlier daemon has begun a replacement, which continues at
-        // once.
+        // If the keys differ, a previous daemon started a rotation, so resume it immediately.
         if keys.private[FIRST] == keys.private[SECOND] {
             tokio::select! {
                 Some(RotateKey) = commands.recv() => {}
@@ -203,21 +202,21 @@ pub(super) async fn replace_keys(
     }
 }
 
-/// Waits until no peer is replacing its key, because the second device may carry the traffic to
-/// such a peer. Nodes that start at the same time do not disturb each other: neither proceeds
-/// before a handshake with the new key of the other one.
+/// Waits until no peer is rotating its key, because traffic to such a peer may be using the second
+/// device. Two nodes that start at the same time don't interfere: neither proceeds until it has
+/// completed a handshake with the other's new key.
 async fn wait_for_rotating_peers(tunnels: &mut watch::Receiver<Option<TunnelSummary>>) {
     let has_none = |tunnels: &Option<TunnelSummary>| {
         tunnels
             .as_ref()
             .is_none_or(|tunnels| !tunnels.has_rotating_peer)
     };
-    // After the timeout, the peer is probably down, and the replacement proceeds without it.
+    // On timeout, assume that the peer is down and proceed without it.
     let _ = timeout(PEER_ROTATION_TIMEOUT, tunnels.wait_for(has_none)).await;
 }
 
-/// Returns when the key is `key_rotation_days` old; never if that setting is 0, or while the age is
-/// unknown.
+/// Waits until the key is `key_rotation_days` old. Never returns if that setting is 0, and keeps
+/// waiting while the age is unknown.
 async fn wait_until_expired(config: &Config) {
     let limit = u64::from(config.key_rotation_days);
     sleep(HANDOVER_TIME).await;
@@ -226,8 +225,8 @@ async fn wait_until_expired(config: &Config) {
     }
 }
 
-/// Repeats a step until it succeeds. The current keys keep working, for example while the disk is
-/// full.
+/// Retries a step until it succeeds, for example while the disk is full. The current keys keep
+/// working in the meantime.
 async fn retry<T, F: Future<Output = Result<T, Problem>>>(step: impl Fn() -> F) -> T {
     loop {
         match step().await {
@@ -238,7 +237,7 @@ async fn retry<T, F: Future<Output = Result<T, Problem>>>(step: impl Fn() -> F) 
     }
 }
 
-/// Waits until a device that has just got its key has completed a handshake with each peer.
+/// Waits until the device that just got a new key has completed a handshake with every peer.
 async fn wait_for_handshakes(
     tunnels: &mut watch::Receiver<Option<TunnelSummary>>,
     keys: &OwnKeys,
@@ -250,7 +249,6 @@ async fn wait_for_handshakes(
             tunnels.own_keys == public && !tunnels.lacks_handshakes[slot.position()]
         })
     };
-    // After the timeout, the remaining peers are probably down, and the replacement proceeds
-    // without them.
+    // On timeout, assume that the remaining peers are down and proceed without them.
     let _ = timeout(HANDSHAKE_TIMEOUT, tunnels.wait_for(is_complete)).await;
 }

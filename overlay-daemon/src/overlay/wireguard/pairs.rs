@@ -13,9 +13,9 @@ pub struct TunnelDevice {
 /// Which packets a pair of devices carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pair {
-    /// Those that are sent to a peer's underlay address. These devices have the transit addresses.
+    /// Packets sent to a peer's underlay address. These devices hold the transit addresses.
     Direct,
-    /// Those that are sent to a peer's transit address, inside the direct tunnel to a relay.
+    /// Packets sent to a peer's transit address, inside the direct tunnel to a relay.
     Relayed,
 }
 
@@ -34,10 +34,10 @@ impl TunnelDevice {
         Pair::Relayed.device(KeySlot::First),
         Pair::Relayed.device(KeySlot::Second),
     ];
-    /// The only device whose port is punched.
+    /// The only device used for NAT hole punching.
     pub const FIRST_DIRECT: Self = Pair::Direct.device(KeySlot::First);
 
-    /// The position in [`Self::ALL`], and in each array with an element for each device.
+    /// The device's index in [`Self::ALL`] and in all per-device arrays.
     pub fn position(self) -> usize {
         let first_of_pair = match self.pair {
             Pair::Direct => 0,
@@ -50,7 +50,7 @@ impl TunnelDevice {
         TUNNELS[self.position()]
     }
 
-    /// The key of this device on the node with these keys.
+    /// Selects this device's key from a node's `keys`.
     pub fn public_key(self, keys: &TunnelKeys) -> PublicKey {
         keys.keys[self.key.position()]
     }

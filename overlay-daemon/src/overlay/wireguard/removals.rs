@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use netlink::wireguard::{DeviceChange, PublicKey};
 
-/// The stale peers of one device, each with the time of its removal.
+/// A device's stale peers, and when each is due for removal.
 #[derive(Debug, Default)]
 pub(super) struct Removals(BTreeMap<PublicKey, Instant>);
 
 impl Removals {
-    /// Takes each removal of a peer out of `changes`, until all passes have requested it for
-    /// `delay`. Remembers when the postponed ones are due.
+    /// Filters peer removals out of `changes` until every pass for the last `delay` has requested
+    /// them. Remembers when the postponed removals are due.
     pub fn postpone(&mut self, changes: &mut Vec<DeviceChange>, now: Instant, delay: Duration) {
         let known = take(&mut self.0);
         changes.retain(|change| {

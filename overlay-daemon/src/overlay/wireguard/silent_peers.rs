@@ -1,13 +1,12 @@
-//! Lets WireGuard accept the handshakes of a hidden node whose clock has gone back, as after a boot
-//! without a real-time clock.
+//! Makes WireGuard accept handshakes from a hidden node whose clock has jumped back, for example
+//! after booting without a real-time clock.
 //!
-//! The kernel drops an initiation whose timestamp is not later than the last one of that peer
-//! (`latest_timestamp`, drivers/net/wireguard/noise.c). Other nodes recover when this node
-//! initiates, but a hidden one cannot be dialed. Adding the peer again makes the kernel forget the
-//! timestamp. That is done when the peer has missed a keepalive, so no packet is lost.
+//! The kernel drops an initiation whose timestamp isn't later than the last one from that peer
+//! (`latest_timestamp`, drivers/net/wireguard/noise.c). Other peers recover when we initiate a
+//! handshake, but we can't dial a hidden one. Re-adding the peer makes the kernel forget the
+//! timestamp. We only do that after the peer has missed a keepalive, so no packets are lost.
 //!
-//! A *suspect* is a hidden peer that
-//! answers no probes.
+//! A *suspect* is a hidden peer that doesn't answer probes.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -36,21 +35,22 @@ type Suspects = BTreeMap<String, Suspect>;
 #[derive(Clone, Debug)]
 struct Suspect {
     keys: TunnelKeys,
-    /// The received bytes, and when they were first read.
+    /// The peer's received-bytes counter at the first observation, and the time of that
+    /// observation.
     received: Option<(u64, Instant)>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Observation {
-    /// The peer sends, or has no timestamp to forget.
+    /// The peer is sending, or has never completed a handshake and so has no timestamp to forget.
     Clear,
-    /// The peer has sent nothing, but not yet for long enough.
+    /// The peer has been quiet, but not for long enough yet.
     Undecided,
     /// The peer has missed a keepalive.
     Silent,
 }
 
-/// Observes the hidden peers that answer no probes. Waits without a timer while all answer.
+/// Watches hidden peers that don't answer probes. No timer runs while they all answer.
 pub(super) async fn run(state: State) -> Infallible {
     let mut membership = state.watch::<Membership>();
     let mut reachable = state.shared::<OwnNode>().reachable.subscribe();
@@ -76,7 +76,7 @@ pub(super) async fn run(state: State) -> Infallible {
         if suspects.is_empty() {
             continue;
         }
-        // The kernel can be busy with other devices for seconds.
+        // The check can block for seconds while the kernel is busy with other devices.
         let observed = suspects.clone();
         match spawn_blocking(move || renew_silent(observed)).await {
             Ok(Ok(remaining)) => suspects = remaining,
@@ -86,8 +86,8 @@ pub(super) async fn run(state: State) -> Infallible {
     }
 }
 
-/// The names and keys of the hidden peers. There are none if this node is hidden too: two hidden
-/// nodes initiate through a relay in both directions.
+/// Returns the hidden peers' names and keys. Returns nothing if this node is hidden too, because
+/// two hidden nodes can both initiate through a relay.
 fn hidden_peers(membership: &Membership) -> impl Iterator<Item = (&String, TunnelKeys)> {
     membership.nodes.iter().filter_map(|node| {
         let transit = membership.transit.as_ref()?;
@@ -99,13 +99,13 @@ fn hidden_peers(membership: &Membership) -> impl Iterator<Item = (&String, Tunne
     })
 }
 
-/// Adds the silent peers again, and returns the undecided ones.
+/// Re-adds the silent peers, and returns the undecided ones.
 fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
     let mut route = Handle::new()?;
     let mut handle = wireguard::Handle::new()?;
     let mut indices = Vec::new();
     let mut devices = Vec::new();
-    // A missing device ends the lists, so that they keep the order of the pair.
+    // Stop at a missing device, so that positions in the lists still match the pair.
     for device in Pair::Direct.devices() {
         let Some(link) = route.link(device.name())? else {
             break;
@@ -138,8 +138,8 @@ fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
 }
 
 impl Suspect {
-    /// Compares the bytes that the direct `devices` have received from this peer with those at the
-    /// first call, which it records.
+    /// Checks whether the direct `devices` have received anything from this peer since the first
+    /// call, which records the baseline.
     fn observe(&mut self, devices: &[DeviceConfig], now: Instant) -> Observation {
         let peers = || {
             let configs = Pair::Direct.devices().into_iter().zip(devices);

@@ -1,5 +1,4 @@
-//! What the paths through WireGuard devices depend on, and which device carries the packets to a
-//! peer.
+//! The state that WireGuard paths are planned from, and the choice of device for each peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -21,20 +20,21 @@ pub enum Endpoint {
     Host(IpAddr),
     /// To the source of the peer's last packet.
     Learned,
-    /// To this port of a router, which may let the packets pass.
+    /// To this port on a NAT router, in an attempt at hole punching.
     Attempt(SocketAddr),
-    /// As [`Self::Learned`], after that attempt has succeeded.
+    /// Like [`Self::Learned`], but starting from an address where hole punching succeeded.
     Punched(SocketAddr),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelPeer {
     pub keys: TunnelKeys,
-    /// Where the devices for direct packets send; `None` if only a relay reaches the peer.
+    /// The endpoint for the direct devices, or `None` if the peer is only reachable through a
+    /// relay.
     direct: Option<Endpoint>,
     /// The relay, and the peer's address on its lane.
     pub relay: Option<(NodeId, IpAddr)>,
-    /// The pair of devices that carries the packets of pods.
+    /// The device pair that carries pod traffic.
     pub pair: Pair,
     pub pod_cidrs: BTreeSet<IpNetwork>,
     /// The transit addresses behind the direct tunnel.
@@ -42,13 +42,13 @@ pub struct TunnelPeer {
 }
 
 impl TunnelPeer {
-    /// Where a device sends; `None` if it does not have this peer.
+    /// The peer's endpoint on `device`, or `None` if that device doesn't serve this peer.
     pub fn endpoint(&self, device: TunnelDevice) -> Option<Endpoint> {
         match (device.pair, device.key) {
             (Pair::Direct, KeySlot::First) => self.direct,
             (Pair::Direct, KeySlot::Second) => match self.direct? {
                 Endpoint::Host(_) | Endpoint::Learned => self.direct,
-                // Only the port of the first device is punched.
+                // Hole punching only covers the first device's port.
                 Endpoint::Attempt(_) | Endpoint::Punched(_) => None,
             },
             (Pair::Relayed, _) => self.relay.map(|(_, address)| Endpoint::Host(address)),
@@ -73,14 +73,14 @@ impl TunnelPeer {
         allowed
     }
 
-    /// The relay that carries the packets of pods; `None` if there is none, or only one in reserve.
+    /// The relay that carries pod traffic. `None` if there is no relay, or it is only a standby.
     pub fn relay_in_use(&self) -> Option<NodeId> {
         let (relay, _) = self.relay?;
         (self.pair == Pair::Relayed).then_some(relay)
     }
 }
 
-/// What the paths to peers depend on.
+/// The WireGuard state that the paths to peers depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TunnelState {
     /// The public keys of this node.
@@ -94,8 +94,8 @@ pub struct TunnelState {
     pub detours: Arc<Detours>,
 }
 
-/// The transit addresses behind the direct tunnel to a peer: its address on the direct lane, its
-/// address on this node's lane if this node is a relay, and its whole lane if it is a relay itself.
+/// The transit addresses reached through a peer's direct tunnel: the peer's address on the direct
+/// lane, its address on our lane if we are a relay, and its whole lane if it is a relay.
 fn transit_ips(transit: &Transit, peer: NodeId) -> BTreeSet<IpNetwork> {
     let mut ranges = BTreeSet::from([IpNetwork::from(peer.address(Lane::DIRECT))]);
     if transit.relays.contains_key(&transit.own.id) {
@@ -108,7 +108,8 @@ fn transit_ips(transit: &Transit, peer: NodeId) -> BTreeSet<IpNetwork> {
 }
 
 impl TunnelState {
-    /// The peer with this underlay address, without pod CIDRs. `None` if no device can reach it.
+    /// Builds the WireGuard peer for a node, without its pod CIDRs. Returns `None` if no device can
+    /// reach it.
     pub fn peer(
         &self,
         name: &str,
@@ -134,13 +135,13 @@ impl TunnelState {
         is_reachable.then_some(peer)
     }
 
-    /// Completes a peer in a cluster with relays: its direct endpoint if it is hidden, its relay,
-    /// the pair of devices in use, and its transit addresses.
+    /// Fills in a peer's relay-related fields: its direct endpoint if it is hidden, its relay, the
+    /// device pair to use, and its transit addresses.
     fn add_transit(&self, peer: &mut TunnelPeer, transit: &Transit, node: TransitNode) {
         let detour = self.detours.get(&node.id).copied().unwrap_or_default();
         let are_both_hidden = transit.are_both_hidden(node);
-        // While two hidden nodes use a relay, the detour's endpoint is being tried; otherwise it
-        // has worked.
+        // Between two hidden nodes, the detour's endpoint is still being tried as long as they use
+        // a relay. Otherwise it is known to work.
         if are_both_hidden && detour.is_relayed {
             peer.direct = detour.endpoint.map(Endpoint::Attempt);
         } else if are_both_hidden {
@@ -179,8 +180,9 @@ impl TunnelState {
         })
     }
 
-    /// The device of a pair for the packets to a peer. The keys prefer one device, which is used
-    /// unless only the other one has completed a handshake. `None` if neither device has the peer.
+    /// Picks the device in `pair` that carries packets to a peer. The two nodes' keys determine the
+    /// preferred device, which is used unless only the other one has completed a handshake. Returns
+    /// `None` if neither device serves the peer.
     pub fn device(&self, pair: Pair, peer: &TunnelPeer) -> Option<TunnelDevice> {
         let [first, second] = pair.devices();
         let by_preference = if self.own.uses_second || peer.keys.uses_second {
@@ -197,8 +199,8 @@ impl TunnelState {
         established.or_else(|| candidates().next())
     }
 
-    /// Whether a device must have a peer with these keys. The second one of a pair gets it only for
-    /// a key rotation, because each peer costs the kernel a handshake and memory.
+    /// Whether `device` must be configured with this peer. A pair's second device only needs it
+    /// during a key rotation, because each peer costs the kernel a handshake and memory.
     pub fn needs(&self, device: TunnelDevice, peer: &TunnelKeys) -> bool {
         device.key == KeySlot::First || self.is_rotating(peer)
     }
@@ -208,13 +210,12 @@ impl TunnelState {
         self.own.is_rotating() || peer.is_rotating()
     }
 
-    /// Whether a handshake with one of these peers is missing on its path: for the first key, and
-    /// for the second one.
+    /// For each key slot, whether any of `peers` still lacks a handshake on its path.
     pub fn lacks_handshakes(&self, peers: &BTreeMap<String, TunnelPeer>) -> [bool; 2] {
         KeySlot::BOTH.map(|key| peers.values().any(|peer| self.lacks_handshake(peer, key)))
     }
 
-    /// Whether the device that needs a handshake with a peer for this key has none.
+    /// Whether `peer` still lacks a handshake that it needs for this key slot.
     fn lacks_handshake(&self, peer: &TunnelPeer, key: KeySlot) -> bool {
         // A punched path carries packets again as soon as it has a handshake.
         let is_punched = matches!(

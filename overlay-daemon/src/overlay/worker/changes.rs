@@ -1,4 +1,4 @@
-//! Sends changes of links, routes and neighbours to the kernel, and explains its errors.
+//! Sends link, route and neighbour changes to the kernel, and explains the errors it returns.
 
 use netlink::Handle;
 use netlink::netlink_problem;
@@ -13,10 +13,10 @@ use crate::overlay::plan::Desired;
 
 /// Up to this number, changes are logged one by one.
 const MAX_LOGGED_CHANGES: usize = 8;
-/// Limits the memory for requests, which the allocator would keep.
+/// Caps the memory used for encoded requests, because the allocator would hold on to it.
 const MAX_ENCODED_CHANGES: usize = 1000;
 
-/// Sends all changes, also those after a failed one, and returns the first error.
+/// Sends all changes, continuing after failures, and returns the first error.
 pub(super) fn execute(
     route: &mut Handle,
     changes: &[Change],
@@ -42,8 +42,8 @@ pub(super) fn execute(
     result
 }
 
-/// The problem for an error of [`execute`]; `None` if it is harmless. Replaces the VXLAN port if it
-/// is in use.
+/// Turns an error from [`execute`] into a problem, or `None` if it is harmless. Switches to another
+/// VXLAN port if the current one is in use.
 pub(super) fn diagnose(
     error: &netlink::Error,
     changes: &[Change],
@@ -52,9 +52,9 @@ pub(super) fn diagnose(
 ) -> Option<Problem> {
     let creates_device = |change| matches!(change, &Change::CreateDevice(_));
     match error.errno() {
-        // The kernel deleted the object together with one that it depended on, such as a route with
-        // its nexthop. Later errors of the batch can have the same cause. The resync after that
-        // deletion reports those that persist.
+        // The kernel already deleted the object along with one that it depended on, such as a route
+        // with its nexthop. Later errors in the batch may have the same cause. The deletion
+        // triggers a resync, which reports any that persist.
         _ if error.is_not_found() => None,
         Some(Errno::EEXIST) if changes.iter().any(creates_device) => {
             let name = rival_device(desired).unwrap_or_else(|| "NAME".to_owned());
@@ -63,7 +63,7 @@ pub(super) fn diagnose(
             );
             Some(Problem::new("kernel", error).with_remedy(remedy))
         }
-        // The device opens its port when it is set up.
+        // The device binds its port when it is brought up.
         Some(Errno::EADDRINUSE) => Some(port.replace()),
         _ => Some(netlink_problem(error)),
     }
@@ -72,7 +72,7 @@ pub(super) fn diagnose(
 /// The name of another program's VXLAN device with our VNI and port, such as flannel's.
 pub(super) fn rival_device(desired: &Desired) -> Option<String> {
     let own = desired.devices.first()?.info;
-    // The failure to create our device is reported in any case.
+    // Errors can be ignored here: the failure to create our device is reported anyway.
     let links = Handle::new().and_then(|mut handle| handle.links()).ok()?;
     links
         .into_iter()

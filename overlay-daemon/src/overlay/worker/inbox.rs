@@ -1,4 +1,4 @@
-//! What other threads send to the reconciler's thread, which waits in poll(2).
+//! Delivers messages from other threads to the reconciler thread, which waits in poll(2).
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -17,7 +17,7 @@ pub(in crate::overlay) struct Inbox(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     pending: Mutex<Wakeup>,
-    /// A byte written to `wake` makes `woken` readable, which ends the poll(2) of the thread.
+    /// Writing a byte to `wake` makes `woken` readable, which wakes the thread from poll(2).
     wake: UnixStream,
     woken: UnixStream,
 }
@@ -34,19 +34,18 @@ impl Inbox {
         })))
     }
 
-    /// Replaces an input that has not been taken yet.
+    /// Sends an input, replacing any that hasn't been taken yet.
     pub fn send(&self, input: ReconcilerInput) {
         self.post(|pending| pending.input = Some(input));
     }
 
-    /// A callback for the drift of a managed table.
+    /// Returns a callback to run when a managed table drifts.
     pub(super) fn on_drift(&self) -> impl Fn() + Send + 'static {
         let inbox = self.clone();
         move || inbox.post(|pending| pending.has_drift = true)
     }
 
-    /// A callback for changes of the iptables chain FORWARD, and of the table that restricts
-    /// forwarding.
+    /// Returns a callback to run when the iptables FORWARD chain or our forwarding table changes.
     pub(super) fn on_host_change(&self) -> impl Fn() + Clone + Send + 'static {
         let inbox = self.clone();
         move || inbox.post(|pending| pending.has_host_changed = true)
@@ -72,7 +71,7 @@ impl Inbox {
     /// Changes the pending messages, and wakes the thread.
     fn post(&self, change: impl FnOnce(&mut Wakeup)) {
         change(&mut self.0.pending.lock());
-        // The write fails only if the socket is full, so that the thread wakes up anyway.
+        // The write only fails if the socket is full, in which case the thread wakes up anyway.
         let _ = (&self.0.wake).write(&[1]);
     }
 }

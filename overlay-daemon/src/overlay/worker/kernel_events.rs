@@ -1,9 +1,9 @@
 //! Decides which events about links, addresses, neighbours, routes and forwarding require a resync.
 //!
-//! The reconciler's own writes cause events too. A resync after each of them would read thousands
-//! of objects for one changed peer, and delay the next change. Events of FDB entries do not name
-//! their sender, so own events are counted: the kernel queues them before it acknowledges a write,
-//! and each further one is a change by another program.
+//! The reconciler's own writes cause events too. Resyncing after each write would read thousands of
+//! objects for one changed peer, and delay the next change. FDB events don't identify their sender,
+//! so we count the events that we expect instead. The kernel queues them before it acknowledges a
+//! write, and any extra event must come from another program.
 
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -28,10 +28,10 @@ pub(super) struct OverlayLinks {
 
 pub(super) struct KernelEvents {
     monitor: Monitor,
-    /// Whether every route event causes a resync: the devices of a previous overlay need sysctls,
-    /// and their indices are not tracked.
+    /// Whether every route event triggers a resync. Set during a migration, because the previous
+    /// overlay's devices need sysctls and we don't track their indices.
     follows_all_routes: bool,
-    /// The events of own writes since the last call of [`KernelEvents::read`].
+    /// The events expected from our own writes since the last [`KernelEvents::read`].
     expected: Vec<Event>,
 }
 
@@ -44,7 +44,7 @@ impl KernelEvents {
         })
     }
 
-    /// Records the events of successful writes.
+    /// Records the events that our successful writes will cause.
     pub fn expect(&mut self, events: impl Iterator<Item = Event>) {
         let free = MAX_EXPECTED - self.expected.len();
         self.expected.extend(events.take(free));
@@ -61,7 +61,8 @@ impl KernelEvents {
             } = &mut event
                 && (*protocol == PROTOCOL || self.follows_all_routes)
             {
-                // Without a link, the event counts as drift whichever interface the route uses.
+                // Clear the link, so that the event counts as drift whichever interface the route
+                // uses.
                 *only_link = None;
             }
             received.push(event);
@@ -72,8 +73,8 @@ impl KernelEvents {
     }
 }
 
-/// Whether an event can change what the host forwards, or which routing rules it needs. The link of
-/// a new pod causes no such event.
+/// Whether an event can change what the host forwards or which routing rules it needs. Creating a
+/// pod's link doesn't cause such an event.
 fn concerns_host(event: Event, links: OverlayLinks) -> bool {
     match event {
         Event::Address(_) | Event::Forwarding(None) | Event::Rule => true,
@@ -89,8 +90,8 @@ impl AsFd for KernelEvents {
     }
 }
 
-/// Whether the `received` events differ from the `expected` ones of the reconciler's own writes: an
-/// expected one is missing, or another one affects the overlay.
+/// Whether the `received` events show more than our own writes: an `expected` event is missing, or
+/// an unexpected event affects the overlay.
 fn indicates_drift(mut expected: Vec<Event>, received: &[Event], links: OverlayLinks) -> bool {
     for event in received {
         match expected.iter().position(|own| own == event) {
@@ -115,8 +116,8 @@ impl OverlayLinks {
                 only_link: Some(index),
                 ..
             } => {
-                // While the uplink or the first VXLAN device is missing, a change of any link can
-                // be its return.
+                // While the uplink or the first VXLAN device is missing, any link event could mean
+                // that it is back.
                 let is_missing = self.uplink.is_none() || self.vxlan[0].is_none();
                 let mut links = self.vxlan.iter().chain(&self.tunnels).chain([&self.uplink]);
                 is_missing || links.any(|link| *link == Some(index))

@@ -1,11 +1,11 @@
-//! The passes over the real kernel.
+//! Runs the reconciler's passes against the real kernel.
 //!
-//! *Apply input* compares the new desired state with the cached kernel state, which consists of the
-//! last resync and all writes since. *Resync* first reads all of our links, addresses and routes
-//! again.
+//! There are two kinds of pass. *Apply input* compares the new desired state with the cached kernel
+//! state: the result of the last resync plus all writes since. *Resync* first rereads all of our
+//! links, addresses and routes.
 //!
-//! `affected` names the objects in which the plan
-//! differs from the previous one; with `None`, all objects are compared.
+//! Throughout this file, `affected` lists the objects that differ from the previous plan. `None`
+//! means that all objects are compared.
 
 use std::ops::ControlFlow;
 use std::os::fd::AsFd;
@@ -56,7 +56,7 @@ pub(super) struct KernelHost {
     inbox: Inbox,
     events: KernelEvents,
     route: Handle,
-    /// Makes the fast path forget the routes that it has cached.
+    /// Flushes the fast path's route cache.
     cache: RouteCache,
     table: TableWriter<KernelTable>,
     forward: ForwardRules,
@@ -65,7 +65,7 @@ pub(super) struct KernelHost {
     encryptor: Encryptor,
     vxlan_port: VxlanPort,
     standby: Standby,
-    /// The last resync and all writes since; `None` after a problem.
+    /// The kernel state from the last resync plus all writes since. `None` after a problem.
     cached: Option<KernelState>,
     plan: Option<Plan>,
     /// What the last pass did with objects that are not part of the desired state.
@@ -85,8 +85,8 @@ struct KernelState {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
     All,
-    /// Only the objects in which the plans differ, because the kernel state matches the previous
-    /// plan.
+    /// Only the objects that differ between the plans. Valid when the kernel state matches the
+    /// previous plan.
     Changed,
 }
 
@@ -137,7 +137,7 @@ impl Host for KernelHost {
         if let Err(error) = self.events.read(links, &mut wakeup) {
             warn!(%error, "cannot read kernel events");
         }
-        // The exceptions of a confinement depend on the routes of all interfaces.
+        // A confinement's exceptions depend on the routes of every interface.
         let is_confined = underlay.is_some_and(|underlay| underlay.confinement.is_some());
         wakeup.has_drift |= is_confined && wakeup.has_host_changed;
         wakeup
@@ -150,7 +150,7 @@ impl Host for KernelHost {
         let Some(view) = &input.view else {
             return PassOutcome::Incomplete;
         };
-        // Other known addresses can select another uplink, which only a resync reads.
+        // A change in the known addresses may select another uplink, which takes a resync.
         if input.known_addresses != self.reporter.draft.known_addresses {
             return PassOutcome::Incomplete;
         }
@@ -158,7 +158,7 @@ impl Host for KernelHost {
         let start = Instant::now();
         self.reconcile(input, view, state, Scope::Changed);
         if !self.reporter.problems.is_empty() {
-            // The resync that follows reports those that persist.
+            // The resync that follows will report any problems that persist.
             self.reporter.problems.clear();
             return PassOutcome::Incomplete;
         }
@@ -184,7 +184,7 @@ impl Host for KernelHost {
                     return PassOutcome::Preempted;
                 }
             }
-            // The kernel objects stay: they may be correct again when the uplink returns.
+            // Leave the kernel objects in place: they may be correct again when the uplink returns.
             Err(problem) => {
                 self.reporter.draft.underlay = None;
                 self.cached = None;
@@ -221,8 +221,8 @@ impl Host for KernelHost {
 }
 
 impl KernelHost {
-    /// Writes what depends on other programs: the rules in FORWARD, redirects, forwarding, and
-    /// routing rules.
+    /// Writes the state that depends on other programs: FORWARD rules, the redirect and forwarding
+    /// sysctls, and routing rules.
     fn write_for_host(&mut self, firewall: &Firewall) -> Result<(), Problem> {
         self.bridge_index = self.route.link(&self.config.bridge)?.map(|link| link.index);
         let count = self.forward.write(firewall);
@@ -235,13 +235,13 @@ impl KernelHost {
         Ok(())
     }
 
-    /// Enables forwarding for these ranges, also while the configured uplink is missing.
+    /// Enables forwarding for these ranges, even if the configured uplink is missing.
     fn write_forwarding(&mut self, mut ranges: Vec<IpNetwork>) -> Result<(), Problem> {
         let uplink = if let Some(underlay) = &self.reporter.draft.underlay {
             &underlay.name
         } else if let Some(name) = dispensable_uplink(&self.config) {
-            // With IPv6 forwarding, an interface that still waits for its first router
-            // advertisement would ignore it.
+            // Enabling IPv6 forwarding would make an interface that is still waiting for its first
+            // router advertisement ignore it.
             if !uplink::has_ipv6_default_route(&mut self.route)? {
                 ranges.retain(IpNetwork::is_ipv4);
             }
@@ -256,8 +256,8 @@ impl KernelHost {
         Ok(())
     }
 
-    /// Reads our kernel objects, and writes all differences. Breaks if new input preempts the
-    /// dumps. Writes nothing while the nodes are unknown, or on [standby].
+    /// Reads our kernel objects and writes all differences. Returns `Break` if new input preempts
+    /// the dumps. Writes nothing while the nodes are unknown or this node is on [standby].
     fn read_and_reconcile(
         &mut self,
         input: &ReconcilerInput,
@@ -275,8 +275,8 @@ impl KernelHost {
             self.note_error(deleted);
             return ControlFlow::Continue(());
         }
-        // New input can be applied only against a cached state, so without one an interruption
-        // gains nothing.
+        // New input can only be applied against a cached state. Without one, there is no point in
+        // interrupting the resync.
         let is_preemptible = resync.is_preemptible && self.cached.is_some();
         let observed = self
             .cached
@@ -296,8 +296,8 @@ impl KernelHost {
         ControlFlow::Continue(())
     }
 
-    /// Repairs the table according to the last plan, because its guards are needed without an
-    /// uplink, too.
+    /// Repairs the nftables table from the last plan, because the guards are needed even without an
+    /// uplink.
     fn restore_table(&mut self) {
         let Some(plan) = &self.plan else { return };
         if standby::yields_to_rival(&mut self.route, plan.desired(), &self.config) {
@@ -310,8 +310,8 @@ impl KernelHost {
         }
     }
 
-    /// Writes masquerading, guards and forwarding while the configured uplink has been missing since
-    /// the daemon's start. Pods then reach the outside through the host's other interfaces.
+    /// Sets up masquerading, guards and forwarding if the configured uplink has been missing since
+    /// the daemon started. Pods can then reach the outside through the host's other interfaces.
     fn serve_local_pods(&mut self, input: &ReconcilerInput) -> Result<(), Problem> {
         let Some(name) = dispensable_uplink(&self.config) else {
             return Ok(());
@@ -319,12 +319,12 @@ impl KernelHost {
         if self.plan.is_some() || input.own.pod_cidrs.is_empty() {
             return Ok(());
         }
-        // Only the VXLAN devices of an earlier daemon have addresses.
+        // Any VXLAN devices at this point were created by a previous daemon.
         let endpoints = uplink::current_endpoints(&mut self.route)?;
         let vpn_ranges = endpoints.iter().filter_map(|ip| range_of((*ip).into()));
         let confinement = Confinement::read(&mut self.route, &self.config, vpn_ranges.collect())?;
         let firewall = Firewall::without_uplink(&input.own, name, confinement, &self.config);
-        // That daemon has seen the uplink, so its table is the better one.
+        // Keep the previous daemon's table, if any: it was written while the uplink existed.
         if endpoints.is_empty() || is_table_missing() {
             let count = self.table.write(&firewall, StaleObjects::Keep)?;
             self.reporter.count_writes(NFTABLES, count);
@@ -353,7 +353,7 @@ impl KernelHost {
         } else {
             StaleObjects::Keep
         };
-        // When stale objects begin to be deleted, all objects have to be compared once.
+        // When we first start deleting stale objects, all objects must be compared once.
         let is_incremental = scope == Scope::Changed && stale == self.stale;
         let affected = if is_incremental {
             plan.affected()
@@ -364,8 +364,8 @@ impl KernelHost {
         let written = self.write(input, plan.desired(), &mut state, affected);
         self.note_error(written);
 
-        // The problems of the following steps do not invalidate the cached kernel state, which has
-        // none of their objects.
+        // The remaining steps don't touch any cached objects, so their problems don't invalidate
+        // the cached kernel state.
         let is_in_sync = self.reporter.problems.is_empty();
         let sysctl_problems = sysctls::configure(&self.config);
         self.reporter.problems.extend(sysctl_problems);
@@ -387,14 +387,14 @@ impl KernelHost {
         self.plan = Some(plan);
     }
 
-    /// Adds to the underlay what the plan depends on besides the uplink: the VXLAN port, the
-    /// findings of the probes, and the state of WireGuard.
+    /// Fills in the plan's other inputs in `underlay`: the VXLAN port, the probe findings and the
+    /// WireGuard state.
     fn complete_underlay(
         &mut self,
         input: &ReconcilerInput,
         KernelState { underlay, observed }: &mut KernelState,
     ) -> netlink::Result<()> {
-        // The first pass keeps a replacement port that an earlier daemon has selected.
+        // On the first pass, keep any fallback port that a previous daemon selected.
         if self.plan.is_none() {
             self.vxlan_port.adopt(observed);
         }
@@ -425,8 +425,8 @@ impl KernelHost {
     ) -> netlink::Result<()> {
         let changes = diff::devices(desired, observed);
         if !changes.is_empty() {
-            // A failure is among the problems of this pass, and the dump shows what has been
-            // written.
+            // The result can be ignored: `execute` records failures as problems, and the dump below
+            // shows what was written.
             self.execute(&changes, desired);
             sysctls::prepare_new_device(&self.config);
             *observed = Observed::read(&mut self.route)?;
@@ -509,8 +509,8 @@ impl KernelHost {
             changes.extend(diff::stale(desired, observed, affected));
         }
         let is_executed = self.execute(&changes, desired);
-        // The events of an incremental write are expected, so that they cause no resync. Those of
-        // other writes count as drift.
+        // Expect the events from an incremental write, so that they don't trigger a resync. Events
+        // from other writes count as drift.
         if is_executed && affected.is_some() {
             self.events.expect(changes.iter().filter_map(Change::event));
         }
@@ -521,15 +521,16 @@ impl KernelHost {
         }
     }
 
-    /// Sends the changes to the kernel, and counts them. Returns whether the kernel has executed
-    /// each one. A harmful error is added to the problems of the running pass.
+    /// Sends the changes to the kernel and counts them. Returns whether all of them succeeded.
+    /// Errors that aren't harmless are added to the current pass's problems.
     fn execute(&mut self, changes: &[Change], desired: &Desired) -> bool {
         let deletes_fdb_entry = changes
             .iter()
             .any(|change| matches!(change, Change::DeleteFdb(_)));
         let result = if deletes_fdb_entry {
-            // Cached routes are forgotten after the new routes exist, and before what the old ones
-            // lead to is deleted. `diff::stale` puts these deletions at the end of the list.
+            // Flush the route cache after the new routes exist, but before deleting the objects
+            // that the old routes refer to. `diff::stale` puts those deletions at the end of the
+            // list.
             let deletions = changes
                 .iter()
                 .rev()
@@ -558,27 +559,27 @@ impl KernelHost {
         result.is_ok()
     }
 
-    /// Adds an error to the problems of the running pass.
     fn note_error(&mut self, result: netlink::Result<()>) {
         let problem = result.err().map(|error| netlink_problem(&error));
         self.reporter.problems.extend(problem);
     }
 }
 
-/// The configured uplink, if pods run without it. Kubernetes starts none on such a node.
+/// Returns the configured uplink's name if pods can run without it. Kubernetes starts no pods on a
+/// node whose uplink is missing.
 fn dispensable_uplink(config: &Config) -> Option<&str> {
     let is_kubernetes = config.membership == MembershipKind::Kubernetes;
     config.underlay.as_deref().filter(|_| !is_kubernetes)
 }
 
-/// False if the kernel cannot be asked.
+/// Returns false if the query fails.
 fn is_table_missing() -> bool {
     netlink::nft::Handle::new()
         .and_then(|mut nft| nft.has_table(TABLE))
         .is_ok_and(|exists| !exists)
 }
 
-/// Whether a change gives existing traffic another path.
+/// Whether a change moves existing traffic to another path.
 fn moves_traffic(change: &Change) -> bool {
     matches!(change, Change::ReplaceNexthop(_) | Change::ReplaceRoute(_))
 }

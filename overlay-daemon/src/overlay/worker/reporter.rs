@@ -15,10 +15,10 @@ use crate::overlay::{OverlayReport, ReconcilerInput};
 pub(super) struct Reporter {
     /// The next report.
     pub draft: OverlayReport,
-    /// The problems of the running pass.
+    /// Problems found during the current pass.
     pub problems: Vec<Problem>,
     reports: watch::Sender<OverlayReport>,
-    /// The state of the WireGuard devices, which the key rotation follows.
+    /// The state of the WireGuard devices, watched by the key rotation.
     tunnels: watch::Sender<Option<TunnelSummary>>,
 }
 
@@ -39,8 +39,8 @@ impl Reporter {
         }
     }
 
-    /// Copies the peers into the next report, unless they are unchanged: readers recognise
-    /// unchanged peers by their pointer.
+    /// Copies the peers into the next report if they changed. Readers compare the map's pointer to
+    /// detect changes.
     pub fn set_peers(&mut self, peers: &Peers) {
         if changed_peers(&self.draft.peers, peers).next().is_some() {
             self.draft.peers = Arc::new(peers.clone());

@@ -1,4 +1,4 @@
-//! When the next pass is due: a state machine that reads no clock.
+//! Decides when the next pass is due. This state machine never reads the clock itself.
 //!
 //! ```text
 //!                                  ┌──────┐
@@ -19,14 +19,15 @@ use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// The interval of resyncs without a reason, for state without events, such as sysctls.
+/// The interval between periodic resyncs, which catch changes that cause no event, such as sysctl
+/// writes.
 pub(super) const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay after an incomplete resync.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time between two passes, so that a burst of events or inputs causes one pass.
 pub(super) const MIN_PASS_GAP: Duration = Duration::from_millis(50);
-/// The gap after a resync is as long as the resync took, to limit the CPU usage during a flood of
-/// events. This is its upper bound, because drift has to be repaired within a second.
+/// The longest gap after a resync. The gap is as long as the resync took, which limits CPU usage
+/// during a flood of events, but drift must still be repaired within a second.
 pub(super) const MAX_RESYNC_GAP: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
@@ -60,11 +61,11 @@ pub(super) enum ResyncReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PassOutcome {
     InSync,
-    /// In sync, but handshakes of WireGuard are missing or its stale peers remain. Neither causes
-    /// an event, so a resync follows after this delay.
+    /// In sync, but WireGuard handshakes are outstanding or stale WireGuard peers remain. The
+    /// kernel sends no events for either, so resync after this delay.
     AwaitsTunnels(Duration),
     Incomplete,
-    /// A new input has arrived.
+    /// Interrupted by new input.
     Preempted,
 }
 
@@ -110,8 +111,8 @@ impl Schedule {
         self.has_new_input && now >= self.earliest_apply
     }
 
-    /// Records the outcome of applying an input in the pass that began at `start`, and plans the
-    /// resync that it requires.
+    /// Records the outcome of the apply-input pass that began at `start`, and schedules a resync if
+    /// one is needed.
     pub fn finish_input(&mut self, start: Instant, outcome: PassOutcome) {
         self.has_new_input = false;
         self.earliest_apply = start + self.pass_gap;

@@ -1,8 +1,10 @@
-//! Leaves a Kubernetes node to the pod network that may serve it, until Heddle has pods there.
+//! Holds off creating the overlay on a Kubernetes node that another pod network may be serving,
+//! until Heddle has pods there.
 //!
-//! After a boot, our VXLAN device would take the port and VNI before flannel or Cilium can, and its
-//! address can be one that Calico has assigned. The guards would drop flannel's packets from each
-//! node without a daemon. All of that would outlast an uninstall.
+//! Otherwise, after a reboot our VXLAN device could take the port and VNI before flannel or Cilium
+//! does, and its address could be one that Calico has assigned. Our guards would also drop
+//! flannel's packets from every node that doesn't run our daemon. All of this would persist after
+//! an uninstall.
 
 use netlink::Handle;
 use node_api::Problem;
@@ -27,8 +29,8 @@ impl Standby {
         }
     }
 
-    /// Why the overlay must not be created: the [`Role`] yields to another network, and no pod of
-    /// this node has ever used Heddle. An existing overlay stays.
+    /// Returns a problem if the overlay must not be created: the [`Role`] yields to another
+    /// network, and no pod on this node has ever used Heddle. An existing overlay is kept.
     pub fn problem(&self, route: &mut Handle, config: &Config) -> Option<Problem> {
         let plugin = self.role.borrow().yields_to.clone()?;
         if leases::directory(&config.network).exists() || !lacks_own_links(route, config) {
@@ -39,15 +41,15 @@ impl Standby {
     }
 }
 
-/// Whether the table must not exist, because another overlay has our VNI and port, and there are no
-/// pods to guard.
+/// Whether our nftables table must be absent, because another overlay has our VNI and port and
+/// there are no pods to guard.
 pub(super) fn yields_to_rival(route: &mut Handle, desired: &Desired, config: &Config) -> bool {
     config.membership == MembershipKind::Kubernetes
         && lacks_own_links(route, config)
         && rival_device(desired).is_some()
 }
 
-/// Whether neither the VXLAN device nor the bridge exists; false if that is unknown.
+/// Whether both the VXLAN device and the bridge are missing. Returns false if a lookup fails.
 fn lacks_own_links(route: &mut Handle, config: &Config) -> bool {
     [DEVICE, &config.bridge]
         .into_iter()

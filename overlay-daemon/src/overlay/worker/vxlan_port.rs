@@ -1,7 +1,8 @@
-//! The UDP port that the VXLAN devices open. Any user can hold the configured one. The devices then
-//! use another port, so that peers do not notice it: nftables rewrites the port of received
-//! packets, and the FDB entries name that of the peers. Rewriting sent packets would leave them
-//! with a wrong checksum.
+//! Chooses the UDP port that the VXLAN devices listen on.
+//!
+//! Any local user can bind the configured port. The devices then fall back to another port without
+//! the peers noticing: nftables rewrites the port of incoming packets, and our FDB entries specify
+//! the peers' port. Rewriting outgoing packets instead would leave them with a wrong checksum.
 
 use base::Protocol;
 use node_api::Problem;
@@ -13,7 +14,7 @@ use crate::system::port_holder::{free_udp_port, is_udp_port_free, port_holder};
 #[derive(Debug)]
 pub(super) struct VxlanPort {
     configured: u16,
-    /// The port in use instead, with the reason.
+    /// The fallback port, and the reason for using it.
     replacement: Option<(u16, String)>,
 }
 
@@ -30,12 +31,12 @@ impl VxlanPort {
         replacement.map_or(self.configured, |(port, _)| *port)
     }
 
-    /// Why the configured port is not used, if so.
+    /// Why the configured port isn't being used, or `None` if it is.
     pub fn conflict(&self) -> Option<String> {
         self.replacement.as_ref().map(|(_, reason)| reason.clone())
     }
 
-    /// Keeps the port that an earlier daemon has selected, while the configured one is not free.
+    /// Keeps a previous daemon's fallback port if the configured port is still taken.
     pub fn adopt(&mut self, observed: &Observed) {
         let mut links = observed.devices.iter().flat_map(|device| &device.link);
         if let Some(port) = links.find_map(|link| Some(link.vxlan?.port))
@@ -46,7 +47,8 @@ impl VxlanPort {
         }
     }
 
-    /// Selects a free port for the next pass, and returns the problem of this one.
+    /// Selects a free port for the next pass, and returns the problem to report for the current
+    /// pass.
     pub fn replace(&mut self) -> Problem {
         let cause = match free_udp_port() {
             Ok(port) => self.switch_to(port),
