@@ -1,5 +1,5 @@
-//! The status API: the state of the daemon as JSON, events, metrics, a web page, and the routes of
-//! the other features.
+//! The status API. It serves the daemon's state as JSON, along with events, metrics, a web page,
+//! and the other features' routes.
 
 pub(crate) mod http;
 mod page;

@@ -1,5 +1,5 @@
-//! The interface to the CNI plugins of this node: the conflist, the response to STATUS, and the
-//! leases, rules and calls of the plugins.
+//! The daemon's interface to this node's CNI plugins. It writes the conflist and the STATUS
+//! response, and keeps track of the plugins' leases, rules and calls.
 
 mod bridge;
 mod cleanup;
@@ -57,8 +57,7 @@ impl Feature for Cni {
         Ok(())
     }
 
-    /// The table of the source check. The plugins use the same name for their tables in each
-    /// family.
+    /// The source check's table. The plugins use the same table name in every family.
     fn tables(&self) -> &'static [Table] {
         &[source_check::TABLE]
     }
@@ -98,7 +97,7 @@ impl Feature for Cni {
                 let help = "Number of leased pod addresses by address family";
                 metrics.gauges("leases", help, ["family"], counts);
             }
-            // Zeros would claim that all addresses are free.
+            // Reporting zero would wrongly suggest that all addresses are free.
             Err(problem) => debug!(%problem, "the number of leases is left out of the metrics"),
         }
         let help = "Number of pod addresses in the IPv4 pod CIDR";
@@ -121,13 +120,13 @@ impl Feature for Cni {
     }
 }
 
-/// Whether a daemon has run since the boot, so that the kernel may have forwarded packets of pods.
-/// Only valid while the features start.
+/// Whether another daemon has already run since boot, in which case the kernel may have forwarded
+/// pod traffic. Only valid while the features are starting.
 pub(crate) fn has_restarted(config: &Config) -> bool {
     StatusFile::new(config).path().is_file()
 }
 
-/// The addresses of the pods on this node, by the id of the container.
+/// Returns the addresses of this node's pods, by container id.
 async fn pods(extract::State(state): extract::State<State>) -> Json<BTreeMap<String, Vec<IpAddr>>> {
     let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let leases = leases(state.network()).unwrap_or_else(|problem| {

@@ -1,5 +1,5 @@
-//! Measurements for the operator: path queries of `heddle trace`, summaries for `heddle cluster`,
-//! and the counters of dropped packets.
+//! Diagnostics for the operator: path queries for `heddle trace`, summaries for `heddle cluster`,
+//! and dropped-packet counters.
 
 mod drops;
 mod path_query;

@@ -1,5 +1,5 @@
-//! Bodies of the fuzz targets in `fuzz/`, also run by this crate's tests: untrusted input causes
-//! neither a panic nor invalid kernel state. Not part of normal builds.
+//! The bodies of the fuzz targets in `fuzz/`, which this crate's tests also run. They check that
+//! untrusted input causes neither a panic nor invalid kernel state. Not part of normal builds.
 
 mod check_plan;
 #[cfg(test)]
@@ -28,7 +28,7 @@ use crate::membership::{kubernetes, static_file};
 pub use crate::multicast::fuzz as groups;
 pub use crate::relay::fuzzing::lanes;
 
-/// Secret in the corpus of the configuration.
+/// The secret that appears in the configuration corpus.
 const SECRET: &str = "a secret of the lab's, of enough letters";
 
 /// `heddle.toml`: an accepted configuration is usable, and no secret appears in errors or output.
@@ -41,7 +41,7 @@ pub fn config(bytes: &[u8]) {
             return;
         }
     };
-    // A configuration that cannot be shown reveals no secret.
+    // If the configuration can't be serialized, it can't leak a secret either.
     let shown = toml::to_string(&config).unwrap_or_default();
     assert!(config.keys.is_empty() || !shown.contains(SECRET), "{shown}");
     let slots = config.slots();
@@ -75,8 +75,8 @@ pub fn node_list(bytes: &[u8]) {
     check_plan(kubernetes::fuzzing::nodes(bytes, &test_config()));
 }
 
-/// Lines that the plugins report, which must result in a bounded number of names, and events as the
-/// CLI reads them.
+/// Treats the input as plugin call reports, which must yield a bounded number of plugin names, and
+/// as the events that the CLI reads.
 pub fn lines(bytes: &[u8]) {
     let mut counter = CallCounter::new(CallDurations::default());
     let text = String::from_utf8_lossy(bytes);
@@ -92,14 +92,14 @@ pub fn lines(bytes: &[u8]) {
     }
 }
 
-/// Datagrams to the probe port: a path query of another node, or its reply.
+/// Treats the input as a datagram to the probe port: another node's path query, or a reply to one.
 pub fn far(bytes: &[u8]) {
     if let Some((id, query)) = PathQuery::decode(bytes) {
         let encoded = query.encode(id);
         assert_eq!(PathQuery::decode(&encoded), Some((id, query)));
         assert_eq!(encoded.len(), bytes.len());
     }
-    // A reply is decoded only with the id that follows its magic number.
+    // Decoding a reply requires the expected id, so take it from right after the magic number.
     let id = bytes
         .get(4..12)
         .and_then(|id| id.try_into().ok())
@@ -111,8 +111,7 @@ pub fn far(bytes: &[u8]) {
 
 /// A connection to the control socket: every response is valid HTTP without an internal error.
 pub fn http(bytes: &[u8]) {
-    // An error is one of the sockets or the runtime of this harness, and says nothing about the
-    // server.
+    // An error here comes from the harness's own sockets or runtime, not from the server.
     let response = exchange(bytes).unwrap_or_default();
     let text = String::from_utf8_lossy(&response);
     assert!(response.is_empty() || text.starts_with("HTTP/1."), "{text}");
@@ -144,7 +143,7 @@ fn exchange(bytes: &[u8]) -> std::io::Result<Vec<u8>> {
         http::serve_connection(server, State::new(&test_config(), FEATURES)).await;
         Ok::<(), std::io::Error>(())
     })?;
-    // Neither thread has code that can panic.
+    // Neither thread can panic.
     drop(sending.join());
     Ok(response.join().unwrap_or_default())
 }

@@ -1,5 +1,5 @@
-//! What only the daemon needs from this host: addresses, clocks, random bytes, sockets, eBPF, TLS
-//! with raw keys, systemd, and the process that holds a port.
+//! OS helpers that only the daemon needs: addresses, clocks, random bytes, sockets, eBPF, TLS with
+//! raw keys, systemd notifications, and finding the process that holds a port.
 
 pub mod addresses;
 pub mod clocks;

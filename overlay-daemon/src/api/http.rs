@@ -1,6 +1,8 @@
-//! The HTTP server of the status API, on a Unix socket and optionally on a TCP port: `/` (the web
-//! page), `/status`, `/events`, `/healthz`, `/readyz`, `/metrics`, and on the socket only the
-//! routes of the features. `metrics_port` serves `/metrics` to other hosts.
+//! The status API's HTTP server, which listens on a Unix socket and optionally on a TCP port.
+//!
+//! Both serve `/` (the web page), `/status`, `/events`, `/healthz`, `/readyz` and `/metrics`. The
+//! features' routes are only available on the socket. `metrics_port` serves `/metrics` to other
+//! hosts.
 
 mod host_header;
 mod metrics_port;
@@ -32,12 +34,12 @@ use crate::core::ports::Binding;
 
 /// Serves the API. Does not return unless there is an error.
 ///
-/// Only root can connect to the Unix sockets. Every process that can reach the TCP port can read.
-/// If the port is on a loopback address, requests with a foreign `Host` are rejected, so that web
-/// pages cannot use a browser on this host to read.
+/// Only root can connect to the Unix sockets. Any process that can reach the TCP port gets read
+/// access. If the port is on a loopback address, requests with a foreign `Host` header are
+/// rejected, so that web pages can't read the API through a browser on this host.
 ///
 /// # Errors
-/// If the socket is not available. An unavailable port is a warning.
+/// If a Unix socket can't be bound. An unavailable TCP port only causes a warning.
 pub async fn serve(config: Config, state: DaemonState) -> Result<(), Problem> {
     let socket = bind_socket(&config.run_dir.join(SOCKET))?;
     let page = bind_socket(&config.run_dir.join(PAGE_SOCKET))?;
@@ -50,7 +52,7 @@ pub async fn serve(config: Config, state: DaemonState) -> Result<(), Problem> {
     }
 }
 
-/// Serves the read-only routes on the TCP address of the setting `http`, if there is one.
+/// Serves the read-only routes on the TCP address in the `http` setting, if it is set.
 async fn serve_status_port(config: &Config, state: &DaemonState) -> Infallible {
     let Some(address) = config.http else {
         return pending().await;
@@ -85,14 +87,14 @@ fn read_only_routes(config: &Config) -> Router<DaemonState> {
         .route("/metrics", get(metrics))
 }
 
-/// The routes of the Unix sockets: the read-only ones, and those of the features.
+/// The routes served on the Unix sockets: the read-only routes plus the features' routes.
 fn root_routes(config: &Config, state: DaemonState) -> Router {
     let routes = read_only_routes(config).merge(state.routes());
     for_this_host(routes.with_state(state).layer(from_fn(reject_browsers)))
 }
 
-/// Rejects every method that can change something, for the socket of the page: all users of a
-/// workstation can reach the port to which SSH forwards that socket.
+/// Rejects all methods that can change state. This protects the page socket: when it is forwarded
+/// over SSH, every user on the workstation can reach the forwarded port.
 async fn reject_changes(request: Request, next: Next) -> Response {
     if !request.method().is_safe() {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
@@ -100,8 +102,8 @@ async fn reject_changes(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// Rejects a POST with the header `Origin`, which browsers send: a web page must not use a socket
-/// that the operator forwards to a local port.
+/// Rejects POST requests with an `Origin` header, which browsers send. Otherwise a web page could
+/// use a socket that the operator has forwarded to a local port.
 async fn reject_browsers(request: Request, next: Next) -> Response {
     if request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
         return StatusCode::FORBIDDEN.into_response();
@@ -115,9 +117,9 @@ pub(crate) async fn serve_connection(stream: tokio::net::UnixStream, state: Daem
     http_connections::serve_connection(stream, root_routes(&Config::default(), state)).await;
 }
 
-/// Listens on a Unix socket that only its owner can use. The socket gets its final name after its
-/// permissions are set. This replaces the socket of an earlier daemon, which has ended, because
-/// this daemon holds the lock.
+/// Listens on a Unix socket that only its owner can use. The socket is renamed into place after its
+/// permissions are set. That replaces any previous daemon's socket, which is safe because we hold
+/// the lock, so that daemon has exited.
 fn bind_socket(path: &Path) -> Result<UnixListener, Problem> {
     let failed = |error: std::io::Error| {
         Problem::new(

@@ -1,8 +1,8 @@
-//! The web page at `/`: one HTML document, whose Content Security Policy forbids all other scripts,
-//! styles and resources.
+//! The web page at `/`. It is a single HTML document, and its Content Security Policy forbids all
+//! external scripts, styles and resources.
 //!
-//! The files in `page/` are joined to one script and one style. The scripts share a scope, and
-//! `main.js` starts the page.
+//! The files in `page/` are concatenated into one script and one stylesheet. The scripts share a
+//! scope, and `main.js` is the entry point.
 
 use std::sync::LazyLock;
 
@@ -43,8 +43,8 @@ const SCRIPT: &str = concat!(
     include_str!("page/main.js"),
 );
 
-/// Allows the script and the style of the page by their hashes (Content Security Policy Level 3),
-/// requests to the daemon, and an empty icon. The page cannot be embedded in a frame.
+/// The Content Security Policy. It allows the page's own script and stylesheet by hash (CSP Level
+/// 3), requests to the daemon, and an empty icon. The page can't be embedded in a frame.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
     let hash = |content: &str| {
         let digest = Sha256::digest(content);
@@ -75,7 +75,7 @@ pub(super) fn route(config: &Config) -> MethodRouter<State> {
     get(async move || (headers, html(&body_tag)))
 }
 
-/// The attributes in `body_tag` tell the script the configuration.
+/// Assembles the page. The attributes in `body_tag` pass the configuration to the script.
 fn html(body_tag: &str) -> String {
     include_str!("page/index.html")
         .replace("<body>", body_tag)

@@ -1,4 +1,5 @@
-//! The bridge of the pods, which the plugin creates, and which outlasts a reset of the node.
+//! Inspects and deletes the pod bridge. The plugin creates the bridge, and it survives a reset of
+//! the node.
 
 use cni::identity;
 use ipnetwork::IpNetwork;
@@ -8,10 +9,11 @@ use node_api::Problem;
 use node_api::names::BRIDGE_ALIAS;
 use node_host::is_pod_port;
 
-/// The number of pods that a message lists.
+/// The maximum number of pods to list in a message.
 const LISTED_PODS: usize = 5;
 
-/// The subnets of the gateway addresses, if our plugin has created the bridge.
+/// Returns the subnets for which the bridge has a gateway address, provided that our plugin created
+/// the bridge.
 pub(super) fn subnets(name: &str) -> netlink::Result<Vec<IpNetwork>> {
     let mut handle = Handle::new()?;
     let Some(bridge) = handle
@@ -39,8 +41,8 @@ pub(super) fn has_pods(name: &str) -> netlink::Result<bool> {
     Ok(!pod_names(&mut handle, &bridge)?.is_empty())
 }
 
-/// Deletes the bridge with its old gateway address, unless it has pods. The plugin creates a new
-/// one.
+/// Deletes the bridge, and with it the old gateway address. Fails if it still has pods. The plugin
+/// will create a new bridge.
 pub(super) fn delete(name: &str, old: &[IpNetwork], new: &[IpNetwork]) -> Result<(), Problem> {
     let mut handle = Handle::new()?;
     let Some(bridge) = handle.link(name)? else {
@@ -70,7 +72,7 @@ fn pod_names(handle: &mut Handle, bridge: &Link) -> netlink::Result<Vec<String>>
     Ok(ports.map(pod_name).collect())
 }
 
-/// The container id in the alias of the host end of a veth pair, or else the name of that link.
+/// Names a pod by the container id in its host-side veth's alias, or else by that link's name.
 fn pod_name(host_end: &Link) -> String {
     match host_end.alias.as_deref().and_then(identity::parse_label) {
         Some((_, attachment)) => attachment.container_id,

@@ -1,4 +1,4 @@
-//! Removes the conflist, and what the plugins have left for its network.
+//! Removes the conflist, and whatever the plugins left behind for its network.
 
 use netlink::{Handle, link};
 use node_api::Problem;
@@ -10,13 +10,13 @@ use node_host::{leases, runtime};
 use super::conflist::Conflist;
 use crate::core::Cleanup;
 
-/// Removes the conflist, the bridge, the rules of former pods, and their files if no lease is
-/// left.
+/// Removes the conflist, the bridge and the rules for former pods. If no leases remain, also
+/// removes the pods' files.
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     let conflist = Conflist::new(config);
     cleanup.record(conflist.path().display(), conflist.remove());
     cleanup.record(&config.bridge, delete_bridge(config));
-    // A saved ruleset can have brought back the rules of former pods.
+    // Restoring a saved ruleset may have brought back rules for former pods.
     let repaired = cni_plugins::repair::tables().map(|outcome| !outcome.restored.is_empty());
     cleanup.record(
         "rules of former pods",
@@ -29,8 +29,8 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     }
 }
 
-/// Pods that ended with a reboot got no DEL, and their files stay until the address is used again.
-/// In an earlier subnet, it never is.
+/// Removes files left by pods that never got a DEL because the host rebooted. Such files normally
+/// stay until the address is reused, which never happens if the subnet has changed.
 fn remove_files_of_pods(network: &str, cleanup: &mut Cleanup) {
     let leases = leases::directory(network);
     cleanup.remove_directory(&leases);

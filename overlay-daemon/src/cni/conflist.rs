@@ -1,5 +1,5 @@
-//! The conflist. A container runtime considers the node's network ready as soon as it exists, so it
-//! is written last.
+//! Generates and writes the conflist. A container runtime considers the node's network ready as
+//! soon as this file exists, so it is written last.
 
 mod entries;
 #[cfg(test)]
@@ -32,7 +32,7 @@ const TEMPORARY_DIRECTORY: &str = ".heddle";
 pub struct Conflist {
     directory: PathBuf,
     path: PathBuf,
-    /// The name under which release 0.2.0 has hidden the file from the runtime.
+    /// The path that release 0.2.0 renamed the file to, in order to hide it from the runtime.
     disabled_path: PathBuf,
     network: String,
     bridge: String,
@@ -41,23 +41,23 @@ pub struct Conflist {
     cluster_cidrs: Vec<IpNetwork>,
     reserved_addresses: u16,
     prefer_ipv4: bool,
-    /// The socket of the daemon, if it enforces NetworkPolicies.
+    /// The daemon's socket, if it enforces NetworkPolicies.
     policy_socket: Option<PathBuf>,
-    /// The socket of the daemon, if it isolates networks.
+    /// The daemon's socket, if it isolates networks.
     network_socket: Option<PathBuf>,
-    /// UDP and TCP ports of the daemon, as `portmap` expects them.
+    /// The daemon's UDP and TCP ports, in the format that `portmap` expects.
     reserved_ports: Vec<String>,
     has_fast_path: bool,
     is_fast_path_cautious: bool,
     has_services: bool,
     is_on_kubernetes: bool,
     has_multicast: bool,
-    /// The domain of the names of containers, if the daemon resolves them.
+    /// The DNS domain for container names, if the daemon resolves them.
     names_domain: Option<String>,
     /// Whether `host-local` stores names beside its leases, for DNS or for flows.
     stores_names: bool,
     source_check: bool,
-    /// The key because of which no pod starts without the source check.
+    /// The setting, if any, that makes the source check mandatory for starting a pod.
     source_check_required_by: Option<&'static str>,
     source_exemptions: Vec<SourceExemption>,
     chained_plugins: Vec<Value>,
@@ -106,7 +106,8 @@ impl Conflist {
         self.path().is_file()
     }
 
-    /// Whether the file has the content for these pod CIDRs and this MTU, in any layout.
+    /// Whether the file already has the right contents for these pod CIDRs and this MTU, ignoring
+    /// formatting.
     pub(super) fn is_current(&self, pod_cidrs: &[IpNetwork], mtu: u32) -> bool {
         // Runtimes cannot read a file with a byte order mark, so this parser must not skip it.
         // A missing, unreadable or damaged file is not current, so it is written again.
@@ -116,18 +117,18 @@ impl Conflist {
         let Ok(old) = serde_json::from_slice::<Value>(&bytes) else {
             return false;
         };
-        // The old content is an input too, because the plugins that other programs have added stay.
+        // Rendering needs the old contents, to preserve plugins that other programs added.
         old == self.render(pod_cidrs, mtu, &old)
     }
 
-    /// Whether neither the configuration nor another program has added a plugin.
+    /// Whether the conflist has no extra plugins, whether from `chained_plugins` or from another
+    /// program.
     pub(super) fn has_only_own_plugins(&self) -> bool {
-        // `foreign_plugins::of` leaves out the configured plugins in its second argument, and here
-        // there are none.
+        // The second argument lists configured plugins to ignore, and at this point there are none.
         self.chained_plugins.is_empty() && foreign_plugins::of(&self.stored(), &[]).is_empty()
     }
 
-    /// Writes the conflist for these pod CIDRs and this MTU, and waits for the disk.
+    /// Writes and fsyncs the conflist for these pod CIDRs and this MTU.
     ///
     /// # Errors
     /// If the file cannot be written, or if there are pods with addresses from other CIDRs: a new
@@ -147,14 +148,15 @@ impl Conflist {
         Ok(())
     }
 
-    /// Deletes the bridge if it was made for other pod CIDRs than these.
+    /// Deletes the bridge if it was set up for different pod CIDRs.
     ///
     /// # Errors
     /// If the bridge still has pods.
     pub(super) fn delete_outdated_bridge(&self, pod_cidrs: &[IpNetwork]) -> Result<(), Problem> {
         let mut old = self.cidrs_of(&self.stored());
         if old.is_empty() {
-            // `kubeadm reset` advises deleting the conflist.
+            // The conflist may be gone, since `kubeadm reset` advises deleting it. Ask the bridge
+            // instead.
             old = bridge::subnets(&self.bridge)?;
             if old.iter().any(|cidr| pod_cidrs.contains(cidr)) && bridge::has_pods(&self.bridge)? {
                 return Ok(());
@@ -166,8 +168,8 @@ impl Conflist {
         Ok(())
     }
 
-    /// The pod CIDRs of the file that these replace. Running pods are not affected by a family that
-    /// is added or removed.
+    /// Returns the pod CIDRs in the file that `pod_cidrs` would replace. Adding or removing an
+    /// address family doesn't count, because it doesn't affect running pods.
     pub(super) fn replaced_cidrs(&self, pod_cidrs: &[IpNetwork]) -> Vec<IpNetwork> {
         let mut old = self.cidrs_of(&self.stored());
         old.retain(|old| replaces(pod_cidrs, *old));
@@ -181,10 +183,10 @@ impl Conflist {
 
     /// Replaces the file atomically.
     ///
-    /// containerd reads its configuration again whenever a file in the directory is written,
-    /// renamed or removed, and logs an error if there is no complete one. It ignores files that are
-    /// moved into the directory. So the file is written in a subdirectory, which is removed when
-    /// the file is in its place.
+    /// containerd reloads its configuration whenever a file in the directory is written, renamed or
+    /// removed, and logs an error if it finds no complete one. But it ignores files that are moved
+    /// into the directory. So we write the file in a temporary subdirectory and then move it into
+    /// place.
     fn replace(&self, content: &str) -> io::Result<()> {
         let directory = self.directory.join(TEMPORARY_DIRECTORY);
         fs::create_dir_all(&directory)?;
@@ -195,7 +197,7 @@ impl Conflist {
         moved.and(removed)
     }
 
-    /// Gives the conflist its name back if release 0.2.0 has hidden it from the runtime.
+    /// Renames the conflist back if release 0.2.0 hid it from the runtime.
     pub fn reveal(&self) -> Result<(), Problem> {
         if self.exists() || read(&self.disabled_path).is_none() {
             return Ok(());
@@ -208,7 +210,7 @@ impl Conflist {
         })
     }
 
-    /// Deletes the conflist if the daemon has written it. Returns whether there was one.
+    /// Deletes the conflist if the daemon wrote it. Returns whether there was one.
     pub fn remove(&self) -> Result<bool, Problem> {
         let mut removed = false;
         for path in [self.path(), self.disabled_path.clone()] {
@@ -220,13 +222,13 @@ impl Conflist {
         Ok(removed)
     }
 
-    /// The result of [`Self::render`] in the layout of the file.
+    /// Pretty-prints the result of [`Self::render`].
     fn text(&self, pod_cidrs: &[IpNetwork], mtu: u32, old: &Value) -> String {
         format!("{:#}\n", self.render(pod_cidrs, mtu, old))
     }
 
-    /// The conflist for these pod CIDRs and this MTU. The foreign plugins of the `old` conflist
-    /// stay at the end.
+    /// Builds the conflist for these pod CIDRs and this MTU. Plugins that other programs added to
+    /// the `old` conflist are kept at the end.
     fn render(&self, pod_cidrs: &[IpNetwork], mtu: u32, old: &Value) -> Value {
         let portmap = Portmap {
             capabilities: Capabilities {
@@ -326,8 +328,8 @@ impl Conflist {
     /// Whether pods send all packets to the gateway, because kube-proxy's rules see no bridged
     /// ones.
     ///
-    /// This never begins beside running pods. Netfilter would see only one direction of their
-    /// connections with new pods, and kube-proxy drops such packets as invalid.
+    /// This is never turned on while pods are running. Netfilter would only see one direction of
+    /// their connections to new pods, and kube-proxy drops such packets as invalid.
     fn routes_for_kube_proxy(&self, pod_cidrs: &[IpNetwork], old: &Value) -> bool {
         let is_filtered = |cidr: &IpNetwork| {
             sysctl::get(bridge_netfilter(cidr.ip())).is_ok_and(|value| value == "1")
@@ -355,7 +357,7 @@ impl Conflist {
         }
     }
 
-    /// The pod CIDRs in a conflist that the daemon has written; none for other files.
+    /// Returns the conflist's pod CIDRs if the daemon wrote it, and an empty list otherwise.
     fn cidrs_of(&self, conflist: &Value) -> Vec<IpNetwork> {
         let conflist = OwnConflist::of(conflist);
         let is_own = conflist.name.as_ref() == Some(&self.network)
@@ -372,8 +374,8 @@ fn replaces(new: &[IpNetwork], old: IpNetwork) -> bool {
     same_family(new, old).is_some_and(|new| new != old)
 }
 
-/// The content of a conflist; `None` if the file is missing, or as useless to a runtime as a
-/// missing one.
+/// Reads a conflist. Returns `None` if it is missing, unreadable or invalid, which is all the same
+/// to a runtime.
 fn read(path: &Path) -> Option<Value> {
     let parsed = files::read_text(path)
         .and_then(|text| serde_json::from_str(&text).map_err(io::Error::from));
@@ -396,7 +398,7 @@ fn remove_file(path: &Path) -> Result<(), Problem> {
     })
 }
 
-/// The ports of the daemon, in the form `8472/udp` that `portmap` expects.
+/// The daemon's ports, in the `8472/udp` format that `portmap` expects.
 fn reserved_ports(config: &Config) -> Vec<String> {
     let udp = [config.vxlan_port, config.gossip_port, config.probe_port];
     let tcp = [

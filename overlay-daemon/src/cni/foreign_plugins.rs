@@ -4,11 +4,11 @@ use node_api::config::MANAGED_PLUGINS;
 use node_host::conflists::plugin_type;
 use serde_json::Value;
 
-/// A key of the conflist that repeats the entries from `chained_plugins`, so that a later daemon
-/// can tell them from foreign ones.
+/// A conflist key that holds a copy of the `chained_plugins` entries, so that a later daemon can
+/// distinguish them from foreign ones.
 pub(super) const CONFIGURED: &str = "heddle.dev/chainedPlugins";
 
-/// The entries of a conflist that the daemon has not written, and would not write with
+/// Returns the conflist's foreign entries: those that the daemon didn't write and that aren't in
 /// `configured`.
 pub(super) fn of(conflist: &Value, configured: &[Value]) -> Vec<Value> {
     let formerly_configured = conflist[CONFIGURED]
@@ -28,8 +28,8 @@ pub(super) fn of(conflist: &Value, configured: &[Value]) -> Vec<Value> {
         .collect()
 }
 
-/// The versions that the conflist offers. A runtime calls all plugins with the highest one, and
-/// many reject 1.1.0.
+/// The CNI versions that the conflist offers. A runtime calls every plugin with the highest
+/// version, and many third-party plugins reject 1.1.0.
 pub(super) fn cni_versions(plugins: &[Value]) -> &'static [&'static str] {
     if plugins.iter().all(is_ours) {
         &["0.3.1", "0.4.0", "1.0.0", "1.1.0"]

@@ -1,5 +1,5 @@
-//! Finds what another pod network has left on a node of Kubernetes. It is not ours to delete, so
-//! each finding names the command that does.
+//! Finds what another pod network has left behind on a Kubernetes node. These objects aren't ours
+//! to delete, so each finding tells the operator which command to run.
 
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
@@ -11,7 +11,7 @@ use node_host::pod_network::PodNetwork;
 
 use crate::membership::Membership;
 
-/// The starts of the names of links that only other pod networks create.
+/// Name prefixes of links that only other pod networks create.
 const LINKS: [&str; 7] = [
     "cni0",
     "flannel",
@@ -21,13 +21,13 @@ const LINKS: [&str; 7] = [
     "kube-bridge",
     "weave",
 ];
-/// The routing protocols of Calico: BIRD and Felix.
+/// Calico's route protocol numbers: BIRD and Felix.
 const CALICO_PROTOCOLS: [u8; 2] = [12, 80];
-/// The metric of the kernel's route to an IPv6 subnet. That for IPv4 is 0.
+/// The metric of the kernel's route to a connected IPv6 subnet. For IPv4 it is 0.
 const IPV6_SUBNET_METRIC: u32 = 256;
 
-/// The conflist of another network, if the runtime prefers it to ours. During a migration, it
-/// should.
+/// Returns a problem if the runtime prefers another network's conflist to ours, except during a
+/// migration, when that is intended.
 pub(super) fn preceding_conflist(network: &PodNetwork, config: &Config) -> Option<Problem> {
     let PodNetwork::Other { file, plugin } = network else {
         return None;
@@ -54,7 +54,7 @@ pub(super) struct ForeignRoute {
     link: Option<String>,
 }
 
-/// The routes of other programs into the cluster CIDRs, except through the bridge and
+/// Returns other programs' routes into the cluster CIDRs, except for routes through the bridge or
 /// `previous_devices`.
 pub(super) fn routes(config: &Config) -> netlink::Result<Vec<ForeignRoute>> {
     let is_relevant = |destination: IpNetwork, protocol: Option<u8>| {
@@ -97,7 +97,8 @@ pub(super) fn routes(config: &Config) -> netlink::Result<Vec<ForeignRoute>> {
     Ok(found)
 }
 
-/// The kernel adds routes for the addresses of our own links.
+/// Whether routes through this link are expected. The kernel adds routes for the addresses on our
+/// own links.
 fn is_expected(link: &str, config: &Config) -> bool {
     link == config.bridge
         || link.contains(".heddle")
@@ -105,12 +106,15 @@ fn is_expected(link: &str, config: &Config) -> bool {
 }
 
 impl ForeignRoute {
-    /// Whose packets the route takes; `None` if nobody's. The node is not ready if its own pods are
-    /// affected, or if the route is a leftover. Other routes, such as a VPN's, may exist on all
-    /// nodes, which must not all become unready when a new node gets that range.
+    /// Reports which node's pod traffic this route captures, or `None` if it is harmless.
+    ///
+    /// The node becomes unready if the route is a leftover, or captures more than a single address
+    /// of its own pods. Anything else is only a warning: a VPN's route, say, may exist on every
+    /// node, and they must not all become unready when a new node gets that range.
     pub fn effect(&self, membership: &Membership) -> Option<(Severity, Problem)> {
         let is_for_one_address = self.destination == IpNetwork::from(self.destination.ip());
-        // Calico routes blocks. A route to one pod is rather from a BIRD of the operator.
+        // Calico routes whole blocks. A route to a single pod more likely comes from the operator's
+        // own BIRD.
         let is_calico_block = !is_for_one_address
             && self
                 .protocol
@@ -150,7 +154,8 @@ impl ForeignRoute {
             && (self.destination != cidr || self.metric <= metric_of_bridge)
     }
 
-    /// A route to the whole CIDR of a peer may be the right one, from a routing daemon.
+    /// Whether the route diverts traffic for a peer's `cidr`. A route to exactly that CIDR may be
+    /// legitimate, installed by a routing daemon.
     fn diverts(&self, cidr: IpNetwork) -> bool {
         contains(cidr, self.destination)
             && (self.destination != cidr || self.leftover_link().is_some())

@@ -1,5 +1,5 @@
-//! What keeps pods from working although the conflist and the overlay are correct: a kernel that
-//! lacks the source check, and on Kubernetes the [leftovers] of another pod network. Also
+//! Detects what can break pods even though the conflist and the overlay are correct: a kernel that
+//! can't do the source check and, on Kubernetes, [leftovers] from another pod network. Also
 //! publishes the [`PodNetwork`].
 
 use std::convert::Infallible;
@@ -23,12 +23,13 @@ use crate::core::{Context, State, publish};
 use crate::membership::Membership;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Another network leaves a route for each node, and all have the same few remedies.
+/// Caps the findings, since another network leaves one route per node and they share a few
+/// remedies.
 const MAX_REPORTED: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Obstacles {
-    /// Whether the first search is running.
+    /// Whether the first check is still running.
     pub is_pending: bool,
     pub problems: Vec<Problem>,
     pub warnings: Vec<Warning>,
@@ -45,7 +46,7 @@ pub(super) fn start(context: &mut Context) -> Result<(), Problem> {
             ..Obstacles::default()
         },
     );
-    // Before any task runs, so that no feature acts on the default value.
+    // Publish this before any task runs, so that no feature acts on the default value.
     publish(&context.state.output(), PodNetwork::detect(&config));
     let monitor = is_on_kubernetes.then(Monitor::route).transpose()?;
     let state = context.state.clone();
@@ -67,7 +68,7 @@ async fn wait_for_kernel(config: &Config, state: &State) {
     let mut interval = ticks::every(CHECK_INTERVAL);
     while config.source_check && lacks_bridge_filter().await {
         let Some(key) = config.source_check_required_by() else {
-            // Runtimes discard the warnings of plugins.
+            // Log this here, because runtimes discard plugins' warnings.
             warn!(
                 "the source check is off, because the kernel has no {}",
                 BRIDGE_FILTER.name
@@ -129,12 +130,13 @@ async fn follow_leftovers(config: &Arc<Config>, state: &State, mut monitor: Moni
             .extend(leftovers::preceding_conflist(&network, config));
         publish(&state.output(), obstacles);
         if *state.output::<PodNetwork>().borrow() != network {
-            // The Node's condition must not get the problem of a conflist that has just gone.
+            // Update the health first, so that the Node condition doesn't report a conflist that
+            // was just removed.
             state.update_health();
             publish(&state.output(), network.clone());
         }
-        // The kernel deletes the IPv4 routes of a link without an event, so found ones are read
-        // again.
+        // The kernel sends no event when it deletes a link's IPv4 routes, so keep polling as long
+        // as any foreign routes exist.
         let is_clean = routes.as_ref().is_ok_and(Vec::is_empty);
         tokio::select! {
             Ok(()) = membership.changed(), if !is_clean => continue,

@@ -1,4 +1,5 @@
-//! Statistics of plugin calls. Each call of a plugin appends a line to a file of the daemon.
+//! Collects plugin call statistics. Each plugin call appends a line to a file that the daemon
+//! reads.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -20,11 +21,11 @@ use tracing::warn;
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// A plugin that opened the file before it was replaced finishes its line within this time.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
-/// The number of bytes that are read from the file: tens of thousands of calls.
+/// The most bytes to read from the file, enough for tens of thousands of calls.
 const MAX_FILE_SIZE: u64 = 1 << 20;
 const COMMANDS: [&str; 5] = ["ADD", "DEL", "CHECK", "GC", "STATUS"];
 const RESULTS: [&str; 2] = ["ok", "error"];
-/// Limits for damaged lines: more and longer names than there are plugins.
+/// Limits that guard against corrupt lines. Both are well above what the real plugins need.
 const MAX_PLUGINS: usize = 64;
 const MAX_NAME_LENGTH: usize = 32;
 /// Upper bounds in seconds: ADD takes milliseconds, or seconds if it waits for a lock.
@@ -47,7 +48,7 @@ impl Default for CallDurations {
     }
 }
 
-/// Reads the file periodically. Until it can be created, there are no statistics.
+/// Reads the file periodically. There are no statistics until the file can be created.
 pub async fn run(config: Config, durations: CallDurations) -> Infallible {
     let file = config.run_dir.join("cni-calls");
     if let Err(error) = create(&file) {
@@ -72,14 +73,14 @@ async fn count_new_calls(file: &Path, counter: &mut CallCounter) -> io::Result<(
     match fs::metadata(file) {
         Ok(metadata) if metadata.len() == 0 => return Ok(()),
         Ok(_) => {}
-        // The file was deleted. With any other cause, `create` reports the error.
+        // The file was probably deleted. If the cause is something else, `create` reports it.
         Err(_) => return create(file),
     }
     let old = replace_by_empty(file)?;
     tokio::time::sleep(WRITE_TIMEOUT).await;
     let mut bytes = Vec::new();
     let read = old.take(MAX_FILE_SIZE).read_to_end(&mut bytes);
-    // After an error, the part that could be read is counted.
+    // Even after an error, count whatever was read.
     for line in String::from_utf8_lossy(&bytes).lines() {
         counter.count(line);
     }
@@ -98,16 +99,16 @@ fn create(file: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces the file by an empty one, and returns the old one. The rename ensures that plugins
-/// always find a file.
+/// Replaces the file with an empty one, and returns the old file. The replacement is a rename, so
+/// plugins always find a file.
 fn replace_by_empty(file: &Path) -> io::Result<File> {
     let old = File::open(file)?;
     files::replace(file, b"", 0o600, files::Durability::None)?;
     Ok(old)
 }
 
-/// Counts calls. The number of labels is limited, because each combination uses memory until the
-/// daemon ends.
+/// Counts calls. The number of distinct labels is capped, because each combination uses memory
+/// until the daemon exits.
 #[derive(Debug)]
 pub(crate) struct CallCounter {
     durations: CallDurations,
@@ -122,9 +123,9 @@ impl CallCounter {
         }
     }
 
-    /// Counts the call of a line, `PLUGIN COMMAND RESULT MICROSECONDS`. Other lines are ignored.
+    /// Counts a line of the form `PLUGIN COMMAND RESULT MICROSECONDS`. Other lines are ignored.
     pub(crate) fn count(&mut self, line: &str) {
-        // A fifth word keeps the pattern from matching.
+        // Split into up to five words, so that a line with too many fails the pattern below.
         let words: Vec<&str> = line.splitn(5, ' ').collect();
         let [plugin, command, result, micros] = words[..] else {
             return;
@@ -155,7 +156,7 @@ impl CallCounter {
     }
 
     /// Adds a name to the known plugins, unless it is invalid or there are too many. Returns
-    /// whether it is among them.
+    /// whether the name is now known.
     fn register_plugin(&mut self, name: &str) -> bool {
         if self.plugins.contains(name) {
             return true;

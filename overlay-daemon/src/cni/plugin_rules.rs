@@ -1,7 +1,7 @@
-//! Keeps the rules that the plugins have written for running pods: published ports, masquerading,
-//! the source check and ingress policies.
+//! Restores the rules that the plugins wrote for running pods: published ports, masquerading, the
+//! source check and ingress policies.
 //!
-//! A thread runs the plugins' own repair at the start, and whenever another program has changed one
+//! A thread runs the plugins' own repair code at startup, and whenever another program changes one
 //! of their tables or the host's firewall.
 
 use std::convert::Infallible;
@@ -26,7 +26,7 @@ use crate::fast_path::SharedFlowTable;
 use crate::nft::{IPTABLES, Monitor, without_held_packets};
 
 const ABOUT: About = About::new("plugins");
-/// firewalld writes this chain again when it is reloaded, and forgets the sources of its zones.
+/// firewalld rewrites this chain on reload, which is also when it forgets its zones' sources.
 const FIREWALLD: (Table, &str) = (
     Table {
         family: Family::Inet,
@@ -34,15 +34,16 @@ const FIREWALLD: (Table, &str) = (
     },
     "filter_FORWARD",
 );
-/// Scripts begin with `iptables -F` and `iptables -X`. The second command would fail if a jump to
-/// our chain were back in between.
+/// How long to wait before repairing the host's firewall. Scripts often start with `iptables -F`
+/// and `iptables -X`, and the second command would fail if we restored the jump to our chain in
+/// between.
 const FIREWALL_DELAY: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// IPVS has no events for its Services.
+/// How often to poll IPVS, which sends no events for its Services.
 const IPVS_INTERVAL: Duration = Duration::from_secs(2);
 const RECORDS: &str = "/run/heddle-cni";
-/// More pods would displace the other warnings.
+/// Caps the per-pod warnings, so that they don't crowd out the others.
 const MAX_WARNINGS: usize = 5;
 
 /// The result of the last repair.
@@ -51,12 +52,12 @@ pub struct PluginRules {
     /// Whether the first repair is running.
     pub is_pending: bool,
     failures: Vec<String>,
-    /// Whether the daemon runs in a pod without the mounts for a repair.
+    /// Whether the daemon runs in a pod that lacks the mounts needed for repairs.
     lacks_mounts: bool,
 }
 
-/// What another program has changed. The repair for `Tables` includes that for `HostFirewall`, so
-/// the minimum of several changes covers all of them.
+/// What another program changed. Repairing `Tables` also repairs `HostFirewall`, so taking the
+/// minimum of several changes covers them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Tables,
@@ -85,15 +86,16 @@ impl PluginRules {
     }
 }
 
-/// Subscribes to the changes of the plugins' tables and of the host's firewall, and starts the
-/// thread that repairs them.
+/// Subscribes to changes in the plugins' tables and the host's firewall, and starts the repair
+/// thread.
 pub fn start(config: &Config, state: &State) -> Result<(), Problem> {
     let monitor = state.shared::<Monitor>();
     let (sender, changes) = mpsc::channel();
     let report = |change: Change| {
         let sender = sender.clone();
         move || {
-            // Sending fails only if the thread has ended, which it does only with the daemon.
+            // Sending only fails once the thread has exited, which only happens when the daemon
+            // exits.
             let _ = sender.send(change);
         }
     };
@@ -121,7 +123,7 @@ pub fn start(config: &Config, state: &State) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Keeps the Services of kube-proxy's mode `ipvs` exempt from host ports.
+/// Keeps Services exempt from host port rules when kube-proxy runs in `ipvs` mode.
 pub async fn follow_ipvs() -> Infallible {
     let mut interval = ticks::every(IPVS_INTERVAL);
     let mut last_failure = None;
@@ -141,8 +143,8 @@ pub async fn follow_ipvs() -> Infallible {
     }
 }
 
-/// Repairs at once, and then after each change. A failed repair is repeated completely, with
-/// exponential back-off.
+/// Repairs immediately, and then after each change. After a failure, retries the full repair with
+/// exponential backoff.
 fn run(changes: &Receiver<Change>, paths: &SharedFlowTable, output: &watch::Sender<PluginRules>) {
     let mut change = Change::Tables;
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
@@ -176,8 +178,9 @@ fn run(changes: &Receiver<Change>, paths: &SharedFlowTable, output: &watch::Send
     }
 }
 
-/// Waits until the next repair is due, and returns what it has to cover: after a failure, which
-/// has a `retry_delay`, everything. `None` if the daemon ends.
+/// Waits until the next repair is due, and returns what it must cover. A `retry_delay` means that
+/// the last repair failed, so the next one covers everything. Returns `None` if the daemon is
+/// exiting.
 fn next_change(changes: &Receiver<Change>, retry_delay: Option<Duration>) -> Option<Change> {
     let mut change = match changes.recv_timeout(retry_delay.unwrap_or(Duration::MAX)) {
         Ok(first) => changes.try_iter().fold(first, Change::min),
@@ -217,8 +220,8 @@ fn repair_after(change: Change, paths: &SharedFlowTable) -> Vec<String> {
         }
     }
     if !outcome.restored.is_empty() {
-        // The fast path has recorded which packets passed while the source check was missing, and
-        // would let such packets pass for another second.
+        // The fast path remembers which packets passed while the source check was missing, and
+        // would keep passing them for another second.
         paths.clear();
     }
     // The rules in the host's firewall are repaired after either kind of change.

@@ -1,8 +1,9 @@
-//! The file from which `heddle-bridge` reads its response to the CNI command STATUS.
+//! The file from which `heddle-bridge` reads its response to the CNI STATUS command.
 //!
-//! If the plugin asked the socket, each restart of the daemon would make the node NotReady. The
-//! file does not survive a reboot, after which the old conflist may have another node's addresses.
-//! Runtimes before CNI 1.1 take the conflist as the sign of readiness, so it is written last.
+//! If the plugin queried the daemon's socket instead, every daemon restart would make the node
+//! NotReady. The file deliberately doesn't survive a reboot, because by then the old conflist's
+//! addresses may belong to another node. Runtimes older than CNI 1.1 treat the conflist itself as
+//! the readiness signal, so the conflist is written last.
 
 use std::path::PathBuf;
 
@@ -15,15 +16,15 @@ use serde_json::json;
 use crate::core::conditions::{Condition, Impact};
 use crate::core::health::Verdict;
 
-/// The error codes of STATUS in the CNI specification.
+/// The STATUS error codes from the CNI specification.
 const PLUGIN_NOT_AVAILABLE: u32 = 50;
 const LIMITED_CONNECTIVITY: u32 = 51;
 
 #[derive(Debug, PartialEq)]
 pub struct NodeStatus {
     pub verdict: Verdict,
-    /// The plugin refuses an ADD with one of these pod CIDRs. A runtime can read the conflist
-    /// before the daemon replaces it, and call the plugin after the node has become ready.
+    /// The plugin refuses an ADD that uses one of these pod CIDRs. A runtime may have read the
+    /// conflist before the daemon replaced it, and only call the plugin once the node is ready.
     pub former_cidrs: Vec<IpNetwork>,
 }
 
@@ -64,8 +65,8 @@ impl StatusFile {
         // Readable by runtimes of other users.
         let response = response.to_string();
         let written = files::replace(&self.0, response.as_bytes(), 0o644, Durability::None);
-        // `heddle-bridge` also reads the file for ADD, which a problem with this impact must
-        // prevent.
+        // `heddle-bridge` also reads the file during ADD, and must refuse the ADD for a problem
+        // with this impact.
         let refuses_add = matches!(verdict, Verdict::Failing(condition) if condition.impact == Impact::NoAddresses);
         if written.is_err() && refuses_add {
             // The old response would let ADD pass. Without the file, the plugin refuses it.

@@ -21,7 +21,7 @@ use crate::membership::Membership;
 use crate::overlay::OverlayReport;
 use crate::overlay::underlay::Underlay;
 
-/// The interval at which the files are checked without another reason.
+/// How often to check the files even if no input has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the runtime has a conflist.
@@ -49,12 +49,12 @@ struct ConflistInputs {
     is_known: bool,
     may_assign_addresses: bool,
     cidrs: Vec<IpNetwork>,
-    /// `None` until the kernel has the objects for `cidrs`.
+    /// `None` until the overlay has programmed the kernel for `cidrs`.
     mtu: Option<u32>,
 }
 
-/// Keeps both files up to date. Waits first until it is known whether the conflist has to prepare
-/// pods for the fast path.
+/// Keeps both files up to date. First waits to learn whether the fast path is available, because
+/// that affects the conflist.
 pub(super) async fn run(mut config: Config, state: State) -> Infallible {
     let mut fast_path = state.watch::<Availability>();
     let known = fast_path.wait_for(|availability| *availability != Availability::Unknown);
@@ -75,7 +75,7 @@ struct FileWriter {
     health: watch::Receiver<Health>,
     conflist: Conflist,
     status_file: StatusFile,
-    /// The pod CIDRs that the last change of the conflist has replaced.
+    /// The pod CIDRs that the last conflist update replaced.
     former_cidrs: Vec<IpNetwork>,
     /// The content of the status file, or why it cannot be written.
     written: Result<NodeStatus, Problem>,
@@ -110,8 +110,8 @@ impl FileWriter {
                 // Forgetting the inputs forces a check of the files.
                 _ = interval.tick() => previous = None,
             }
-            // Most changes concern peers, and must reach the kernel without waiting for these
-            // files.
+            // Skip the files if their inputs are unchanged. Most changes only concern peers, and
+            // must reach the kernel without waiting for file I/O.
             let inputs = self.read_inputs();
             if previous.as_ref() == Some(&inputs) {
                 continue;
@@ -163,12 +163,13 @@ impl FileWriter {
             return missing("not written yet: this node has no pod CIDR");
         }
         if !inputs.may_assign_addresses {
-            // The status file refuses ADD. The runtime needs the conflist for DEL.
+            // Keep the conflist, which the runtime needs for DEL. The status file already makes ADD
+            // fail.
             return Err(fenced_problem());
         }
         if inputs.mtu.is_none() {
-            // The kernel state stays incomplete while the bridge has the route to a CIDR that now
-            // belongs to a peer.
+            // The overlay can't finish programming the kernel while the bridge still has a route to
+            // a CIDR that now belongs to a peer.
             let conflist = self.conflist.clone();
             let cidrs = cidrs.clone();
             spawn_blocking(move || conflist.delete_outdated_bridge(&cidrs))
@@ -185,8 +186,7 @@ impl FileWriter {
                 self.former_cidrs = replaced;
                 self.record_written_conflist();
             }
-            // With the file of a former CIDR, a pod would get an address that this node no longer
-            // owns.
+            // A conflist with an old CIDR would give pods addresses that this node no longer owns.
             None if !self.conflist.exists() || !self.conflist.replaced_cidrs(&cidrs).is_empty() => {
                 return missing("not written yet: the kernel state is incomplete");
             }
@@ -197,11 +197,12 @@ impl FileWriter {
         Ok(path)
     }
 
-    /// Writes the current verdict about addresses to the status file, unless the file has it.
-    /// Records an event when writing begins to fail or works again.
+    /// Writes the current address verdict to the status file, unless it is already there. Records
+    /// an event when writes start failing or recover.
     fn update_status_file(&mut self) {
         let mut verdict = self.health.borrow_and_update().addresses.clone();
-        // An unknown verdict would keep the last response while other features start.
+        // An unknown verdict would leave the old response in place while other features start, but
+        // a fenced node must refuse ADD right away.
         if verdict == Verdict::Unknown && self.is_fenced() {
             verdict = Verdict::Failing(Condition {
                 impact: Impact::NoAddresses,

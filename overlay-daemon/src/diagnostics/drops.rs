@@ -1,4 +1,5 @@
-//! Packets that the host drops on the data path, from the counters of the kernel and of the guards.
+//! Counts the packets that the host drops on the data path, using the kernel's and the guards'
+//! counters.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -22,11 +23,11 @@ use tracing::debug;
 
 use crate::overlay::firewall::vpn_only::VPN_ONLY;
 
-/// The counters are read at this interval, and for each request unless the last reading is younger
-/// than [`MAX_AGE`].
+/// How often the counters are read. They are also read on request, unless the last reading is less
+/// than [`MAX_AGE`] old.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_AGE: Duration = Duration::from_secs(1);
-/// The age of the oldest reading for [`Drops::recent`].
+/// The window that [`Drops::recent`] covers.
 const RECENT: Duration = Duration::from_secs(10);
 
 const SOURCE_CHECK_CHAIN: &str = "sources-check-drop";
@@ -34,9 +35,9 @@ const SOURCE_CHECK_CHAIN: &str = "sources-check-drop";
 /// The number of dropped packets by reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Drops {
-    /// Since boot; for a guard, since its rules were created.
+    /// Drops since boot or, for a guard, since its rules were created.
     pub total: BTreeMap<&'static str, u64>,
-    /// In the last ten seconds, without zeros.
+    /// Drops in the last ten seconds. Reasons with no drops are omitted.
     pub recent: BTreeMap<&'static str, u64>,
 }
 
@@ -53,7 +54,7 @@ pub struct DropCounters(Arc<Mutex<Readings>>);
 #[derive(Debug, Default)]
 struct Readings {
     recent: VecDeque<Reading>,
-    /// Stays open, because closing a netfilter socket can block.
+    /// Kept open, because closing a netfilter socket can block.
     nft: Option<nft::Handle>,
 }
 
@@ -67,7 +68,7 @@ impl DropCounters {
         }
     }
 
-    /// The dropped packets, at most a second old.
+    /// Returns the drop counts, which are at most a second old.
     pub fn current(&self) -> Drops {
         let mut readings = self.0.lock();
         readings.refresh();
@@ -82,8 +83,8 @@ impl DropCounters {
 }
 
 impl Readings {
-    /// Forgets the readings that are older than [`RECENT`], and adds one unless the newest is
-    /// younger than [`MAX_AGE`].
+    /// Discards readings older than [`RECENT`], and takes a new one unless the latest is less than
+    /// [`MAX_AGE`] old.
     fn refresh(&mut self) {
         self.recent
             .retain(|reading| reading.time.elapsed() <= RECENT);
@@ -111,8 +112,8 @@ impl Readings {
     }
 }
 
-/// By how much each counter has risen from `first` to `last`. Counters that are unchanged, new or
-/// reset are left out.
+/// Returns how much each counter rose from `first` to `last`. Counters that are unchanged, new or
+/// reset are omitted.
 fn increases(
     first: &BTreeMap<&'static str, u64>,
     last: &BTreeMap<&'static str, u64>,
@@ -124,8 +125,8 @@ fn increases(
     increases.collect()
 }
 
-/// The packets that each guard, the source check and the VPN's chain have dropped. The counter of a
-/// chain without rules is 0, and an unreadable one is left out.
+/// Reads the drop counters of the guards, the source check and the VPN-only chain. A chain without
+/// rules counts as 0, and an unreadable one is omitted.
 fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
     let guards = Guard::ALL.map(|guard| (guard.name(), TABLE, guard.chain()));
     let source_check = (SOURCE_CHECK, source_check::TABLE, SOURCE_CHECK_CHAIN);
@@ -141,8 +142,7 @@ fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
     counters.collect()
 }
 
-/// The packets that the kernel has dropped, by reason. Counters that the kernel does not have
-/// are 0.
+/// Reads the kernel's drop counters, by reason. Counters that this kernel lacks are 0.
 fn read_kernel_counters() -> BTreeMap<&'static str, u64> {
     let checksum_v4 = value_in_column(&read_text("/proc/net/snmp"), "Udp:", "InCsumErrors");
     let checksum_v6 = value_in_line(&read_text("/proc/net/snmp6"), "Udp6InCsumErrors");
@@ -164,8 +164,8 @@ fn read_kernel_counters() -> BTreeMap<&'static str, u64> {
 /// The packets that a VXLAN device has dropped; 0 if the device does not exist.
 fn device_drops(device: &str) -> u64 {
     let statistics = Path::new("/sys/class/net").join(device).join("statistics");
-    // `tx_dropped` is left out, because it counts frames without an FDB entry. These are the
-    // multicasts that the host sends on each interface, such as MLD and LLMNR.
+    // Skip `tx_dropped`, because it counts frames that have no FDB entry. Those are just the
+    // multicasts that the host sends on every interface, such as MLD and LLMNR.
     let counters = ["rx_dropped", "rx_errors", "tx_errors"];
     // The text is empty for a missing device, and otherwise a number.
     let value = |counter| {
@@ -180,7 +180,7 @@ fn device_drops(device: &str) -> u64 {
 /// The content of a file in /proc or /sys; empty if the file cannot be read.
 fn read_text(path: impl AsRef<Path>) -> String {
     let path = path.as_ref();
-    // These files report no size, so that `fs::read_to_string` would need ten system calls.
+    // Preallocate: these files report no size, so `fs::read_to_string` would take ten system calls.
     let mut text = String::with_capacity(8192);
     let read = File::open(path).and_then(|mut file| file.read_to_string(&mut text));
     // A file is missing if the kernel lacks the feature or the device.
@@ -192,8 +192,8 @@ fn read_text(path: impl AsRef<Path>) -> String {
     text
 }
 
-/// The value in the column `name` of two lines with the same prefix: the first line contains the
-/// names, the second the values. 0 if the kernel does not have this counter.
+/// Looks up the column `name` in a pair of lines that start with `prefix`, where the first line has
+/// the names and the second the values. Returns 0 if the kernel lacks this counter.
 fn value_in_column(text: &str, prefix: &str, name: &str) -> u64 {
     let mut lines = text.lines().filter(|line| line.starts_with(prefix));
     let Some(names) = lines.next() else { return 0 };
@@ -213,8 +213,8 @@ fn value_in_line(text: &str, name: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// The sum of the column `drop` of /proc/net/stat/nf_conntrack over all CPUs; 0 without that
-/// column. The values are hexadecimal.
+/// Sums the `drop` column of /proc/net/stat/nf_conntrack over all CPUs, or returns 0 if there is no
+/// such column. The values are hexadecimal.
 fn conntrack_drops(text: &str) -> u64 {
     let mut lines = text.lines();
     let names = lines.next().unwrap_or_default();

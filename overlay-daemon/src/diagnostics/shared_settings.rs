@@ -4,11 +4,11 @@ use itertools::Itertools;
 use node_api::config::{Config, Encryption, MembershipKind, Routing};
 use node_api::status::{SharedSettings, UNSET};
 
-/// Only the settings that have an effect with this configuration. They travel unencrypted, so none
-/// may be a secret.
+/// Returns the shared settings that have an effect in this configuration. They are sent
+/// unencrypted, so they must not include secrets.
 ///
-/// Nodes with different ranges, keys, or ports for gossip and probes never answer each other, so
-/// those are left out.
+/// The ranges, the keys, and the gossip and probe ports are omitted, because nodes that disagree on
+/// them can't talk to each other anyway.
 pub(super) fn of(config: &Config) -> SharedSettings {
     let mut keys = vec!["encryption", "multicast", "names"];
     if config.encryption != Encryption::Off {
@@ -28,7 +28,7 @@ pub(super) fn of(config: &Config) -> SharedSettings {
         MembershipKind::Kubernetes => keys.extend(["network_policy", "services"]),
         MembershipKind::Static => {}
     }
-    // A configuration that was read from TOML serializes to it.
+    // A configuration parsed from TOML always serializes back to TOML.
     let values = toml::Table::try_from(config).unwrap_or_default();
     let mut settings = SharedSettings::new();
     for key in keys {
@@ -43,7 +43,7 @@ pub(super) fn of(config: &Config) -> SharedSettings {
     settings
 }
 
-/// The list as `heddle config set` takes it, sorted so that the order makes no difference.
+/// Formats the list in `heddle config set` syntax, sorted so that order doesn't affect comparisons.
 fn direct_access(config: &Config) -> String {
     match config.direct_access.as_deref() {
         None => UNSET.to_owned(),

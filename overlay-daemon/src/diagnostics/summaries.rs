@@ -9,9 +9,9 @@ use node_api::channel::summary::{self, Summary};
 use crate::core::State;
 use crate::peers::Channel;
 
-/// A summary is used again for this time, so that many queries cost little.
+/// How long a summary is cached, to keep bursts of queries cheap.
 const MAX_AGE: Duration = Duration::from_secs(1);
-/// Further queries are dropped, and the client repeats them.
+/// Queries beyond this limit are dropped, and the client retries them.
 const MAX_QUEUED_QUERIES: usize = 16;
 
 /// Answers the queries of `heddle cluster` on other nodes.
@@ -20,7 +20,7 @@ pub(super) async fn run(state: State) -> Infallible {
     let mut queries = channel.register(&[Kind::SummaryQuery], MAX_QUEUED_QUERIES);
     let mut latest: Option<(Instant, Vec<u8>)> = None;
     while let Some(query) = queries.recv().await {
-        // A malformed query has no id to which a reply could refer.
+        // A malformed query has no id to reply to.
         let Some(id) = summary::query_id(&query.bytes) else {
             continue;
         };
@@ -32,7 +32,7 @@ pub(super) async fn run(state: State) -> Infallible {
         }
         let (_, encoded) =
             latest.get_or_insert_with(|| (Instant::now(), Summary::of(&state.status()).encode()));
-        // Without a source address, the kernel selects one.
+        // Let the kernel choose the source address.
         channel
             .send(None, query.from, &summary::reply(id, encoded))
             .await;

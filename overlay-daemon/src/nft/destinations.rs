@@ -1,9 +1,13 @@
-//! Maps from which the reader of logged packets learns their destinations before NAT.
+//! nftables maps that record each logged packet's destination before NAT, for the log reader to
+//! look up.
 //!
-//! nflog can attach the conntrack entry only with `CONFIG_NETFILTER_NETLINK_GLUE_CT`, and the entry
-//! of a refused packet is never inserted, so that it cannot be queried. `nft` 1.0.6 aborts when it
-//! loads a rule that stores a key or value of more than 16 bytes. The key is therefore an
-//! [excerpt](Headers::excerpt) of the packet, and IPv6 has separate maps for address and port.
+//! We can't use conntrack for this: nflog only attaches the conntrack entry with
+//! `CONFIG_NETFILTER_NETLINK_GLUE_CT`, and a refused packet's entry is never inserted, so it can't
+//! be queried either.
+//!
+//! `nft` 1.0.6 aborts when it loads a rule that stores a key or value longer than 16 bytes. The key
+//! is therefore an [excerpt](Headers::excerpt) of the packet, and IPv6 has separate maps for the
+//! address and the port.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -18,7 +22,7 @@ use tracing::debug;
 /// How long a destination stays in a map. The reader normally needs 20 ms.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A map from the excerpt of a packet to its original destination, or to a part of that.
+/// Maps a packet's excerpt to all or part of its original destination.
 struct DestinationMap {
     name: &'static str,
     key: Type,
@@ -27,7 +31,8 @@ struct DestinationMap {
     parts: &'static [KeyPart],
 }
 
-// The values of a family's maps, joined in this order, are the address and then the port.
+// Concatenating the values from a family's maps, in this order, yields the address and then the
+// port.
 const IPV4: &[DestinationMap] = &[DestinationMap {
     name: "destinations4",
     key: Type::ExcerptToIpv4,
@@ -72,7 +77,7 @@ pub fn rules() -> impl Iterator<Item = Expr> {
 /// The rule that writes to all maps of a family, for the packets of one protocol.
 fn storing_rule(family: IpFamily, protocol: u8) -> Expr {
     let key = Concatenation::new(family, &[Excerpt]);
-    // The whole range of ports matches each packet of the protocol.
+    // Use the full port range to match every packet of this protocol.
     let mut rule = Expr::destination_ports(protocol, 0, u16::MAX);
     for map in family.choose(IPV4, IPV6) {
         rule = rule.then(key.record(map.name, map.parts, TIMEOUT));
@@ -80,10 +85,11 @@ fn storing_rule(family: IpFamily, protocol: u8) -> Expr {
     rule
 }
 
-/// The destination that the client of a logged packet has used; `None` if that is the packet's own,
-/// or unknown.
+/// Returns the destination that the client originally addressed. Returns `None` if it is unknown,
+/// or the same as the logged packet's destination.
 pub fn original(nft: &mut Handle, table: Table, packet: &Headers) -> Option<SocketAddr> {
-    // The excerpt is no address, but its 16 bytes make the same key as an IPv6 address does.
+    // The excerpt isn't an address, but it is 16 bytes long, so an IPv6 address yields the same
+    // key.
     let key = Key::from(IpAddr::from(packet.excerpt?));
     let logged = SocketAddr::new(packet.destination, packet.port?);
     let family = IpFamily::of(packet.source);
@@ -102,8 +108,8 @@ pub fn original(nft: &mut Handle, table: Table, packet: &Headers) -> Option<Sock
     (original != logged).then_some(original)
 }
 
-/// Decodes an address that is followed by a port, both in network byte order. `None` if the bytes
-/// are too few.
+/// Decodes an address followed by a port, both in network byte order. Returns `None` if `bytes` is
+/// too short.
 fn decode_destination(family: IpFamily, bytes: &[u8]) -> Option<SocketAddr> {
     let (address, rest) = match family {
         IpFamily::Ipv4 => {

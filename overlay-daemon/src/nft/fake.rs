@@ -9,8 +9,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{ManagedTable, replacement};
 
-/// Clones share the table. As the kernel does, the fake rejects the deletion of a missing element,
-/// and a patch of a missing table.
+/// An in-memory table, shared between clones. Like the kernel, it refuses to delete a missing
+/// element or to patch a missing table.
 #[derive(Clone, Debug)]
 pub struct FakeTable {
     table: Table,
@@ -41,7 +41,7 @@ struct Content {
 }
 
 impl FakeTable {
-    /// A missing table.
+    /// Creates a fake whose table doesn't exist yet.
     pub fn new(table: Table) -> Self {
         let state = Arc::default();
         Self { table, state }
@@ -52,15 +52,15 @@ impl FakeTable {
         std::mem::take(&mut self.lock().writes)
     }
 
-    /// Another program deletes the table, and the monitor notices it.
+    /// Simulates another program deleting the table, and the monitor noticing.
     pub fn drift(&self) {
         let mut state = self.lock();
         state.content = None;
         state.is_intact = false;
     }
 
-    /// Another program changes the table, and the monitor notices it. An empty change equals a
-    /// restart of the daemon.
+    /// Simulates another program changing the table, and the monitor noticing. An empty change is
+    /// equivalent to a daemon restart.
     pub fn tamper(&self, fill: impl FnOnce(&mut Transaction)) {
         let mut transaction = Transaction::new(self.table);
         fill(&mut transaction);

@@ -1,5 +1,5 @@
-//! The netfilter queue of the daemon. The kernel drops all held packets when a base chain of any
-//! table is deleted, and when the process ends. This module lets them pass before either happens.
+//! The daemon's netfilter queue. The kernel drops all held packets when any table's base chain is
+//! deleted, and when the process exits. This module releases them before either happens.
 //!
 //! A packet is *held* while it waits in the queue for the daemon's verdict. `Queue::release_all`
 //! lets the held packets and all later ones pass, until `Queue::hold`.
@@ -10,7 +10,7 @@ use netlink::nfqueue::Queue;
 use parking_lot::Mutex;
 use tracing::warn;
 
-/// The writers of all tables share the queue, as they share the kernel's hooks.
+/// Global, because deleting a base chain in any table affects the queue.
 static SHARED: Mutex<SharedQueue> = Mutex::new(SharedQueue {
     queue: None,
     is_stopped: false,
@@ -19,12 +19,12 @@ static SHARED: Mutex<SharedQueue> = Mutex::new(SharedQueue {
 struct SharedQueue {
     /// `None` while there is no reader.
     queue: Option<Queue>,
-    /// Whether the process is about to end, so that no packet may be held any more.
+    /// Whether the process is about to exit, so that packets must no longer be held.
     is_stopped: bool,
 }
 
-/// The reader's side of the queue; there is at most one. It has a duplicate of the queue's socket,
-/// to wait for packets without the lock. When the reader is dropped, all packets pass.
+/// The queue's only reader. It keeps a duplicate of the queue's socket, so that it can wait for
+/// packets without taking the lock. Dropping it releases all packets.
 pub(crate) struct HeldPackets(OwnedFd);
 
 impl HeldPackets {
@@ -42,15 +42,15 @@ impl HeldPackets {
         Ok(Self(socket))
     }
 
-    /// Lets all packets pass until the process ends, whatever the reader is doing.
+    /// Lets all packets pass until the process exits, regardless of what the reader is doing.
     pub fn stop() {
         let mut shared = SHARED.lock();
         shared.is_stopped = true;
         shared.send(Queue::release_all);
     }
 
-    /// Calls `each` with the id and the content of each waiting packet: see [`Queue::drain`]. A
-    /// packet may have passed already.
+    /// Calls `each` with the id and contents of each queued packet: see [`Queue::drain`]. A packet
+    /// may already have been released.
     pub fn drain(&mut self, each: impl FnMut(u32, &[u8])) -> netlink::Result<()> {
         match &mut SHARED.lock().queue {
             Some(queue) => queue.drain(each),
@@ -93,7 +93,7 @@ impl SharedQueue {
     }
 }
 
-/// Runs a transaction that deletes base chains. No packet is held meanwhile.
+/// Runs `commit`, a transaction that deletes base chains, while no packets are being held.
 pub(crate) fn without_held_packets<T>(commit: impl FnOnce() -> T) -> T {
     let mut shared = SHARED.lock();
     shared.send(Queue::release_all);

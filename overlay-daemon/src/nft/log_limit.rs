@@ -1,9 +1,9 @@
-//! Limits the refused packets that a table logs, so that a flood neither occupies the daemon nor
-//! hides the refusals of other pods.
+//! Rate-limits the logging of refused packets, so that a flood neither overloads the daemon nor
+//! drowns out other pods' refusals.
 //!
-//! Each source has a token bucket. Sources that are no pods can be forged, so they first pass
-//! smaller limits, which bound what they take of the buckets and of the total. All rules are in one
-//! chain, because the kernel validates it again for each rule that can lead to it.
+//! Each source address has a token bucket. Sources that aren't pods can be spoofed, so they must
+//! first pass tighter limits, which cap their share of the buckets and of the total. All rules are
+//! in one chain, because the kernel revalidates a chain for each rule that can jump to it.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ const TOTAL: Rate = Rate {
     per_second: 5000,
     burst: 20_000,
 };
-/// The limit for each source that is no pod.
+/// The limit for each non-pod source.
 const OUTSIDE: Buckets = Buckets {
     name: "outside",
     size: 1024,
@@ -54,7 +54,7 @@ const OUTSIDE: Buckets = Buckets {
         burst: 1000,
     },
 };
-/// The limit for all sources together that are no pods.
+/// The combined limit for all non-pod sources.
 const OUTSIDE_TOTAL: Rate = Rate {
     per_second: 500,
     burst: 2000,
@@ -75,14 +75,14 @@ pub fn add_sets(transaction: &mut Transaction) {
     }
 }
 
-/// The rules that count the packets above a limit, and apply `verdict` to them. `is_outside`
-/// matches the packets of an address family that come from no pod, unless they arrive through the
-/// overlay.
+/// Returns rules that count packets over a limit and apply `verdict` to them. `is_outside` must
+/// match a family's packets that don't come from a pod. Packets that arrive through the overlay are
+/// never treated as outside.
 pub fn rules(is_outside: impl Fn(IpFamily) -> Expr, verdict: &Expr) -> Vec<Expr> {
     let mut excess = Vec::new();
     for family in IpFamily::ALL {
         let mut outside = is_outside(family);
-        // The names of the overlay's VXLAN and WireGuard devices begin with these.
+        // These are the name prefixes of the overlay's VXLAN and WireGuard devices.
         for device in [DEVICE, TUNNEL] {
             outside = outside.then(Expr::input_interface_prefix(device, Op::NotEqual));
         }
@@ -107,10 +107,11 @@ pub fn rules(is_outside: impl Fn(IpFamily) -> Expr, verdict: &Expr) -> Vec<Expr>
         .collect()
 }
 
-/// The [`rules`] for a chain that logs refused connections and returns. `cidrs` contain all pods.
+/// Returns the [`rules`] for a chain that logs refused connections and then returns. `cidrs` must
+/// cover all pods.
 pub fn rules_for_refusals(cidrs: &[IpNetwork]) -> Vec<Expr> {
-    // Invalid TCP segments, with any port, are not logged: they are late ones of closed
-    // connections, whose sender may be the server.
+    // Don't log invalid TCP segments, whatever their port. They are stragglers from closed
+    // connections, and may have been sent by the server.
     let stray =
         Expr::destination_ports(Protocol::Tcp.number(), 0, u16::MAX).then(Expr::ct_state_invalid());
     let is_outside = |family| {
@@ -125,11 +126,11 @@ pub fn rules_for_refusals(cidrs: &[IpNetwork]) -> Vec<Expr> {
     all
 }
 
-/// The number of packets above the limits since a table was created; 0 if the table lacks the
-/// rules.
+/// Returns how many packets exceeded the limits since the table was created, or 0 if it doesn't
+/// have these rules.
 pub fn suppressed(nft: &mut Handle, table: Table) -> netlink::Result<u64> {
     let rules = nft.rule_handles(table, CHAIN)?;
-    // Of the rules in this chain, only those for the limits have a counter.
+    // Only the limit rules in this chain have counters.
     Ok(rules.iter().map(|rule| rule.packets).sum())
 }
 
@@ -138,7 +139,7 @@ impl Buckets {
         format!("{}{}", self.name, family.choose(4, 6))
     }
 
-    /// Takes a token from the bucket of a packet's source, and matches if there is none.
+    /// Takes a token from the source address's bucket, and matches if the bucket is empty.
     fn exceeded(&self, family: IpFamily) -> Expr {
         let Rate { per_second, burst } = self.rate;
         Expr::source_over_rate(&self.set_name(family), family, per_second, burst)

@@ -1,10 +1,10 @@
-//! The thread that reads the notifications of nftables for the whole process, and reports changes
-//! by table.
+//! A single thread that reads nftables notifications for the whole process, and reports changes per
+//! table.
 //!
-//! A feature subscribes to a *subject*: a managed table, or a table or chain of another writer. A
-//! notification about the subject, or an overrun of the socket's queue, is *evidence* of a change.
-//! The thread then checks the subject, at a limited rate, and calls the callback of the
-//! subscription.
+//! A feature subscribes to a *subject*: a managed table, or a table or chain that someone else
+//! writes. A notification about the subject, or an overrun of the socket's queue, is *evidence* of
+//! a change. The thread then checks the subject, at a limited rate, and runs the subscriber's
+//! callback if it changed.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -27,13 +27,13 @@ produces!(SharedLayer: Monitor);
 /// The minimum time between two checks of a subject. This gap bounds the rate of repairs if another
 /// program fights back.
 const MIN_CHECK_GAP: Duration = Duration::from_millis(100);
-/// The gap is as long as the check took, up to this bound, because drift has to be repaired within
-/// a second.
+/// The longest gap between checks. The gap is as long as the last check took, but drift must still
+/// be repaired within a second.
 const MAX_CHECK_GAP: Duration = Duration::from_millis(300);
 
-/// The handle of the thread, which starts with the first subscription, in the network namespace of
-/// that caller. Clones share it. Callbacks run on the thread, and must not block, subscribe, or own
-/// a managed table.
+/// A cloneable handle to the monitor thread. The thread starts with the first subscription, in that
+/// caller's network namespace. Callbacks run on the thread, and must not block, subscribe, or own a
+/// managed table.
 #[derive(Clone, Debug, Default)]
 pub struct Monitor(Arc<Mutex<Subscriptions>>);
 
@@ -62,7 +62,7 @@ struct WriterRegistration {
 struct Subscription {
     subject: Subject,
     callback: Box<dyn Fn() + Send>,
-    /// The evidence since the last check. A notification outweighs an overrun.
+    /// Evidence collected since the last check. A notification takes precedence over an overrun.
     evidence: Option<Evidence>,
     earliest_check: Instant,
 }
@@ -78,18 +78,18 @@ enum Evidence {
 
 #[derive(Debug)]
 enum Subject {
-    /// A table of the daemon. Only this subject is compared with a dump.
+    /// One of the daemon's tables. This is the only kind of subject that is compared with a dump.
     Managed(Arc<Expectation>),
-    /// A chain in a table of another program.
+    /// A chain in another program's table.
     Chain(Table, &'static str),
-    /// A table of the plugins.
+    /// A table that the plugins write.
     Table(Table),
 }
 
 impl Monitor {
-    /// Opens a table. `on_drift` is called when the table has ceased to be intact because of
-    /// another program. The subscription ends when the table, and each one that
-    /// [shares](Self::share) it, has been dropped.
+    /// Opens a managed table. `on_drift` is called when another program changes the table so that
+    /// it is no longer intact. The subscription ends once the table and all its
+    /// [shared](Self::share) copies have been dropped.
     pub fn manage(
         &self,
         table: Table,
@@ -119,8 +119,8 @@ impl Monitor {
         self.subscribe(Subject::Chain(table, chain), Box::new(on_change))
     }
 
-    /// Calls `on_change` when a table of the plugins may have been changed by another program than
-    /// they.
+    /// Calls `on_change` when one of the plugins' tables may have been changed by anything other
+    /// than the plugins.
     pub fn watch_table(
         &self,
         table: Table,
@@ -129,9 +129,10 @@ impl Monitor {
         self.subscribe(Subject::Table(table), Box::new(on_change))
     }
 
-    /// Makes the kernel discard the notifications about the transactions of `table` while it
-    /// exists, so that a large one cannot overrun the queue. All messages of a datagram belong to
-    /// one transaction (`nft_commit_notify`, net/netfilter/nf_tables_api.c).
+    /// Has the kernel discard notifications about this writer's own transactions for as long as
+    /// `table` exists, so that a large transaction can't overrun the queue. Filtering whole
+    /// datagrams is safe, because all messages in a datagram belong to one transaction
+    /// (`nft_commit_notify`, net/netfilter/nf_tables_api.c).
     fn register_writer(&self, table: &mut KernelTable) -> netlink::Result<()> {
         let port_id = table.port_id()?;
         table.keep_registration(WriterRegistration {
@@ -174,7 +175,7 @@ impl Monitor {
         Ok(socket)
     }
 
-    /// The thread: reads the notifications, and checks the subjects for which there is evidence.
+    /// The thread's main loop. Reads notifications, and checks the subjects that may have changed.
     fn run(&self, mut notifications: Notifications, mut handle: Handle) -> ! {
         let mut next_check = None;
         loop {
@@ -213,7 +214,7 @@ impl Subscriptions {
         }
     }
 
-    /// Forgets a writer, and the subscription of its table if that has no other writer.
+    /// Removes a writer, and its table's subscription if this was the last writer.
     fn remove_writer(&mut self, port_id: u32) -> netlink::Result<()> {
         self.writers.retain(|writer| writer.port_id != port_id);
         let has_writer = |expected: &Arc<Expectation>| {
@@ -229,7 +230,7 @@ impl Subscriptions {
         self.attach_filter()
     }
 
-    /// Replaces the filter of the thread's socket, if the thread runs.
+    /// Replaces the socket filter, if the thread is running.
     fn attach_filter(&self) -> netlink::Result<()> {
         let Some(socket) = &self.socket else {
             return Ok(());
@@ -240,15 +241,14 @@ impl Subscriptions {
     }
 }
 
-/// A program in classic BPF that discards the notifications about the transactions of the writers,
-/// and about those of the plugins, so that a new pod does not wake the thread.
+/// Builds a classic BPF filter that discards notifications about our writers' transactions. It also
+/// discards those from the plugins, so that a new pod doesn't wake the thread.
 fn filter_program(writers: &[OpenTable]) -> Vec<SockFilter> {
-    /// The offset of `nlmsg_pid`, which has the port id of the socket that has sent the
-    /// transaction.
+    /// The offset of `nlmsg_pid`, the port id of the socket that sent the transaction.
     const SENDER_OFFSET: u32 = 12;
-    /// The bits that the port ids of all plugins have in common.
+    /// Selects the bits that all plugin port ids have in common.
     const PLUGIN_MASK: u32 = 0xffff_0000;
-    // The result of the program is the number of bytes to keep.
+    // A filter returns the number of bytes to keep.
     const DISCARD: u32 = 0;
     const KEEP: u32 = u32::MAX;
 
@@ -284,8 +284,8 @@ impl Subscription {
         self.evidence.map(|_| self.earliest_check)
     }
 
-    /// Checks the subject if there is evidence and the gap after the last check has passed. Reports
-    /// a change.
+    /// Checks the subject if there is evidence and enough time has passed since the last check.
+    /// Runs the callback if the subject changed.
     fn check_if_due(&mut self, handle: &mut Handle) {
         let Some(evidence) = self.evidence else {
             return;
@@ -326,15 +326,15 @@ impl Subject {
         }
     }
 
-    /// Whether the subscriber has to be told. A managed table that differs from its dump is marked
-    /// as not intact. For the other subjects, the evidence is enough.
+    /// Returns whether to notify the subscriber. A managed table is compared with a dump, and
+    /// marked as not intact if it differs. For other subjects, the evidence is enough.
     fn detect_change(&self, handle: &mut Handle, evidence: Evidence) -> bool {
         let Self::Managed(expected) = self else {
             return true;
         };
         let table = expected.table.name;
-        // A dump can be wrong while the kernel resizes a set. Without a notification, a second one
-        // has to confirm the difference.
+        // A dump can be wrong while the kernel is resizing a set. So if there was no notification,
+        // a second dump must confirm the difference.
         let is_suspect = match evidence {
             Evidence::Notification => true,
             Evidence::Overrun => expected.seems_changed(handle),

@@ -13,12 +13,12 @@ use tracing::debug;
 
 use super::{ManagedTable, delete_with, replacement, without_held_packets};
 
-/// The writer's side of a table. [`Monitor::manage`](super::Monitor::manage) returns one whose
-/// drift is reported.
+/// A handle for writing a table. Open it with [`Monitor::manage`](super::Monitor::manage) to be
+/// notified of drift.
 #[derive(Debug)]
 pub struct KernelTable {
-    /// Removes this writer from the monitor when it is dropped. The field precedes `handle`, so
-    /// that this happens before another socket can get the port id.
+    /// Unregisters this writer from the monitor on drop. Declared before `handle`, so that this
+    /// happens before another socket can reuse the port id.
     registration: Option<Box<dyn Any + Send + Sync>>,
     handle: Handle,
     expected: Arc<Expectation>,
@@ -36,8 +36,8 @@ pub(super) struct Expectation {
 struct Written {
     /// `None` unless the table is intact.
     fingerprint: Option<Fingerprint>,
-    /// The number of writes that have begun. The monitor learns from it whether a write has
-    /// overlapped its dump.
+    /// The number of writes started. The monitor uses it to detect a write that overlapped its
+    /// dump.
     revision: u64,
 }
 
@@ -165,8 +165,9 @@ impl Expectation {
         true
     }
 
-    /// Compares an intact table with a dump, and returns the held lock if they differ. `None` if
-    /// they are equal, or if the table is not intact anyway. A failed dump counts as a difference.
+    /// Compares an intact table with a dump, and returns the lock guard if they differ. Returns
+    /// `None` if they match or the table already isn't intact. A failed dump counts as a
+    /// difference.
     fn lock_if_changed(&self, handle: &mut Handle) -> Option<MutexGuard<'_, Written>> {
         let revision_before = self.lock().intact_revision()?;
         // The first dump runs without the lock, so that it does not delay the writer.

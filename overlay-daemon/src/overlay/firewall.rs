@@ -53,7 +53,7 @@ use crate::system::vpn::Vpn;
 const PEERS_V4: &str = "peers4";
 const PEERS_V6: &str = "peers6";
 const PEER_SETS: [&str; 2] = [PEERS_V4, PEERS_V6];
-/// The single chain for locally generated packets. Every outgoing VXLAN packet passes this hook, so
+/// Holds all our rules for the output hook. Every outgoing VXLAN packet passes that hook, so
 /// additional chains would be costly.
 const OUTPUT: &str = "output";
 /// Sees only the first packet of each connection that leaves this host, because it is a NAT chain.

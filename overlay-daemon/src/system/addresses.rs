@@ -1,4 +1,4 @@
-//! Follows the addresses of this host.
+//! Watches this host's IP addresses.
 
 use std::convert::Infallible;
 use std::io;
@@ -14,8 +14,8 @@ use tracing::warn;
 use super::readiness::Readiness;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The time from an event to the read. An address that returns within it, as when a DHCP client
-/// replaces it, ends no BGP session.
+/// How long to wait after an event before reading the addresses. If an address comes back within
+/// this time, as when a DHCP client replaces it, BGP sessions stay up.
 const DELAY: Duration = Duration::from_millis(200);
 
 /// Publishes the addresses after each change.
@@ -27,7 +27,7 @@ pub async fn run(out: watch::Sender<Vec<Address>>) -> Infallible {
     }
 }
 
-/// Reads all addresses after each event of the kernel, until a socket fails.
+/// Rereads all addresses after each kernel event, until a socket fails.
 async fn follow(out: &watch::Sender<Vec<Address>>) -> io::Result<Infallible> {
     let mut monitor = Monitor::addresses().map_err(io::Error::other)?;
     let readiness = Readiness::of(&monitor)?;

@@ -1,4 +1,4 @@
-//! Loading eBPF programs, and counting those of a link.
+//! Helpers for loading eBPF programs and counting the programs attached to a link.
 
 use aya::EbpfLoader;
 use nix::errno::Errno;
@@ -15,16 +15,16 @@ const OPEN_CALLS: &[libc::c_long] = &[
     libc::SYS_open,
 ];
 
-/// A loader without the description of all kernel types, which our programs do not use.
+/// Creates a loader without the kernel's BTF type information, which our programs don't use.
 ///
-/// The constructor of aya 0.14 reads that description into 37 MB, which the allocator does not
-/// return to the kernel. The constructor reads nothing if it cannot open the file, so it runs on a
-/// thread that cannot open any. aya 0.15 reads on demand, but requires Rust 1.98.
+/// aya 0.14's constructor parses the BTF into 37 MB of memory that the allocator never returns to
+/// the kernel. It skips that step if it can't open the file, so we run it on a thread that can't
+/// open any files. aya 0.15 loads BTF on demand, but requires Rust 1.98.
 pub fn loader() -> EbpfLoader<'static> {
     without_files(EbpfLoader::new)
 }
 
-/// The kernel's error among the causes of a failure.
+/// Finds the errno in an error's source chain.
 pub fn errno(error: &(dyn std::error::Error + 'static)) -> Option<Errno> {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     causes
@@ -42,8 +42,7 @@ fn without_files<T: Send + 'static>(create: fn() -> T) -> T {
         create()
     };
     match base::spawn_thread("ebpf-loader", restricted) {
-        // If `create` has panicked on the thread, the second call shows whether the restriction was
-        // the cause.
+        // If `create` panicked, call it again unrestricted, in case the restriction was the cause.
         Ok(thread) => thread.join().unwrap_or_else(|_| create()),
         Err(error) => {
             debug!(%error, "cannot keep the loader from reading the kernel's types");
@@ -59,8 +58,8 @@ pub(crate) enum TcxHook {
     Egress = 47,
 }
 
-/// The number of programs that are attached to a link by tcx; 0 if the kernel has no tcx, or if the
-/// link is gone.
+/// Returns the number of tcx programs attached to a link, or 0 if the kernel lacks tcx or the link
+/// is gone.
 ///
 /// # Errors
 /// If the query fails for another reason. The link may then have any number of programs.
@@ -73,7 +72,7 @@ pub(crate) fn lacks_tcx(link: u32) -> bool {
     query_tcx(link, TcxHook::Ingress) == Err(Errno::EINVAL)
 }
 
-/// Turns the two errors that prove the absence of programs into the count 0.
+/// Maps the two errors that imply "no programs" to a count of 0.
 fn zero_without_hook(count: nix::Result<u32>) -> nix::Result<u32> {
     match count {
         // The kernel does not know the attach type (`bpf_prog_query` in kernel/bpf/syscall.c).
@@ -113,8 +112,8 @@ fn query_tcx(link: u32, hook: TcxHook) -> nix::Result<u32> {
     Ok(attributes[COUNT])
 }
 
-/// Makes each later attempt of the calling thread to open a file fail with EACCES. Neither the
-/// seccomp filter nor `no_new_privs`, which it requires, affects other threads (seccomp(2)).
+/// Makes all further attempts to open a file on this thread fail with EACCES. Neither the seccomp
+/// filter nor the `no_new_privs` flag that it requires affects other threads (seccomp(2)).
 #[allow(unsafe_code, reason = "nix has no wrapper for seccomp filters")]
 fn forbid_opening_files() -> nix::Result<()> {
     let instruction = |code: u32, skip_if_false, operand| sock_filter {
@@ -123,10 +122,10 @@ fn forbid_opening_files() -> nix::Result<()> {
         jf: skip_if_false,
         k: operand,
     };
-    // The number of the call is the first field of `seccomp_data`.
+    // The syscall number is the first field of `seccomp_data`.
     let mut filter = vec![instruction(BPF_LD | BPF_W | BPF_ABS, 0, 0)];
     for call in OPEN_CALLS {
-        // If the number is that of this call, fail; else skip that instruction.
+        // If the syscall number matches, return EACCES. Otherwise skip the return instruction.
         filter.push(instruction(BPF_JMP | BPF_JEQ | BPF_K, 1, *call as u32));
         filter.push(instruction(
             BPF_RET | BPF_K,

@@ -1,10 +1,10 @@
-//! Notices the change of a file without reading it.
+//! Detects changes to a file without reading it.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
-/// The metadata that change when a file is written or replaced. The change time also follows its
-/// owner and mode.
+/// The metadata that changes when a file is written or replaced. The ctime also changes with the
+/// file's owner and mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileVersion {
     device: u64,

@@ -1,4 +1,4 @@
-//! Waits for changes of this host's links, so that an idle daemon need not poll them.
+//! Waits for changes to this host's links, so that an idle daemon doesn't have to poll them.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -9,8 +9,8 @@ use tracing::debug;
 
 use super::readiness::Readiness;
 
-/// A change is reported after this time, in which a plugin completes the link, and further changes
-/// are collected.
+/// How long to wait before reporting a change. This lets a plugin finish setting up the link, and
+/// batches further changes.
 const DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -20,8 +20,8 @@ pub struct LinkEvents {
 }
 
 impl LinkEvents {
-    /// Starts to collect changes. After a failure, which is logged, each wait lasts until its
-    /// limit.
+    /// Starts collecting changes. If that fails, the error is logged and every wait runs until its
+    /// timeout.
     pub fn subscribe() -> Self {
         let monitor = open().inspect_err(|error| debug!(%error, "cannot follow the links"));
         Self {
@@ -29,7 +29,7 @@ impl LinkEvents {
         }
     }
 
-    /// Returns after a change, or after `limit`.
+    /// Waits for a change, for at most `limit`.
     pub async fn wait(&mut self, limit: Duration) {
         let Some((monitor, readiness)) = &mut self.monitor else {
             return sleep(limit).await;
@@ -46,7 +46,7 @@ impl LinkEvents {
             }
         };
         let Ok(outcome) = timeout(limit, readiness.read(read)).await else {
-            // The limit has passed without a change.
+            // Timed out without a change.
             return;
         };
         if let Err(error) = outcome {

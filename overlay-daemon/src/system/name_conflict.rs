@@ -1,10 +1,10 @@
-//! What a node is told that cannot join because another one has its name.
+//! Error messages for a node that can't join because another node has the same name.
 
 use std::fmt::Display;
 
 use node_api::Problem;
 
-/// The problem of a host that has a copy of the state of the node at `original`.
+/// The problem to report when this host has a copy of the state of the node at `original`.
 pub fn clone_of(name: &str, original: impl Display) -> Problem {
     let cause = format!(
         "this host is a clone of the node at {original}, which has the same name and still runs"
@@ -14,8 +14,8 @@ pub fn clone_of(name: &str, original: impl Display) -> Problem {
     )
 }
 
-/// The problem of a host whose name the node at `other` has too, if nothing else is known about
-/// that node.
+/// The problem to report when the node at `other` has the same name, and nothing else is known
+/// about it.
 pub fn duplicate(name: &str, other: impl Display) -> Problem {
     Problem::new(name, format!("another node at {other} has the same name")).with_remedy(
         "give this host its own \"node_name\" and restart the daemon; on a clone: `systemctl stop heddle; heddle cleanup`, change the name, `systemctl start heddle`",

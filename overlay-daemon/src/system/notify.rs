@@ -1,4 +1,4 @@
-//! Messages to systemd, by the protocol of sd_notify(3). Without `NOTIFY_SOCKET`, nothing is sent.
+//! Sends sd_notify(3) messages to systemd. Does nothing unless `NOTIFY_SOCKET` is set.
 
 use std::env;
 use std::ffi::OsStr;
@@ -20,7 +20,8 @@ pub fn has_service_manager() -> bool {
     env::var_os(VARIABLE).is_some()
 }
 
-/// Sends lines of assignments, and file descriptors if there are any. A failure is logged.
+/// Sends newline-separated `KEY=value` assignments, along with any file descriptors. Failures are
+/// logged.
 pub fn notify(message: &str, descriptors: &[RawFd]) {
     if let Some(socket) = env::var_os(VARIABLE)
         && let Err(error) = send(&socket, message, descriptors)
@@ -29,7 +30,7 @@ pub fn notify(message: &str, descriptors: &[RawFd]) {
     }
 }
 
-/// Sends one datagram. `socket` is a path, or with a leading `@` a name in the abstract namespace.
+/// Sends one datagram. `socket` is a path, or an abstract socket name if it starts with `@`.
 fn send(socket: &OsStr, message: &str, descriptors: &[RawFd]) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => UnixAddr::new_abstract(name)?,

@@ -1,4 +1,4 @@
-//! Which process holds a port.
+//! Finds out which process holds a port.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
@@ -9,18 +9,19 @@ use procfs::process::{FDTarget, Process, Stat, all_processes};
 use procfs::{ProcError, ProcResult};
 use tracing::debug;
 
-/// A socket in the tables below `/proc/net`.
+/// A socket listed in `/proc/net`.
 #[derive(Clone, Copy, Debug)]
 struct ListedSocket {
     inode: u64,
-    /// The user who has created the socket.
+    /// The user who created the socket.
     uid: u32,
 }
 
-/// What holds a port in this network namespace, for example `python3 (PID 4711)`. Of several
-/// processes with the same socket, it is the oldest, which opened it. Only the user is known of a
-/// process in another PID namespace, or with capabilities that this one lacks (ptrace(2), "Ptrace
-/// access mode checking").
+/// Describes what holds a port in this network namespace, for example `python3 (PID 4711)`.
+///
+/// If several processes share the socket, this names the oldest, which opened it. It can only name
+/// the user if the process is in another PID namespace or has capabilities that we lack (ptrace(2),
+/// "Ptrace access mode checking").
 pub fn port_holder(protocol: Protocol, port: u16) -> String {
     let keyword = protocol.keyword();
     let hint = format!("see `ss -lnp --{keyword} sport {port}`");
@@ -29,7 +30,7 @@ pub fn port_holder(protocol: Protocol, port: u16) -> String {
             Some(process) => format!("{} (PID {})", process.comm, process.pid),
             None => format!("a process of user {} ({hint})", socket.uid),
         },
-        // The sockets of the kernel, such as those of VXLAN devices, are not in the tables.
+        // Kernel sockets, such as a VXLAN device's, aren't listed.
         Ok(None) => "the kernel".to_owned(),
         Err(error) => {
             debug!(%error, "cannot read the sockets of this host");
@@ -38,7 +39,7 @@ pub fn port_holder(protocol: Protocol, port: u16) -> String {
     }
 }
 
-/// Why a port cannot be opened, with the name of the process that holds it.
+/// Describes a failure to bind a port, naming the process that holds it.
 pub fn bind_error(protocol: Protocol, port: u16, error: &io::Error) -> String {
     let cause = match error.kind() {
         ErrorKind::AddrInUse => format!("{} holds it", port_holder(protocol, port)),
@@ -47,11 +48,11 @@ pub fn bind_error(protocol: Protocol, port: u16, error: &io::Error) -> String {
     format!("cannot open {protocol} port {port}: {cause}")
 }
 
-/// Whether no socket uses this port, which is tested by binding it for a moment.
+/// Checks whether a UDP port is free by briefly binding it.
 pub fn is_udp_port_free(port: u16) -> bool {
     match bind_udp(port) {
         Ok(_) => true,
-        // Any other error, such as a missing privilege for a low port, shows no holder.
+        // Other errors, such as lacking the privilege for a low port, don't mean that it is taken.
         Err(error) => error.kind() != ErrorKind::AddrInUse,
     }
 }
@@ -70,7 +71,7 @@ fn bind_udp(port: u16) -> io::Result<UdpSocket> {
     }
 }
 
-/// The socket of either address family that listens at a port.
+/// Finds the IPv4 or IPv6 socket that is listening on `port`.
 fn find_socket(protocol: Protocol, port: u16) -> ProcResult<Option<ListedSocket>> {
     let found = match protocol {
         Protocol::Tcp => both_families(tcp(), tcp6())?
@@ -103,9 +104,9 @@ fn both_families<T>(v4: ProcResult<Vec<T>>, v6: ProcResult<Vec<T>>) -> ProcResul
     Ok(sockets)
 }
 
-/// The oldest process that has the socket open. Errors are skipped, because processes end during
-/// the search and others may not be inspected. Without a result, the caller names the socket's
-/// user.
+/// Finds the oldest process that has the socket open. Errors are ignored, because processes can
+/// exit during the search and we may not be allowed to inspect some. If there is no result, the
+/// caller names the socket's user instead.
 fn oldest_holder(inode: u64) -> Option<Stat> {
     all_processes()
         .ok()?
@@ -115,8 +116,8 @@ fn oldest_holder(inode: u64) -> Option<Stat> {
         .min_by_key(|stat| stat.starttime)
 }
 
-/// Whether a process is seen to have the socket open. A process that has ended or may not be
-/// inspected is not, and a file that is closed during the search is skipped.
+/// Whether a process has the socket open. Returns false if the process has exited or can't be
+/// inspected, and skips files that are closed during the search.
 fn has_socket(process: &Process, inode: u64) -> bool {
     let Ok(files) = process.fd() else {
         return false;

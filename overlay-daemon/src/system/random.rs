@@ -4,7 +4,7 @@ use node_api::Problem;
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-/// `N` bytes that are suitable for keys.
+/// Returns `N` cryptographically secure random bytes.
 pub fn random<const N: usize>() -> Result<[u8; N], Problem> {
     let mut bytes = [0; N];
     SysRng

@@ -18,11 +18,11 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 
-/// What precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 10.3).
+/// The PKCS #8 prefix for a 32-byte Ed25519 private key (RFC 8410, section 10.3).
 const PKCS8_HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-/// What precedes the 32 bytes of a public key in a `SubjectPublicKeyInfo` (RFC 8410, section 10.1).
+/// The `SubjectPublicKeyInfo` prefix for a 32-byte Ed25519 public key (RFC 8410, section 10.1).
 const SPKI_HEADER: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
-/// The error of a handshake with a key that is not accepted.
+/// The handshake error for a key that we don't accept.
 const OTHER_KEY: Error =
     Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure);
 
@@ -34,12 +34,12 @@ pub(crate) fn key_pair(private_key: &[u8; 32]) -> Result<Arc<CertifiedKey>, Erro
     Ok(Arc::new(CertifiedKey::new(vec![public], key)))
 }
 
-/// Whether a `SubjectPublicKeyInfo` is that of this Ed25519 key.
+/// Whether the `SubjectPublicKeyInfo` in `info` holds this Ed25519 key.
 pub(crate) fn is_key(info: &[u8], key: &[u8; 32]) -> bool {
     info.strip_prefix(SPKI_HEADER) == Some(key)
 }
 
-/// The configuration of a server with this key. It has no session resumption, so each connection is
+/// Builds a server configuration with this key. Session resumption is off, so every connection is
 /// verified.
 pub(crate) fn server_config(
     key: Arc<CertifiedKey>,
@@ -53,8 +53,8 @@ pub(crate) fn server_config(
     Ok(config)
 }
 
-/// The configuration of a client that accepts the keys of `server`. The caller adds its own key, if
-/// any.
+/// Starts a client configuration that verifies the server with `server`. The caller adds the
+/// client's own key, if any.
 pub(crate) fn client_config(
     server: Arc<KeyVerifier>,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
@@ -63,12 +63,12 @@ pub(crate) fn client_config(
     Ok(builder.dangerous().with_custom_certificate_verifier(server))
 }
 
-/// The error of TLS that has ended a connection.
+/// Extracts the TLS error, if any, from a connection's I/O error.
 pub(crate) fn tls_error(error: &std::io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Whether a connection has ended because this side does not accept the key of the other.
+/// Whether the connection failed because we rejected the other side's key.
 pub(crate) fn is_other_key(error: &std::io::Error) -> bool {
     tls_error(error) == Some(&OTHER_KEY)
 }
@@ -106,10 +106,10 @@ impl fmt::Debug for KeyVerifier {
     }
 }
 
-/// The methods that the traits for both sides have in common.
+/// The methods shared by the client and server verifier traits.
 macro_rules! signature_methods {
     () => {
-        /// Rejects each signature: only TLS 1.3 is offered.
+        /// Always fails, because we only offer TLS 1.3.
         fn verify_tls12_signature(
             &self,
             _message: &[u8],

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 
-/// A duplicate of the socket's descriptor, from which nothing is read. It poses as a Unix socket,
+/// A duplicate of the socket's descriptor, used only for waiting. It is wrapped as a Unix socket
 /// because `AsyncFd` has no safe constructor.
 #[derive(Debug)]
 pub struct Readiness(UnixDatagram);
@@ -17,8 +17,8 @@ impl Readiness {
         UnixDatagram::from_std(duplicate.into()).map(Self)
     }
 
-    /// Returns if a message has arrived since the last [`Self::clear`], or when one does.
-    /// Cancel-safe.
+    /// Waits for a message, returning immediately if one has arrived since the last
+    /// [`Self::clear`]. Cancel-safe.
     pub async fn wait(&self) -> io::Result<()> {
         self.0.readable().await
     }
@@ -30,8 +30,8 @@ impl Readiness {
 
     /// Makes [`Self::wait`] wait for the next message.
     pub fn clear(&self) {
-        // tokio forgets the readiness when a read would block. The result is only this pretended
-        // error.
+        // tokio clears the readiness flag when a read would block, so fake such a read. The result
+        // is just our own error.
         let would_block = || Err::<(), _>(ErrorKind::WouldBlock.into());
         let _ = self.0.try_io(Interest::READABLE, would_block);
     }

@@ -1,4 +1,4 @@
-//! Sockets for all addresses of this host.
+//! Binds sockets to the wildcard address.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV6};
@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, UdpSocket};
 pub(crate) fn bind_udp_v6(port: u16) -> io::Result<UdpSocket> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(AddressFamily::Inet6, SockType::Datagram, flags, None)?;
-    // A socket for both families would conflict with the IPv4 socket at the same port.
+    // A dual-stack socket would conflict with the IPv4 socket on the same port.
     setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
     let address = SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, port, 0, 0);
     bind(socket.as_raw_fd(), &SockaddrIn6::from(address))?;

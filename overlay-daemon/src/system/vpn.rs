@@ -1,4 +1,4 @@
-//! The interfaces of the host's VPNs, such as Tailscale, WireGuard or ZeroTier.
+//! Detects the host's VPN interfaces, such as Tailscale, WireGuard or ZeroTier.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -18,7 +18,7 @@ const KINDS: [&str; 8] = [
     "vti",
     "vti6",
 ];
-/// Tailscale gives a host single addresses from these ranges (net/tsaddr in its source).
+/// Tailscale assigns each host a /32 and a /128 from these ranges (net/tsaddr in its source).
 const TAILSCALE_RANGES: [(IpAddr, u8); 2] = [
     (IpAddr::V4(Ipv4Addr::new(100, 64, 0, 0)), 10),
     (
@@ -27,7 +27,7 @@ const TAILSCALE_RANGES: [(IpAddr, u8); 2] = [
     ),
 ];
 
-/// The tunnel device of another program.
+/// Another program's tunnel device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Vpn {
     /// The name of the interface.
@@ -46,7 +46,7 @@ impl Vpn {
         Ok(all)
     }
 
-    /// `None` if the link is no tunnel device, or one of Heddle's.
+    /// Returns `None` if the link isn't a tunnel device, or is one of Heddle's own.
     pub fn of(handle: &mut Handle, link: &Link) -> netlink::Result<Option<Self>> {
         if !is_vpn(link) {
             return Ok(None);
@@ -63,7 +63,7 @@ impl Vpn {
         }))
     }
 
-    /// The ranges of the VPN's members, as far as this host's addresses tell.
+    /// The VPN's address ranges, as inferred from this host's addresses.
     pub fn ranges(&self) -> Vec<IpNetwork> {
         self.addresses
             .iter()
@@ -80,7 +80,7 @@ impl Vpn {
     }
 }
 
-/// Whether a link is the tunnel device of another program.
+/// Whether a link is another program's tunnel device.
 pub fn is_vpn(link: &Link) -> bool {
     link.kind
         .as_deref()
@@ -88,8 +88,8 @@ pub fn is_vpn(link: &Link) -> bool {
         && !is_overlay_device(&link.name)
 }
 
-/// The subnet of an address. A single address stands for the range of Tailscale that contains it,
-/// or else for the subnet of the usual size.
+/// Returns the subnet that an address belongs to. For a /32 or /128, that is the Tailscale range
+/// containing it, or else the surrounding /24 or /64.
 pub fn range_of(address: IpNetwork) -> Option<IpNetwork> {
     let ip = address.ip();
     let family = IpFamily::of(ip);

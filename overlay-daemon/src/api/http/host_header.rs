@@ -1,4 +1,4 @@
-//! Which values of the `Host` header are accepted.
+//! Validates the `Host` header.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -26,14 +26,14 @@ async fn check_host(request: Request, next: Next) -> Response {
     }
 }
 
-/// Whether `Host` is an IP address, `localhost`, or `heddle`, which our command line sends.
-/// Browsers always send the header.
+/// Whether `Host` is an IP address, `localhost`, or `heddle`, which our CLI sends. A missing header
+/// is accepted, because browsers always send one.
 fn is_this_host(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST) else {
         return true;
     };
     let Ok(host) = host.to_str() else {
-        // No accepted name has other characters than ASCII.
+        // All accepted names are ASCII.
         return false;
     };
     let name = host

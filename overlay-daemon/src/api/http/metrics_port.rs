@@ -1,8 +1,9 @@
-//! `metrics_port`: `/metrics` on the node's underlay addresses, for a Prometheus on another host.
+//! Implements `metrics_port`, which serves `/metrics` on the node's underlay addresses for a
+//! Prometheus on another host.
 //!
-//! Every host and pod that reaches the node can connect. All tasks of the daemon share a thread, so
-//! the work for these clients is bounded, whatever they send: one request for each connection, a
-//! maximum rate of connections, and one computation of the metrics per second.
+//! Any host or pod that can reach the node can connect. The daemon's tasks share one thread, so we
+//! bound the work that these clients can cause, whatever they send: each connection gets one
+//! request, connections are rate-limited, and the metrics are computed at most once per second.
 
 use std::convert::Infallible;
 use std::future::pending;

@@ -1,4 +1,4 @@
-//! The response to a query, read from the current kernel state and the leases.
+//! Builds the reply to a path query from the current kernel state and the leases.
 //!
 //! A query names the source and the destination of a packet from another node, and says in
 //! `is_vxlan` whether the packet arrives through the overlay's devices or directly on the uplink.
@@ -21,11 +21,12 @@ use tracing::debug;
 
 use crate::overlay::OverlayReport;
 
-/// The value of `rp_filter` for the strict mode: the route to the source has to use the interface
-/// on which the packet arrived (RFC 3704, section 2.2).
+/// The `rp_filter` value for strict mode, in which the route back to the source must use the
+/// interface that the packet arrived on (RFC 3704, section 2.2).
 const STRICT_RP_FILTER: u8 = 1;
 
-/// How this node would forward the packet of a query. Fails if its route or its pod cannot be read.
+/// Works out how this node would forward the queried packet. Fails if the destination's route or
+/// pod can't be read.
 pub fn lookup(
     config: &Config,
     report: &OverlayReport,
@@ -53,8 +54,8 @@ pub fn lookup(
     })
 }
 
-/// The result of a read on which only one check depends. A failure is logged, and that check then
-/// finds no obstacle.
+/// Logs an error and turns it into `None`. For reads that only one check depends on: that check
+/// then reports no obstacle.
 fn logged<T>(result: Result<T, impl Display>) -> Option<T> {
     result
         .inspect_err(|error| debug!(%error, "a check of a path query is skipped"))
@@ -81,8 +82,7 @@ fn passes_rp_filter(
         return true;
     }
     let interfaces = if query.is_vxlan {
-        // A query does not tell on which device of the overlay the packet arrives, so any of them
-        // counts.
+        // The query doesn't say which overlay device the packet arrives on, so accept any of them.
         [&DEVICES[..], &TUNNELS].concat()
     } else if let Some(underlay) = &report.underlay {
         vec![underlay.name.as_str()]
@@ -111,8 +111,8 @@ fn passes_rp_filter(
     links.is_empty() || links.iter().any(accepts)
 }
 
-/// Whether the sysctls allow forwarding on the interface on which the packet arrives, and on the
-/// bridge, on which its response arrives.
+/// Whether the sysctls allow forwarding on the packet's input interface, and on the bridge, where
+/// the response comes in.
 fn is_forwarding_enabled(
     config: &Config,
     report: &OverlayReport,
@@ -131,15 +131,15 @@ fn is_forwarding_enabled(
     interfaces.all(|name| forwarding::disabled_by(&config.sysctl_dir, query.dst, name).is_none())
 }
 
-/// The name of the interface through which the route to an address leads.
+/// Returns the name of the interface that the route to `address` uses.
 fn interface_to(handle: &mut Handle, address: IpAddr) -> Option<String> {
     let route = logged(handle.route_to(address)).flatten()?;
     let link = logged(handle.link_by_index(route.dev)).flatten()?;
     Some(link.name)
 }
 
-/// Whether the overlay's route back to `src` exists. True for a source outside the pod CIDRs of the
-/// peers, which needs none.
+/// Whether the overlay has a route back to `src`. Also true if `src` is outside all peers' pod
+/// CIDRs, since no route is needed then.
 fn has_return_route(report: &OverlayReport, handle: &mut Handle, src: IpAddr) -> bool {
     let mut peer_cidrs = report.peers.values().flat_map(|peer| peer.cidrs());
     if !peer_cidrs.any(|cidr| cidr.contains(src)) {
@@ -154,8 +154,8 @@ fn has_return_route(report: &OverlayReport, handle: &mut Handle, src: IpAddr) ->
     logged(handle.routes(ours)).is_none_or(|routes| routes.iter().any(covers))
 }
 
-/// Whether a chain of another program refuses forwarded TCP connections from the query's source
-/// to its destination: to its port, or else to every port.
+/// Whether another program's chain refuses forwarded TCP connections from the query's source to its
+/// destination. If the query has no port, the chain must refuse every port.
 fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -> bool {
     let packet = FirstPacket {
         source: query.src,
@@ -168,19 +168,18 @@ fn is_forward_dropped(config: &Config, handle: &mut Handle, query: &PathQuery) -
     let Some(mut nft) = logged(nft::Handle::new()) else {
         return false;
     };
-    // The names of all our tables begin with that of `TABLE`, and such tables are skipped.
+    // Skip our own tables, whose names all start with `TABLE.name`.
     let chains = logged(refusing_chains(
         &mut nft,
         FilterHook::Forward,
         &packet,
         TABLE.name,
     ));
-    // A refusal has exceptions if an earlier rule, which cannot be evaluated, may accept the
-    // packet.
+    // A refusal has exceptions if an earlier rule that we can't evaluate might accept the packet.
     chains.is_some_and(|chains| chains.iter().any(|chain| !chain.refusal.has_exceptions))
 }
 
-/// Whether `dst` is leased to a pod, and the state of the host end of that pod.
+/// Checks whether `dst` is leased to a pod, and reads the state of that pod's host-side veth.
 fn pod_state(handle: &mut Handle, network: &str, dst: IpAddr) -> Result<PodState, Problem> {
     let Some(lease) = leases(network)?
         .into_iter()
@@ -202,12 +201,12 @@ fn interface_state(link: &Link) -> InterfaceState {
     InterfaceState {
         mtu: link.mtu,
         is_up: link.up,
-        // A bridge takes its carrier from its ports, so the state of the pod's port reports a
-        // missing one.
+        // A bridge gets its carrier from its ports, so a missing carrier is reported for the pod's
+        // port instead.
         has_carrier: link.carrier || link.bridge.is_some(),
         is_forwarding: link.port.as_ref().is_none_or(|port| port.forwarding),
-        // The plugins give the bridge the alias `heddle`, and a host end one that begins with
-        // `heddle/`.
+        // The plugins set the bridge's alias to `heddle`, and start each host-side veth's alias
+        // with `heddle/`.
         is_ours: alias.starts_with("heddle"),
     }
 }
