@@ -1,15 +1,15 @@
 //! Announces the node's pod CIDRs and the addresses of Services to routers by BGP.
 //!
-//! The crate `bgp` contains the protocol, this module the sockets: one task for each peer, and one
-//! for each address family in which peers connect to this node. With BFD, another task for each
-//! address family detects lost paths. These tasks share a thread that does nothing else, so that no
-//! other feature can delay a BFD packet. Sessions start when the pod CIDRs are programmed, because
-//! a peer removes the routes that a restarted speaker does not repeat before its End-of-RIB marker
+//! The `bgp` crate implements the protocol, and this module does the I/O. It runs one task per peer
+//! and one listener per address family in which peers connect to this node. With BFD, one more task
+//! per family detects path failures. These tasks have a dedicated thread, so that no other feature
+//! can delay a BFD packet. Sessions start only once the pod CIDRs are programmed, because a peer
+//! removes any route that a restarted speaker does not announce again before its End-of-RIB marker
 //! (RFC 4724, section 4.2).
 //!
-//! Peers select their nodes by name. A kubelet can write the annotations and many labels of its
-//! Node, and could then attract traffic, end sessions, or obtain a TCP MD5 signature from which to
-//! guess the password.
+//! Peers are assigned to nodes by node name, not by label or annotation. A kubelet can edit its
+//! Node's annotations and many of its labels, which would let it attract traffic, tear down
+//! sessions, or obtain a TCP MD5 signature from which to guess the password.
 
 mod announced;
 mod bfd;
@@ -60,7 +60,7 @@ impl Feature for BgpFeature {
             None => Vec::new(),
         };
         let records = Arc::new(RecordStore::load(&config, &state, &peers));
-        // Former sessions are ended even if the configuration has no BGP any more.
+        // Close sessions with former peers even if BGP is no longer configured.
         let former_peers = former_peers::run(Arc::clone(&records), state.clone());
         context.spawn(async {
             former_peers.await;

@@ -9,18 +9,18 @@
 //! ```
 //!
 //! # Layout
-//! - `routes`: the requests of `heddle token` and `heddle leave` to their own daemon
-//! - `issuer`, `store`, `admission`: the listener, the tokens of this node, and its answer
-//! - `applicant`: whether a host is new, replaces a node, or is one
-//! - `client`: the side of the new node
-//! - `dial_back`, `families`: whether the new node is behind NAT, and by which addresses it reaches
-//!   the electors
-//! - `vpn`: whether the new node and the issuer meet in a VPN
-//! - `expiry`: the lifetime of a token
-//! - `messages`, `tls`, `token`: what both sides use
+//! - `routes`: local API endpoints for `heddle token` and `heddle leave`
+//! - `issuer`, `store`, `admission`: the listener, this node's tokens, and the reply to a new node
+//! - `applicant`: whether a host is new, replaces a node, or is already a member
+//! - `client`: the new node's side of the exchange
+//! - `dial_back`, `families`: whether the new node is behind NAT, and which addresses it uses to
+//!   reach the electors
+//! - `vpn`: whether the new node reaches the issuer through a VPN
+//! - `expiry`: token lifetimes
+//! - `messages`, `tls`, `token`: shared by both sides
 //!
 //! # Terms
-//! Those of [`crate::membership`]. The *issuer* is the node that has created the token.
+//! See [`crate::membership`]. The *issuer* is the node that created the token.
 
 mod admission;
 mod applicant;

@@ -1,13 +1,13 @@
-//! What the features share of Kubernetes: the daemon's only client, the store of Services, and
-//! Events on them.
+//! Kubernetes support shared by all features: the daemon's single API client, the Service store,
+//! and Events about Services.
 //!
 //! # Terms
 //! - *store*: the shared copy of the Services and their EndpointSlices
-//! - *journal*: the copy on disk of all objects of one kind. It stands in for them if the API
-//!   server does not answer after a start.
-//! - *overdue*: a kind whose first list is late, and that has no journal. Its objects then come
-//!   from the [`former_copy`].
-//! - *notice*: a current problem of an object, for which an Event is created
+//! - *journal*: the on-disk copy of all objects of one kind, used if the API server is unreachable
+//!   at startup
+//! - *overdue*: describes a kind whose initial list is late and that has no journal. Its objects
+//!   then come from the [`former_copy`].
+//! - *notice*: an ongoing problem with an object, reported as an Event
 
 mod api_servers;
 pub mod external_addresses;
@@ -35,8 +35,8 @@ produces!(SharedLayer: SharedClient, ApiServers, service_store::ServiceStore);
 #[derive(Clone, Debug, Default)]
 struct SharedClient(Arc<OnceCell<Client>>);
 
-/// Has the journals written at exit. If no feature needs the journals of Services and slices, they
-/// are deleted: they would be outdated when one needs them again.
+/// Arranges for the journals to be flushed at exit. Deletes the Service and EndpointSlice journals
+/// if no feature needs them, because they would be stale by the time one does.
 pub fn start(context: &mut Context) {
     if !context.config.needs_endpoints() {
         forget(
@@ -52,7 +52,7 @@ pub fn start(context: &mut Context) {
     });
 }
 
-/// Deletes files with copies of objects. A failure is logged.
+/// Deletes cached copies of objects from disk. Failures are only logged.
 pub fn forget(config: &Config, files: &[StateFile]) {
     for file in files {
         let path = file.path(&config.state_dir);
@@ -64,8 +64,8 @@ pub fn forget(config: &Config, files: &[StateFile]) {
     }
 }
 
-/// The daemon's client, which the first call creates. Call it on the thread that the features
-/// share, because the client spawns tasks.
+/// Returns the daemon's client, creating it on first use. Call this on the features' shared thread,
+/// because the client spawns tasks.
 ///
 /// # Errors
 /// `kubeconfig`, the service account or a proxy variable is invalid.
@@ -86,7 +86,7 @@ pub fn existing_client(state: &State) -> Option<Client> {
     state.shared::<SharedClient>().0.get().cloned()
 }
 
-/// Subscribes to all objects of a kind, with a journal.
+/// Subscribes to all objects of a kind and caches them in `journal`.
 pub fn subscribe<T: Resource + Serialize>(
     client: &Client,
     config: &Config,

@@ -9,16 +9,15 @@
 //! - [`kubernetes`]: the Nodes of the Kubernetes API server
 //! - [`sites`]: nodes behind NAT, and relays
 //! - [`identity`], [`key`]: the stored name, addresses and key of this node
-//! - [`cache`], [`own_record`], [`reachability`], [`request_counts`]: what several sources use, or
-//!   other tasks
+//! - [`cache`], [`own_record`], [`reachability`], [`request_counts`]: shared by several sources, or
+//!   with other tasks
 //!
 //! # Terms
 //! - A *range* is a cluster CIDR, and a *slot* the index of a node CIDR in it.
 //! - A *clone* is a host with a copy of another node's state directory.
-//! - With gossip, the *electors* are the nodes whose majority grants slots.
-//! - A *site* consists of the nodes behind one NAT router. The *reach* of a node tells how other
-//!   sites dial it: at its own addresses (`Local`), at a public address, or not at all: then it is
-//!   *hidden*.
+//! - With gossip, the *electors* are the nodes that grant slots by majority vote.
+//! - A *site* is the set of nodes behind one NAT router. A node's *reach* says how other sites dial
+//!   it: at its own addresses (`Local`), at a public address, or not at all (a *hidden* node).
 //! - A *relay* is an elector that forwards the encrypted packets of two other nodes.
 //! - *Transit addresses* exist only inside WireGuard tunnels. Each consists of a node's id and a
 //!   *lane*, which selects the direct tunnel or one relay.
@@ -73,14 +72,14 @@ impl Feature for MembershipFeature {
         let state = context.state.clone();
         context.track::<Membership>();
         if config.membership != MembershipKind::Gossip {
-            // Without a key the node works, but cannot authenticate itself to its peers.
+            // Without a key the node still works, but cannot authenticate itself to its peers.
             let key = key::load(&config).inspect_err(|problem| {
                 warn!("this node cannot authenticate itself to its peers: {problem}")
             });
             state.shared::<OwnNode>().key.send_replace(key.ok());
         }
         context.spawn_endless(identity::record(config.clone(), state.clone()));
-        // In the task, because the other features fill in the `OwnNode` when they start.
+        // Build the inputs inside the task: other features fill in the `OwnNode` as they start.
         context.spawn(async move { run(SourceInputs::new(config, state)).await });
         Ok(())
     }
@@ -111,8 +110,8 @@ impl Feature for MembershipFeature {
     }
 }
 
-/// Runs the configured source until it fails. The queue of commands is closed for a source that
-/// takes none.
+/// Runs the configured source until it fails. Closes the command queue if the source accepts no
+/// commands.
 pub async fn run(mut inputs: SourceInputs) -> Result<(), Problem> {
     match inputs.config.membership {
         MembershipKind::Static => {
@@ -129,7 +128,7 @@ pub async fn run(mut inputs: SourceInputs) -> Result<(), Problem> {
     }
 }
 
-/// Queues `heddle forget` for the source; 501 unless that is gossip or etcd.
+/// Queues `heddle forget` for the source. Responds with 501 unless the source is gossip or etcd.
 async fn forget(
     extract::State(state): extract::State<State>,
     extract::Path(node): extract::Path<String>,

@@ -1,15 +1,15 @@
-//! Multicast between the pods of different nodes, without multicast routing: a second VXLAN device
-//! is a port of the pods' bridge.
+//! Multicast between pods on different nodes. Instead of multicast routing, it attaches a second
+//! VXLAN device to the pod bridge.
 //!
-//! - Groups: a pod's IGMP or MLD report enters the MDB of the bridge. `exchange` sends the group to
-//!   the probe port of each peer, which adds it to the MDB of its VXLAN device.
-//! - Packets: pod, bridge, filter, port, VXLAN, and on the receiving node port, filter, bridge,
-//!   pod.
+//! - Groups: a pod's IGMP or MLD report adds an entry to the bridge's MDB. `exchange` sends the
+//!   group to each peer's probe port, and the peer adds it to its VXLAN device's MDB.
+//! - Packets travel pod → bridge → filter → port → VXLAN, then port → filter → bridge → pod on the
+//!   receiving node.
 //!
 //! # Terms
 //! - The *device* or *port* is that second VXLAN device.
-//! - The *interest* of a node is the set of groups that its pods listen to, or all groups if they
-//!   are too many for a datagram.
+//! - A node's *interest* is the set of groups that its pods listen to, or all groups if the set
+//!   does not fit in a datagram.
 //! - The *MDB* is the kernel's multicast database, in which a group has one entry for each
 //!   destination.
 
@@ -51,7 +51,7 @@ const MULTICAST_TABLE: Table = Table {
 
 produces!(Multicast: MulticastReport);
 
-/// The length of the queue of received datagrams. Peers repeat those that do not fit.
+/// Capacity of the receive queue. Peers retransmit datagrams that overflow it.
 const MAX_QUEUED_DATAGRAMS: usize = 1024;
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Feature for Multicast {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         if !context.config.multicast {
             match remove() {
-                // A port that stays would carry unencrypted frames.
+                // A leftover port would carry unencrypted frames.
                 Err(error) if context.config.encryption == Encryption::Required => {
                     return Err(Error::Host(error.into()));
                 }
@@ -108,8 +108,8 @@ impl Feature for Multicast {
     }
 }
 
-/// Removes the port, whose frames would bypass the blocking of unencrypted packets, and then its
-/// filter. Returns whether one of them existed.
+/// Removes the port, whose frames would bypass the block on unencrypted traffic, and then its
+/// filter. Returns whether either existed.
 pub fn remove() -> netlink::Result<bool> {
     let had_port = port::delete(&mut Handle::new()?)?;
     let had_table = delete_table(MULTICAST_TABLE)?;

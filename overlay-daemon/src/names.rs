@@ -1,4 +1,4 @@
-//! The names and the networks of the containers of all nodes. The crate `names` has the protocol.
+//! Tracks container names and networks across all nodes. The `names` crate implements the protocol.
 //!
 //! ```text
 //! files of host-local ─▶ leases ─▶ own ─▶ replication ◀─▶ peers/
@@ -7,22 +7,21 @@
 //!                                   directory ◀─▶ stored
 //! ```
 //!
-//! `own` makes the table of this node from the leases and from the operator's changes (`manual`,
+//! `own` builds this node's table from the leases and the operator's changes (`manual`,
 //! `manual_file`); with `names = false`, `switched_off` takes its place. `replication` exchanges
-//! the tables with the peers. Both write to the `directory`, which other features read, and of
-//! which `stored` keeps a copy on disk.
+//! tables with peers. Both write to the `directory`, which other features read and `stored` saves
+//! to disk.
 //!
 //! # Terms
-//! - A *member* is an address of a container that has another network than the default one. It is
-//!   *attached* to the networks of its own interface. The *local* members are those in this node's
-//!   leases.
+//! - A *member* is an address of a container that belongs to a non-default network. It is
+//!   *attached* to the networks of its own interface. *Local* members come from this node's leases.
 //! - Each node publishes a *table* of records, with its names and its members. The records that
 //!   describe members are *essential*. A record is *foreign* if its address is outside the CIDRs of
 //!   its node, and a table is *hidden* while its node is down or silent.
-//! - The *directory* has the tables of all nodes. It is *complete* when that of each peer has
-//!   arrived or is overdue; until then, a name that it lacks may still exist.
+//! - The *directory* holds every node's table. It is *complete* once each peer's table has arrived
+//!   or is overdue; until then, a name that it lacks may still exist.
 //! - The *replica* is the protocol's state machine, which does no I/O. A peer *acknowledges* the
-//!   table of this node that it holds.
+//!   version of this node's table that it holds.
 //! - A *listed* name has the form that `heddle names` shows: `NAME`, or `NAME.NETWORK` outside the
 //!   default network.
 
@@ -70,7 +69,7 @@ const ABOUT: About = About::new("names");
 produces!(NamesFeature: Directory, Counters, OwnReport, RefusedRecords, own::OwnTable, own::NameCommand);
 produces!(NamesFeature: outputs::LocalMembers, outputs::Acknowledged, outputs::Refresh, VolumesFile);
 
-/// The entry point. Its output is the [`Directory`], which has the stored names before any task
+/// The entry point. Its output is the [`Directory`], which is loaded from disk before any task
 /// runs.
 #[derive(Debug)]
 pub struct NamesFeature;
@@ -79,8 +78,8 @@ impl Feature for NamesFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         let state = context.state.clone();
-        // A node that has had names goes on replicating without them, because its peers would
-        // otherwise keep its last members for ever.
+        // Keep replicating after names are disabled, or peers would keep this node's last members
+        // forever.
         if !config.names && !switched_off::is_known_to_peers(&config) {
             return Ok(());
         }

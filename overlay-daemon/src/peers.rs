@@ -1,4 +1,4 @@
-//! The channel to the other nodes: UDP `probe_port`, and the authentication of what arrives there.
+//! The UDP channel to other nodes on `probe_port`, and authentication of incoming datagrams.
 //!
 //! ```text
 //! socket ──▶ kind ──▶ proof of the sender ──▶ queue of the feature that has registered the kind
@@ -6,11 +6,11 @@
 //!                        Roster, from the overlay
 //! ```
 //!
-//! [`Kind`] is the list of all messages. A feature [registers](Channel::register) its kinds, and
-//! defines their content.
+//! [`Kind`] lists all message types. Each feature [registers](Channel::register) its kinds and
+//! defines their payloads.
 //!
-//! The *roster* tells which addresses belong to peers. *Transit addresses* are those by which nodes
-//! reach each other through relays, inside WireGuard tunnels.
+//! The *roster* knows which addresses belong to peers. Nodes use *transit addresses* inside
+//! WireGuard tunnels to reach each other through relays.
 
 mod roster;
 mod signed;
@@ -39,16 +39,16 @@ use crate::core::produces;
 
 produces!(SharedLayer: Channel);
 
-/// No UDP payload has more bytes.
+/// Upper bound on the size of a UDP payload.
 const MAX_DATAGRAM: usize = 65_536;
 
-/// Binds the port, and passes on its datagrams.
+/// Spawns the task that binds the port and dispatches incoming datagrams.
 pub fn start(context: &mut Context) {
     let channel = context.state.shared::<Channel>();
     context.spawn_endless(channel.run(context.config.probe_port, context.state.ports()));
 }
 
-/// The channel. Clones share it.
+/// A handle to the channel. Clones share the same sockets and queues.
 #[derive(Clone, Debug, Default)]
 pub struct Channel(Arc<Inner>);
 
@@ -69,19 +69,19 @@ struct Registration {
 pub struct Datagram {
     pub kind: Kind,
     pub from: SocketAddr,
-    /// The payload, with the magic number.
+    /// The payload, including the magic number.
     pub bytes: Vec<u8>,
 }
 
-/// What the sender of a datagram has to show.
+/// How a datagram's sender is authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Proof {
-    /// Nothing: probes test the paths to nodes that may not know this one yet. A reply is no longer
-    /// than its request, whose random id it repeats.
+    /// Not authenticated, because probes also go to nodes that may not know the sender yet. A reply
+    /// is never larger than its request, and echoes the request's random id.
     None,
-    /// The address of a peer as the source. The guards keep pods from using such an address.
+    /// The source must be a peer's address. The guards stop pods from spoofing one.
     PeerAddress,
-    /// A transit address as the source, which only WireGuard delivers.
+    /// The source must be a transit address, which can only arrive through WireGuard.
     TransitAddress,
     /// A signature, which [`SignedInbox`] verifies.
     Signature,
@@ -106,8 +106,8 @@ impl Proof {
 }
 
 impl Channel {
-    /// Makes the caller the receiver of these kinds. A datagram that finds `capacity` others in the
-    /// queue is dropped. The queue never gets a signed kind: see [`Self::register_signed`].
+    /// Returns a queue that receives datagrams of these kinds. Datagrams are dropped while it holds
+    /// `capacity` entries. Signed kinds are ignored: use [`Self::register_signed`] for them.
     pub fn register(&self, kinds: &[Kind], capacity: usize) -> mpsc::Receiver<Datagram> {
         let unsigned = kinds
             .iter()
@@ -116,31 +116,30 @@ impl Channel {
         self.open_queue(unsigned, capacity)
     }
 
-    /// As [`Self::register`], for a signed message.
+    /// Like [`Self::register`], but for a signed message type.
     pub fn register_signed<M: SignedMessage>(&self, capacity: usize) -> SignedInbox<M> {
         SignedInbox::new(self.clone(), self.open_queue([M::KIND], capacity))
     }
 
-    /// Sets the source of knowledge about the nodes. Until then, the channel knows no peer.
+    /// Installs the roster. Until this is called, the channel recognises no peers.
     pub fn set_roster(&self, roster: impl Roster + 'static) {
         self.0.roster.get_or_init(|| Box::new(roster));
     }
 
-    /// Returns when the port is bound, which another process can delay.
+    /// Waits until the port is bound, which can take a while if another process holds it.
     pub async fn opened(&self) {
         self.0.sockets.wait().await;
     }
 
-    /// Sends a datagram from the port, as [`Sockets::send`] does. Until the port is bound, the
-    /// datagram is lost.
+    /// Sends a datagram with [`Sockets::send`], or drops it if the port is not bound yet.
     pub async fn send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
         if let Some(sockets) = self.0.sockets.get() {
             sockets.send(source, to, bytes).await;
         }
     }
 
-    /// Sends a datagram from the port, as [`Sockets::send_unfragmented`] does. Until the port is
-    /// bound, the datagram is lost.
+    /// Sends a datagram with [`Sockets::send_unfragmented`], or drops it if the port is not bound
+    /// yet.
     pub async fn send_unfragmented(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
         if let Some(sockets) = self.0.sockets.get() {
             sockets.send_unfragmented(source, to, bytes).await;
@@ -182,17 +181,17 @@ impl Channel {
         }
     }
 
-    /// Puts a datagram into the queue of its kind. Drops it if it is not admitted, or if the queue
-    /// stays full.
+    /// Queues a datagram for the receiver of its kind. Drops it if [`Self::admit`] rejects it or
+    /// the queue stays full.
     async fn dispatch(&self, bytes: &[u8], from: SocketAddr) {
         let Some((kind, queue)) = self.admit(bytes, from.ip()) else {
             return;
         };
         if queue.capacity() == 0 {
-            // Most receivers share this thread, and have not run since the burst began.
+            // Most receivers run on this thread, so give them a chance to drain the burst.
             yield_now().await;
         }
-        // A full queue loses the datagram, with which each protocol copes.
+        // Drop the datagram if the queue is still full. Every protocol tolerates loss.
         if let Ok(slot) = queue.try_reserve() {
             slot.send(Datagram {
                 kind,

@@ -1,17 +1,17 @@
-//! Finds out by probes which peers answer, and on which paths. The overlay chooses endpoints,
-//! closes direct paths and lowers MTUs by the results.
+//! Probes peers to learn which ones answer, and on which paths. The overlay uses the results to
+//! choose endpoints, close direct paths and lower MTUs.
 //!
 //! # Terms
 //! - An *endpoint* is an underlay address of a peer.
 //! - A *direct path* leads to a peer in the same segment without encapsulation. It is *filtered* if
 //!   the underlay drops packets with pod addresses on it, and is then *closed* until a test
 //!   succeeds.
-//! - *Tests* are short series of datagrams with timers of their own.
-//! - The *opinion* is a byte in each probe that tells what its sender thinks of the path; it is
-//!   `Missing` in the probes of nodes before 0.3.0.
-//! - *One-way probes* get no reply, and are recorded by their receiver. The *second family* is the
+//! - *Tests* are short series of datagrams that run on their own timers.
+//! - The *opinion* is a byte in each probe that carries the sender's view of the path. It is
+//!   `Missing` in probes from nodes older than 0.3.0.
+//! - *One-way probes* get no reply; the receiver records their arrival. The *second family* is the
 //!   address family that the other probes do not use.
-//! - The *pace* tells how often peers probe, and thus when their datagrams are missing.
+//! - The *pace* is how often peers send probes, which determines when a probe counts as missing.
 
 mod lost_ipv6;
 mod peers;
@@ -35,7 +35,7 @@ use crate::overlay::underlay::ProbeFindings;
 
 produces!(Reachability: ProbeTable, TroubledPeers, Arc<ProbeFindings>, MeasureMtus);
 
-/// Enough for the search on a path with a smaller MTU, and less than the timeout of the commands.
+/// Long enough to find a reduced path MTU, but shorter than the CLI's timeout.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The entry point. The feature tells the overlay which paths lose packets, and the membership
@@ -89,8 +89,8 @@ impl Feature for Reachability {
 }
 
 /// Measures the MTUs of all paths, for `heddle doctor`: an idle node rarely sends large probes.
-/// Responds with 204 when the measurement has ended, with 202 if it continues, and with 503 if it
-/// cannot start.
+/// Responds with 204 if the measurement finished, 202 if it is still running, and 503 if it cannot
+/// start.
 async fn measure_mtus(extract::State(state): extract::State<State>) -> StatusCode {
     let (end, ended) = oneshot::channel();
     let queued = state.queue().try_send(MeasureMtus(end));
@@ -99,7 +99,7 @@ async fn measure_mtus(extract::State(state): extract::State<State>) -> StatusCod
         return StatusCode::SERVICE_UNAVAILABLE;
     }
     match timeout(MEASUREMENT_TIMEOUT, ended).await {
-        // The prober signals the end by dropping the sender.
+        // The prober signals completion by dropping the sender.
         Ok(_dropped) => StatusCode::NO_CONTENT,
         Err(_elapsed) => StatusCode::ACCEPTED,
     }

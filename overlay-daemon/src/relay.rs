@@ -1,6 +1,6 @@
-//! Chooses the path to each peer that cannot be dialed: through which elector, or directly through
-//! the routers of both. The kernel forwards; `docs/develop/internals.md` describes its devices and
-//! addresses.
+//! Chooses the path to each peer that cannot be dialed: relayed by an elector, or direct through
+//! both NAT routers. The kernel does the forwarding; `docs/develop/internals.md` describes the
+//! devices and addresses involved.
 //!
 //! - `event_loop`: the datagrams, the timer and the file
 //! - `paths`: which pairs are probed when, without I/O
@@ -9,12 +9,12 @@
 //! - `status`: what the operator sees
 //!
 //! # Terms
-//! Those of [`crate::membership`], and:
-//! - A *pair* consists of this node and one peer, and a *round* of its probes of one second. A pair
-//!   is *urgent* while a change of its path may be near, and otherwise *calm*.
-//! - The *detour* is the part of the choice of a path that the overlay applies.
-//! - The *mapping* of a hidden node is the address and port that its router has given it. Its
-//!   *candidates* are the addresses at which another hidden node may reach it: its own ones, and
+//! In addition to the terms in [`crate::membership`]:
+//! - A *pair* is this node and one peer. A *round* is one second of the pair's probes. A pair is
+//!   *urgent* while its path may be about to change, and *calm* otherwise.
+//! - The *detour* is the part of a path decision that the overlay applies.
+//! - A hidden node's *mapping* is the address and port that its NAT router assigned to it. Its
+//!   *candidates* are the addresses where another hidden node might reach it: its own addresses and
 //!   the mapping.
 //! - A *stage* tries one kind of candidate, and a *series* tries all suitable stages once.
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-/// What is announced to all peers.
+/// The prefixes to announce to every peer, and this node's underlay addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Announced {
     pub prefixes: Vec<IpNetwork>,

@@ -1,13 +1,13 @@
-//! The sockets of BFD (RFC 5881), which detects a lost path to a BGP peer within a second: one task
-//! for each address family.
+//! Socket I/O for BFD (RFC 5881), which detects a failed path to a BGP peer within a second. Runs
+//! one task per address family.
 //!
-//! A [`Detector`] receives the packets of all peers on one socket and passes each to the peer's
-//! [`BfdPath`]. A path sends from a socket of its own, and publishes its state to the task of the
-//! BGP session.
+//! A [`Detector`] receives all peers' packets on one socket and passes each to that peer's
+//! [`BfdPath`]. Each path sends from its own socket and publishes its state to the BGP session
+//! task.
 //!
-//! A *retained* session is one that an earlier daemon had with a peer whose configuration no longer
-//! has BFD. It detects nothing, and is only kept up for as long as the peer has it, so that the
-//! peer does not consider the path lost.
+//! A *retained* session is left over from a previous daemon, with a peer that is no longer
+//! configured for BFD. It detects nothing. We keep it up as long as the peer does, so that the peer
+//! does not declare the path down.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket as BlockingSocket};
@@ -38,10 +38,10 @@ use crate::core::ports::{Binding, UnavailablePorts};
 use crate::system::sockets;
 
 const PORT: u16 = node_api::ports::BFD.fixed_number();
-/// The source port has to be at least this one, and differs for each session.
+/// Lowest valid source port. Each session uses a different one.
 const MIN_SOURCE_PORT: u16 = 49_152;
 const MAX_BIND_ATTEMPTS: u32 = 16;
-/// How often the last packet of a process is sent, because no later one makes up for its loss.
+/// How many times to send the final packet at exit, since no later packet can make up for its loss.
 const LAST_PACKET_COPIES: usize = 3;
 
 /// The BFD session with one peer, and the socket that sends its packets.
@@ -71,7 +71,7 @@ struct PacketEnds {
 }
 
 impl Detector {
-    /// Exchanges packets with all peers. Returns when no session is left, which releases the port.
+    /// Exchanges packets with all peers. Returns, releasing the port, once no session is left.
     pub async fn run(mut self, ports: UnavailablePorts) {
         if self.paths.is_empty() {
             return;
@@ -102,8 +102,8 @@ impl Detector {
         }
     }
 
-    /// Binds the port of BFD, and waits for it if a peer is configured with BFD. If all sessions
-    /// are only retained, a failure returns `None`: another process has taken them over.
+    /// Binds the BFD port, waiting for it if any peer is configured for BFD. If there are only
+    /// retained sessions, returns `None` on failure: another process has taken them over.
     async fn open_port(&self, ports: &UnavailablePorts) -> Option<UdpSocket> {
         let family = self.family;
         let is_configured = |path: &BfdPath| path.peer.bfd_milliseconds.is_some();
@@ -124,7 +124,7 @@ impl Detector {
         Some(ports.bind(port, async || listen(family, PORT).await).await)
     }
 
-    /// Passes a packet to the sessions to which its addresses belong, and sends their replies.
+    /// Passes a packet to the sessions that match its addresses, and sends their replies.
     fn receive(&mut self, packet: &[u8], ends: PacketEnds) {
         for path in &mut self.paths {
             if path.peer.address.ip != ends.source {
@@ -140,13 +140,13 @@ impl Detector {
     }
 }
 
-/// When the daemon ends, the kernel continues to forward packets, so the peer must not consider the
-/// path lost while it keeps the routes.
+/// The kernel keeps forwarding after the daemon exits, so the peer must not declare the path down
+/// while it still holds our routes.
 impl Drop for Detector {
     fn drop(&mut self) {
         for path in &mut self.paths {
-            // A node that shuts down ends the session. Otherwise the last packet asks the peer to
-            // keep the session without further packets for `restart_seconds`.
+            // Close the session if the node is shutting down. Otherwise ask the peer to keep it up
+            // for `restart_seconds` without hearing from us.
             let packet = if self.shutdown.is_under_way() {
                 Some(path.session.shut_down())
             } else {
@@ -161,8 +161,8 @@ impl Drop for Detector {
 }
 
 impl BfdPath {
-    /// Creates the session with a peer, and publishes its first state. If the peer has no
-    /// `bfd_milliseconds`, the session of an earlier daemon is retained.
+    /// Creates a session and publishes its initial state. If the peer has no `bfd_milliseconds`,
+    /// this retains the previous daemon's session instead.
     pub fn new(
         peer: &BgpPeer,
         node_name: &str,
@@ -202,8 +202,7 @@ impl BfdPath {
         self.publish();
     }
 
-    /// Sends a packet, if there is one. A failure counts as a lost packet, which a later one makes
-    /// up for.
+    /// Sends `packet`, if any. A send error is treated as packet loss.
     fn send(&mut self, packet: Option<[u8; bfd::LENGTH]>) {
         let Some(packet) = packet else {
             return;
@@ -219,8 +218,8 @@ impl BfdPath {
         }
     }
 
-    /// The addresses that the peer's packets of this session have; `None` without a connected
-    /// socket. The peer can have further sessions, with other addresses of this node.
+    /// The addresses expected on this session's incoming packets, or `None` without a connected
+    /// socket. The peer may have other sessions with this node's other addresses.
     fn expected_ends(&self) -> Option<PacketEnds> {
         let socket = self.socket.as_ref()?;
         // Reading the addresses of a connected socket does not fail.
@@ -233,8 +232,8 @@ impl BfdPath {
         })
     }
 
-    /// Opens the socket if there is none, or if the BGP connection has another local address. After
-    /// a failure there is no socket, and the next packet tries again.
+    /// Opens the socket if there is none, or reopens it if the BGP connection's local address
+    /// changed. On failure the socket stays closed until the next packet retries.
     fn refresh_socket(&mut self) {
         if self.socket.is_some() && !self.local.borrow().has_changed() {
             return;
@@ -264,7 +263,7 @@ impl BfdPath {
 fn connect(peer: &BgpPeer, mut source: SocketAddr) -> io::Result<BlockingSocket> {
     let mut result = Err(ErrorKind::AddrInUse.into());
     for _ in 0..MAX_BIND_ATTEMPTS {
-        // Without random numbers, the lowest port is tried, which is as valid as any other.
+        // If the RNG fails, fall back to the lowest port, which is as valid as any other.
         let random = SysRng.try_next_u32().unwrap_or_default() as u16;
         // The minimum has the two highest bits set, so the result lies between it and 65535.
         source.set_port(MIN_SOURCE_PORT | random);
@@ -294,7 +293,7 @@ async fn listen(family: IpFamily, port: u16) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// The next packet, and its addresses unless a router has forwarded it.
+/// Receives the next packet. Its addresses are `None` if a router forwarded it.
 async fn receive(socket: &UdpSocket) -> io::Result<([u8; bfd::LENGTH], Option<PacketEnds>)> {
     let receive = || {
         let mut packet = [0; bfd::LENGTH];

@@ -1,7 +1,7 @@
 //! Moves bytes between a session and its socket.
 //!
-//! The `Session` does no I/O: it collects the bytes to send in its `output`, and is told of
-//! received bytes, of the time, and of the loss of the connection.
+//! `Session` does no I/O. It queues outgoing bytes in its `output`, and this module feeds it
+//! received bytes, the current time and disconnections.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -13,19 +13,19 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
-/// How long the connection remains open until the peer has received the reason for the end of the
+/// How long to keep the connection open so that the peer can receive our reason for closing the
 /// session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// In bytes: the maximum length of a message.
+/// The maximum length of a BGP message, in bytes.
 const BUFFER_SIZE: usize = 4096;
 
-/// Sends, receives, or processes a timer, whichever is possible first. Nothing is lost if it is
-/// cancelled.
+/// Sends, receives or handles a timer, whichever is ready first. Cancel safe.
 pub(super) async fn step(session: &mut Session, stream: &TcpStream) {
-    // A peer that does not receive must not cause further output.
+    // Don't read while output is pending, so that a peer that isn't reading can't make us queue
+    // more.
     let has_output = !session.output().is_empty();
-    // An error of `writable` or `readable` only means that the runtime is shutting down. Errors of
-    // the socket are returned by `send` and `receive`.
+    // `writable` and `readable` fail only when the runtime shuts down. Socket errors come from
+    // `send` and `receive`.
     let result = tokio::select! {
         _ = stream.writable(), if has_output => send(session, stream),
         _ = stream.readable(), if !has_output => receive(session, stream),
@@ -39,22 +39,21 @@ pub(super) async fn step(session: &mut Session, stream: &TcpStream) {
     }
 }
 
-/// Returns when the peer has processed the first routes, or the session has ended.
+/// Drives the session until the peer has processed the initial routes or the session ends.
 pub(super) async fn settle(session: &mut Session, stream: &TcpStream) {
     while session.is_settling() {
         step(session, stream).await;
     }
 }
 
-/// Sends the reason for the end of the session, if there is one, and waits until the peer closes
-/// the connection. If this side closed it first, the peer could take that for a restart and keep
-/// the routes.
+/// Sends any pending NOTIFICATION and waits for the peer to close the connection. If we closed it
+/// first, the peer could mistake that for a restart and keep the routes.
 pub(super) async fn close(session: &mut Session, stream: TcpStream) {
     if session.output().is_empty() {
         return;
     }
-    // Without a timeout, the kernel would deliver the reason when a lost path works again, and the
-    // peer would remove the routes then.
+    // Without a timeout, the kernel would deliver the NOTIFICATION once a failed path recovers, and
+    // the peer would remove the routes at that point.
     if let Err(error) = SockRef::from(&stream).set_tcp_user_timeout(Some(CLOSE_TIMEOUT)) {
         debug!(%error, "cannot set the timeout of a BGP connection");
     }
@@ -78,7 +77,7 @@ pub(super) async fn close(session: &mut Session, stream: TcpStream) {
     }
 }
 
-/// Returns when the session's next timer is due; never if it has none.
+/// Waits for the session's next timer, or forever if it has none.
 pub(super) async fn wait_for_timer(session: &Session) {
     match session.next_timer() {
         Some(timer) => sleep_until(timer.into()).await,

@@ -1,4 +1,4 @@
-//! Events of the sessions.
+//! Reports BGP session changes as events.
 
 use itertools::Itertools;
 use node_api::Severity;
@@ -6,7 +6,8 @@ use node_api::status::{BgpSession, Status};
 
 use crate::core::events::{EventDetails, EventKind};
 
-/// Sessions that were established or have ended, and new errors of those that cannot start.
+/// Returns events for sessions that came up or went down, and for new errors on sessions that
+/// cannot start.
 pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {
     new.bgp
         .iter()
@@ -20,7 +21,7 @@ pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {
         .collect()
 }
 
-/// The event for the change of one session, if the operator should see it.
+/// Returns an event if this session's change is worth showing to the operator.
 fn event(before: Option<&BgpSession>, session: &BgpSession) -> Option<EventDetails> {
     let details = |severity: Severity, text: String| EventDetails {
         kind: EventKind::BgpSession,

@@ -1,7 +1,7 @@
-//! Makes peers that were removed from the configuration remove the routes.
+//! Withdraws our routes from peers that were removed from the configuration.
 //!
-//! The previous daemon cannot know the next configuration, so it ends each session as for a
-//! restart. This daemon connects once more, announces nothing, and ends the session with a
+//! An exiting daemon cannot know the next configuration, so it leaves every session as if it were
+//! restarting. The next daemon connects once more, announces nothing, and closes the session with a
 //! NOTIFICATION.
 
 use std::sync::Arc;
@@ -21,18 +21,18 @@ use super::socket::{self, RETRY_INTERVAL};
 use super::state::BgpState;
 use crate::core::State;
 
-/// How long the end of former sessions waits for the sessions with new peers, which may replace
-/// them.
+/// How long to wait for sessions with new peers, which may replace the former ones, before closing
+/// the former ones.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long `heddle cleanup` tries to reach the peers.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Ends all former sessions, or tries until the peers have removed the routes themselves.
+/// Closes all former sessions, retrying until the peers would have expired the routes anyway.
 pub(super) async fn run(store: Arc<RecordStore>, daemon: State) {
     let former = store.watch().borrow().former.clone();
     // A configured peer has no record if the previous daemon had no session with it. It may be a
-    // former peer under another address: its new session then replaces the former one, which must
-    // not be ended.
+    // former peer at a new address, in which case its new session replaces the former one and we
+    // must not close it.
     let has_new_peers = store.watch().borrow().current.contains(&None);
     let mut tasks = JoinSet::new();
     for record in former {
@@ -64,11 +64,11 @@ pub(super) async fn run(store: Arc<RecordStore>, daemon: State) {
     tasks.join_all().await;
 }
 
-/// Ends the sessions of a daemon that has exited. Returns a line for each peer that has removed the
-/// routes. The other peers remove them after `restart_seconds`.
+/// Closes the sessions of a daemon that has exited. Returns one line of output for each peer that
+/// removed the routes. The others remove them after `restart_seconds`.
 pub(super) fn cleanup(config: &Config) -> Vec<String> {
-    // The state has no features, because nothing runs. The store gets no configured peers, so that
-    // it takes each stored session for a former one.
+    // No features are running, so the state is empty. Pass no configured peers, so that the store
+    // treats every saved session as a former one.
     let store = RecordStore::load(config, &State::new(config, &[]), &[]);
     let records = store.watch().borrow().former.clone();
     let run = || match tokio::runtime::Builder::new_current_thread()
@@ -81,12 +81,12 @@ pub(super) fn cleanup(config: &Config) -> Vec<String> {
             Vec::new()
         }
     };
-    // The caller's thread can have a runtime already. `join` fails only after a panic, which has
-    // been printed.
+    // Use a new thread, because the caller's may already have a runtime. `join` fails only after a
+    // panic, which has already been printed.
     thread::scope(|scope| scope.spawn(run).join().unwrap_or_default())
 }
 
-/// Makes one attempt for each session, all at the same time. Returns the lines of [`cleanup`].
+/// Tries once to close each session, concurrently. Returns the output lines for [`cleanup`].
 async fn end_sessions_once(records: Vec<SessionRecord>) -> Vec<String> {
     let mut attempts = JoinSet::new();
     for record in records {
@@ -106,8 +106,7 @@ async fn wait_for_new_sessions(store: &RecordStore, daemon: &State) {
     // The channels cannot close: `daemon` and `store` hold their senders.
     let _ = state.wait_for(|state| state.has_started).await;
     let announced = records.wait_for(|records| records.current.iter().all(Option::is_some));
-    // A new peer that stays unreachable replaces no session, so the caller continues after the
-    // timeout too.
+    // Carry on after a timeout too: a new peer that stays unreachable replaces no session.
     let _ = timeout(REPLACEMENT_TIMEOUT, announced).await;
 }
 

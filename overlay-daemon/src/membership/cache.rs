@@ -1,5 +1,5 @@
-//! The nodes on disk: a rebooted node forwards traffic even if the membership source is
-//! unreachable.
+//! Caches the node list on disk, so that a rebooted node can forward traffic even if the membership
+//! source is unreachable.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use super::source::Membership;
 use crate::core::State;
 use crate::core::cache::Cache;
 
-/// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Cached {
     pub own_cidrs: Vec<IpNetwork>,
@@ -23,8 +22,8 @@ pub(super) struct Cached {
     pub nodes: Vec<Arc<Node>>,
 }
 
-/// Returns the content of the file, and the task that stores every complete set of nodes. The
-/// caller has to poll that task.
+/// Returns the cached nodes, and a future that saves each complete node list. The caller must poll
+/// that future.
 pub(super) fn open(
     state: &State,
     path: PathBuf,
@@ -39,7 +38,8 @@ pub(super) fn open(
         while membership.changed().await.is_ok() {
             let membership = membership.clone();
             let stored = Arc::clone(&stored);
-            // The writing thread copies the nodes, and skips the write if they are the stored ones.
+            // This runs on the writer thread, which copies the nodes and skips the write if nothing
+            // changed.
             cache.store_with(move || {
                 let current = complete(&membership.borrow())?;
                 let mut stored = stored.lock();
@@ -54,7 +54,7 @@ pub(super) fn open(
     (loaded, storing)
 }
 
-/// The content of the file for a membership; `None` while its set of nodes is incomplete.
+/// The data to cache for `membership`, or `None` while its node list is incomplete.
 fn complete(membership: &Membership) -> Option<Cached> {
     membership.is_settled.then(|| Cached {
         own_cidrs: membership.own_cidrs.clone(),

@@ -1,6 +1,6 @@
 //! `etcd` membership: the nodes register themselves in etcd and claim their CIDRs there.
 //!
-//! The result depends on the known keys only. They are listed once and then watched:
+//! Membership is derived only from the keys, which are listed once and then watched:
 //!
 //! ```text
 //!          list at revision R, watch from R + 1
@@ -9,17 +9,18 @@
 //!           └──────────────────────────────────────┘    └──┘
 //!          the watch ends or is silent, or a write shows a restore
 //! ```
-//! A watch is never resumed: after a restore from a backup, its revision can name another state,
-//! and no answer of etcd shows this. `docs/develop/internals.md` describes the guarantees.
+//! A watch is never resumed: after a restore from backup, the same revision can refer to a
+//! different state, and nothing in etcd's responses reveals that. `docs/develop/internals.md`
+//! describes the guarantees.
 //!
 //! An *instance* is one installation of a node, identified by a random number in its state file. A
-//! *claim* is the key that assigns a node CIDR to an instance. A node holds two leases: its
-//! *presence* keeps its record `nodes/NAME`, and its *ownership* keeps `owners/INSTANCE`, without
-//! which other nodes may take over its claims. The ownership lasts for the *quarantine*. The key
-//! `beat` has no content, and is written only to test the watch.
+//! *claim* is the key that assigns a node CIDR to an instance. Each node holds two leases. The
+//! *presence* lease keeps its record `nodes/NAME` alive. The *ownership* lease keeps
+//! `owners/INSTANCE` alive and lasts for the *quarantine*; once that key is gone, other nodes may
+//! take over the claims. The `beat` key is empty and is written only to test the watch.
 //!
-//! The claims of an instance whose ownership has expired are *abandoned*. A *reservation* is a
-//! claim without an instance, for the node with a certain address.
+//! An instance's claims are *abandoned* once its ownership expires. A *reservation* is a claim with
+//! no instance, held for the node that has a given address.
 
 mod client;
 mod error;
@@ -65,30 +66,29 @@ use super::source::{Command, Membership, SourceInputs, publish_problem, wait_for
 use crate::system::clocks::boot_time;
 pub use flannel::{Imported, import_flannel};
 
-/// How long the record of a node exists after its last contact to etcd.
+/// How long a node's record outlives its last contact with etcd.
 const PRESENCE_TTL: Duration = Duration::from_secs(30);
 const PRESENCE_INTERVAL: Duration = Duration::from_secs(10);
-/// The ownership of the CIDRs is renewed six times during the quarantine, but at least in this
-/// interval.
+/// Upper bound on the ownership renewal interval, which is otherwise a sixth of the quarantine.
 const MAX_OWNERSHIP_INTERVAL: Duration = Duration::from_secs(600);
-/// A watch without a message for this time is tested by a write. Only one node of the cluster has
-/// to do this, because all others receive a message then. etcd's own progress notifications come
-/// every 10 minutes.
+/// After this much silence, test the watch by writing a key. Only one node needs to do so, since
+/// the write reaches every node's watch. etcd's own progress notifications come only every 10
+/// minutes.
 const BEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a watch may take to report a change.
 const MAX_WATCH_DELAY: Duration = Duration::from_secs(5);
-/// Maximum number of writes before received changes are processed.
+/// Maximum number of consecutive writes before we process received changes.
 const MAX_UPDATES: usize = 32;
-/// Maximum number of received messages before the next write.
+/// Maximum number of watch messages to process before the next write.
 const MAX_MESSAGES: usize = 1024;
 /// Changes within this time are published together.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 /// If etcd has not answered after this time, the cached nodes are used.
 const CACHE_FALLBACK_DELAY: Duration = Duration::from_secs(3);
-/// A watch that ends within this time has failed, and the pause before the next one grows.
+/// A watch that ends sooner than this counts as a failure and increases the backoff.
 const MIN_WATCH_DURATION: Duration = Duration::from_secs(10);
 
-/// Reads the certificates and the key that the configuration names.
+/// Checks that the configured certificates and private key can be loaded.
 ///
 /// # Errors
 /// If the daemon could not use them.
@@ -96,8 +96,8 @@ pub fn check_tls(config: &Config) -> Result<(), Problem> {
     tls::client_config(config).map(drop)
 }
 
-/// Runs the source: waits for an underlay address and the stored ownership, and then follows etcd
-/// without end.
+/// Runs the source: waits for an underlay address and the ownership file, then follows etcd
+/// forever.
 pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     let SourceInputs {
         config,
@@ -165,7 +165,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Reads what this node owns. Waits while the file is damaged or inaccessible.
+/// Loads the ownership file, retrying while it is damaged or inaccessible.
 async fn wait_for_ownership(config: &Config, out: &channel::Sender<Membership>) -> Ownership {
     let path = node_api::state_files::ETCD.path(&config.state_dir);
     let quarantine = Duration::from_secs(config.quarantine_seconds);
@@ -190,26 +190,26 @@ struct EtcdEvents {
     commands: mpsc::Receiver<Command>,
 }
 
-/// A lease of this node, and when it was last renewed by the monotonic clock.
+/// One of this node's leases, with its last renewal time on the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 struct HeldLease {
     id: i64,
     renewed: Duration,
 }
 
-/// The state of the source. All `Duration`s that are points in time count from the boot.
+/// The state of the source. Timestamps are `Duration`s since boot.
 #[derive(Debug)]
 struct EtcdDriver {
     config: Config,
     client: Client,
-    /// `etcd_prefix` with a slash.
+    /// `etcd_prefix` with a trailing slash.
     prefix: String,
     records: EtcdRecords,
     /// The revision up to which the watch has reported all changes.
     revision: i64,
     watch: Option<Watch>,
     watch_start: Duration,
-    /// Why the last watches have ended.
+    /// Consecutive failures of the watch.
     watch_failure: Option<FailureStreak>,
     /// When the watch last received a message.
     last_message: Duration,
@@ -222,17 +222,18 @@ struct EtcdDriver {
     presence: Option<HeldLease>,
     /// The lease of `owners/INSTANCE`.
     owner_lease: Option<HeldLease>,
-    /// Nodes that are still to be removed.
+    /// Nodes that `heddle forget` asked to remove, and that are not deleted yet.
     forgotten: BTreeSet<String>,
     obstacle: Option<RegistrationObstacle>,
-    /// Why the last requests have failed.
+    /// Consecutive request failures.
     failure: Option<FailureStreak>,
     retry_at: Duration,
     peers: Peers,
     reachability: AnsweringPeers,
     /// Whether all keys have been listed since the start.
     is_settled: bool,
-    /// The state is from a host with other addresses, and this node has not registered yet.
+    /// Set if the stored state comes from a host with different addresses, until this node
+    /// registers.
     may_be_clone: bool,
     out: channel::Sender<Membership>,
 }
@@ -259,8 +260,8 @@ impl EtcdDriver {
                 () = sleep(next_action) => {}
                 changed = events.endpoints.changed() => {
                     let current = events.endpoints.borrow_and_update().clone();
-                    // A short loss of the address is not published. The channel closes only when
-                    // the daemon exits.
+                    // Don't publish a brief loss of the address. The channel closes only when the
+                    // daemon exits.
                     if changed.is_ok() && !current.is_empty() {
                         self.record.endpoints = current;
                     }
@@ -285,7 +286,7 @@ impl EtcdDriver {
         }
     }
 
-    /// Time until the next lease must be renewed, the watch tested, or a failed request repeated.
+    /// Time until the next lease renewal, watch test or retry.
     fn next_action(&self) -> Duration {
         let now = boot_time();
         if self.failure.is_some() || self.watch.is_none() {
@@ -304,13 +305,12 @@ impl EtcdDriver {
         next.saturating_sub(now)
     }
 
-    /// The time between two renewals of the ownership.
     fn ownership_interval(&self) -> Duration {
         let sixth = Duration::from_secs(self.config.quarantine_seconds) / 6;
         sixth.min(MAX_OWNERSHIP_INTERVAL)
     }
 
-    /// Applies the messages that the watch has received already, without waiting for more.
+    /// Applies the watch messages that have already arrived, without waiting for more.
     async fn receive_backlog(&mut self) {
         for _ in 0..MAX_MESSAGES {
             let Some(watch) = &mut self.watch else { return };
@@ -321,7 +321,7 @@ impl EtcdDriver {
         }
     }
 
-    /// Applies a message of the watch. An error ends the watch, and delays the next one.
+    /// Applies a watch message. An error closes the watch and delays the next one.
     fn receive(&mut self, message: Result<Changes, Error>) {
         self.last_message = boot_time();
         self.beat_sent = None;
@@ -357,7 +357,7 @@ impl EtcdDriver {
     /// registration of this node.
     async fn advance(&mut self) -> Result<(), Error> {
         if self.failure.is_some() || self.watch.is_none() {
-            // Renewed certificates may end the failure.
+            // The failure may be fixed by certificates that were renewed in the meantime.
             self.client.session.reload(&self.config);
         }
         self.connect().await?;
@@ -368,12 +368,12 @@ impl EtcdDriver {
         self.stranded
             .update(self.ownership.cidrs(), &self.config)
             .await;
-        // Last, because etcd still renews leases when it has no space for a write.
+        // Do this last: a full etcd rejects the test write but still renews leases.
         self.test_watch(&endpoint).await
     }
 
-    /// Lists the keys and watches them, unless there is a watch. A watch that has lasted long
-    /// enough ends the streak of failed ones.
+    /// Lists the keys and starts a watch if there is none. Resets the watch's failure streak once a
+    /// watch has lasted long enough.
     async fn connect(&mut self) -> Result<(), Error> {
         if self.watch.is_some() {
             if boot_time() >= self.watch_start + MIN_WATCH_DURATION {
@@ -403,8 +403,8 @@ impl EtcdDriver {
         Ok((presence, ownership))
     }
 
-    /// Writes the record and the claims of this node, one update at a time. When none is left, it
-    /// notes any obstacle, and stores the CIDRs that etcd has confirmed.
+    /// Writes this node's record and claims, one update at a time. Once nothing is left to write,
+    /// records any obstacle and saves the CIDRs that etcd confirmed.
     async fn register(&mut self, presence: HeldLease, ownership: HeldLease) -> Result<(), Error> {
         for _ in 0..MAX_UPDATES {
             let own = OwnRegistration {
@@ -420,7 +420,7 @@ impl EtcdDriver {
                 continue;
             }
             self.obstacle = next.err();
-            // While a running node has this name, this one may be its clone, and the claims prove
+            // While another running node has our name, we may be its clone, so the claims prove
             // nothing.
             if !matches!(self.obstacle, Some(RegistrationObstacle::DuplicateName(_))) {
                 let cidrs = own_cidrs(&self.records, &own, &self.config);
@@ -434,8 +434,8 @@ impl EtcdDriver {
         Ok(())
     }
 
-    /// Detects a watch that reports no changes, for example because its member hangs. It is tested
-    /// after a time without messages, and when a request has failed at `previous_endpoint`.
+    /// Detects a stalled watch, such as one whose etcd member hangs. Runs the test after a period
+    /// of silence, and after requests failed over from `previous_endpoint`.
     async fn test_watch(&mut self, previous_endpoint: &str) -> Result<(), Error> {
         let now = boot_time();
         let has_failed_over = previous_endpoint != self.client.session.endpoint();
@@ -465,9 +465,9 @@ impl EtcdDriver {
         }
     }
 
-    /// Sends an update, and applies the keys in the answer: the written ones, or the current ones
-    /// if the update was not executed. A revision that has gone back shows a restore, and ends the
-    /// watch.
+    /// Sends an update and applies the keys in the response: the written keys on success, or their
+    /// current values if a comparison failed. If the revision went backwards, etcd was restored
+    /// from a backup, so this closes the watch.
     async fn write(&mut self, update: &Update) -> Result<(), Error> {
         let answer = self.client.update(update).await?;
         if answer.revision < self.revision {
@@ -495,8 +495,8 @@ impl EtcdDriver {
         Ok(())
     }
 
-    /// Notes the result of [`Self::advance`]. A failure delays the next attempt, and is logged
-    /// unless it repeats the previous one.
+    /// Records the result of [`Self::advance`]. A failure delays the next attempt, and is logged
+    /// unless it is the same as the previous one.
     fn record_result(&mut self, result: Result<(), Error>) {
         let Err(error) = result else {
             let previous = self.failure.take();
@@ -508,8 +508,8 @@ impl EtcdDriver {
             }
             return;
         };
-        // The refusal does not name the lease, so both are replaced. A restore can be the cause, so
-        // the keys are listed again too.
+        // The error doesn't say which lease is missing, so replace both. A restore may be the
+        // cause, so list the keys again too.
         if error.refusal() == Some(EtcdRefusal::MissingLease) {
             self.presence = None;
             self.owner_lease = None;
@@ -529,8 +529,8 @@ impl EtcdDriver {
     }
 }
 
-/// Renews a lease that was last renewed before `interval`. Creates one if there is none or if it
-/// has expired.
+/// Renews the lease if `interval` has passed since its last renewal. Creates a new one if there is
+/// none or it has expired.
 async fn renew(
     client: &mut Client,
     held: &mut Option<HeldLease>,
@@ -552,7 +552,7 @@ async fn renew(
     Ok(*held.insert(HeldLease { id, renewed }))
 }
 
-/// The next message of the watch. Never completes without a watch.
+/// Waits for the next watch message, or forever if there is no watch.
 async fn next_message(watch: &mut Option<Watch>) -> Result<Changes, Error> {
     match watch {
         Some(watch) => watch.next().await,

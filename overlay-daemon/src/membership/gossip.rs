@@ -1,25 +1,25 @@
-//! `gossip` membership: runs the state machine of the crate [`gossip`] with a UDP socket, the
-//! clocks and a state file.
+//! `gossip` membership: drives the [`gossip`] crate's state machine with a UDP socket, the clocks
+//! and a state file.
 //!
 //! Each datagram, timer, command and change of this node becomes an [`Input`] of the state machine.
 //! Its [`Output`]s are states to store and datagrams to send; `state_file` holds back a datagram
 //! until the state on which it depends is on disk. After each step, `report` translates the
 //! machine's state into the [`Membership`].
 //!
-//! `Input::Tick` also stands in for an event that has no input of its own, so that the loop still
-//! publishes its effect.
+//! Events that have no input of their own are passed as `Input::Tick`, so that the loop still
+//! publishes their effect.
 //!
 //! # Terms
-//! - The *claim* names the slot of this node. The electors confirm it again and again, unless it is
-//!   *kept*: a majority has promised that it never expires.
-//! - The lists of electors are numbered, and 0 is the configured one. A list is *automatic* if the
-//!   nodes choose its electors themselves, and *forced* if it replaces the electors without their
-//!   consent. During a *handover*, new electors copy the grants of the previous list.
-//! - A *seat* is an address in such a list; its holder keeps it after a move to another address.
-//! - An *order* is a request with a channel for its response. It comes from the operator, or from
-//!   the issuer of tokens about a *newcomer* that presents one.
-//! - The *arrival* records how an installation has come to its cluster: by its configuration, by a
-//!   token, or after the loss of its state.
+//! - The *claim* names this node's slot. The electors reconfirm it periodically unless it is
+//!   *kept*, meaning that a majority has promised that it never expires.
+//! - Elector lists are numbered, and list 0 is the configured one. A list is *automatic* if the
+//!   nodes choose the electors themselves, and *forced* if it replaces the electors without their
+//!   consent. During a *handover*, new electors copy the previous list's grants.
+//! - A *seat* is an address in an elector list. An elector keeps its seat when its address changes.
+//! - An *order* is a request with a response channel. It comes from the operator, or from the token
+//!   issuer when a *newcomer* presents a token.
+//! - The *arrival* records how an installation entered its cluster: through its configuration, with
+//!   a token, or after losing its state.
 
 pub(super) mod api;
 mod dns_names;
@@ -75,7 +75,7 @@ const MAX_BATCH: usize = 64;
 const REJECTED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_QUEUED_ORDERS: usize = 8;
 
-/// The encryption keys with which the daemon runs or would start. The first one encrypts.
+/// The gossip keys that the daemon is using, or would use if started. The first one encrypts.
 pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
     let state = state_file::load(&GOSSIP.path(&config.state_dir))?;
     let rotation = state.and_then(|state| state.rotation);
@@ -83,9 +83,9 @@ pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
     Ok(keyring.keys().to_vec())
 }
 
-/// Whether a node keeps its CIDRs however long it is silent. Otherwise they expire after
-/// `quarantine_seconds`. The configuration files of earlier releases all contain the default
-/// quarantine, so only another value chooses expiry.
+/// Whether a node keeps its CIDRs no matter how long it is silent. If not, they expire after
+/// `quarantine_seconds`. Earlier releases wrote the default quarantine into every configuration
+/// file, so only a non-default value enables expiry.
 fn keeps_slots(config: &Config) -> bool {
     Duration::from_secs(config.quarantine_seconds) == Settings::QUARANTINE
 }
@@ -119,8 +119,8 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         never = without_uplink::use_kept_cidrs(&config, state.as_ref(), &out) => match never {},
     };
     let socket = bind(config.gossip_port).await?;
-    // The first record contains the keys: peers delete the routes to a node whose record lacks keys
-    // or pod CIDRs.
+    // Include the keys in the very first record: peers delete their routes to a node whose record
+    // lacks keys or pod CIDRs.
     let mut settings = loop {
         let keys = *tunnel_keys.borrow();
         match settings(&config, state.as_ref(), own_endpoints.clone(), keys).await {
@@ -170,9 +170,9 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         exit: daemon.exit_guard(),
     };
     driver.carry_out(outputs).await;
-    // The first state contains the number of this session.
+    // The first state written contains this session's number.
     driver.finish_writes().await;
-    // With the gossip state on disk, the key that another membership source has left is obsolete.
+    // Once the gossip state is on disk, a key left by another membership source is obsolete.
     if driver.state_file.problem().is_none() {
         installation::forget_other_source(&driver.config);
     }
@@ -198,15 +198,16 @@ async fn bind(port: u16) -> Result<UdpSocket, Problem> {
     })
 }
 
-/// The settings of the state machine, without pod CIDRs. Fails if a name in the configuration does
-/// not resolve.
+/// Builds the state machine's settings, without pod CIDRs. Fails if a configured hostname does not
+/// resolve.
 async fn settings(
     config: &Config,
     state: Option<&PersistentState>,
     endpoints: Vec<IpAddr>,
     tunnel_keys: Option<TunnelKeys>,
 ) -> Result<Settings, Problem> {
-    // The names of electors that a command has replaced may not exist any more.
+    // Don't resolve configured electors that a command has replaced: their names may no longer
+    // exist.
     let electors = if state.is_none_or(|state| state.election.depends_on(&config.electors)) {
         electors_at_start(config, state).await?
     } else {
@@ -257,7 +258,7 @@ async fn wait_for_state(
     }
 }
 
-/// The state machine, with all that carries out its outputs.
+/// The state machine and the I/O resources that act on its outputs.
 struct GossipDriver {
     gossip: Gossip,
     state_file: GossipFile,
@@ -270,7 +271,7 @@ struct GossipDriver {
     lanes: watch::Receiver<BTreeMap<NodeId, Lane>>,
     config: Config,
     rejections_logged_at: Instant,
-    /// The number of rejected datagrams at that time.
+    /// The count of rejected datagrams as of `rejections_logged_at`.
     rejections_logged: u64,
     reachability: AnsweringPeers,
 }
@@ -290,12 +291,12 @@ struct GossipEvents {
 
 impl GossipDriver {
     /// The main loop: passes each event to the state machine, carries out its outputs, and
-    /// publishes the result. Returns at the daemon's exit, when the state is on disk.
-    /// `published_cidrs` are those in this node's record.
+    /// publishes the result. Returns when the daemon exits, once the state is on disk.
+    /// `published_cidrs` are the CIDRs currently in this node's record.
     async fn serve(&mut self, mut events: GossipEvents, mut published_cidrs: Vec<IpNetwork>) {
         let mut buffer = vec![0; BUFFER_SIZE];
-        // Gossip becomes rare while probes confirm all running peers. A node without peers gets no
-        // change of that set, so the empty set is passed on once.
+        // Gossip slows down while probes confirm all running peers. On a node without peers that
+        // set never changes, so pass the empty set in once.
         events.confirmed.mark_changed();
         loop {
             let due = self.gossip.next_tick().saturating_sub(self.now().monotonic);
@@ -309,8 +310,8 @@ impl GossipDriver {
                 () = tokio::time::sleep(due) => Input::Tick,
                 changed = events.endpoints.changed() => {
                     let current = events.endpoints.borrow_and_update().clone();
-                    // A short loss of the address is not published. The channel closes only when
-                    // the daemon exits.
+                    // Don't publish a brief loss of the address. The channel closes only when the
+                    // daemon exits.
                     if changed.is_err() || current.is_empty() {
                         continue;
                     }
@@ -350,15 +351,14 @@ impl GossipDriver {
             // Process the datagrams that are already queued, so that a single write to disk covers
             // all of them.
             self.handle_queued_datagrams(&mut buffer, &mut outputs);
-            // The state machine knows only the slot, so it is told the CIDRs for this node's
-            // record.
+            // The state machine only knows the slot, so give it the CIDRs for this node's record.
             let cidrs = report::own_cidrs(&self.gossip, &self.config);
             if cidrs != published_cidrs {
                 published_cidrs.clone_from(&cidrs);
                 outputs.extend(self.gossip.handle(Input::SetPodCidrs(cidrs), self.now()));
             }
             self.carry_out(outputs).await;
-            // Also without `Output::Changed`: a claim can expire.
+            // Publish even without `Output::Changed`, because a claim can expire.
             self.publish();
             self.publish_counters();
         }
@@ -367,8 +367,8 @@ impl GossipDriver {
         self.finish_writes().await;
     }
 
-    /// Passes the datagrams that wait at the socket to the state machine, up to the rest of a
-    /// batch, and appends its outputs.
+    /// Feeds datagrams already queued on the socket to the state machine until the batch is full,
+    /// and appends the results to `outputs`.
     fn handle_queued_datagrams(&mut self, buffer: &mut [u8], outputs: &mut Vec<Output>) {
         for _ in 1..MAX_BATCH {
             // The queue is empty, or there is an ICMP error for an earlier datagram, which failure
@@ -381,7 +381,7 @@ impl GossipDriver {
         }
     }
 
-    /// Starts to write the last state, and sends the datagrams that do not have to wait for it.
+    /// Starts writing the latest state, and sends the datagrams that need not wait for that write.
     async fn carry_out(&mut self, outputs: Vec<Output>) {
         let mut datagrams = Vec::new();
         for output in outputs {
@@ -415,16 +415,15 @@ impl GossipDriver {
         while self.state_file.is_writing() {
             let datagrams = self.state_file.written().await;
             self.send(datagrams).await;
-            // A newer state may have been set during the write. After a failure, the loop ends
-            // instead.
+            // A newer state may have been set during the write. Don't retry after a failure, so
+            // that the loop ends.
             if self.state_file.problem().is_none() {
                 self.state_file.begin_write();
             }
         }
     }
 
-    /// Sends datagrams, through a relay where necessary. Those without a path are dropped, like
-    /// lost ones.
+    /// Sends datagrams, through a relay where necessary. Drops any that have no path.
     async fn send(&self, datagrams: Vec<OutgoingDatagram>) {
         for (to, bytes) in datagrams {
             let Some(to) = nat::destination(to, &self.gossip, &self.config, &self.lanes.borrow())
@@ -451,8 +450,8 @@ impl GossipDriver {
         }
     }
 
-    /// Publishes the membership, and the electors and keys in force, which the issuer of tokens
-    /// passes to new nodes.
+    /// Publishes the membership, and the current electors and keys, which the token issuer passes
+    /// to new nodes.
     fn publish(&self) {
         let membership = report::membership(
             &self.gossip,

@@ -1,5 +1,5 @@
-//! Stores the name and the addresses of this node whenever it may use its CIDRs, and keeps a clone
-//! from using an entry of `nodes_file`.
+//! Records this node's name and addresses whenever it may use its CIDRs, and stops a clone from
+//! using the original's `nodes_file` entry.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::core::state_files::{self, WriteRetry};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Waits while `nodes_file` lists this node at an address that it had and has no more. The BGP
-/// announcements and WireGuard handshakes of a clone would divert the traffic of the original.
+/// Waits while `nodes_file` lists this node at an address that it no longer has. A clone's BGP
+/// announcements and WireGuard handshakes would divert the original's traffic.
 pub(super) async fn wait_for_listed_address(SourceInputs { config, out, .. }: &SourceInputs) {
     let name = &config.node_name;
     while let Some(address) =
@@ -36,9 +36,9 @@ pub(super) async fn wait_for_listed_address(SourceInputs { config, out, .. }: &S
     }
 }
 
-/// Stores the name and the addresses of this node after each change, while it may assign addresses.
-/// A host that starts with a copy of this file recognizes by its other addresses that it may be a
-/// clone.
+/// Saves this node's name and addresses after each change, as long as it may assign addresses. A
+/// host that starts with a copy of the file sees that its own addresses differ, and so knows that
+/// it may be a clone.
 pub(super) async fn record(config: Config, state: State) -> Infallible {
     // In Kubernetes, kubelet determines the name.
     if config.membership == MembershipKind::Kubernetes {
@@ -70,7 +70,7 @@ pub(super) async fn record(config: Config, state: State) -> Infallible {
 
 async fn store(config: &Config, identity: &StoredIdentity) -> Result<(), Problem> {
     let path = StoredIdentity::path(&config.state_dir);
-    // The content is not needed: loading keeps a damaged file from being overwritten.
+    // Load only to set a damaged file aside, so that it isn't overwritten.
     state_file::load::<StoredIdentity>(&path, IfDamaged::SetAside);
     // Serializing a name and addresses cannot fail.
     let bytes = serde_json::to_vec(identity).unwrap_or_default();

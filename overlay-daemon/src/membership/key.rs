@@ -1,5 +1,5 @@
-//! The key pair with which this node signs the addresses of its new pods, and authenticates itself
-//! to other nodes. Gossip has its own.
+//! The key pair that this node uses to sign new pods' addresses and to authenticate itself to other
+//! nodes. Gossip membership has a separate key pair.
 
 use std::io;
 

@@ -6,10 +6,10 @@
 //! in `publish` what this node's own Node contains, so that this task writes only what differs.
 //! `role` decides whether the node belongs to Heddle or to another pod network.
 //!
-//! The *origin* tells where the Nodes come from, in this order: nowhere yet (`Pending`), nowhere
-//! although the first list is late (`Overdue`), the client's journal (`Disk`), or the API server.
-//! Only Nodes of the API server are evaluated as peers. While the list is late, the peers are the
-//! *cached* ones that an earlier daemon has published.
+//! The *origin* says where the Nodes came from. Its values are ordered: no data yet (`Pending`), no
+//! data and the initial list is late (`Overdue`), the client's journal (`Disk`), and the API
+//! server. Only Nodes from the API server are evaluated as peers. While the list is late, we use
+//! the *cached* peers that a previous daemon published.
 
 mod api;
 mod cluster_cidrs;
@@ -145,8 +145,7 @@ struct NodeWatcher<'a> {
     /// can conflict.
     is_listing: bool,
     origin: Origin,
-    /// Nodes that an earlier process has received. They are published while the first list is
-    /// overdue.
+    /// Nodes saved by a previous daemon. They are published while the initial list is overdue.
     cached: Option<Cached>,
     failure: Option<Failure>,
     discovery: Discovery<'a>,
@@ -159,8 +158,7 @@ struct NodeWatcher<'a> {
 }
 
 impl NodeWatcher<'_> {
-    /// Processes the events of the watch without end, or until new cluster CIDRs make the daemon
-    /// reload.
+    /// Processes watch events forever, or until new cluster CIDRs trigger a reload.
     async fn run(
         &mut self,
         state: &State,
@@ -180,7 +178,7 @@ impl NodeWatcher<'_> {
                 Ok(()) = publish_error.changed() => {
                     publish_at.get_or_insert(Instant::now());
                 }
-                // Events that change nothing would restart a sleep.
+                // Use a tick, because a plain sleep would restart on every irrelevant event.
                 () = ticks::next(RETRY_DELAY), if self.discovery_problem.is_some() => {
                     publish_at.get_or_insert(Instant::now());
                 }
@@ -205,9 +203,9 @@ impl NodeWatcher<'_> {
         }
     }
 
-    /// Looks for cluster CIDRs that fit the Nodes, and stores them. Returns whether they differ
-    /// from those in use. If so, the Nodes must not be published: the ranges in use would exclude
-    /// some of them.
+    /// Looks for cluster CIDRs that fit the Nodes and saves them. Returns whether they differ from
+    /// the ranges in use. If so, the caller must not publish the Nodes, because the current ranges
+    /// would exclude some of them.
     async fn discover_cluster_cidrs(&mut self) -> bool {
         if self.is_listing {
             return false;
@@ -264,8 +262,8 @@ impl NodeWatcher<'_> {
         true
     }
 
-    /// Notes a changed Node for the next incremental evaluation. After a list, all Nodes are
-    /// evaluated anyway.
+    /// Marks a Node for the next incremental evaluation. Not needed during a list, after which all
+    /// Nodes are evaluated anyway.
     fn record_change(&mut self, name: &str) {
         if !self.is_listing {
             self.changed.push(name.to_owned());
@@ -317,8 +315,8 @@ impl NodeWatcher<'_> {
             (None, _) => &[],
         };
         self.out.send_if_modified(|published| {
-            // The list of nodes is updated in place. Without it, the rest can be compared with
-            // `membership`.
+            // Take the node list out to update it in place, and so that the remaining fields can be
+            // compared with `membership`.
             let mut nodes = std::mem::take(&mut published.nodes);
             let has_new_nodes = node_lists::assign(&mut nodes, current);
             let is_new = has_new_nodes || *published != membership;
@@ -373,7 +371,7 @@ impl NodeWatcher<'_> {
         membership
     }
 
-    /// Takes the last evaluation, and applies the changes since then. During a list, it is returned
+    /// Takes the last evaluation and applies the changes since then. During a list, returns it
     /// unchanged.
     fn take_evaluation(&mut self) -> Evaluation {
         let changed = std::mem::take(&mut self.changed);
@@ -383,7 +381,7 @@ impl NodeWatcher<'_> {
         }
     }
 
-    /// Adds what the Nodes say, except for the list of peers.
+    /// Copies everything except the peer list from `evaluation` into `membership`.
     fn add_evaluation(&self, evaluation: &Evaluation, membership: &mut Membership) {
         self.add_own_cidrs(evaluation.own_cidrs.as_deref(), membership);
         self.add_own_addresses(membership);
@@ -394,8 +392,7 @@ impl NodeWatcher<'_> {
         membership.notes.clone_from(&evaluation.notes);
         membership.keys = Arc::clone(&evaluation.keys);
         membership.is_known = true;
-        // A list without this node's own Node may be incomplete: do not remove anything because of
-        // it.
+        // A list that lacks our own Node may be incomplete, so don't remove anything based on it.
         membership.is_settled = evaluation.own_cidrs.is_some();
     }
 
@@ -414,8 +411,8 @@ impl NodeWatcher<'_> {
         }
     }
 
-    /// The warning about an unreachable API server, which does not affect known nodes, only
-    /// changes.
+    /// Builds the warning for an unreachable API server. An outage only blocks changes and leaves
+    /// known nodes working.
     fn unreachable(&self, error: &ApiError, since: Option<Timestamp>) -> Warning {
         let server = self.server;
         let cause = &error.problem.cause;
@@ -435,8 +432,8 @@ impl NodeWatcher<'_> {
         )
     }
 
-    /// Adds this node's CIDRs; `cidrs` is `None` without a Node. If they are missing or invalid, it
-    /// adds a problem, and the previous ones stay in use for the running pods.
+    /// Adds this node's CIDRs; `cidrs` is `None` if it has no Node. If they are missing or invalid,
+    /// adds a problem and keeps the previous CIDRs for the running pods.
     fn add_own_cidrs(&self, cidrs: Option<&[IpNetwork]>, membership: &mut Membership) {
         let name = &self.config.node_name;
         let problem = match cidrs {
@@ -481,7 +478,7 @@ impl NodeWatcher<'_> {
                 _ => published,
             };
         }
-        // A problem at this point is about the pod CIDRs, which a rejection would only repeat.
+        // Any problem so far is about the pod CIDRs, and a rejection would only repeat it.
         if membership.problems.is_empty()
             && let Some(reason) = self.nodes.rejection_of(name, &self.config.cluster_cidrs)
         {

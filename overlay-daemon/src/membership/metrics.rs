@@ -1,4 +1,4 @@
-//! The metrics of the sources. They are zero for those that are not in use.
+//! Metrics for the membership sources. Unused sources report zero.
 
 use super::request_counts::RequestCounts;
 use crate::core::{Metrics, State};

@@ -12,8 +12,7 @@ pub(super) struct AnsweringPeers {
 }
 
 impl AnsweringPeers {
-    /// Replaces the set of peers that answer. `now` and the results are times of the monotonic
-    /// clock.
+    /// Replaces the set of answering peers. All times are on the monotonic clock.
     pub fn update(&mut self, current: BTreeSet<String>, now: Duration) {
         let lost = self.current.difference(&current);
         self.lost.extend(lost.map(|name| (name.clone(), now)));

@@ -9,7 +9,7 @@ pub struct RequestLabels {
     result: &'static str,
 }
 
-/// Requests by result. Clones count together.
+/// Request counters by result. Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub struct RequestCounts(pub Family<RequestLabels, Counter>);
 

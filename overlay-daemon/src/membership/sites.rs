@@ -12,10 +12,10 @@ use itertools::Itertools;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Transit {
     pub own: TransitNode,
-    /// The peers by name. Nodes of an older version are missing.
+    /// The peers by name, excluding nodes that run an older version.
     pub peers: BTreeMap<String, TransitNode>,
-    /// The electors that can relay, with their names. Hidden ones and those of an older version are
-    /// missing.
+    /// The electors that can relay, with their names. Excludes hidden electors and those that run
+    /// an older version.
     pub relays: BTreeMap<NodeId, String>,
     /// The nodes whose underlay has only one address family.
     pub only_family: BTreeMap<NodeId, IpFamily>,
@@ -29,7 +29,7 @@ pub struct TransitNode {
 
 impl Transit {
     /// The relays that can reach both this node and the peer, in the order in which they are tried.
-    /// Both nodes compute the same order, and different pairs different ones.
+    /// Both nodes compute the same order, but the order varies from pair to pair.
     pub fn relays_to(&self, peer: NodeId) -> Vec<NodeId> {
         let others = self
             .relays

@@ -20,15 +20,16 @@ use crate::kube::progress::Origin;
 
 const MAX_QUEUED_COMMANDS: usize = 8;
 
-/// What Services and their announcers need of the Nodes of Kubernetes.
+/// The data about Kubernetes Nodes that Services and their announcers need.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeFacts {
     pub origin: Origin,
     /// The addresses of all Nodes.
     pub addresses: BTreeSet<IpAddr>,
-    /// The last state of this node's Node: the pods of a deleted one keep running.
+    /// The last known state of this node's Node. It is kept after deletion, because the pods keep
+    /// running.
     pub own: OwnFacts,
-    /// Whether this node is one of the few that create the Events which all nodes would.
+    /// Whether this node is one of the few that create cluster-wide Events.
     pub is_reporter: bool,
 }
 
@@ -44,7 +45,7 @@ pub struct OwnFacts {
 }
 
 impl NodeFacts {
-    /// Whether the pool of an address, if it has one, lets this node announce it.
+    /// Whether this node may announce `address`. Always true for an address outside any pool.
     pub fn may_announce(&self, config: &Config, address: IpAddr) -> bool {
         config
             .pool_of(address)
@@ -78,7 +79,7 @@ pub struct Membership {
     pub labeled_nodes: Option<LabeledNodes>,
     /// Liveness by node name, if the source knows it.
     pub states: BTreeMap<String, PeerLiveness>,
-    /// With gossip: the members that are down, also those that are not in `nodes` any more.
+    /// With gossip: the members that are down, including any no longer in `nodes`.
     pub outages: BTreeMap<String, Outage>,
     /// Whether new pods may get addresses of this node's CIDRs.
     pub may_assign_addresses: bool,
@@ -118,22 +119,22 @@ pub enum PeerLiveness {
     Down,
 }
 
-/// The values of `electors` and `keys` that are in force: commands change them without the file.
-/// Empty until the gossip source has read its state, and with other sources.
+/// The `electors` and `keys` currently in effect, which commands can change without editing the
+/// configuration file. Empty until the gossip source has read its state, and with other sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GossipInForce {
     /// The value of `electors` for a new node.
     pub electors: Vec<String>,
-    /// The value of `electors` for a new node in this node's site, whose router may not return
-    /// packets to its own public address.
+    /// The value of `electors` for a new node in this node's site, whose router may not support
+    /// hairpin NAT.
     pub site_electors: Vec<String>,
-    /// For each address of an elector with both families, that of the other family.
+    /// Maps each address of a dual-stack elector to its address in the other family.
     pub other_addresses: BTreeMap<IpAddr, IpAddr>,
     /// Where a new node of another site finds this one.
     pub public_address: Option<PublicAddress>,
     /// Whether any node is behind NAT.
     pub has_sites: bool,
-    /// The nodes whose version supports no NAT.
+    /// The nodes whose version does not support NAT.
     pub older_nodes: Vec<String>,
     /// The gossip keys. The first one encrypts, all decrypt.
     pub keys: Vec<gossip::Key>,
@@ -142,17 +143,17 @@ pub struct GossipInForce {
 /// What the cluster knows about the key of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyStanding {
-    /// The key is that of the member with the host's name.
+    /// The key belongs to the member with the host's name.
     Member,
     /// The key's node has left or was removed.
     Removed,
     Unknown,
 }
 
-/// A command of the operator.
+/// An operator command for the membership source.
 #[derive(Debug)]
 pub enum Command {
-    /// Remove a node that never returns, and release its node CIDR.
+    /// Remove a node that will never return, and release its node CIDR.
     Forget(String),
 }
 
@@ -168,8 +169,7 @@ pub struct OwnNode {
     pub key: watch::Sender<Option<PrivateKey>>,
     /// Names of the peers that answer its probes through the overlay.
     pub reachable: watch::Sender<BTreeSet<String>>,
-    /// Names of the peers whose last probe was answered in time, and that have no doubts about the
-    /// path either.
+    /// Names of the peers that answered the last probe in time and also consider the path healthy.
     pub confirmed: watch::Sender<BTreeSet<String>>,
     /// The lanes to the peers that answer through a relay.
     pub lanes: watch::Sender<BTreeMap<NodeId, Lane>>,
@@ -222,7 +222,7 @@ pub(super) fn publish_problem(out: &watch::Sender<Membership>, problem: Problem)
     });
 }
 
-/// This node's underlay addresses, as soon as there is one.
+/// Waits until this node has an underlay address, and returns all of them.
 pub(super) async fn wait_for_endpoint(endpoints: &mut watch::Receiver<Vec<IpAddr>>) -> Vec<IpAddr> {
     if let Ok(endpoints) = endpoints.wait_for(|endpoints| !endpoints.is_empty()).await {
         return endpoints.clone();

@@ -26,8 +26,8 @@ use super::own_record;
 use super::source::{Membership, SourceInputs, publish_problem};
 use crate::system::file_version::FileVersion;
 
-/// How often the file's metadata are compared, in case inotify is not available, or the directory
-/// is created or replaced later.
+/// How often to poll the file's metadata, in case inotify is unavailable or the directory is
+/// created or replaced later.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the source: reads the file at the start and after each change.
@@ -40,7 +40,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     let mut poll = ticks::every(POLL_INTERVAL);
     let mut last_version = None;
     loop {
-        // A file that cannot be examined is read, which reports the error.
+        // If `stat` fails, read the file anyway so that the error gets reported.
         let version = fs::metadata(&config.nodes_file).ok().map(FileVersion::from);
         if version.is_none() || version != last_version {
             last_version = version;
@@ -64,8 +64,8 @@ fn reload(config: &Config, out: &watch::Sender<Membership>) {
             return;
         }
     };
-    // A file is empty while it is written in place, and remains so on a full disk. `nodes` has only
-    // the peers; `may_assign_addresses` shows the entry of this node.
+    // The file is briefly empty while it is rewritten in place, and stays empty on a full disk.
+    // `nodes` has only the peers, so use `may_assign_addresses` to detect this node's entry.
     let is_empty = membership.nodes.is_empty() && !membership.may_assign_addresses;
     if is_empty && out.borrow().is_known {
         let problem = invalid(path, "it contains no node");
@@ -76,7 +76,7 @@ fn reload(config: &Config, out: &watch::Sender<Membership>) {
     out.send_replace(membership);
 }
 
-/// The events of files that were written or renamed in the file's directory.
+/// Watches the file's directory for files that are written or moved into it.
 fn watch_directory(file: &Path) -> io::Result<BoxStream<'static, io::Result<EventOwned>>> {
     let directory = file.parent().ok_or(io::ErrorKind::NotFound)?;
     let inotify = Inotify::init()?;
@@ -85,8 +85,8 @@ fn watch_directory(file: &Path) -> io::Result<BoxStream<'static, io::Result<Even
     Ok(inotify.into_event_stream([0; 4096])?.boxed())
 }
 
-/// Replaces unchanged nodes by the previous allocation, which later comparisons recognise by its
-/// address. Both lists must be sorted by name.
+/// Reuses the previous `Arc` for each unchanged node, so that later comparisons can go by pointer.
+/// Both lists must be sorted by name.
 fn reuse_unchanged(nodes: &mut [Arc<Node>], previous: &[Arc<Node>]) {
     let pairs = nodes
         .iter_mut()
@@ -104,8 +104,8 @@ fn read(path: &Path) -> Result<String, Problem> {
         .map_err(|error| invalid(path, format!("cannot read it: {error}")))
 }
 
-/// Checks the file for `heddle config check`: also the entries of other nodes, which the daemon
-/// would only exclude.
+/// Validates the file for `heddle config check`. This also fails on other nodes' invalid entries,
+/// which the daemon would merely exclude.
 ///
 /// # Errors
 /// The first mistake.
@@ -121,8 +121,8 @@ pub(crate) fn parse(text: &str, path: &Path, config: &Config) -> Result<Membersh
     membership(entries::parse(text, path)?, path, config)
 }
 
-/// Divides the entries into this node and its peers. Invalid pod CIDRs of this node are an error;
-/// other defects of its entry are problems in the result.
+/// Splits the entries into this node and its peers. Fails if this node's pod CIDRs are invalid; any
+/// other mistake in its entry is reported in the result's `problems`.
 fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membership, Problem> {
     let Entries { nodes, keys } = entries;
     let own_name = &config.node_name;
@@ -152,8 +152,7 @@ fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membersh
     Ok(membership)
 }
 
-/// What is wrong with the entries that have this node's name: there must be exactly one, which the
-/// other nodes accept.
+/// Checks that exactly one entry has this node's name, and that the other nodes will accept it.
 fn own_problem(own: &[Arc<Node>], path: &Path, config: &Config) -> Option<Problem> {
     let own_name = &config.node_name;
     let problem = match own {

@@ -1,4 +1,4 @@
-//! The requests of etcd's v3 API that Heddle uses.
+//! The subset of etcd's v3 API that Heddle uses.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::watch::Watch;
 use crate::membership::RequestCounts;
 
 const PAGE_SIZE: i64 = 1000;
-/// 5,000 nodes with two address families have 20 pages.
+/// For scale, 5,000 dual-stack nodes take 20 pages.
 const MAX_PAGES: usize = 200;
 
 /// In [`Update::expected`], the revision of a key that does not exist.
@@ -56,7 +56,7 @@ impl Client {
         }
     }
 
-    /// All keys that start with `prefix`, and the revision of this state.
+    /// Returns all keys that start with `prefix`, and the revision at which they were read.
     pub async fn list(&mut self, prefix: &str) -> Result<(Vec<KeyState>, i64), Error> {
         let mut keys = Vec::new();
         let mut revision = 0;
@@ -69,7 +69,7 @@ impl Client {
         };
         for _ in 0..MAX_PAGES {
             let page: RangeResponse = self.call("kv/range", &request).await?;
-            // All further pages are read at the revision of the first.
+            // Read the remaining pages at the first page's revision.
             if revision == 0 {
                 revision = page.header.revision.0;
                 request.revision = Int64(revision);
@@ -86,7 +86,7 @@ impl Client {
         Err(Error::malformed(self.session.endpoint(), "too many keys"))
     }
 
-    /// Writes the keys of an update if none of its expected keys has changed.
+    /// Applies `update` if none of its expected keys has changed.
     pub async fn update(&mut self, update: &Update) -> Result<UpdateAnswer, Error> {
         let response: TxnResponse = self.call("kv/txn", &update.transaction()).await?;
         let revision = response.header.revision.0;
@@ -121,7 +121,7 @@ impl Client {
         Ok(response.ttl.0 > 0)
     }
 
-    /// Watches the keys that start with `prefix`, from the changes of revision `from` on.
+    /// Watches the keys that start with `prefix`, starting at revision `from`.
     pub async fn watch(&mut self, prefix: &str, from: i64) -> Result<Watch, Error> {
         let request = Watch::request(prefix, end_of_prefix(prefix), from);
         self.session.send("watch", &request, Watch::open).await
@@ -137,8 +137,8 @@ impl Client {
 }
 
 impl Update {
-    /// The request: it writes if all expected revisions match, and otherwise reads the expected
-    /// keys.
+    /// Builds a transaction that writes if all expected revisions match, and otherwise reads the
+    /// expected keys.
     fn transaction(&self) -> TxnRequest {
         let puts = self.put.iter().map(|(key, value, lease)| Operation::Put {
             key: key.as_str().into(),
@@ -174,8 +174,8 @@ impl Update {
         put.chain(deleted).collect()
     }
 
-    /// The states of the expected keys, from the response to an update that was not executed. The
-    /// response has one read for each key, in their order.
+    /// Extracts the expected keys' states from a transaction whose comparison failed. The response
+    /// has one read per key, in the same order.
     fn current_keys(&self, response: TxnResponse) -> Vec<KeyState> {
         let revision = response.header.revision.0;
         let mut keys = Vec::new();

@@ -1,4 +1,4 @@
-//! Why a request to etcd fails.
+//! Errors from etcd requests.
 
 use node_api::{Problem, error_chain};
 
@@ -6,7 +6,7 @@ use super::messages::GrpcStatus;
 use super::refusal::EtcdRefusal;
 use super::tls::HandshakeError;
 
-/// Maximum length of a text from an endpoint.
+/// Error messages from an endpoint are truncated to this length.
 const MAX_MESSAGE_LENGTH: usize = 200;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +31,7 @@ pub(super) enum Error {
     /// The certificates cannot be read.
     #[error("{0}")]
     Configuration(#[from] Problem),
-    /// The watch does not report changes that exist.
+    /// The watch failed to report a change that we know happened.
     #[error("{0} does not report changes")]
     SilentWatch(String),
     #[error("{endpoint} has ended the watch: {cause}")]
@@ -46,7 +46,7 @@ impl Error {
         }
     }
 
-    /// An error of HTTP, TLS or TCP.
+    /// Wraps an HTTP, TLS or TCP error.
     pub fn transport(endpoint: &str, error: &(dyn std::error::Error + 'static)) -> Self {
         match HandshakeError::find(error) {
             Some(cause) => Self::Handshake {
@@ -87,8 +87,7 @@ impl Error {
         }
     }
 
-    /// Whether the error may be limited to one endpoint, so that another one may execute the
-    /// request.
+    /// Whether the error may be specific to this endpoint, so that another one is worth trying.
     pub fn is_local(&self) -> bool {
         !matches!(self, Self::Configuration(_)) && self.refusal().is_none_or(EtcdRefusal::is_local)
     }

@@ -1,4 +1,4 @@
-//! Consecutive failures, and the pause after them.
+//! Tracks consecutive failures and the backoff between retries.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(super) struct FailureStreak {
 }
 
 impl FailureStreak {
-    /// Continues the streak with another error, or begins one.
+    /// Extends the `previous` streak with `error`, or starts a new one.
     pub fn after(previous: Option<Self>, error: Error) -> Self {
         let Some(mut streak) = previous else {
             return Self {
@@ -38,7 +38,7 @@ impl FailureStreak {
         streak
     }
 
-    /// The pause before the next attempt: exponential back-off, reduced by up to half at random,
+    /// The delay before the next attempt: exponential backoff, randomly shortened by up to half
     /// because all nodes fail at the same time.
     pub fn delay(&self) -> Duration {
         // Without random numbers there is no jitter, which is harmless.

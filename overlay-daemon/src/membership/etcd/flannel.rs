@@ -16,18 +16,18 @@ use super::records::{Claim, EtcdRecords};
 use super::registration::{claim_key, create_cluster};
 use crate::membership::RequestCounts;
 
-/// A subnet of flannel.
+/// A flannel subnet that was imported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Imported {
-    /// The subnet, now a node CIDR.
+    /// The subnet, which becomes a node CIDR.
     pub cidr: IpNetwork,
     /// The underlay address of its node.
     pub address: IpAddr,
-    /// The node of Heddle that has it already.
+    /// The Heddle node that already owns it, if any.
     pub owner: Option<String>,
 }
 
-/// The value of a subnet (`LeaseAttrs` in `pkg/lease/lease.go` of flannel).
+/// The value of flannel's subnet key (`LeaseAttrs` in flannel's `pkg/lease/lease.go`).
 #[derive(Debug, Deserialize)]
 struct Attributes {
     #[serde(rename = "PublicIP")]
@@ -36,8 +36,8 @@ struct Attributes {
     v6: Option<IpAddr>,
 }
 
-/// Reserves all subnets below `flannel_prefix`. The node with the address of a subnet takes it over
-/// when its daemon starts. Can be repeated.
+/// Reserves all subnets under `flannel_prefix`. When a node's daemon starts, it takes over the
+/// subnet reserved for its address. Safe to run more than once.
 ///
 /// # Errors
 /// If etcd does not answer, or if a subnet does not fit the configuration. Then nothing has
@@ -71,8 +71,8 @@ pub async fn import_flannel(
     Ok(result)
 }
 
-/// Reads flannel's subnets, each with the address of its node. Fails if there is none, or if one is
-/// no node CIDR of the configuration.
+/// Reads flannel's subnets and their nodes' addresses. Fails if there are none, or if one is not a
+/// valid node CIDR under this configuration.
 async fn read_subnets(
     client: &mut Client,
     config: &Config,
@@ -108,8 +108,8 @@ async fn read_subnets(
     Ok(imported)
 }
 
-/// Reads Heddle's keys, and creates the cluster if it is new. Fails if it has other CIDRs than the
-/// configuration.
+/// Reads Heddle's keys, creating the cluster if it is new. Fails if the cluster's CIDRs differ from
+/// the configured ones.
 async fn read_own_cluster(client: &mut Client, config: &Config) -> Result<EtcdRecords, Problem> {
     let prefix = format!("{}/", config.etcd_prefix);
     let (keys, _) = client.list(&prefix).await.map_err(failed)?;

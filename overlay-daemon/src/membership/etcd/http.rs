@@ -1,4 +1,4 @@
-//! One request to one endpoint of etcd's HTTP gateway.
+//! Sends a single request to one endpoint of etcd's HTTP gateway.
 
 use std::time::Duration;
 
@@ -21,14 +21,14 @@ use super::tls;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// TCP keep-alive ends an idle watch whose member has rebooted or vanished, and keeps its state in
-/// NAT gateways.
+/// TCP keepalive closes an idle watch whose member rebooted or vanished, and stops NAT gateways
+/// from expiring the connection.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 const KEEPALIVE_PROBES: u32 = 3;
-/// A page of Heddle's keys has less than 1 MB.
+/// A page of Heddle's keys is under 1 MB.
 const MAX_RESPONSE_SIZE: usize = 16 << 20;
-/// A watch with this header ends when its endpoint loses the leader
+/// With this header, a watch ends when its member loses the leader
 /// (`rpctypes.MetadataRequireLeaderKey`).
 const REQUIRE_LEADER: &str = "Grpc-Metadata-hasleader";
 
@@ -57,8 +57,7 @@ impl Http {
         Ok(Self(client))
     }
 
-    /// Sends a request, and returns the body of a successful response as soon as its header has
-    /// arrived.
+    /// Sends a request and, on success, returns the body as soon as the response headers arrive.
     pub async fn post(
         &self,
         endpoint: &str,
@@ -96,7 +95,7 @@ pub(super) async fn message<T: DeserializeOwned>(
         .map_err(|error| Error::malformed(&endpoint, error))
 }
 
-/// Reads a stream of one element, which can be an error although the HTTP status is 200.
+/// Reads a one-element stream. The element can be an error even if the HTTP status is 200.
 pub(super) async fn element<T: DeserializeOwned>(
     endpoint: String,
     body: Incoming,
@@ -107,7 +106,7 @@ pub(super) async fn element<T: DeserializeOwned>(
     }
 }
 
-/// Limits the wait for a part of a response.
+/// Applies [`REQUEST_TIMEOUT`] to one stage of a response.
 pub(super) async fn in_time<T>(endpoint: &str, part: impl Future<Output = T>) -> Result<T, Error> {
     timeout(REQUEST_TIMEOUT, part).await.map_err(|_| {
         let seconds = REQUEST_TIMEOUT.as_secs();
@@ -122,8 +121,7 @@ async fn read(endpoint: &str, body: Incoming) -> Result<Bytes, Error> {
     }
 }
 
-/// The error for a response with a failure status. A body that is no gRPC status is judged by the
-/// HTTP status.
+/// Converts an error response. Falls back to the HTTP status if the body is not a gRPC status.
 fn rejection(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
     // If a stream fails before its first message, the body is an element of the stream.
     let parsed = match serde_json::from_slice::<Element<IgnoredAny>>(body) {

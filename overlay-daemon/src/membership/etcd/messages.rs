@@ -136,7 +136,8 @@ pub(super) struct TxnRequest {
     pub failure: Vec<Operation>,
 }
 
-/// The condition that the last change of a key has this revision; 0 if the key does not exist.
+/// A comparison that holds if the key was last modified at `mod_revision`. Revision 0 matches a
+/// missing key.
 #[derive(Debug, Serialize)]
 pub(super) struct Compare {
     target: &'static str,
@@ -196,7 +197,7 @@ pub(super) struct KeepAliveRequest {
     pub id: Int64,
 }
 
-/// The answer to both requests about a lease.
+/// The response to a lease grant or keep-alive request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct LeaseResponse {
@@ -259,7 +260,7 @@ pub(super) enum EventKind {
     Delete,
 }
 
-/// An element of a stream: a line of its own.
+/// One line of a streaming response.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Element<T> {
@@ -267,8 +268,7 @@ pub(super) enum Element<T> {
     Error(GrpcStatus),
 }
 
-/// A gRPC status. The names of its fields depend on the version of etcd and on the kind of the
-/// request.
+/// A gRPC status. Its field names vary with the etcd version and the request type.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct GrpcStatus {

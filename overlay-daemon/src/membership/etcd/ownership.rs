@@ -1,9 +1,9 @@
 //! What this node knows about its own claims without etcd: which CIDRs it owns, and until when it
 //! may assign their addresses.
 //!
-//! Other nodes can take over a claim after `quarantine_seconds` without contact between its owner
-//! and etcd. The owner therefore assigns no new addresses after half of this time. After a restart
-//! only the wall clock shows how much time has passed, so the limit is a quarter.
+//! Other nodes can take over a claim once its owner has been out of contact with etcd for
+//! `quarantine_seconds`. The owner therefore stops assigning addresses after half that time. After
+//! a restart, only the wall clock shows how much time has passed, so the limit drops to a quarter.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::system::random::random;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StateOrigin {
     ThisHost,
-    /// The directory was copied with the disk of another node, whose claims this one must not use.
+    /// The directory was cloned from another node's disk. We must not use that node's claims.
     OtherHost,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct Ownership {
     path: PathBuf,
     quarantine: Duration,
     stored: OwnershipFile,
-    /// When this node must stop to assign addresses, by the monotonic clock.
+    /// When this node must stop assigning addresses, on the monotonic clock.
     valid_until: Duration,
     /// Why the file cannot be written.
     problem: Option<Problem>,
@@ -96,20 +96,19 @@ impl Ownership {
         &self.stored.instance
     }
 
-    /// The CIDRs that this node owns according to the last contact to etcd.
+    /// The CIDRs that this node owned as of its last contact with etcd.
     pub fn cidrs(&self) -> &[IpNetwork] {
         &self.stored.cidrs
     }
 
-    /// The name of this node at the last contact to etcd.
+    /// This node's name as of its last contact with etcd.
     pub fn last_name(&self) -> Option<&str> {
         self.stored.name.as_deref()
     }
 
-    /// Stores that etcd has confirmed the ownership of these CIDRs, by the answer to a request that
-    /// was sent at `sent`. `sent` is the time since boot of the last renewal of the ownership's
-    /// lease. Calls between two renewals write nothing unless the CIDRs or the name differ, or the
-    /// last write has failed.
+    /// Records that etcd confirmed our ownership of `cidrs`. `sent` is when the last renewal of the
+    /// ownership lease was sent, as time since boot. Between renewals, this writes the file only if
+    /// the CIDRs or the name changed, or the last write failed.
     pub async fn confirm(&mut self, cidrs: Vec<IpNetwork>, name: &str, sent: Duration) {
         let valid_until = sent + self.quarantine / 2;
         let is_stored = self.stored.cidrs == cidrs && self.last_name() == Some(name);
@@ -129,8 +128,8 @@ impl Ownership {
         {
             tracing::warn!("{problem}");
         }
-        // New CIDRs count only when they are on disk: without the file, this node would not know
-        // after a power failure which addresses it has assigned.
+        // Use new CIDRs only once they are on disk. Otherwise, after a power failure, this node
+        // would not know which addresses it had assigned.
         if written.is_ok() || content.cidrs == self.stored.cidrs {
             self.stored = content;
             self.valid_until = valid_until;
@@ -149,7 +148,7 @@ impl Ownership {
     }
 }
 
-/// A random number of 128 bits in hexadecimal digits.
+/// Returns 128 random bits in hex.
 pub(super) fn random_id() -> Result<String, Problem> {
     Ok(hex::encode(random::<16>()?))
 }

@@ -1,5 +1,5 @@
-//! The other nodes, including those whose record has expired: they are kept while they answer
-//! probes, and for the grace period after that.
+//! Tracks the other nodes. A peer whose record has expired is kept while it answers probes, and for
+//! the grace period after that.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl KnownPeer {
 pub(super) struct Peers(BTreeMap<String, KnownPeer>);
 
 impl Peers {
-    /// Peers that an earlier process knew.
+    /// Starts with the peers that a previous daemon cached.
     pub fn new(nodes: Vec<Arc<Node>>) -> Self {
         let known = nodes
             .into_iter()
@@ -52,14 +52,13 @@ impl Peers {
         Self(known.collect())
     }
 
-    /// Replaces the data of the `nodes`, which have a record, and marks all other peers as missing.
-    /// `own_name` is the name of this node.
+    /// Updates the peers in `nodes`, which have a record in etcd, and marks all others as missing.
+    /// Skips this node, `own_name`.
     pub fn update(&mut self, nodes: Vec<Arc<Node>>, own_name: &str, now: Duration) {
         let mut previous = std::mem::take(&mut self.0);
         for node in nodes.into_iter().filter(|node| node.name != own_name) {
             let known = previous.remove(&node.name).map(|known| known.node);
-            // An unchanged node keeps its allocation, by whose address later comparisons recognise
-            // it.
+            // Reuse the `Arc` of an unchanged node, so that later comparisons can go by pointer.
             let node = known.filter(|known| *known == node).unwrap_or(node);
             self.0.insert(node.name.clone(), KnownPeer::present(node));
         }
@@ -70,9 +69,9 @@ impl Peers {
     }
 
     /// Removes the missing peers that have been replaced, forgotten, or silent for the grace
-    /// period. A peer counts as replaced when one with a record has its address, and as forgotten
-    /// when its claims are gone. A peer that still answers probes stays, unless the answers come
-    /// from this node or from the peer under a new name.
+    /// period. A peer is replaced if a registered peer has its address, and forgotten if its claims
+    /// are gone. A peer that still answers probes is kept, unless the answers really come from this
+    /// node or from the same peer under a new name.
     pub fn expire(
         &mut self,
         records: &EtcdRecords,
@@ -93,7 +92,7 @@ impl Peers {
             let Some(since) = known.missing_since else {
                 return false;
             };
-            // This node took over the CIDR, and answers the probes to it.
+            // We took over the peer's CIDR, so we are answering those probes ourselves.
             if known
                 .node
                 .pod_cidrs

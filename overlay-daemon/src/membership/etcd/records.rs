@@ -4,11 +4,11 @@
 //! The keys below `etcd_prefix`:
 //! - `cluster`: the cluster CIDRs and prefix lengths. Never expires.
 //! - `claims/CIDR`: a [`Claim`]. Never expires.
-//! - `owners/INSTANCE`: the name of the node. Expires after `quarantine_seconds` without contact to
+//! - `owners/INSTANCE`: the node's name. Expires after `quarantine_seconds` without contact from
 //!   the node.
-//! - `nodes/NAME`: a [`NodeRecord`]. Expires after [`super::PRESENCE_TTL`] without contact to the
+//! - `nodes/NAME`: a [`NodeRecord`]. Expires after [`super::PRESENCE_TTL`] without contact from the
 //!   node.
-//! - `beat`: empty, and written when there was no other change for a minute. Never expires.
+//! - `beat`: empty, written after a minute with no other change. Never expires.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -27,10 +27,9 @@ use super::messages::KeyState;
 /// The owner of a node CIDR.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
-    /// Name of the node; for a reservation its underlay address.
+    /// The node's name, or its underlay address if this is a reservation.
     pub node: String,
-    /// The installation of the node; `None` for a reservation, which the node with this address
-    /// takes over.
+    /// The node's instance id. `None` for a reservation, which the node at that address takes over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
 }
@@ -118,7 +117,7 @@ impl EtcdRecords {
         }
     }
 
-    /// The node CIDRs that belong to an installation of a node, in the order of their addresses.
+    /// The node CIDRs claimed by this instance of the node, sorted by address.
     pub fn claims_of(&self, name: &str, instance: &str) -> impl Iterator<Item = IpNetwork> {
         let claims = self.claims.iter().filter(move |(_, claim)| {
             let claim = claim.value.as_ref();
@@ -129,7 +128,7 @@ impl EtcdRecords {
         claims.map(|(cidr, _)| *cidr)
     }
 
-    /// The keys of the nodes whose record exists, by name.
+    /// The public keys of all registered nodes, by name.
     pub fn node_keys(&self) -> BTreeMap<String, PublicKey> {
         let records = self.nodes.iter();
         records
@@ -137,8 +136,8 @@ impl EtcdRecords {
             .collect()
     }
 
-    /// The nodes whose record exists, sorted by name, each with the CIDRs of its claims. Nodes with
-    /// malformed records are listed separately.
+    /// Returns the registered nodes with their claimed CIDRs, sorted by name, and separately the
+    /// nodes whose records are malformed.
     pub fn evaluate(&self) -> (Vec<Arc<Node>>, BTreeMap<String, InvalidNode>) {
         let mut claims: BTreeMap<(&str, &str), Vec<IpNetwork>> = BTreeMap::new();
         for (cidr, claim) in &self.claims {
@@ -170,7 +169,7 @@ impl EtcdRecords {
     }
 }
 
-/// Replaces what is known about a key by `state`, unless that is older.
+/// Replaces `known` with `state`, unless `state` is older.
 fn apply<T>(known: &mut Option<Stored<T>>, state: &KeyState, parse: fn(&[u8]) -> Option<T>) {
     let is_older = |known: &Stored<T>| state.revision < known.revision;
     if !known.as_ref().is_some_and(is_older) {
@@ -182,7 +181,7 @@ fn apply<T>(known: &mut Option<Stored<T>>, state: &KeyState, parse: fn(&[u8]) ->
     }
 }
 
-/// As [`apply`], for an entry of a map.
+/// Like [`apply`], but for a map entry.
 fn apply_to<K: Ord, T>(
     entries: &mut BTreeMap<K, Stored<T>>,
     key: K,

@@ -1,12 +1,12 @@
-//! Why etcd does not execute a request.
+//! Classifies the reasons why etcd rejects a request.
 //!
-//! The gRPC code does not tell: one code has several causes, it differs between versions, and a
-//! cancelled watch has none. The texts in `api/v3rpc/rpctypes/error.go` are the identifiers of the
-//! protocol, which etcd's own client compares too. Only this file reads them.
+//! The gRPC code is not enough: one code covers several causes, codes differ between versions, and
+//! a cancelled watch has none. The messages in `api/v3rpc/rpctypes/error.go` are the protocol's
+//! real identifiers, and etcd's own client matches on them too. Only this file parses them.
 
 use super::messages::GrpcStatus;
 
-/// The code `UNAVAILABLE` of gRPC.
+/// The gRPC status code `UNAVAILABLE`.
 const UNAVAILABLE: i64 = 14;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub(super) enum EtcdRefusal {
     /// A key refers to a lease that has expired, was revoked, or was lost in a restore.
     MissingLease,
     LeaseTooLong,
-    /// The revision of a list was compacted, or lost in a restore, between two pages.
+    /// The revision being listed was compacted, or lost in a restore, between two pages.
     MissingRevision,
     NoSpace,
     Corrupt,
@@ -36,7 +36,7 @@ pub(super) enum EtcdRefusal {
     Other,
 }
 
-/// The beginnings of etcd's texts, after the name of the package.
+/// Prefixes of etcd's error messages, without the leading package name.
 const IDENTIFIERS: [(&str, EtcdRefusal); 16] = [
     ("invalid auth token", EtcdRefusal::StaleToken),
     ("revision of auth store is old", EtcdRefusal::StaleToken),
@@ -76,15 +76,15 @@ impl EtcdRefusal {
         {
             Some((_, refusal)) => *refusal,
             None if status.code != UNAVAILABLE => Self::Other,
-            // The code is `UNAVAILABLE`. A text without the name of one of etcd's packages comes
-            // from the gateway's gRPC client.
+            // The code is `UNAVAILABLE`. A message without an etcd package prefix comes from the
+            // gateway's gRPC client.
             None if of_etcd.is_some() => Self::NoQuorum,
             None => Self::GatewayDisconnected,
         }
     }
 
-    /// Whether a new token may help. Early releases of 3.4 deny the permission to a watch whose
-    /// token is invalid.
+    /// Whether a new token may help. Early 3.4 releases report "permission denied" for a watch with
+    /// an invalid token.
     pub fn needs_login(self) -> bool {
         matches!(
             self,
@@ -92,8 +92,7 @@ impl EtcdRefusal {
         )
     }
 
-    /// Whether the refusal may be limited to one member, so that another one may execute the
-    /// request.
+    /// Whether the refusal may be specific to this member, so that another one is worth trying.
     pub fn is_local(self) -> bool {
         matches!(
             self,

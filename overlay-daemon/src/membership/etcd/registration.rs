@@ -1,13 +1,12 @@
-//! The next write that registers this node and claims its CIDRs. A pure function of the known keys:
-//! after each write, and after each change of another node, it is evaluated again.
+//! Computes the next write needed to register this node and claim its CIDRs. This is a pure
+//! function of the known keys, re-evaluated after each write and each change by another node.
 //!
 //! 1. The node writes `nodes/NAME` and `owners/INSTANCE`, and does so again after a lease has
 //!    expired.
 //! 2. It writes `claims/CIDR` for each address family, and does so again after a claim was deleted.
 //!
-//! Each write names all keys on which the decision depends, with the revisions of their last
-//! changes. etcd executes it only if none of them has changed, so two nodes never obtain the same
-//! CIDR.
+//! Each write is conditional on the revisions of all keys that the decision was based on. etcd
+//! applies it only if none of them has changed, so two nodes never get the same CIDR.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,7 +18,7 @@ use node_api::config::Config;
 use super::client::{ABSENT, NO_LEASE, Update};
 use super::records::{Claim, EtcdRecords, NodeRecord, Stored};
 
-/// This node as it registers itself.
+/// The data that this node registers with.
 #[derive(Clone, Debug)]
 pub(super) struct OwnRegistration<'a> {
     pub record: &'a NodeRecord,
@@ -38,7 +37,7 @@ pub(super) struct OwnRegistration<'a> {
 pub(super) enum RegistrationObstacle {
     /// A running node has the same name.
     DuplicateName(Vec<IpAddr>),
-    /// The cluster in etcd has other CIDRs or prefix lengths.
+    /// The cluster in etcd has different CIDRs or prefix lengths.
     OtherCluster(String),
     /// All node CIDRs are owned.
     Exhausted,
@@ -99,7 +98,7 @@ pub(super) fn own_cidrs(
             let mut usable = claims
                 .iter()
                 .filter(|cidr| config.is_node_cidr(**cidr, *range));
-            // After an interrupted claim there may be two. The one that is in use has priority.
+            // An interrupted claim can leave two. Prefer the one in use.
             let known = usable.clone().find(|cidr| own.cidrs.contains(cidr));
             known.or_else(|| usable.next()).copied()
         })
@@ -169,7 +168,7 @@ impl<'a> KeyNames<'a> {
     }
 }
 
-/// The key that exists while the owner of a claim has contact to etcd.
+/// The key that exists as long as a claim's owner stays in contact with etcd.
 pub(super) fn owner_key(prefix: &str, instance: &str) -> String {
     format!("{prefix}/owners/{instance}")
 }
@@ -226,16 +225,14 @@ fn register(
     }))
 }
 
-/// Whether a record is that of an earlier process of this node, or of this process. A copy of the
-/// node's disk in another host has another address; it has to wait until the record of the running
-/// node expires.
+/// Whether `known` was written by this process or a previous daemon on this node. A clone of the
+/// node's disk has a different address, so it must wait for the running node's record to expire.
 fn is_same_node(known: &NodeRecord, own: &NodeRecord) -> bool {
     let has_own_address = known.endpoints.iter().any(|ip| own.endpoints.contains(ip));
     known.session == own.session || (known.instance == own.instance && has_own_address)
 }
 
-/// After a change of this node's name, deletes the record of the previous name and transfers its
-/// claims.
+/// If this node was renamed, deletes the old name's record and transfers its claims.
 fn rename(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,
@@ -270,7 +267,7 @@ fn own_claim(own: &OwnRegistration<'_>, config: &Config) -> Vec<u8> {
     claim.encode()
 }
 
-/// Deletes the claims that this node does not use: after an interrupted claim, or after a change of
+/// Deletes a claim that this node does not use, left over from an interrupted claim or a change of
 /// the cluster CIDRs.
 fn release_surplus(
     records: &EtcdRecords,
@@ -286,7 +283,7 @@ fn release_surplus(
     Some(deletion(key, revision(records.claims.get(&surplus))))
 }
 
-/// The cluster CIDRs of which this node owns no part.
+/// The cluster CIDRs in which this node has no node CIDR yet.
 fn missing_ranges(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,
@@ -303,8 +300,8 @@ fn missing_ranges(
         .collect()
 }
 
-/// The update that claims a node CIDR in each of the ranges. Abandoned CIDRs are searched only if
-/// the free ones do not suffice, because their owners may return.
+/// Builds the update that claims a node CIDR in each range. Abandoned CIDRs are a last resort,
+/// because their owners may return.
 fn claim(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,
@@ -335,7 +332,7 @@ fn claim(
         }
         update.put.push((key, own_claim(own, config), NO_LEASE));
     }
-    // With two address families, both claims can have had the same owner.
+    // With two address families, both claims may have had the same owner.
     update.expected.sort();
     update.expected.dedup();
     Ok(update)
@@ -345,13 +342,13 @@ fn claim(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Candidates {
     Free,
-    /// Also those whose owner had no contact to etcd during the quarantine.
+    /// Also CIDRs whose owner has been out of contact with etcd for the whole quarantine.
     FreeOrAbandoned,
 }
 
-/// Chooses a node CIDR in each of the ranges: the one that this node had, one that is reserved for
-/// it, or that of the first slot which is available in all remaining ranges. `None` if a range has
-/// no such CIDR.
+/// Chooses a node CIDR in each range. Prefers this node's previous CIDR, then one reserved for it,
+/// then the first slot that is available in all remaining ranges. Returns `None` if a range is
+/// exhausted.
 fn choose(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,
@@ -378,15 +375,15 @@ fn choose(
         chosen.extend(cidrs);
         return Some(chosen);
     }
-    // If nodes own CIDRs of different slots, for example those of another network plugin, there may
-    // be no slot that is available in all ranges.
+    // No single slot may be free in all ranges if nodes own CIDRs from different slots, for example
+    // CIDRs inherited from another network plugin.
     for range in remaining {
         chosen.extend(search_slot(records, config, &[range], candidates)?);
     }
     Some(chosen)
 }
 
-/// The CIDRs that this node had and can get again, and then those that are reserved for one of its
+/// This node's previous CIDRs that are still available, followed by any reserved for one of its
 /// addresses.
 fn preferred_cidrs(records: &EtcdRecords, own: &OwnRegistration<'_>) -> Vec<IpNetwork> {
     // A restore can bring back the claim of an earlier owner.
@@ -410,8 +407,8 @@ fn preferred_cidrs(records: &EtcdRecords, own: &OwnRegistration<'_>) -> Vec<IpNe
     previous.chain(reserved).copied().collect()
 }
 
-/// The CIDRs in `ranges` of the first slot, in this node's order of slots, for which all of them
-/// are available.
+/// Finds the first slot, in this node's slot order, that is available in all `ranges`, and returns
+/// its CIDRs.
 fn search_slot(
     records: &EtcdRecords,
     config: &Config,

@@ -13,12 +13,12 @@ use crate::membership::source::Membership;
 use crate::system::clocks::boot_time;
 use crate::system::name_conflict;
 
-/// Fewer consecutive failures of the watch are not reported, because a watch ends whenever its
-/// member is restarted.
+/// Report the watch only after this many consecutive failures, since it also ends whenever its etcd
+/// member restarts.
 const MIN_REPORTED_WATCH_FAILURES: u32 = 4;
 
 impl EtcdDriver {
-    /// Updates the peers from the known keys, and returns everything that is known at present.
+    /// Updates the peers from the known keys and returns the current membership.
     pub(super) fn refresh_membership(&mut self) -> Membership {
         // A clone that used the CIDRs would attract the traffic of the original.
         if self.may_be_clone || self.is_clone() {
@@ -54,7 +54,7 @@ impl EtcdDriver {
         if !unregistered.is_empty() {
             membership.warnings.push(no_record(&unregistered));
         }
-        // A working peer is kept, whatever its record contains.
+        // Don't reject a working peer, whatever its record contains.
         let states = &membership.states;
         membership
             .rejected
@@ -75,7 +75,7 @@ impl EtcdDriver {
         membership
     }
 
-    /// Whether a running node has the name and the instance of this one.
+    /// Whether another running node has this node's name and instance id.
     fn is_clone(&self) -> bool {
         let record = self.records.nodes.get(&self.config.node_name);
         let record = record.and_then(|record| record.value.as_ref());
@@ -129,8 +129,8 @@ impl EtcdDriver {
     }
 }
 
-/// The warning about failing requests. It is no problem, because an unreachable store does not
-/// affect known nodes, only changes.
+/// Builds the warning for failing requests. This is not a `Problem`, because an etcd outage only
+/// blocks changes and leaves known nodes working.
 fn unreachable(FailureStreak { error, since, .. }: &FailureStreak) -> Warning {
     Warning::new(
         ABOUT_ETCD,

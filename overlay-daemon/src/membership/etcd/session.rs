@@ -1,7 +1,7 @@
-//! The choice of the endpoint, and the login.
+//! Endpoint selection and authentication.
 //!
-//! A request that fails at one endpoint is repeated at the next one. All writes compare revisions,
-//! so a repetition has no effect if the first request succeeded.
+//! A request that fails at one endpoint is retried at the next. All writes compare revisions, so a
+//! retry has no effect if the first attempt did succeed.
 
 use hyper::body::{Bytes, Incoming};
 use node_api::Problem;
@@ -43,8 +43,7 @@ impl Session {
         let endpoints: Vec<String> = endpoints
             .map(|endpoint| endpoint.trim_end_matches('/').to_owned())
             .collect();
-        // The nodes choose different endpoints, which distributes the load. Without random numbers,
-        // the first one does as well.
+        // Start at a random endpoint to spread the load. If the RNG fails, the first one will do.
         let random = SysRng.try_next_u32().unwrap_or_default() as usize;
         Self {
             http: Http::new(config),
@@ -65,9 +64,9 @@ impl Session {
         self.endpoints.get(self.current).map_or("", String::as_str)
     }
 
-    /// Uses the next endpoint from now on, with a new token. A simple token contains a Raft index,
-    /// and a member that has not reached it, for example after a restore, blocks the request
-    /// instead of rejecting it.
+    /// Switches to the next endpoint and discards the token. etcd's simple tokens contain a Raft
+    /// index, and a member that has not reached that index, for example after a restore, blocks the
+    /// request instead of rejecting it.
     pub fn next_endpoint(&mut self) {
         self.current = (self.current + 1) % self.endpoints.len().max(1);
         self.login = Login::Pending;
@@ -84,13 +83,13 @@ impl Session {
         let mut errors = Vec::new();
         for _ in 0..self.endpoints.len() {
             match self.send_logged_in(method, &body, &read).await {
-                // A local error may be limited to this endpoint.
                 Err(error) if error.is_local() => errors.push((self.current, error)),
                 result => return result,
             }
             self.next_endpoint();
         }
-        // The most specific error, and the same one at each attempt. `false` sorts first.
+        // Report the most specific error, and pick the same one on every attempt. `false` sorts
+        // first.
         let error = errors.into_iter().min_by_key(|(index, error)| {
             let is_learner = error.refusal() == Some(EtcdRefusal::Learner);
             let is_unreachable = matches!(error, Error::Unreachable { .. });
@@ -102,8 +101,8 @@ impl Session {
         }
     }
 
-    /// Sends a request to the current endpoint, after a login if one is pending. Repeats the
-    /// request once after a new login, if the previous login may be the cause of its failure.
+    /// Sends a request to the current endpoint, logging in first if needed. If the request fails in
+    /// a way that a stale login could explain, logs in again and retries once.
     async fn send_logged_in<T, F: Future<Output = Result<T, Error>>>(
         &mut self,
         method: &str,

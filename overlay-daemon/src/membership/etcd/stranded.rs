@@ -1,11 +1,10 @@
-//! Pods with addresses of a CIDR that this node no longer owns.
+//! Detects pods whose addresses are in a CIDR that this node no longer owns.
 //!
-//! A claim is lost after the quarantine, by `heddle forget`, or in a restore of etcd. If another
-//! node claims the CIDR first, this one gets another, but its pods keep their addresses, which the
-//! new owner assigns too.
+//! A claim can be lost through the quarantine, `heddle forget` or an etcd restore. If another node
+//! claims the CIDR first, this node gets a new one, but its pods keep their old addresses, which
+//! the new owner also hands out.
 //!
-//! The *leases* in this file are those of the plugin `host-local`, one for each address of a pod,
-//! and not those of etcd.
+//! In this file, *leases* are `host-local`'s address leases, one per pod address, not etcd leases.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -33,8 +32,8 @@ pub(super) struct Stranded {
 }
 
 impl Stranded {
-    /// Reads the leases after each change of this node's CIDRs, once more for pods that were being
-    /// added, and until none is stranded.
+    /// Checks the leases whenever this node's CIDRs change, once more to catch pods that were being
+    /// added, and then periodically until no pod is stranded.
     pub async fn update(&mut self, cidrs: &[IpNetwork], config: &Config) {
         let has_changed = self.cidrs.as_deref() != Some(cidrs);
         if !has_changed && self.next_check.is_none_or(|next| boot_time() < next) {

@@ -1,4 +1,4 @@
-//! The TLS settings of the client: the certificate authority, and the client's own certificate.
+//! TLS settings for the etcd client: the CA and the client certificate.
 
 mod handshake;
 
@@ -74,7 +74,7 @@ fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, Problem> {
     })
 }
 
-/// A file, and the key of the configuration that names it.
+/// A PEM file and the setting that points to it.
 struct PemFile<'a> {
     key: &'static str,
     path: &'a Path,

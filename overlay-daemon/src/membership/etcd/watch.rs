@@ -1,4 +1,4 @@
-//! A watch: a response without an end, with one message per line.
+//! An etcd watch: an endless HTTP response with one message per line.
 
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
@@ -17,7 +17,7 @@ use super::messages::{
 /// by default.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;
 
-/// The changes of the keys up to a revision.
+/// The keys that changed up to `revision`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Changes {
     pub keys: Vec<KeyState>,
@@ -30,7 +30,7 @@ pub(super) struct Watch {
     body: Incoming,
     /// Received bytes after the last complete message.
     buffer: Vec<u8>,
-    /// Number of bytes in `buffer` that contain no end of line.
+    /// How many leading bytes of `buffer` are known to contain no newline.
     searched: usize,
 }
 
@@ -46,8 +46,8 @@ impl Watch {
         }
     }
 
-    /// Waits until etcd confirms the watch. etcd refuses a watch in the first message, with the
-    /// HTTP status 200.
+    /// Waits until etcd confirms the watch. A refusal arrives as the first message, with HTTP
+    /// status 200.
     pub async fn open(endpoint: String, body: Incoming) -> Result<Self, Error> {
         let mut watch = Self {
             endpoint: endpoint.clone(),
@@ -67,14 +67,14 @@ impl Watch {
         &self.endpoint
     }
 
-    /// The next changes. Can be cancelled without losing any.
+    /// Waits for the next changes. Cancel safe.
     ///
     /// # Errors
     /// If the watch has ended.
     pub async fn next(&mut self) -> Result<Changes, Error> {
         let response = self.response().await?;
-        // While a watch catches up, the header contains the revision of the store, and not that of
-        // the events.
+        // While a watch is catching up, the header carries the store's revision rather than the
+        // events' revision.
         let changed = response.events.iter().map(|event| event.kv.mod_revision.0);
         Ok(Changes {
             revision: changed.max().unwrap_or(response.header.revision.0),
@@ -82,10 +82,10 @@ impl Watch {
         })
     }
 
-    /// As [`Watch::next`], but `None` instead of waiting for etcd.
+    /// Like [`Watch::next`], but returns `None` instead of waiting.
     pub async fn next_if_received(&mut self) -> Option<Result<Changes, Error>> {
-        // etcd sends each message as an HTTP chunk, and hyper's task for the connection passes on
-        // one chunk each time that it runs.
+        // etcd sends each message as an HTTP chunk, and hyper's connection task delivers only one
+        // chunk each time it runs.
         yield_now().await;
         self.next().now_or_never()
     }

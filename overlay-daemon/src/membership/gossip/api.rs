@@ -1,5 +1,5 @@
-//! The requests of `heddle electors`, `heddle gossip-key` and `heddle forget --stolen`, which only
-//! the daemon's Unix socket accepts.
+//! API handlers for `heddle electors`, `heddle gossip-key` and `heddle forget --stolen`. They are
+//! served only on the daemon's Unix socket.
 
 use std::net::SocketAddr;
 
@@ -25,12 +25,13 @@ pub(super) type Responder<T> = oneshot::Sender<Result<T, Problem>>;
 pub(super) enum Order {
     ShowElectors(Responder<ElectorsStatus>),
     ChangeElectors(Verb, Vec<String>, Responder<Vec<SocketAddr>>),
-    /// Proposes a list without this node, which is about to leave, if the nodes choose their
-    /// electors themselves.
+    /// Proposes an elector list without this node, which is about to leave. Only applies if the
+    /// electors are chosen automatically.
     Resign(Responder<()>),
     /// Leaves the cluster for good, unless the other nodes need this one.
     Retire {
-        /// Whether the node has no peers: all are gone for the grace period, or it is excluded.
+        /// Whether the node has no peers, because all have been gone for the grace period or it is
+        /// excluded.
         is_alone: bool,
         responder: Responder<()>,
     },
@@ -38,9 +39,9 @@ pub(super) enum Order {
     RotateKey(AbsentNodes, Responder<()>),
     /// Removes the node with this name, even while it runs.
     Expel(String, Responder<()>),
-    /// Tells whether a key is that of the member with this name.
+    /// Checks whether a key belongs to the member with this name.
     Identify(String, PublicKey, Responder<KeyStanding>),
-    /// Starts to test whether the members that the newcomer would replace still answer.
+    /// Starts testing whether the members that the newcomer would replace still answer.
     Examine(Newcomer, Responder<()>),
     /// The result of `Examine`; `None` while the test runs.
     ShowPredecessor(Newcomer, Responder<Option<Predecessor>>),
@@ -66,7 +67,7 @@ pub(in crate::membership) fn routes() -> Router<State> {
         .route("/gossip-key/rotation", get(rotation).post(rotate_key))
 }
 
-/// The values of the query are the nodes, by name or address.
+/// The query's values are node names or addresses.
 async fn change_electors(
     extract::State(state): extract::State<State>,
     Path(verb): Path<Verb>,
@@ -106,7 +107,7 @@ pub(crate) async fn retire(state: &State) -> Result<(), Problem> {
     ask(state, order).await
 }
 
-/// The result of an order from within the daemon.
+/// Submits an order from within the daemon and returns its result.
 pub(super) async fn ask<T>(
     state: &State,
     new: impl FnOnce(Responder<T>) -> Order,
@@ -115,8 +116,8 @@ pub(super) async fn ask<T>(
     result.unwrap_or_else(|| Err(Problem::new("this node", NOT_STARTED)))
 }
 
-/// Queues an order, and waits for its result. `None` if no task takes the order, which is the only
-/// cause of errors on the channels.
+/// Queues an order and waits for its result. Returns `None` if no task is handling orders, the only
+/// way that the channels can fail.
 async fn submit<T>(
     state: &State,
     new: impl FnOnce(Responder<T>) -> Order,

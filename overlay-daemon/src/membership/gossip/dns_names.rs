@@ -46,7 +46,7 @@ pub(super) async fn electors_at_start(
     state: Option<&PersistentState>,
 ) -> Result<Vec<SocketAddr>, Problem> {
     let stored = state
-        // The stored addresses are void if the setting has been edited since.
+        // The stored addresses are stale if the setting has been edited since.
         .filter(|state| state.election.written == config.electors)
         .map(|state| state.election.list.addresses.clone())
         .unwrap_or_default();
@@ -75,8 +75,8 @@ pub(super) async fn reach_at_start(
     }
 }
 
-/// The reach that `public_address` configures. Of several addresses of a name, `current` is
-/// preferred, then IPv4.
+/// The reach that `public_address` configures. If a hostname has several addresses, prefers
+/// `current`, then IPv4.
 ///
 /// # Errors
 /// If its name does not resolve.

@@ -1,13 +1,13 @@
-//! Notices that the settings from which the node CIDRs follow were edited while the node was a
-//! member.
+//! Detects that the settings that determine the node CIDRs were edited after the node joined.
 //!
-//! The state has only the number of the node's CIDR, but the stored records of its peers have both.
+//! The state records only this node's slot, but the stored peer records have both slot and CIDRs,
+//! so we check the settings against those.
 
 use ipnetwork::IpNetwork;
 use node_api::config::Config;
 use node_api::{Node, Problem, contains};
 
-/// A CIDR that a node publishes although it does not correspond to its slot.
+/// Returns a CIDR that `node` publishes but that does not match its slot.
 pub(super) fn ungranted_cidr(node: &Node, slot: Option<u32>, config: &Config) -> Option<IpNetwork> {
     let slot = slot.filter(|slot| *slot < config.slots());
     let granted = slot.map_or_else(Vec::new, |slot| config.cidrs_of_slot(slot));
@@ -17,7 +17,7 @@ pub(super) fn ungranted_cidr(node: &Node, slot: Option<u32>, config: &Config) ->
         .copied()
 }
 
-/// Names the setting, if the CIDRs and slots of all peers contradict it.
+/// Returns a problem naming the edited setting, if every peer's CIDRs and slot contradict it.
 pub(super) fn contradiction<'a>(
     peers: impl Iterator<Item = (&'a Node, Option<u32>)>,
     config: &Config,

@@ -1,5 +1,5 @@
-//! Messages about keys, ports and clocks. Each names a cause only if something that this node has
-//! seen points to it: silence alone may be a host that is off.
+//! Diagnostics for keys, ports and clocks. They name a cause only if this node has seen evidence
+//! for it, because silence alone may just mean that a host is off.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use node_api::status::Warning;
 
 use crate::membership::{ABOUT_CLOCK, ABOUT_KEYS};
 
-/// Clocks without a time server differ by this much.
+/// Allowance for clocks that are not synchronized with a time server.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(30);
 
 /// The warnings about datagrams that cannot be decrypted, and about a clock that is behind.
@@ -49,8 +49,8 @@ fn unreadable_gossip(gossip: &Gossip, from: IpAddr, mismatch: Mismatch) -> Warni
     Warning::new(ABOUT_KEYS, verdict, text, remedy)
 }
 
-/// Warns if most nodes have started in this node's future. A session number is at least the start
-/// of its process, in microseconds since the epoch. A single one in the future does not tell which
+/// Warns if most nodes appear to have started in the future. A session number is at least the
+/// process's start time in microseconds since the epoch. One such node is not enough to tell whose
 /// clock is wrong.
 fn slow_clock(sessions: &[u64], wall: Duration) -> Option<Warning> {
     let is_ahead = |session: &&u64| Duration::from_micros(**session) > wall + CLOCK_TOLERANCE;
@@ -65,7 +65,7 @@ fn slow_clock(sessions: &[u64], wall: Duration) -> Option<Warning> {
     })
 }
 
-/// What to do for a node to which no majority of the electors has granted a CIDR.
+/// The remedy for a node that has not been granted a CIDR by a majority of the electors.
 pub(super) fn searching_remedy(gossip: &Gossip, now: Time) -> String {
     let dialed = |elector: SocketAddr| {
         let member = gossip.nodes().find(|member| member.address == elector);

@@ -1,7 +1,7 @@
 //! What a new node has to know about the electors and the keys.
 //!
-//! Commands change both without the configuration file, so the values *in force* can differ from
-//! it.
+//! Commands can change both without touching the configuration file, so the values in effect (*in
+//! force*) can differ from the configured ones.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,9 +10,10 @@ use node_api::config::{Config, PublicAddress};
 
 use crate::membership::source::GossipInForce;
 
-/// During a handover, a new node gets the previous list. The new node takes its list for number 0,
-/// under which an elector that has not heard of the change would still grant; a majority of the
-/// previous list has heard of it, or is that list.
+/// During a handover, a new node is given the previous elector list. The new node treats its list
+/// as number 0, and an elector that has not heard of the change would still grant under that
+/// number. The previous list is safe: a majority of it has heard of the change, or it is list 0
+/// itself.
 pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
     let state = gossip.electors(now);
     let list = &state.list;
@@ -37,7 +38,8 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
         electors,
         site_electors,
         other_addresses: super::nat::other_addresses(gossip, &state),
-        // `Auto` is replaced by what gossip has discovered, and remains while that is unknown.
+        // Replace `Auto` with the address that gossip discovered. It stays `Auto` until that is
+        // known.
         public_address: match (&config.public_address, gossip.record().reach()) {
             (Some(PublicAddress::Auto), Reach::Public(address)) => {
                 Some(PublicAddress::Address(address))
@@ -51,9 +53,9 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
     }
 }
 
-/// The entry in `electors` for the elector with this `seat`: first for new nodes in other sites,
-/// then for those in this one. `written` is its entry in this node's configuration. A name is
-/// preferred, because it outlasts the address.
+/// Returns two `electors` entries for the elector at `seat`: one for new nodes in other sites and
+/// one for new nodes in this site. `written` is the elector's entry in this node's configuration.
+/// Hostnames are preferred because they survive address changes.
 fn entries(
     gossip: &Gossip,
     config: &Config,

@@ -1,5 +1,5 @@
-//! What `state_dir` says about this host's part in its cluster, and the first state of a new
-//! installation.
+//! Determines this host's cluster status from `state_dir`, and creates a new installation's initial
+//! state.
 //!
 //! A missing state file means a first start only if nothing else shows that the host was a node.
 
@@ -18,18 +18,18 @@ use super::state_file;
 use crate::core::state_files;
 use crate::system::random::random;
 
-/// The part of a configured host in its cluster.
+/// A configured host's status in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// The host has not met the cluster yet.
     New,
     /// The host was admitted by a token, but has never had a CIDR, so it has nothing to lose.
     Joining,
-    /// The host is the node with this key, as far as it knows.
+    /// As far as the host knows, it is the member with this key.
     Member(PublicKey),
     /// The host was removed, or its state is damaged.
     Ended,
-    /// The host has lost its state, and has not got a CIDR since.
+    /// The host lost its state and has not been granted a CIDR since.
     Lost,
 }
 
@@ -38,7 +38,7 @@ pub fn standing(config: &Config) -> Standing {
         Ok(Some(state)) => state,
         Ok(None) if was_node(config) => return Standing::Lost,
         Ok(None) => return Standing::New,
-        // The daemon does not start with such a file either, and reports the cause.
+        // The daemon won't start with this file either, and reports the cause.
         Err(_) => return Standing::Ended,
     };
     match state.private_key.as_ref().map(PrivateKey::public) {
@@ -53,7 +53,7 @@ pub fn standing(config: &Config) -> Standing {
     }
 }
 
-/// Writes the first state for `heddle init` or `heddle join`, unless the host has one.
+/// Writes the initial state for `heddle init` or `heddle join`, unless a state file exists.
 pub fn begin_installation(config: &Config, arrival: Arrival) -> Result<(), Problem> {
     let path = GOSSIP.path(&config.state_dir);
     if path.exists() {
@@ -66,14 +66,14 @@ pub fn begin_installation(config: &Config, arrival: Arrival) -> Result<(), Probl
         .map_err(|error| Problem::new(path.display(), format!("cannot write it: {error}")))
 }
 
-/// Gives up the identity of this node, whose daemon must not run. A damaged file is kept under
-/// another name.
+/// Discards this node's identity. The daemon must not be running. A damaged file is renamed rather
+/// than deleted.
 pub fn end_installation(config: &Config) -> Result<(), Problem> {
     let path = GOSSIP.path(&config.state_dir);
     let removed = if state_file::load(&path).is_ok() {
         std::fs::remove_file(&path)
     } else {
-        // An empty file is not set aside.
+        // `set_aside` leaves an empty file in place, so remove it.
         files::set_aside(&path).and_then(|_| std::fs::remove_file(&path))
     };
     match removed {
@@ -97,7 +97,7 @@ pub(super) fn replace_missing_state(config: &Config) -> Result<Option<Persistent
     first_state(config, Arrival::Lost).map(Some)
 }
 
-/// Deletes the key of another membership source, which would hide a later loss of the state.
+/// Deletes the key left by another membership source, which would mask a later loss of the state.
 pub(super) fn forget_other_source(config: &Config) {
     let path = NODE_KEY.path(&config.state_dir);
     if let Err(error) = std::fs::remove_file(&path)
@@ -107,9 +107,9 @@ pub(super) fn forget_other_source(config: &Config) {
     }
 }
 
-/// Whether this host has had a CIDR by gossip. The conflist outlasts the loss of all of
-/// `state_dir`. Only the other membership sources create `NODE_KEY`, so with that file the traces
-/// are theirs.
+/// Whether this host ever got a CIDR through gossip. The conflist survives even the loss of the
+/// whole `state_dir`. Only the other membership sources create `NODE_KEY`, so if that file exists,
+/// the traces came from one of them.
 fn was_node(config: &Config) -> bool {
     // A path that cannot be examined counts as missing.
     let is_file = |path: &Path| {
@@ -138,7 +138,7 @@ fn first_state(config: &Config, arrival: Arrival) -> Result<PersistentState, Pro
     })
 }
 
-/// The slot in which this host has leases. Without readable leases, the node gets another one.
+/// The slot that contains this host's leases. If they are unreadable, the node gets a new slot.
 fn slot_with_pods(config: &Config) -> Option<u32> {
     let leases = leases(&config.network)
         .inspect_err(|problem| {

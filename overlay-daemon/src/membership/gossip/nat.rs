@@ -1,5 +1,4 @@
-//! Nodes behind NAT: the addresses at which this node reaches them, and what the operator learns
-//! about them.
+//! Nodes behind NAT: which addresses to reach them at, and the related notes and warnings.
 //!
 //! `supports_roaming` means that a member's version supports public addresses and relays.
 
@@ -20,8 +19,8 @@ use crate::membership::sites::{Transit, TransitNode, from_other_site};
 use crate::membership::source::Membership;
 use crate::peers::send_from;
 
-/// Where a datagram of the protocol is sent to. `None` if it needs a tunnel, and the cluster has
-/// none. `lanes` has the peers that answer through a relay.
+/// Maps a gossip destination to the address to send to. Returns `None` if it needs a tunnel and the
+/// cluster has none. `lanes` lists the peers that answer through a relay.
 pub(super) fn destination(
     to: SocketAddr,
     gossip: &Gossip,
@@ -29,8 +28,8 @@ pub(super) fn destination(
     lanes: &BTreeMap<NodeId, Lane>,
 ) -> Option<SocketAddr> {
     let on_lane = |id: NodeId, lane: &Lane| SocketAddr::new(id.address(*lane), to.port());
-    // The state machine leaves the lane of a transit address open. `relayed_ports` is `None`
-    // without relays.
+    // The state machine does not choose a transit address's lane, so fill it in here.
+    // `relayed_ports` is `None` without relays.
     if let Some((_, id)) = transit::split(to.ip()) {
         return config
             .relayed_ports()
@@ -49,15 +48,15 @@ pub(super) fn destination(
     Some(relayed.unwrap_or(to))
 }
 
-/// Sends a datagram, or loses it, which the protocol tolerates. Peers accept this node's record
-/// only from the addresses in it, but the kernel may prefer another IPv6 address as the source,
-/// such as a temporary one (RFC 8981).
+/// Sends a datagram, ignoring errors because the protocol tolerates loss. Sets the IPv6 source
+/// explicitly: peers accept this node's record only from an address listed in it, and the kernel
+/// may prefer another, such as a temporary address (RFC 8981).
 pub(super) async fn send(socket: &UdpSocket, gossip: &Gossip, to: SocketAddr, bytes: &[u8]) {
     let own = gossip.record();
     let destination = to.ip().to_canonical();
     let is_direct_ipv6 = destination.is_ipv6() && !transit::PREFIX.contains(destination);
-    // The source is an address of the record that is private exactly if the destination is. With
-    // `None`, the kernel chooses.
+    // Pick a private address from the record for a private destination, and a public one otherwise.
+    // `None` lets the kernel choose.
     let source = if is_direct_ipv6 && own.reach() != Reach::Hidden {
         let mut endpoints = own.node.endpoints.iter().copied();
         endpoints.find(|ip| ip.is_ipv6() && is_private(*ip) == is_private(destination))
@@ -93,8 +92,7 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
     }
 }
 
-/// For each address of an elector that can be dialed in both families, its address in the other
-/// family.
+/// Maps each address of a dual-stack elector to its address in the other family.
 pub(super) fn other_addresses(gossip: &Gossip, electors: &Electors) -> BTreeMap<IpAddr, IpAddr> {
     let mut others = BTreeMap::new();
     for member in gossip

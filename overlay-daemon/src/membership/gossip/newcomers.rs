@@ -1,5 +1,4 @@
-//! What the issuer of a token has to know about a host that presents it, and what it tells the
-//! protocol.
+//! The token issuer's interface to gossip, for checking and admitting a host that presents a token.
 
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ pub async fn examine(state: &State, newcomer: &Newcomer) -> Result<Predecessor, 
     }
 }
 
-/// Lets an examined newcomer replace those that have not answered.
+/// Lets an examined newcomer replace the members that did not answer.
 ///
 /// # Errors
 /// If gossip does not run.

@@ -1,4 +1,4 @@
-//! Checks the operator's orders against the state of the protocol, and translates them into its
+//! Validates the operator's orders against the gossip state and turns them into state machine
 //! inputs.
 
 use std::net::{IpAddr, SocketAddr};
@@ -57,7 +57,7 @@ pub(super) fn input(
     }
 }
 
-/// An order that has failed, or whose client has given up, is not carried out.
+/// Sends the response. Returns no input if the order failed or its client has gone away.
 fn respond<T>(to: Responder<T>, outcome: Outcome<T>) -> Option<Input> {
     let (response, input) = match outcome {
         Ok((value, input)) => (Ok(value), input),
@@ -88,7 +88,7 @@ fn status(gossip: &Gossip, now: Time) -> ElectorsStatus {
     }
 }
 
-/// The member with this address. Several can have it: one that is not hidden is preferred, and then
+/// Finds the member with this address. If several share it, prefers one that is not hidden, then
 /// one that is not down.
 fn member_at(gossip: &Gossip, ip: IpAddr) -> Option<&Member> {
     gossip
@@ -136,7 +136,7 @@ fn may_be_automatic(electors: &Electors) -> bool {
     if electors.are_automatic {
         return true;
     }
-    // Only a single configured elector itself knows whether it would add others.
+    // If a single elector is configured, only that elector knows whether it would add others.
     let is_single_configured = electors.list.number == 0 && electors.nodes.len() == 1;
     is_single_configured && !electors.includes_this_node
 }
@@ -150,7 +150,7 @@ fn end_automatic_choice(
     match propose(gossip, wanted, now) {
         // The change in progress may yet replace the current list.
         Err(Refusal::InProgress) => Err(Refusal::InProgress),
-        // The operator has the wanted electors, although the choice stays automatic.
+        // The electors are already the requested ones, even though the choice stays automatic.
         Err(_) if gossip.has_electors(wanted) => Ok(None),
         proposal => proposal,
     }
@@ -185,14 +185,14 @@ fn wanted_electors(
 
 /// The current gossip address of a node. `node` is its name or one of its addresses.
 fn address_of(gossip: &Gossip, electors: &Electors, node: &str) -> Result<SocketAddr, Problem> {
-    // A text that is no address is a name.
+    // Anything that does not parse as an address is a name.
     let with_port = node.parse::<SocketAddr>().ok();
     let ip = with_port
         .map(|written| written.ip())
         .or_else(|| node.parse().ok());
     let named = gossip.nodes().find(|member| member.node.name == node);
     let member = named.or_else(|| member_at(gossip, ip?));
-    // An elector keeps the address in the list, also if it is no member any more.
+    // An elector keeps its listed address, even if it is no longer a member.
     let elector = electors.nodes.iter().find(|(address, name)| match member {
         Some(member) => name.as_ref() == Some(&member.node.name),
         None => Some(address.ip()) == ip,
@@ -200,7 +200,7 @@ fn address_of(gossip: &Gossip, electors: &Electors, node: &str) -> Result<Socket
     let address = elector
         .map(|(address, _)| *address)
         .or(member.map(|member| member.address));
-    // A port that the operator has written must be the node's.
+    // If the operator gave a port, it must match the node's.
     let address =
         address.filter(|address| with_port.is_none_or(|written| written.port() == address.port()));
     address.ok_or_else(|| {
@@ -251,8 +251,8 @@ fn rotate_key(gossip: &Gossip, absent: AbsentNodes) -> Outcome<()> {
     Ok(((), Some(Input::RotateKey(key, absent))))
 }
 
-/// Whether this node still has to meet its cluster. It would rotate the key among the nodes that it
-/// happens to know.
+/// Whether this node has yet to join its cluster. A rotation would then reach only the nodes that
+/// it happens to know.
 fn is_outside_its_cluster(gossip: &Gossip) -> bool {
     let has_no_subnet = matches!(gossip.claim(), ClaimState::Searching { .. });
     let own_key = Some(gossip.record().key);

@@ -25,11 +25,11 @@ use crate::membership::reachability::AnsweringPeers;
 use crate::membership::source::{Membership, Outage, PeerLiveness};
 use crate::system::name_conflict;
 
-/// After this time a node knows all others: 1,000 nodes that start simultaneously need half of it
-/// in the simulation.
+/// Time for a node to learn about all others. In simulation, 1,000 nodes that start at once need
+/// half of this.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 
-/// Everything that is known at `now`.
+/// Builds the membership as of `now`.
 pub(super) fn membership(
     gossip: &Gossip,
     state_file: &GossipFile,
@@ -42,8 +42,8 @@ pub(super) fn membership(
         _ if gossip.is_removed(gossip.record().key) => return excluded(removed()),
         Some(NameConflict::CloneOf(at)) => return excluded(name_conflict::clone_of(name, at.ip())),
         Some(NameConflict::LostTo(at)) => return excluded(name_conflict::duplicate(name, at)),
-        // The default counts as not known yet, so the kernel state stays as it is while the
-        // original may still run.
+        // The default membership is "not known yet", which leaves the kernel state alone while the
+        // original node may still be running.
         _ if gossip.may_be_clone() => return Membership::default(),
         _ => {}
     }
@@ -73,7 +73,7 @@ pub(super) fn membership(
     membership.warnings.extend(scarce_cidrs(gossip, config));
     membership.notes.extend(nat::note(gossip, config));
     let electors = gossip.electors(now);
-    // Until then, electors that run may be unknown.
+    // Before the membership settles, we may simply not have heard from a running elector yet.
     if membership.is_settled && matches!(gossip.claim(), ClaimState::Held { .. }) {
         let warning = missing_electors(&electors, config);
         membership.warnings.extend(warning);
@@ -97,7 +97,7 @@ pub(super) fn membership(
     membership
 }
 
-/// The notes about a single elector and an unfinished rotation of the key.
+/// Notes about having a single elector, and about an unfinished key rotation.
 fn hints(gossip: &Gossip, electors: &Electors) -> Vec<String> {
     let mut hints = Vec::new();
     let dialable = gossip
@@ -115,8 +115,9 @@ fn hints(gossip: &Gossip, electors: &Electors) -> Vec<String> {
     hints
 }
 
-/// The membership of a node that was removed, or whose name another node has. It has no CIDRs and
-/// no peers: BGP announcements and WireGuard handshakes would divert the traffic of the other node.
+/// The membership of a node that was removed, or whose name belongs to another node. It has no
+/// CIDRs or peers, because its BGP announcements and WireGuard handshakes would divert the other
+/// node's traffic.
 fn excluded(problem: Problem) -> Membership {
     Membership {
         is_known: true,
@@ -147,8 +148,8 @@ fn add_peers(
     let live = gossip
         .nodes()
         .filter(|member| member.state == Liveness::Alive);
-    // The addresses that live nodes occupy. Those of this node are left out if it is behind NAT,
-    // where they are not unique.
+    // Addresses in use by live nodes. Leave out our own if we are behind NAT, where they are not
+    // unique.
     let live_endpoints: HashSet<IpAddr> = live
         .filter(|member| member.reach == Reach::Local || member.node.name != config.node_name)
         .flat_map(|member| nat::dialed_endpoints(member, gossip))
@@ -181,9 +182,9 @@ fn add_peers(
             let silence = now
                 .monotonic
                 .saturating_sub(member.since.max(last_answer.unwrap_or_default()));
-            // The kernel of a relay forwards without its daemon.
+            // A relay's kernel keeps forwarding even when its daemon is down.
             let may_relay = has_hidden_nodes && electors.includes(name);
-            // At a replaced address, it is the other node that answers the probes.
+            // If another node took over the address, that node is the one answering the probes.
             if !reachability.is_answering(name) || is_replaced() {
                 let endpoint = endpoints.first().copied().filter(|_| !is_replaced());
                 let outage = outage(member, endpoint, now);
@@ -231,7 +232,7 @@ fn add_peers(
 fn liveness(member: &Member, is_older: bool) -> PeerLiveness {
     match member.state {
         Liveness::Alive => PeerLiveness::Up,
-        // Restored from the state file of an older version, and not heard yet.
+        // Restored from an older version's state file, and not heard from yet.
         Liveness::Suspect if member.key.is_none() => PeerLiveness::Up,
         _ if is_older => PeerLiveness::Up,
         Liveness::Suspect => PeerLiveness::Suspect,

@@ -1,4 +1,4 @@
-//! The file with the persistent state of the gossip protocol.
+//! The gossip protocol's state file.
 //!
 //! The caller drives the writes: `set` stores a state, `begin_write` starts to write it, and
 //! `written` must be awaited before the next write can start.
@@ -18,7 +18,7 @@ use crate::core::state_files;
 /// Interval between attempts to read or write a file that cannot be accessed.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// More datagrams that wait for one write are dropped.
+/// Maximum number of datagrams held for one write. Any more are dropped.
 const MAX_WAITING: usize = 1024;
 
 pub(super) type OutgoingDatagram = (SocketAddr, Vec<u8>);
@@ -66,7 +66,7 @@ impl GossipFile {
         if self.writer.may_send(requires_store) {
             return Some(datagram);
         }
-        // The running write suffices only if it has the newest state.
+        // The datagram can wait on the running write only if that write has the newest state.
         let waiting = match &mut self.writing {
             Some((_, waiting)) if !self.writer.is_pending() => waiting,
             _ => &mut self.waiting,
@@ -95,13 +95,13 @@ impl GossipFile {
         self.writing.is_some()
     }
 
-    /// Whether the claim on disk is not the current one.
+    /// Whether the current claim differs from the one on disk.
     pub fn has_claim_changed(&self) -> bool {
         self.writer.has_claim_changed()
     }
 
-    /// Waits for the running write, and returns the datagrams that may be sent now. Never returns
-    /// without a write. Cancel safe.
+    /// Waits for the running write and returns the datagrams that it releases. Never completes if
+    /// no write is running. Cancel safe.
     pub async fn written(&mut self) -> Vec<OutgoingDatagram> {
         let Some((write, waiting)) = &mut self.writing else {
             return std::future::pending().await;

@@ -11,7 +11,7 @@ use node_api::status::Warning;
 use super::evidence;
 use crate::membership::ABOUT_GOSSIP;
 
-/// The number of nodes that a warning names.
+/// Maximum number of nodes to name in a warning.
 const LISTED: usize = 5;
 
 /// The warnings about keys, clocks, and a host that has the name of this node.
@@ -112,8 +112,8 @@ pub(super) fn scarce_cidrs(gossip: &Gossip, config: &Config) -> Option<Warning> 
     ))
 }
 
-/// The warning that the configuration was edited after a command, by more than a step of the manual
-/// procedure.
+/// Warns that `electors` was edited after a command had set the list, and by more than the one
+/// elector at a time that the manual procedure allows.
 pub(super) fn ignored_edit() -> Warning {
     Warning::new(
         ABOUT_GOSSIP,

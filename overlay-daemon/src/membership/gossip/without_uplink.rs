@@ -1,5 +1,5 @@
-//! A host that boots without its uplink, such as a laptop on a train or a server whose VPN is down.
-//! Gossip cannot start without an address, but a kept CIDR needs none.
+//! Handles booting without an uplink, as on a laptop on a train or a server whose VPN is down.
+//! Gossip cannot start without an address, but a kept CIDR can be used without one.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,13 +13,14 @@ use super::edited_ranges::contradiction;
 use crate::membership::source::{Membership, publish_problem};
 use crate::system::vpn::is_vpn;
 
-/// How long the node waits for an address before it uses the kept CIDRs. DHCP takes less. A clone
-/// is recognized only by its address, and must not use the CIDR of its original until it has one.
+/// How long to wait for an address before using the kept CIDRs; longer than DHCP takes. A clone can
+/// be recognized only by its address, and must not use the original's CIDR before it has one.
 const UPLINK_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same for a VPN, which needs no DHCP. It ends before systemd starts the container runtimes.
+/// The shorter wait for a VPN uplink, which needs no DHCP. It expires before systemd starts the
+/// container runtimes.
 const VPN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Lets pods start in the stored CIDRs if the wait for an uplink lasts. The claim must be kept,
+/// Lets pods start in the stored CIDRs if no uplink appears in time. The claim must be kept,
 /// belong to this node's name, and still fit the configuration. Never returns: the caller drops the
 /// future when an address appears.
 pub(super) async fn use_kept_cidrs(
@@ -55,7 +56,8 @@ pub(super) async fn use_kept_cidrs(
     std::future::pending().await
 }
 
-/// Whether the configured uplink is a tunnel device, or is missing as that of a stopped VPN is.
+/// Whether the configured uplink is a tunnel device, or is missing, as it would be for a stopped
+/// VPN.
 fn awaits_vpn(config: &Config) -> bool {
     let Some(name) = &config.underlay else {
         return false;

@@ -20,15 +20,15 @@ pub(super) const WIREGUARD_KEYS: &str = "heddle.dev/wireguard-keys";
 pub(super) const CONDITION: &str = "NetworkUnavailable";
 /// The reason of that condition while Heddle connects the Node's pods.
 pub(super) const UP: &str = "HeddleIsUp";
-/// Label of a Node that gets no traffic of load balancers. Its value has no meaning.
+/// Label that excludes a Node from load balancers. Its value is ignored.
 const EXCLUSION: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Label of a Node. With `public_address`, the Nodes of one region use their InternalIPs.
+/// Label on a Node. With `public_address`, Nodes in the same region use each other's InternalIPs.
 pub(super) const REGION: &str = "topology.kubernetes.io/region";
-/// In the message of the condition `Ready` during a graceful node shutdown. Its reason,
-/// `KubeletNotReady`, has other causes too.
+/// Appears in the `Ready` condition's message during a graceful node shutdown. We can't match on
+/// the reason, because `KubeletNotReady` has other causes too.
 const SHUTTING_DOWN: &str = "node is shutting down";
 
-/// The used fields of a Node: a few hundred bytes of its 16 KB or more.
+/// The Node fields that we use: a few hundred bytes out of 16 KB or more.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KubeNode {
     pub metadata: NodeMetadata,
@@ -42,7 +42,7 @@ impl Resource for KubeNode {
     const KIND: Kind = Kind::new("/api/v1/nodes").paged_by(100);
 }
 
-/// The reasons for which a Node should get no new traffic.
+/// Reasons why a Node should get no new traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct NodeAvailability {
     pub is_cordoned: bool,
@@ -79,7 +79,7 @@ impl KubeNode {
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct NodeMetadata {
     pub name: String,
-    /// The journal would otherwise get each update of the status.
+    /// Not serialized, or every status update would be written to the journal.
     #[serde(skip_serializing)]
     pub resource_version: String,
     pub deletion_timestamp: Option<String>,

@@ -1,15 +1,14 @@
-//! Finds the cluster CIDR of each family for which none is configured. No API reports it, so there
-//! are two sources:
+//! Discovers the cluster CIDR for each address family that has none configured. No API reports it,
+//! so we use two sources:
 //!
 //! 1. the configuration of kubeadm or of kube-proxy
 //! 2. the smallest range that contains the pod CIDRs of all Nodes, which grows with the cluster and
 //!    is never larger than the real one
 //!
-//! All features depend on the ranges, so new ones are stored, and the daemon reloads itself with
-//! them.
+//! Every feature depends on these ranges, so the daemon saves new ones and reloads itself.
 //!
-//! `Config::cluster_cidrs` has all ranges in use, and `Config::discovered_cidrs` those of
-//! them that this module has found for an earlier daemon.
+//! `Config::cluster_cidrs` holds all ranges in use. `Config::discovered_cidrs` is the subset that
+//! this module discovered before the last start or reload.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -32,13 +31,13 @@ const CONFIG_MAPS: [(&str, &str, &str); 2] = [
     ("kubeadm-config", "ClusterConfiguration", "podSubnet"),
     ("kube-proxy", "config.conf", "clusterCIDR"),
 ];
-/// The watch of the Nodes waits during the lookup.
+/// Kept short, because the lookup blocks the Node watch.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Limits what a Node with a foreign pod CIDR can add to the range.
 const MIN_PREFIX_V4: u8 = 8;
 const MIN_PREFIX_V6: u8 = 32;
 
-/// The search for the cluster CIDRs, which is repeated after each change of the Nodes.
+/// Cluster CIDR discovery, rerun whenever the Nodes change.
 pub(super) struct Discovery<'a> {
     config: &'a Config,
     client: &'a Client,
@@ -48,7 +47,7 @@ pub(super) struct Discovery<'a> {
     is_covered: bool,
 }
 
-/// What the Nodes tell about the ranges.
+/// The Node data from which the ranges are inferred.
 struct Evidence<'a> {
     own_cidrs: &'a [IpNetwork],
     own_addresses: &'a [IpAddr],
@@ -65,9 +64,9 @@ impl<'a> Discovery<'a> {
         }
     }
 
-    /// Stores the ranges for a complete set of Nodes, if they differ from those in use. Returns
-    /// whether it has. `changed` has the names of the Nodes that differ from the last update;
-    /// `None` after a list.
+    /// Computes the ranges for a complete set of Nodes and saves them if they differ from those in
+    /// use. Returns whether it saved new ranges. `changed` names the Nodes that changed since the
+    /// last update, or is `None` after a list.
     pub async fn update(
         &mut self,
         nodes: &NodeSet,
@@ -87,7 +86,7 @@ impl<'a> Discovery<'a> {
             };
             *name != config.node_name && nodes.pod_cidrs_of(name).iter().all(is_in_range)
         };
-        // This saves the search through all Nodes after most changes.
+        // For most changes, this avoids scanning all Nodes.
         if self.is_covered && changed.is_some_and(|names| names.iter().all(stays_covered)) {
             return Ok(false);
         }
@@ -142,8 +141,8 @@ impl Evidence<'_> {
             .filter(move |cidr| cidr.is_ipv4() == other.is_ipv4())
     }
 
-    /// The range for each of this node's pod CIDRs whose family has no configured one. `declared`
-    /// are those in the ConfigMaps.
+    /// Returns a range for each of this node's pod CIDRs whose family has none configured.
+    /// `declared` holds the ranges from the ConfigMaps.
     fn ranges(&self, config: &Config, declared: &[IpNetwork]) -> Vec<IpNetwork> {
         let unconfigured = self
             .own_cidrs
@@ -159,7 +158,8 @@ impl Evidence<'_> {
     fn range(&self, config: &Config, own: IpNetwork, declared: &[IpNetwork]) -> Option<IpNetwork> {
         let fits = |range: &IpNetwork| contains(*range, own) && self.is_plausible(*range);
         let current = same_family(&config.discovered_cidrs, own).filter(fits);
-        // Packets to a new Node would not be protected until the range has grown.
+        // With required encryption, packets to a new Node would be unprotected until the range
+        // grew.
         let may_grow = config.encryption != Encryption::Required;
         let declared = declared.iter().copied().find(fits);
         if declared.is_some() || !may_grow {
@@ -173,7 +173,7 @@ impl Evidence<'_> {
                 range = wider;
             }
         }
-        // Pod CIDRs that fit into no range work without one, unless they are masqueraded.
+        // Pod CIDRs that fit no range still work without one, unless they are masqueraded.
         (self.covers(range) || current.is_some() || config.masquerades(own)).then_some(range)
     }
 
@@ -227,8 +227,8 @@ async fn declared_ranges(client: &Client) -> Vec<IpNetwork> {
     join_all(lookups).await.concat()
 }
 
-/// The ranges in `field` of a YAML document; words that are no range are skipped. kubeadm and
-/// kube-proxy write their documents in block style, with the ranges separated by commas.
+/// Extracts the ranges in `field` from a YAML document, skipping anything that is not a CIDR.
+/// kubeadm and kube-proxy write block-style YAML with comma-separated ranges.
 fn ranges_in(document: &str, field: &str) -> Vec<IpNetwork> {
     let value = document
         .lines()
@@ -241,8 +241,8 @@ fn ranges_in(document: &str, field: &str) -> Vec<IpNetwork> {
         .collect()
 }
 
-/// Writes the ranges to their file. Reads the file back, because a daemon that does not find the
-/// ranges would reload itself again.
+/// Saves the ranges and reads them back, because a daemon that can't read them would keep reloading
+/// itself.
 async fn store(config: &Config, ranges: &[IpNetwork]) -> Result<(), Problem> {
     let file = config.discovered_cidrs_file();
     let json = serde_json::json!(ranges).to_string();

@@ -145,8 +145,8 @@ fn selects(pod: &PodSpec, node: &str, labels: &Labels) -> bool {
     node_selector.matches(labels) && terms.is_none_or(|terms| terms.iter().any(is_met))
 }
 
-/// Selectors of labels lack the operators `Gt` and `Lt`. These count as met, so the Node stays
-/// available.
+/// Label selectors don't support `Gt` and `Lt`. Treat those requirements as met, so that the Node
+/// stays available.
 fn are_met(requirements: &[LabelRequirement], labels: &Labels) -> bool {
     let mut supported = requirements.to_vec();
     supported.retain(|requirement| !["Gt", "Lt"].contains(&requirement.operator.as_str()));

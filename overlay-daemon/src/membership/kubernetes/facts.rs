@@ -1,7 +1,7 @@
-//! Derives the [`NodeFacts`] from the Nodes, including those that are no peers.
+//! Derives the [`NodeFacts`] from all Nodes, including ones that are not peers.
 //!
-//! The *reporters* are the few nodes that create the Kubernetes Events which all nodes would
-//! otherwise create.
+//! The *reporters* are the few nodes that create cluster-wide Kubernetes Events, which every node
+//! would otherwise duplicate.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,8 +17,7 @@ use crate::membership::source::{NodeFacts, OwnFacts};
 
 /// The cluster autoscaler sets this taint before it deletes a Node.
 const DELETION_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
-/// The number of nodes that create Events for all. It is more than one, because the daemon of a
-/// ready Node can be down.
+/// How many nodes act as reporters. More than one, because a ready Node's daemon can be down.
 const REPORTERS: usize = 3;
 
 #[derive(Debug)]
@@ -34,7 +33,7 @@ struct NodeSummary {
     can_report: bool,
 }
 
-/// The facts according to the journal. Blocks.
+/// Reads the facts from the journal, using blocking I/O.
 pub fn stored_node_facts(config: &Config) -> Option<NodeFacts> {
     let mut collector = FactCollector::new(config);
     for (key, node) in stored_objects(&node_api::state_files::NODES.path(&config.state_dir))? {
@@ -78,7 +77,7 @@ impl FactCollector {
 
     /// The current facts. The reporters are the first nodes by name that can report.
     pub fn facts(&self, origin: Origin) -> NodeFacts {
-        // The Nodes whose names sort before that of this node.
+        // The Nodes that sort before this one.
         let earlier = self
             .nodes
             .iter()

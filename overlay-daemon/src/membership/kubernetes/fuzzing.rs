@@ -22,7 +22,7 @@ pub(crate) fn nodes(bytes: &[u8], config: &Config) -> Vec<Arc<Node>> {
         .collect();
     let mut set = NodeSet::default();
     for node in &listed {
-        // Only a panic is a finding.
+        // Only checks that this doesn't panic.
         let _ = Published::of(node);
         set.insert(node);
     }

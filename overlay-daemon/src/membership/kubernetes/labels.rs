@@ -1,6 +1,6 @@
-//! The labels and addresses of all Nodes, for the `nodes` peers of ClusterNetworkPolicies. They
-//! include the Nodes that are no peers: a rule that denies a node must not depend on that node's
-//! daemon.
+//! The labels and addresses of all Nodes, for the `nodes` peers of ClusterNetworkPolicies. This
+//! includes Nodes that are not Heddle peers: a rule that denies a node must not depend on that
+//! node's daemon.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::node_set::pod_cidrs;
 pub(super) struct NodeLabels {
     nodes: BTreeMap<Key, Arc<LabeledNode>>,
     labels: Interner<str>,
-    /// The result of [`Self::all`] while no node has changed.
+    /// The cached result of [`Self::all`], cleared when a Node changes.
     all: Option<LabeledNodes>,
 }
 

@@ -24,13 +24,13 @@ use crate::membership::sites::from_other_site;
 
 mod update;
 
-/// The used data of a Node object.
+/// The parts of a Node object that we use.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct NodeData {
     node: Arc<Node>,
     /// `status.addresses`, of which the InternalIPs are the preferred ones.
     addresses: KnownAddresses,
-    /// The first ExternalIP that stands for another underlay address.
+    /// The first ExternalIP that is a NAT translation of one of the Node's underlay addresses.
     public: Option<IpAddr>,
     region: Option<Box<str>>,
     /// Why the annotations are rejected.
@@ -47,7 +47,7 @@ pub(super) struct NodeData {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct NodeSet(BTreeMap<String, NodeData>);
 
-/// The result for this node.
+/// The Nodes as evaluated from this node's point of view.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Evaluation {
     /// This node's CIDRs; `None` if it has no Node object.
@@ -121,8 +121,8 @@ impl NodeData {
         }
     }
 
-    /// The node as its peers see it: it has no pod CIDRs until its daemon has published an underlay
-    /// address, to which their routes could lead.
+    /// The node as its peers see it. Its pod CIDRs are omitted until its daemon publishes an
+    /// underlay address to route them to.
     fn published(&self) -> Arc<Node> {
         let mut node = Arc::clone(&self.node);
         if node.endpoints.is_empty() && !node.pod_cidrs.is_empty() {
@@ -227,11 +227,12 @@ impl NodeSet {
     }
 
     /// The ExternalIPs that a NAT router translates to another address of their Node. Such a router
-    /// passes no packets with pod addresses, so the overlay uses no direct route to these
-    /// addresses. The set is empty without `public_address`, because `as_dialed` then makes no
-    /// ExternalIP an underlay address. With Kubernetes, the only valid value of that setting is
-    /// `ExternalIp`. The set also has the ExternalIPs of this node's site, which are never dialed
-    /// and so have no effect.
+    /// drops packets with pod addresses, so the overlay never routes directly to them.
+    ///
+    /// The set is empty without `public_address` (whose only valid value on Kubernetes is
+    /// `ExternalIp`), because `as_dialed` then never uses an ExternalIP as an underlay address. It
+    /// also includes the ExternalIPs of this node's own site, which are never dialed and have no
+    /// effect.
     pub fn translated(&self, config: &Config) -> BTreeSet<IpAddr> {
         if config.public_address.is_none() {
             return BTreeSet::new();
@@ -316,7 +317,7 @@ pub(super) fn capabilities(config: &Config) -> String {
     format!("vni={},vxlan-port={}", config.vni, config.vxlan_port)
 }
 
-/// The note about a Node whose VNI or VXLAN port differs from that of this node.
+/// Returns a note if the Node's VNI or VXLAN port differs from ours.
 fn different_settings(entry: &NodeData, config: &Config) -> Option<String> {
     let own = capabilities(config);
     let theirs = entry.capabilities.as_ref()?;

@@ -32,7 +32,7 @@ use crate::core::conditions::Impact;
 use crate::core::health::{Health, Verdict};
 use crate::core::{self, State};
 
-/// Maximum time until the watch reports a write. Then the write is repeated.
+/// How long to wait for the watch to report a write before repeating the write.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the last write may delay the exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(super) struct Published {
     pub labels: policy::Labels,
     /// Status and message of the condition.
     condition: Option<(String, String)>,
-    /// Whether a daemon of Heddle has written the condition.
+    /// Whether Heddle wrote the condition.
     is_own_condition: bool,
     pub has_crio: bool,
     version: Option<u64>,
@@ -117,7 +117,7 @@ pub(super) async fn run(
         () = exit.requested() => {}
         never = publisher.follow(&error) => match never {},
     }
-    // Only once, so that this daemon never overwrites what its successor has answered.
+    // Try only once, so that this daemon never overwrites its successor's condition.
     if state.is_stopping() && config.network_policy && config.is_in_pod() {
         match timeout(EXIT_TIMEOUT, publisher.write_last_condition()).await {
             Ok(Ok(())) => {}
@@ -144,8 +144,7 @@ struct Publisher<'a> {
     own_problem: Option<Problem>,
     annotations: LastWrite<Annotations>,
     condition: LastWrite<Option<(String, String)>>,
-    /// Whether the last patch of the condition has had no answer, so that it may or may not have
-    /// been applied.
+    /// Set if the last condition patch got no response, so it may or may not have been applied.
     is_condition_in_flight: bool,
 }
 
@@ -199,11 +198,11 @@ impl Publisher<'_> {
         }
     }
 
-    /// At the exit: keeps the scheduler away if no daemon will follow, since no pod starts without
-    /// one.
+    /// Runs at exit. Keeps the scheduler away if no daemon will replace this one, since no pod can
+    /// start without a daemon.
     ///
-    /// After a rollout or a removal, the condition stays as it is. The node's packets pass, and
-    /// MetalLB would withdraw its addresses.
+    /// After a rollout or a removal, the condition is left alone: the node still forwards packets,
+    /// and setting it would make MetalLB withdraw the node's addresses.
     async fn write_last_condition(&mut self) -> Result<(), ApiError> {
         let Some(published) = self.inputs.published.borrow().clone() else {
             return Ok(());
@@ -243,8 +242,8 @@ impl Publisher<'_> {
         {
             return Ok(());
         }
-        // The subresource `status` also accepts metadata. The permission for it does not include
-        // the Node's specification, for example taints.
+        // The `status` subresource also accepts metadata, and unlike access to the whole Node it
+        // doesn't let us change the spec, such as taints.
         let version = self
             .patch(&json!({"metadata": {"annotations": wanted}}))
             .await?;
@@ -257,7 +256,7 @@ impl Publisher<'_> {
         Ok(())
     }
 
-    /// `None` if the condition is to stay as it is.
+    /// Returns the condition to write, or `None` to leave it unchanged.
     fn wanted_condition(&mut self, published: &Published) -> Option<NodeCondition> {
         let of_health = self.condition_of_health();
         let rule = self.role.borrow_and_update().condition;
@@ -284,15 +283,15 @@ impl Publisher<'_> {
         }
     }
 
-    /// The condition that this node's health calls for; `None` while the value of an earlier daemon
-    /// stays valid.
+    /// The condition that reflects this node's health, or `None` while the health is unknown and
+    /// the previous daemon's value should stay.
     fn condition_of_health(&mut self) -> Option<NodeCondition> {
         let verdict = self.health.borrow_and_update().new_pods.clone();
         let failing = match verdict {
             Verdict::Unknown => return None,
             Verdict::Ok => None,
-            // The problem is the rejection of this publisher's last write. A write that succeeds
-            // ends that problem, so it reports another one, if there is any.
+            // The problem is that our own last write was rejected. A successful write resolves
+            // that, so report the next problem instead, if there is one.
             Verdict::Failing(condition)
                 if Some(&condition.problem) == self.own_problem.as_ref() =>
             {
@@ -364,7 +363,7 @@ impl Publisher<'_> {
     }
 }
 
-/// The last write of a part of the Node, until the watch has reported it.
+/// Remembers the last write to one part of the Node until the watch reports it.
 struct LastWrite<T>(Option<Write<T>>);
 
 struct Write<T> {
@@ -376,9 +375,9 @@ struct Write<T> {
 }
 
 impl<T: Clone + PartialEq> LastWrite<T> {
-    /// The value that the API server has, given the last report of the watch. A report with a later
-    /// version counts even if it has the value from before the write: somebody has written that
-    /// again. Forgets the write once a report supersedes it.
+    /// The API server's current value, given what the watch last reported. A report with a later
+    /// version wins even if it shows the old value, since someone must have written that value
+    /// back. Forgets the write once a report supersedes it.
     fn current<'a>(&'a mut self, reported: &'a T, version: Option<u64>) -> &'a T {
         let is_superseded = self.0.as_ref().is_some_and(|write| {
             write.before != *reported
@@ -401,7 +400,7 @@ impl<T: Clone + PartialEq> LastWrite<T> {
         });
     }
 
-    /// When the write stops counting without a report; `None` if that time has passed.
+    /// When the unconfirmed write expires, or `None` if it already has.
     fn expiry(&self) -> Option<Instant> {
         let expiry = self.0.as_ref()?.expiry;
         (expiry > Instant::now()).then_some(expiry)
@@ -411,7 +410,7 @@ impl<T: Clone + PartialEq> LastWrite<T> {
 /// The annotations that this node publishes, except for the WireGuard keys; none while it has no
 /// address.
 fn annotations(config: &Config, key: Option<&PublicKey>, endpoints: &[IpAddr]) -> Annotations {
-    // A short loss of the address is not published.
+    // Don't publish a brief loss of the address.
     if endpoints.is_empty() {
         return BTreeMap::new();
     }

@@ -29,8 +29,8 @@ use crate::core::{self, State};
 use crate::membership::Membership;
 use crate::system::clocks;
 
-/// How often files and routes are read again while another network's file sorts first. A problem
-/// takes longer than this to reach the Node's condition.
+/// How often to reread files and routes while another network's conflist sorts first. This is
+/// shorter than the time a problem takes to reach the Node's condition.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// How often the DaemonSets are listed while the file may be stray.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
@@ -38,14 +38,14 @@ const LIST_INTERVAL: Duration = Duration::from_secs(60);
 /// if the overlay has taken its VNI and port by then.
 const BOOT_DURATION: Duration = Duration::from_secs(180);
 
-/// What the watch of the Nodes reports.
+/// Inputs from the Node watch.
 pub(super) struct RoleInputs {
     pub own: watch::Receiver<Option<Published>>,
     /// Whether another Node reports `HeddleIsUp`. Never newer than the published [`Membership`].
     pub heddle_elsewhere: watch::Receiver<Sign>,
 }
 
-/// Publishes the [`Role`] at its first poll, and after each change of a sign.
+/// Publishes the [`Role`] when first polled, and again whenever a sign changes.
 pub(super) async fn run(
     client: &Client,
     state: &State,
@@ -154,7 +154,8 @@ impl Observer<'_> {
         }
     }
 
-    /// A failure is no problem of the node: the manifests of old releases lack the permission.
+    /// Errors are not reported as node problems, because old releases' manifests lack the
+    /// permission.
     async fn follow_daemon_sets(&self) -> Infallible {
         let own = &self.inputs.own;
         let mut backoff = Backoff::default();

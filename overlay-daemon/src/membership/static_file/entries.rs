@@ -44,7 +44,6 @@ struct NodeEntry {
     public_key: Option<String>,
 }
 
-/// The content of the file.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
     /// In the order of the file.
@@ -77,7 +76,7 @@ impl NodeEntry {
         })
     }
 
-    /// Parses the values. The first invalid one is the error, which names its key and quotes it.
+    /// Parses the values. The error names and quotes the first invalid one.
     fn into_node(self, path: &Path) -> Result<Node, Problem> {
         let wrong = |key: &str, cause: String, remedy: &str| {
             invalid_key(path, &self.name, key, cause).with_remedy(remedy)
@@ -89,7 +88,8 @@ impl NodeEntry {
             })
         });
         let pod_cidrs = self.pod_cidrs.iter().map(|text| {
-            // The parser would take a bare address for a network with one host.
+            // Require a slash, because the parser would accept a bare address as a single-host
+            // network.
             let cidr = text
                 .parse::<IpNetwork>()
                 .ok()
@@ -118,8 +118,8 @@ impl NodeEntry {
     }
 }
 
-/// An error of the TOML parser or of serde, in the words of the file. It names the line and, if the
-/// line has one of `KEYS`, that key.
+/// Rewords a TOML or serde error for the operator. The message gives the line number, and the key
+/// if that line has one of `KEYS`.
 fn malformed(error: &toml::de::Error, text: &str, path: &Path) -> Problem {
     let (number, key) = locate(error, text);
     let key = key.filter(|key| KEYS.contains(key));

@@ -1,4 +1,4 @@
-//! Entries with which a node cannot work.
+//! Finds `nodes_file` entries that would keep a node from working.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -37,8 +37,8 @@ pub(super) fn check(
             .iter()
             .map(move |cidr| (cidr.network(), (cidr, &node.name)))
     });
-    // Sorted by the first address, so that the CIDR which may contain an address is the last one up
-    // to it.
+    // Keyed by network address, so the only CIDR that can contain an address is the last one that
+    // starts at or before it.
     let cidrs: BTreeMap<_, _> = cidrs.collect();
     for node in view.nodes() {
         for (key, is_empty) in [

@@ -27,9 +27,9 @@ pub enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// The error of TLS among the causes of an error.
+    /// Searches an error's chain of causes for a TLS error.
     pub fn find(error: &(dyn Error + 'static)) -> Option<Self> {
-        // `source` of an I/O error skips the error that it wraps.
+        // `io::Error::source` skips the wrapped error, so use `get_ref` instead.
         let mut causes = successors(Some(error), |&error| {
             match error.downcast_ref::<io::Error>() {
                 Some(error) => error.get_ref().map(|inner| inner as &(dyn Error + 'static)),
@@ -73,7 +73,7 @@ impl From<&rustls::Error> for HandshakeError {
     fn from(error: &rustls::Error) -> Self {
         use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
         match error {
-            // A bad signature is that of another authority with the same name.
+            // A bad signature means that a different CA with the same name signed the certificate.
             InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             ) => Self::UnknownIssuer,

@@ -25,9 +25,10 @@ impl NodeSet {
             .unwrap_or_else(|| self.evaluate(config))
     }
 
-    /// Applies the changes one by one. `None` if a full evaluation is necessary: for many changes,
-    /// for conflicts, for notes and rejections, which only it maintains, and for a change of this
-    /// node, whose site determines the addresses of all peers.
+    /// Applies the changes one by one. Returns `None` if a full evaluation is needed: when there
+    /// are many changes or a conflict, when there are notes or rejections (which only a full
+    /// evaluation maintains), or when this node changed, since its site determines every peer's
+    /// address.
     fn updated(
         &self,
         mut evaluation: Evaluation,

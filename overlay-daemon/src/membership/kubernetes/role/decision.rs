@@ -1,14 +1,15 @@
 //! The decision about this node's role, as a pure function of the signs.
 //!
-//! A wrong taint stops a working node, whereas an unready pod already names a stray file. So the
-//! file is stray only if Heddle is this cluster's network, and every sign of another one is absent.
+//! A wrong taint takes a working node out of service, whereas a stray file is already reported by
+//! an unready pod. So the file counts as stray only if Heddle is this cluster's network and there
+//! is no sign of another.
 //! No single sign is enough:
 //!
 //! - A network's condition on the Node outlasts its removal, a new Node lacks it, and some networks
 //!   never set it. It therefore prevents only the taint.
 //! - A network's DaemonSet exists before its pod starts, so the order of a boot doesn't matter. But
 //!   minikube and hand-made networks have none.
-//! - Routes are missing after a boot, and where a router has them.
+//! - Routes are missing just after boot, and in networks where only the router has them.
 
 use std::path::PathBuf;
 
@@ -26,24 +27,25 @@ pub struct Role {
 /// What the daemon writes to the Node's `NetworkUnavailable` condition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ConditionRule {
-    /// Its health.
+    /// Report the node's health.
     #[default]
     Health,
-    /// Only a failure, which taints the Node.
+    /// Report only a failure, which taints the Node.
     Taint,
-    /// Good health, unless the Node is available already; otherwise as `LiftTaint`. If the runtime
-    /// does use Heddle, nobody else clears a cloud provider's or a removed network's condition.
+    /// Report good health unless the Node is already available; otherwise act like `LiftTaint`. If
+    /// the runtime does use Heddle, nothing else would clear a condition left by a cloud provider
+    /// or a removed network.
     Recovery,
-    /// `HeddleIsNotInUse` in place of Heddle's own taint.
+    /// Replace Heddle's own taint with `HeddleIsNotInUse`.
     LiftTaint,
-    /// `HeddleIsNotInUse` in place of anything that Heddle has written. A stale `HeddleIsUp` would
-    /// make the other nodes take their files for stray.
+    /// Replace anything that Heddle wrote with `HeddleIsNotInUse`. A stale `HeddleIsUp` would make
+    /// other nodes mistake their conflists for stray ones.
     Withdraw,
-    /// Nothing until the signs are known, so that a restart keeps the taint.
+    /// Write nothing until the signs are known, so that a restart keeps the taint.
     Keep,
 }
 
-/// The result of looking for something.
+/// Whether a piece of evidence was found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Sign {
     #[default]
@@ -128,7 +130,7 @@ impl Signs {
         (self.heddle_elsewhere == Sign::Present && !self.is_deliberate()).then_some(file)
     }
 
-    /// `None` while a sign that could decide it is pending.
+    /// Whether the other conflist is stray, or `None` while a deciding sign is still pending.
     fn is_stray(&self) -> Option<bool> {
         if self.heddle_elsewhere == Sign::Pending && !self.is_deliberate() {
             return None;

@@ -19,7 +19,7 @@ use crate::membership::Membership;
 const PLUGIN_DIRECTORY: &str = "/opt/cni/bin";
 /// Every node has these plugins, so their presence says nothing about a network.
 const STANDARD_PLUGINS: [&str; 2] = ["bridge", "ptp"];
-/// The examples of the runtimes give the same IPv4 subnet of this size to every node.
+/// The runtimes' example conflists give every node the same IPv4 subnet of this size.
 const EXAMPLE_PREFIX: u8 = 16;
 /// Parts of the names of other networks' tunnel devices.
 const TUNNELS: [&str; 4] = ["calico", "cilium", "flannel", "weave"];
@@ -64,7 +64,7 @@ fn is_tunnel(link: &str) -> bool {
     TUNNELS.iter().any(|network| link.contains(network))
 }
 
-/// Where the routes of a pod network lead.
+/// The other nodes' pod ranges and addresses, which a pod network's routes would point to.
 pub(super) struct OtherNodes {
     /// The peers' pod CIDRs, and the cluster CIDRs for the Nodes that have no daemon.
     pod_ranges: Vec<IpNetwork>,
@@ -83,9 +83,9 @@ impl OtherNodes {
         }
     }
 
-    /// Looks for another program's route to their pods. All tables count, because VPNs such as
-    /// Tailscale have their own. So does another network's tunnel, whose routes may lead to a range
-    /// that Kubernetes doesn't know.
+    /// Looks for another program's route to the other nodes' pods. Searches all routing tables,
+    /// because VPNs such as Tailscale use their own. Another network's tunnel device also counts,
+    /// since its routes may lead to a range that Kubernetes doesn't know.
     pub async fn find_foreign_route(self) -> Sign {
         let search = move || -> netlink::Result<bool> {
             let mut handle = Handle::new()?;
