@@ -15,7 +15,7 @@ use crate::core::health::{Health, Verdict};
 use crate::membership::Membership;
 use crate::overlay::OverlayReport;
 
-/// The state of the daemon on which the announcements depend.
+/// The daemon state that determines what is announced.
 #[derive(Debug)]
 pub(super) struct AnnouncementInputs {
     /// Whether this node carries pod traffic. If it does not, its routes are withdrawn.
@@ -24,8 +24,8 @@ pub(super) struct AnnouncementInputs {
     report: watch::Receiver<OverlayReport>,
     /// Whether the Node may receive the traffic of Services.
     membership: watch::Receiver<Membership>,
-    /// Whether pods can have addresses of this node's CIDRs: the bridge existed at the start, or
-    /// the claim has been valid since. Until then, the CIDRs may belong to another node.
+    /// Whether pods may be using this node's CIDRs: either the bridge existed at startup, or the
+    /// claim has been valid at some point since. Until then, the CIDRs may belong to another node.
     may_have_pods: bool,
 }
 
@@ -39,21 +39,20 @@ impl AnnouncementInputs {
         }
     }
 
-    /// Returns after a change.
+    /// Waits until any input changes.
     pub async fn changed(&mut self, services: &mut watch::Receiver<ServiceAddresses>) {
         tokio::select! {
             Ok(()) = self.health.changed() => {}
             Ok(()) = self.report.changed() => {}
             Ok(()) = self.membership.changed() => {}
             Ok(()) = services.changed() => {}
-            // The other tasks have ended.
+            // The tasks that produce the inputs have exited.
             else => pending().await,
         }
     }
 
-    /// Computes what to announce from the current inputs, and sends it to `out`. Also copies the
-    /// problem of the Services to `state`. Leaves `out` as it is until the health of the node is
-    /// known.
+    /// Computes what to announce and sends it to `out`, unless the node's health is still unknown.
+    /// Also copies any Services problem to `state`.
     pub fn publish(
         &mut self,
         speaker: &Bgp,
@@ -85,7 +84,7 @@ impl AnnouncementInputs {
             // An empty list of prefixes withdraws all routes.
             Verdict::Ok | Verdict::Failing(_) => {}
         }
-        // While there is no usable uplink, the last endpoints and the last uplink stay.
+        // Without a usable uplink, keep the last known endpoints and uplink name.
         let new = match &report.underlay {
             Some(underlay) => Announced {
                 prefixes,

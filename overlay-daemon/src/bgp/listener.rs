@@ -1,4 +1,4 @@
-//! Accepts the connections of peers for which the node is passive.
+//! Accepts incoming connections from peers configured as `passive`.
 
 use std::convert::Infallible;
 use std::io;
@@ -13,10 +13,10 @@ use tracing::debug;
 use super::socket;
 use crate::core::ports::{Binding, UnavailablePorts};
 
-/// A peer, and the channel that passes its connections to the task of its session.
+/// A peer, and the channel that hands its connections to its session task.
 type PassivePeer = (BgpPeer, mpsc::Sender<TcpStream>);
 
-/// The socket of one address family.
+/// The listener for one address family.
 pub(super) struct Listener {
     peers: Vec<PassivePeer>,
     family: IpFamily,
@@ -86,8 +86,8 @@ impl Listener {
             debug!(%error, %from, "rejected a connection: cannot apply \"ttl_security\"");
             return;
         }
-        // If the session has not accepted the previous connection yet, this one is closed, and the
-        // peer connects again.
+        // If the session has not picked up the previous connection yet, drop this one. The peer
+        // will reconnect.
         let _ = session.try_send(stream);
     }
 }

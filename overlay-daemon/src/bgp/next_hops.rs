@@ -11,12 +11,12 @@ use netlink::Address;
 use super::announced::Announced;
 use super::socket::scope;
 
-/// What the next hops depend on.
+/// The link to a peer, from which next hops are chosen.
 pub(super) struct PeerLink<'a> {
     /// This node's end of the connection.
     pub local: SocketAddr,
     pub peer: IpAddr,
-    /// Whether the peer is in another AS, so that it does not resolve next hops by its routes.
+    /// Whether the peer is in another AS, and so does not resolve next hops through its own routes.
     pub is_external: bool,
     /// Whether IPv4 routes can have an IPv6 next hop (RFC 8950).
     pub has_extended_next_hop: bool,
@@ -42,20 +42,20 @@ impl PeerLink<'_> {
         announced.prefixes.iter().filter_map(route).collect()
     }
 
-    /// The host's address from which the connection comes; `None` if the host does not have it.
+    /// The interface address that the connection uses, or `None` if the host no longer has it.
     pub fn own_address(&self) -> Option<&Address> {
         let scope = scope(self.local);
         self.addresses.iter().find(|address| {
-            // Only a link-local address has a scope, and several interfaces can have the same such
-            // address.
+            // Only link-local addresses have a scope. Check it, because several interfaces can
+            // share one link-local address.
             let is_in_scope = scope == 0 || scope == address.index;
             address.network.ip() == self.local.ip() && is_in_scope
         })
     }
 
-    /// The next hop for the address family that the connection does not have. For a peer on the
-    /// same subnet, this is the best address of the connection's interface. For a peer behind a
-    /// router, it is the node's endpoint, to which an internal peer also falls back.
+    /// The next hop for prefixes outside the connection's address family. For a peer on the same
+    /// subnet, this is the best address on the connection's interface. For a peer behind a router,
+    /// it is the node's endpoint, which is also the fallback for an internal peer.
     fn other_family(&self, endpoints: &[IpAddr]) -> Option<IpAddr> {
         let is_other = |ip: &IpAddr| ip.is_ipv4() != self.local.is_ipv4();
         let endpoint = endpoints.iter().copied().find(is_other);
@@ -66,7 +66,7 @@ impl PeerLink<'_> {
         // `false` sorts first, so the address with the least important drawbacks is the minimum.
         let drawbacks = |address: &&Address| {
             let is_endpoint = Some(address.network.ip()) == endpoint;
-            // A single address, such as a virtual one of keepalived, is in no subnet of the peer.
+            // A /32 or /128 address, such as a keepalived VIP, is not in any of the peer's subnets.
             let is_single = address.network == IpNetwork::from(address.network.ip());
             [
                 !is_endpoint,

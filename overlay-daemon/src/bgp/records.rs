@@ -1,5 +1,5 @@
-//! The sessions whose routes the peers have, stored for the next daemon. That daemon continues
-//! them, or ends those that its configuration no longer has.
+//! Records which peers hold our routes, so that the next daemon can resume those sessions or close
+//! the ones that are no longer configured.
 //!
 //! A session is *current* if the configuration has its peer, and *former* if not.
 
@@ -34,7 +34,7 @@ pub(super) struct SessionRecord {
 }
 
 impl SessionRecord {
-    /// Whether the session with this peer of the configuration is the same one.
+    /// Whether the configured `peer` resumes this session.
     fn is_continued_by(&self, peer: &BgpPeer) -> bool {
         self.peer.address == peer.address && self.peer.source_address == peer.source_address
     }
@@ -42,15 +42,14 @@ impl SessionRecord {
 
 #[derive(Debug)]
 pub(super) struct Records {
-    /// One element for each peer of the configuration; `None` if the peer has no routes of this
-    /// node.
+    /// One entry per configured peer; `None` if the peer holds none of our routes.
     pub current: Vec<Option<SessionRecord>>,
-    /// Sessions that have yet to be ended.
+    /// Sessions that still have to be closed.
     pub former: Vec<SessionRecord>,
 }
 
 impl Records {
-    /// Whether a BFD session with this peer can be up.
+    /// Whether a BFD session with this peer may be up.
     pub fn has_bfd(&self, peer: &BgpPeer) -> bool {
         self.all()
             .any(|record| record.has_bfd && record.peer.address.ip == peer.address.ip)
@@ -61,7 +60,7 @@ impl Records {
     }
 }
 
-/// An entry of the files.
+/// A record as stored on disk.
 #[derive(Debug, Serialize, Deserialize)]
 struct StoredRecord {
     /// Serializing redacts the password of the record's peer.
@@ -79,8 +78,8 @@ pub(super) struct RecordStore {
 }
 
 impl RecordStore {
-    /// Reads the records of an earlier daemon, and assigns them to the configured `peers`. The
-    /// records that belong to none of these are former ones.
+    /// Loads the previous daemon's records and matches them to the configured `peers`. Unmatched
+    /// records become former sessions.
     pub fn load(config: &Config, daemon: &State, peers: &[&BgpPeer]) -> Self {
         let volatile = Cache::new(daemon, config.run_dir.join(FILE.name), CONSEQUENCE);
         let persistent = Cache::new(daemon, FILE.path(&config.state_dir), CONSEQUENCE);
@@ -115,21 +114,20 @@ impl RecordStore {
         self.records.subscribe()
     }
 
-    /// The record of the peer with this position in the configuration.
+    /// The record for the configured peer at `index`.
     pub fn get(&self, index: usize) -> Option<SessionRecord> {
         self.records.borrow().current[index].clone()
     }
 
-    /// Replaces the record of the peer with this position in the configuration, and writes the
-    /// files if it differs.
+    /// Replaces the record for the configured peer at `index`, and writes the files if it changed.
     pub fn set(&self, index: usize, record: Option<SessionRecord>) {
         if self.records.borrow().current[index] != record {
             self.change(|records| records.current[index] = record);
         }
     }
 
-    /// Whether a current session has the same router and the same address of this node. The router
-    /// then has one session for both.
+    /// Whether a current session has the same router and local address as `former`. The router sees
+    /// them as one session.
     pub fn is_replaced(&self, former: &SessionRecord) -> bool {
         let ends = |record: &SessionRecord| (record.local, record.peer_router_id);
         let records = self.records.borrow();
@@ -145,7 +143,7 @@ impl RecordStore {
         self.change(|records| records.former.retain(|record| record != ended));
     }
 
-    /// Changes the records, and has both files written.
+    /// Applies `change` and schedules a write of both files.
     fn change(&self, change: impl FnOnce(&mut Records)) {
         self.records.send_modify(change);
         let mut with_passwords = Vec::new();

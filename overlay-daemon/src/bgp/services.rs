@@ -20,7 +20,7 @@ use crate::kube::progress::Origin;
 use crate::kube::service_store::{ServiceReader, ServiceStore};
 use crate::membership::NodeFacts;
 
-/// What the API server has reported.
+/// The Service addresses derived from the API server's data.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ServiceAddresses {
     /// The addresses to announce. `None` before all Services and endpoints are known, unless an
@@ -58,8 +58,8 @@ pub(super) async fn run(
     }
 }
 
-/// Publishes and stores the addresses after each change of Services or Nodes. If the first lists of
-/// these are late, it publishes the addresses that an earlier daemon has stored.
+/// Publishes and saves the addresses whenever Services or Nodes change. If their initial lists are
+/// late, publishes the addresses that a previous daemon saved.
 async fn follow(
     reader: ServiceReader,
     mut nodes: watch::Receiver<NodeFacts>,

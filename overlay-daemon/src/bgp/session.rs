@@ -29,7 +29,7 @@ use super::state::{missing_routes, update_status};
 use super::{Announced, BgpState, socket};
 use crate::core::{ExitGuard, publish};
 
-/// How long a session that has just started delays the exit of the daemon.
+/// How long a session that is still settling may delay the daemon's exit.
 const SETTLING_TIMEOUT: Duration = Duration::from_millis(1800);
 
 /// A session and everything that changes it.
@@ -56,8 +56,7 @@ pub(super) struct SessionTask {
     pub records: Arc<RecordStore>,
 }
 
-/// The protocol's settings for a session with `peer`. `record` describes the previous session with
-/// that peer.
+/// Builds the protocol settings for `peer`. `record` describes the previous session with that peer.
 pub(super) fn settings(
     asn: u32,
     router_id: Ipv4Addr,
@@ -80,8 +79,8 @@ pub(super) fn settings(
 }
 
 impl SessionTask {
-    /// Maintains the session until the daemon is to exit. Ends it if the node is shutting down, and
-    /// leaves the routes with the peer if only the daemon restarts.
+    /// Maintains the session until the daemon exits. Closes it if the node is shutting down, but
+    /// leaves the routes with the peer if only the daemon is restarting.
     pub async fn run(mut self, mut exit: ExitGuard, shutdown: Shutdown) {
         let mut stream = None;
         tokio::select! {
@@ -101,8 +100,8 @@ impl SessionTask {
         }
     }
 
-    /// Connects, communicates, and connects again, without end. `current` keeps the connection open
-    /// when this is cancelled.
+    /// Connects and reconnects forever. The stream lives in `current` so that it stays open when
+    /// this future is cancelled.
     async fn maintain(&mut self, current: &mut Option<TcpStream>) {
         loop {
             if let Some(stream) = self.next_connection().await {
@@ -115,7 +114,7 @@ impl SessionTask {
         }
     }
 
-    /// Opens or accepts a connection. `None` if that requires another attempt.
+    /// Opens or accepts a connection. Returns `None` if the caller should try again.
     async fn next_connection(&mut self) -> Option<TcpStream> {
         let is_listening = self
             .listening
@@ -123,8 +122,8 @@ impl SessionTask {
             .contains(&socket::family(&self.peer));
         let connects = match self.session.state() {
             SessionState::Connect => true,
-            // A passive session waits for the peer, unless the port is not open, as while another
-            // process holds it.
+            // A passive session waits for the peer, unless we aren't listening, for example because
+            // another process holds the port.
             SessionState::Active => !is_listening,
             _ => false,
         };
@@ -153,7 +152,7 @@ impl SessionTask {
     async fn communicate(&mut self, stream: &mut TcpStream) {
         let previous = *self.local.borrow();
         let mut has_address = self.start(stream);
-        // The BFD session of another address says nothing about this connection.
+        // If the local address changed, the old BFD state says nothing about this connection.
         let has_moved = previous.is_some() && previous != *self.local.borrow();
         let mut path = self.path.borrow_and_update().filter(|_| !has_moved);
         while self.session.state().is_connected() {
@@ -172,16 +171,16 @@ impl SessionTask {
                 Ok(()) = self.path.changed() => {
                     let previous = std::mem::replace(&mut path, *self.path.borrow_and_update());
                     let is_lost = (previous, path) == (Some(BfdState::Up), Some(BfdState::Down));
-                    // Without that setting, the BFD session is only left from an earlier daemon,
-                    // and its end says nothing about the path.
+                    // Without `bfd_milliseconds`, the BFD session is only left over from a previous
+                    // daemon, so losing it says nothing about the path.
                     if is_lost && self.peer.bfd_milliseconds.is_some() {
                         self.session.end(Notification::PATH_DOWN, now());
                     }
                 }
                 Some(new) = self.incoming.recv() => {
-                    // If both sides have connected at the same time, the connection that this node
-                    // has opened stays; only an accepted one has the port of BGP at this end. A
-                    // connection whose address cannot be read is broken, and is replaced.
+                    // If both sides connect at once, keep the connection that we opened. Only an
+                    // accepted connection has the BGP port as its local port. If the address can't
+                    // be read, the connection is broken, so replace it.
                     let is_own = stream.local_addr().is_ok_and(|local| local.port() != socket::PORT);
                     if !(is_own && self.session.is_settling()) {
                         *stream = new;
@@ -192,8 +191,8 @@ impl SessionTask {
         }
     }
 
-    /// Starts the session on a new connection. Returns whether its address is in the list of
-    /// addresses, which can lag.
+    /// Starts the session on a new connection. Returns whether the local address is in the host's
+    /// address list, which can lag behind.
     fn start(&mut self, stream: &TcpStream) -> bool {
         let local = match stream.local_addr() {
             Ok(mut local) => {
@@ -206,8 +205,8 @@ impl SessionTask {
             }
         };
         publish(&self.local, local);
-        // A NOTIFICATION must not wait for the acknowledgement of an earlier message: none reaches
-        // a lost address.
+        // A NOTIFICATION must not wait for the ACK of an earlier message, because no ACK arrives
+        // once our address is removed.
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%error, "cannot set TCP_NODELAY on a BGP connection");
         }
@@ -259,8 +258,7 @@ impl SessionTask {
     /// Publishes the status of the session, and stores its record.
     fn publish(&self) {
         let path = *self.path.borrow();
-        // A BFD session that is only left from an earlier daemon detects nothing, so the status
-        // omits it.
+        // Omit a BFD session that is only left over from a previous daemon: it detects nothing.
         let bfd = path.filter(|_| self.peer.bfd_milliseconds.is_some());
         let missing = missing_routes(&self.peer, &self.session, &self.announced.borrow().prefixes);
         self.state.send_if_modified(|state| {

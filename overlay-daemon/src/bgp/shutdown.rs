@@ -1,5 +1,5 @@
-//! Distinguishes a shutdown of the node, after which the peers must remove its routes, from a
-//! restart of the daemon. Both are a SIGTERM.
+//! Distinguishes a node shutdown, after which peers must remove our routes, from a daemon restart.
+//! Both arrive as SIGTERM.
 
 use std::env;
 use std::fs;
@@ -16,7 +16,7 @@ use crate::membership::Membership;
 /// stopping.
 const MARKER: &str = "shutdown";
 
-/// The signs of a shutdown.
+/// Detects whether the node is shutting down.
 #[derive(Clone, Debug)]
 pub(super) struct Shutdown {
     marker: PathBuf,

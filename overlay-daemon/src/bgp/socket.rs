@@ -1,5 +1,4 @@
-//! The options of BGP's sockets: MD5 signatures (RFC 2385), TTL security (RFC 5082) and the source
-//! address.
+//! BGP socket options: MD5 signatures (RFC 2385), TTL security (RFC 5082) and the source address.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -16,10 +15,10 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 pub(super) const PORT: u16 = node_api::ports::BGP.fixed_number();
-/// The delay before a failed operation on a socket is tried again.
+/// How long to wait before retrying a failed socket operation.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Only few connections can wait, because there are few peers.
+/// A small backlog is enough, because there are few peers.
 const BACKLOG: u32 = 16;
 /// A packet that arrives with this TTL cannot have passed a router.
 pub(super) const MAX_TTL: i32 = 255;
@@ -71,9 +70,9 @@ pub(super) async fn connect(peer: &BgpPeer, uplink: Option<&str>) -> io::Result<
     connect_from(peer, source(peer, uplink)?).await
 }
 
-/// The configured source address, or else the wildcard address, which leaves the choice to the
-/// kernel. The port is 0. For a link-local peer, the address has the scope of the peer's interface,
-/// or else of `uplink`.
+/// The address to bind, with port 0: the configured source address, or else the wildcard, which
+/// lets the kernel choose. For a link-local peer, it is scoped to the peer's interface, or to
+/// `uplink` if the peer names none.
 pub(super) fn source(peer: &BgpPeer, uplink: Option<&str>) -> io::Result<SocketAddr> {
     let scope = if peer.address.is_link_local() {
         let interface = peer
@@ -120,7 +119,7 @@ pub(super) fn listen<'a>(
     socket.set_reuseaddr(true)?;
     for peer in peers {
         sign(&socket, peer)?;
-        // The reply to a peer's first packet is sent before the connection is accepted.
+        // Set this on the listener, because the SYN-ACK goes out before we accept the connection.
         if peer.ttl_security {
             set_max_ttl(&socket, family)?;
         }
@@ -129,7 +128,7 @@ pub(super) fn listen<'a>(
     socket.listen(BACKLOG)
 }
 
-/// Whether a connection from this address is one of the peer.
+/// Whether a connection from this address belongs to `peer`.
 pub(super) fn is_peer(peer: &BgpPeer, from: SocketAddr) -> bool {
     let has_scope = |interface: &str| if_nametoindex(interface) == Ok(scope(from));
     peer.address.ip == from.ip() && peer.address.interface.as_deref().is_none_or(has_scope)
@@ -150,8 +149,8 @@ pub(super) fn with_scope(ip: IpAddr, port: u16, scope: u32) -> SocketAddr {
     }
 }
 
-/// Lets a connection send although this host has lost its address. Only IPv4 checks the source of
-/// each packet.
+/// Lets a connection keep sending after its local address is removed. Only IPv4 needs this, since
+/// it checks each packet's source.
 pub(super) fn allow_foreign_source(stream: &TcpStream) -> nix::Result<()> {
     setsockopt(stream, sockopt::IpTransparent, &true)
 }
@@ -177,7 +176,7 @@ fn new_socket(family: IpFamily) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Signs packets to the peer, and requires signatures of its packets, if there is a password.
+/// Enables TCP MD5 signatures in both directions, if the peer has a password.
 fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
     let Some(password) = &peer.password else {
         return Ok(());
@@ -193,8 +192,8 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
     };
     // The configuration accepts up to 80 bytes.
     signature.key[..password.len()].copy_from_slice(password);
-    // The offsets are those of the family and the address in `struct sockaddr_in` and
-    // `struct sockaddr_in6`. The port is not used.
+    // Fill in the family and address at their offsets in `struct sockaddr_in` or `struct
+    // sockaddr_in6`. The port is unused.
     match peer.address.ip {
         IpAddr::V4(ip) => {
             signature.address[..2].copy_from_slice(&(libc::AF_INET as u16).to_ne_bytes());
@@ -208,7 +207,7 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
     Ok(setsockopt(socket, Md5, &signature)?)
 }
 
-/// Makes the socket send with [`MAX_TTL`], by which the peer sees that no router has forwarded a
+/// Makes the socket send with [`MAX_TTL`], which shows the peer that no router forwarded the
 /// packet.
 pub(super) fn set_max_ttl(socket: &impl AsFd, family: IpFamily) -> nix::Result<()> {
     match family {

@@ -1,5 +1,5 @@
-//! Starts the tasks of all peers, in this order: BFD, and when the routes are known, the sessions
-//! and the listeners. Then it passes each change of the routes to the sessions.
+//! Starts the BGP tasks: BFD first, then the sessions and listeners once the routes are known.
+//! After that, forwards each route change to the sessions.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,10 +29,10 @@ use super::state::BgpState;
 use crate::core::State;
 use crate::system::addresses;
 
-/// How long sessions wait for the API server to report the Services, at most.
+/// The longest that sessions wait for the API server to report the Services.
 const SERVICES_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The peers of the configuration, and what their tasks share.
+/// The configured peers and the state that their tasks share.
 pub(super) struct Speaker {
     pub config: Config,
     pub bgp: Bgp,
@@ -40,11 +40,11 @@ pub(super) struct Speaker {
     pub inputs: AnnouncementInputs,
     pub records: Arc<RecordStore>,
     pub shutdown: Shutdown,
-    /// Whether an earlier daemon has run since the boot.
+    /// Whether a previous daemon has run since boot.
     pub has_restarted: bool,
 }
 
-/// A session's ends of the channels between it and BFD.
+/// A BGP session's ends of its channels to and from BFD.
 struct BfdChannels {
     /// Receives the state of the BFD session.
     path: watch::Receiver<Option<BfdState>>,
@@ -115,8 +115,8 @@ impl Speaker {
         }
     }
 
-    /// Starts the detectors, for the peers that are configured with BFD or have a session of an
-    /// earlier daemon. Returns channels for each of `peers`.
+    /// Starts the detectors for peers that are configured for BFD or have a BFD session from a
+    /// previous daemon. Returns channels for each of `peers`.
     fn start_bfd(&self, peers: &[&BgpPeer], tasks: &mut JoinSet<()>) -> Vec<BfdChannels> {
         let mut paths = Vec::new();
         let mut channels = Vec::new();
@@ -142,8 +142,8 @@ impl Speaker {
         channels
     }
 
-    /// Returns when the pod CIDRs and the addresses of Services are known. It stops waiting for the
-    /// Services when the peers would soon remove the routes of the previous daemon.
+    /// Waits until the pod CIDRs and Service addresses are known. Gives up on the Services before
+    /// the peers would expire the previous daemon's routes.
     async fn wait_for_routes(
         &mut self,
         services: &mut watch::Receiver<ServiceAddresses>,

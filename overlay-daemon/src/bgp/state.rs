@@ -1,4 +1,4 @@
-//! The state of the sessions for the operator.
+//! Session status and warnings for the operator.
 
 use std::io::ErrorKind;
 
@@ -12,7 +12,7 @@ use node_api::{Problem, Severity};
 
 use super::ABOUT;
 
-/// The announcements of this node.
+/// The state of this node's BGP speaker.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BgpState {
     /// The sessions, in the order of the configuration.
@@ -29,8 +29,7 @@ pub(super) struct MissingRoutes {
     remedy: String,
 }
 
-/// Updates the status of a session. Returns whether something has changed that concerns the
-/// operator.
+/// Updates a session's status. Returns whether anything changed that matters to the operator.
 pub(super) fn update_status(
     status: &mut BgpSession,
     peer: &BgpPeer,
@@ -38,7 +37,7 @@ pub(super) fn update_status(
     bfd: Option<BfdState>,
     missing: Option<MissingRoutes>,
 ) -> bool {
-    // Set before the comparison, so that a new count alone is no change.
+    // Set this before comparing, so that a new route count alone doesn't count as a change.
     status.received_routes = session.received();
     let failure = session.failure();
     let remedy = match &missing {

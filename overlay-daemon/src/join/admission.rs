@@ -1,7 +1,7 @@
-//! What the issuer tells a new node.
+//! Builds the issuer's reply to a new node.
 //!
-//! `connection` has the addresses of the TCP connection as the new node reports them;
-//! 0.1.0 build 3 reports none.
+//! `connection` holds the TCP connection's addresses as the new node reports them. 0.1.0 build 3
+//! reports none.
 
 use std::net::IpAddr;
 
@@ -16,8 +16,8 @@ use crate::overlay::OverlayReport;
 const MAX_LISTED_NODES: usize = 5;
 
 impl Admission {
-    /// An answer without settings. It only tells the new node its `source`, as seen here, if a
-    /// router has translated it.
+    /// A reply without settings. If a router translated the new node's address, it reports the
+    /// `source` that we see.
     pub(super) fn of_connection(connection: Option<ConnectionEnds>, source: IpAddr) -> Self {
         let is_translated = connection.is_some_and(|connection| connection.local != source);
         Self {
@@ -26,8 +26,8 @@ impl Admission {
         }
     }
 
-    /// The complete answer for an admitted host: the cluster-wide settings, with the gossip keys
-    /// and electors in force. Fails while this node has no keys.
+    /// The full reply to an admitted host: the cluster-wide settings, with the current gossip keys
+    /// and electors. Fails while this node has no keys.
     pub(super) fn new(
         config: &Config,
         state: &State,
@@ -43,8 +43,7 @@ impl Admission {
         settings.retain(|key, _| CLUSTER_KEYS.contains(&key));
         let keys: Vec<&str> = in_force.keys.iter().map(|key| key.reveal()).collect();
         settings.insert("keys".into(), keys.into());
-        // A host that has dialed an underlay address of this node, and not its public one, is in
-        // the same site.
+        // A host that dialed our underlay address rather than our public one is in the same site.
         let own = state.shared::<OwnNode>();
         let is_in_site = connection
             .is_some_and(|connection| own.endpoints.borrow().contains(&connection.dialed));

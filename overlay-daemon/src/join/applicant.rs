@@ -1,4 +1,4 @@
-//! Who a host with a valid token is: a new node, the new installation of a member, or a member that
+//! Classifies a host that has a valid token: a new node, a reinstalled member, or a member that
 //! lacks the gossip key.
 
 use std::net::IpAddr;
@@ -11,8 +11,8 @@ use crate::core::State;
 use crate::membership::gossip::newcomers;
 use crate::membership::source::{KeyStanding, Membership};
 
-/// Examines the host that has sent a request from `source`. It can take some seconds, and changes
-/// nothing.
+/// Classifies the host that sent `request` from `source`. This can take a few seconds and has no
+/// side effects.
 pub(super) async fn examine(
     state: &State,
     request: &JoinRequest,
@@ -23,7 +23,7 @@ pub(super) async fn examine(
         tracing::warn!(node = name, %source, "cannot admit node {name}: {problem}");
         Refusal::IssuerFailed
     };
-    // Only a host that has the state of a node presents a key.
+    // Only a host that still has a node's state presents a key.
     if let Some(key) = request.node_key {
         let standing = newcomers::identify(state, name, key)
             .await
@@ -48,7 +48,7 @@ pub(super) async fn examine(
 
 /// The host as gossip sees it: its name, and its address unless it is behind NAT.
 pub(super) fn newcomer(request: &JoinRequest, source: IpAddr) -> Newcomer {
-    // A router's address stands for all hosts of its site.
+    // A NAT router's address is shared by its whole site, so it doesn't identify the host.
     let local = request
         .connection
         .map_or(source, |connection| connection.local);

@@ -1,4 +1,4 @@
-//! The side of the new node: presents a token to its issuer.
+//! The new node's side of a join: presents a token to its issuer.
 //!
 //! The token has the issuer's underlay addresses, one of each family at most, and possibly the
 //! public address or name of its NAT router.
@@ -27,11 +27,12 @@ use crate::system::clocks::wall_time;
 use crate::system::raw_keys::is_other_key;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The lead of each address of the issuer over the next one (RFC 8305). It includes one
+/// How long to wait on one issuer address before also trying the next (RFC 8305). Allows for one
 /// retransmission.
 const HEAD_START: Duration = Duration::from_millis(1500);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long and how often a host waits for the issuer to become an elector that it can reach.
+/// The delay between retries while a host waits for the issuer to become an elector that it can
+/// reach.
 const ELECTOR_WAIT: Duration = Duration::from_secs(1);
 const MAX_ELECTOR_WAITS: usize = 10;
 const MAX_SUFFIX: usize = 4096;
@@ -43,24 +44,24 @@ const NEW_TOKEN: &str = "create a new one with `heddle token create` on a node o
 pub struct Introduction {
     /// The name that the host wants.
     pub node_name: String,
-    /// Whether that is only the host name, which gets a suffix if another node has it.
+    /// Whether the name is just the hostname, which gets a suffix if another node already uses it.
     pub is_host_name: bool,
-    /// Whether it has a suffix from an earlier join, which a new suffix replaces.
+    /// Whether the name has a suffix from an earlier join, which a new suffix replaces.
     pub has_suffix: bool,
-    /// The key of a host with the state of a node, which only its own cluster admits.
+    /// The node key, if the host still has a node's state. Only its own cluster will admit it.
     pub node_key: Option<PublicKey>,
-    /// Whether the host has the gossip key. If the issuer does not know it, it joins as a new node.
+    /// Whether the host has the gossip key. If so, and the issuer doesn't know its node key, it
+    /// joins as a new node.
     pub has_gossip_key: bool,
 }
 
-/// Fetches the settings of the cluster. The secret is sent only to the owner of the key that the
-/// token names.
+/// Fetches the cluster's settings. The secret is sent only to a server whose key matches the token.
 ///
 /// # Errors
-/// If the issuer cannot be reached, is another one, or refuses.
+/// If the issuer is unreachable, has the wrong key, or refuses.
 pub async fn request_admission(token: &Token, host: &Introduction) -> Result<Admission, Problem> {
     let mut admission = negotiate(token, host).await?;
-    // An issuer with both address families becomes an elector for a host that reaches no other one.
+    // A dual-stack issuer becomes an elector if the host cannot reach any other, so wait for that.
     for _ in 0..MAX_ELECTOR_WAITS {
         if token.addresses.len() < 2 || admission.has_usable_elector() {
             break;
@@ -71,7 +72,7 @@ pub async fn request_admission(token: &Token, host: &Introduction) -> Result<Adm
     Ok(admission)
 }
 
-/// Repeats the exchange while another name or identity can help.
+/// Runs the exchange, retrying under another name or without the node key where that can help.
 async fn negotiate(token: &Token, host: &Introduction) -> Result<Admission, Problem> {
     let mut addresses = token.candidates().await;
     let mut attempt = host.clone();
@@ -145,16 +146,16 @@ impl Token {
     }
 }
 
-/// A connection to the owner of the key that a token names.
+/// A connection to a server whose key matches the token.
 pub(super) struct IssuerSession {
     stream: TlsStream<TcpStream>,
     pub connection: ConnectionEnds,
 }
 
 impl IssuerSession {
-    /// Connects to the first address at which the issuer answers. The next attempt starts when one
-    /// has failed, or after [`HEAD_START`]. In another site, a stranger may have the issuer's local
-    /// address.
+    /// Connects to the first address where the issuer answers. Each attempt starts when the
+    /// previous one fails, or after [`HEAD_START`]. In another site, an unrelated host may have the
+    /// issuer's local address.
     pub async fn open(token: &Token, addresses: &[IpAddr]) -> Result<Self, Problem> {
         let mut waiting = addresses.iter();
         let mut running = FuturesUnordered::new();
@@ -174,8 +175,8 @@ impl IssuerSession {
                 () = sleep(HEAD_START) => {}
             }
         }
-        // `false` sorts first: the most telling failure is one with a route, at a public address,
-        // by IPv4.
+        // Report the most informative failure: prefer one with a route, then a public address, then
+        // IPv4. `false` sorts first.
         let clearest = failures.into_iter().min_by_key(|(ip, error)| {
             let has_no_route = error.kind() == ErrorKind::NetworkUnreachable;
             let is_local = token.addresses.contains(ip);
@@ -222,7 +223,8 @@ impl IssuerSession {
     }
 }
 
-/// Completes the settings of an admission, unless it has one that is not cluster-wide.
+/// Merges the separately sent settings into `settings`. Fails if the issuer sent a setting that is
+/// not cluster-wide.
 fn accept_settings(mut admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem> {
     match admission.foreign_key() {
         None => {
@@ -271,8 +273,8 @@ fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal)
     }
 }
 
-/// Explains to the operator why the exchange with the issuer has failed. The expiry is tested
-/// first, because an issuer without tokens closes its port.
+/// Explains why the exchange with the issuer failed. Checks expiry first, because an issuer with no
+/// tokens left closes its port.
 fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
     if let Some(expired) = expired(token) {
         expired
@@ -298,7 +300,7 @@ fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
     }
 }
 
-/// The problem of a token that has expired by the clock of this host.
+/// Returns a problem if the token has expired according to this host's clock.
 fn expired(token: &Token) -> Option<Problem> {
     (wall_time().as_secs() >= token.expires).then(|| problem("the token has expired", NEW_TOKEN))
 }

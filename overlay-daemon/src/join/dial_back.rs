@@ -1,5 +1,5 @@
-//! Finds out whether a new node is behind NAT or a firewall, and whether others can dial it there:
-//! the issuer sends a datagram to each of its ports.
+//! Detects whether a new node is behind NAT or a firewall, and whether others can still dial it, by
+//! having the issuer send a datagram to each of its ports.
 //!
 //! `Config::relayed_ports` is `None` in a cluster without relays. `Admission::translated` is set if
 //! a router has translated the source of the first connection to the issuer.
@@ -28,9 +28,10 @@ use crate::overlay::underlay::Underlay;
 use crate::system::port_holder::bind_error;
 use crate::system::random::random;
 
-/// How often each datagram is sent, in case of losses.
+/// How many times each datagram is sent, in case of loss.
 const COPIES: usize = 3;
-/// How long the new node waits for the datagrams after the answer. The issuer sends them before it.
+/// How long the new node waits for the datagrams after the issuer's reply. The issuer sends them
+/// before it replies.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The value of `public_address` for a new node with this configuration, in a cluster that supports
@@ -48,7 +49,7 @@ pub async fn find_public_address(
         None => survey(token, admission, config).await?,
         given => given.clone(),
     };
-    // `older_nodes` are those whose version supports no NAT. An issuer with such a version sends no
+    // `older_nodes` lists the nodes whose version doesn't support NAT. An issuer that old sends no
     // list.
     let older = match &admission.older_nodes {
         Some(nodes) => nodes.iter().map(|name| printable_name(name)).join(", "),
@@ -97,8 +98,8 @@ async fn survey(
     }
 }
 
-/// The survey for a host that has reached the `issuer` by IPv6. Routers do not translate IPv6, but
-/// most of them let only answers in.
+/// The survey for a host that reached `issuer` over IPv6. Routers don't translate IPv6, but most of
+/// them block unsolicited inbound traffic.
 async fn survey_firewall(
     token: &Token,
     admission: &Admission,
@@ -116,8 +117,8 @@ async fn survey_firewall(
     Ok(needs_ipv6(token, admission, config)?.then_some(PublicAddress::Auto))
 }
 
-/// The survey for a host that may be behind NAT: whether its router translates, and forwards the
-/// node's ports.
+/// The survey for a host that may be behind NAT. Checks whether its router translates addresses and
+/// forwards the node's ports.
 async fn survey_nat(
     token: &Token,
     admission: &Admission,
@@ -125,23 +126,23 @@ async fn survey_nat(
 ) -> Result<Option<PublicAddress>, Problem> {
     let has_relays = config.relayed_ports().is_some();
     let ports = config.public_ports();
-    // In the site of an issuer behind NAT, only a connection to its public address passes the
-    // router.
+    // If the host shares a site with an issuer behind NAT, only a connection to the issuer's public
+    // address goes through the router.
     let addresses = if admission.translated.is_some() {
         token.candidates().await
     } else {
         token.public_addresses().await
     };
-    // No router has translated the first connection, and the issuer has no public address at which
-    // one could.
+    // The first connection was not translated, and the issuer has no public address to test
+    // against.
     if addresses.is_empty() {
         return Ok(None);
     }
     let Some(found) = dial_back(token, &addresses, &ports).await else {
         return match admission.translated {
-            // The host is in the issuer's site, whose router may not return packets to its own
-            // public address. No forwarded port is proven, so the host counts as hidden if the
-            // cluster allows that.
+            // The host is in the issuer's site, whose router may not support hairpin NAT. We
+            // couldn't verify any port forwarding, so treat the host as hidden if the cluster
+            // allows that.
             None => Ok(has_relays.then_some(PublicAddress::Hidden)),
             Some(_) => Err(problem(
                 "the node that issued the token has stopped responding",
@@ -179,8 +180,8 @@ async fn survey_nat(
     }
 }
 
-/// Whether this host has both families, but must be known by its IPv6 address: its IPv4 address or
-/// that of the issuer is private.
+/// Whether this dual-stack host must be known by its IPv6 address, because it or the issuer has a
+/// private IPv4 address.
 fn needs_ipv6(token: &Token, admission: &Admission, config: &Config) -> Result<bool, Problem> {
     let own = Underlay::find(&mut Handle::new()?, config)?.endpoints;
     let mut addresses = own.iter().chain(&token.addresses);
@@ -189,11 +190,11 @@ fn needs_ipv6(token: &Token, admission: &Admission, config: &Config) -> Result<b
         && addresses.any(|ip| ip.is_ipv4() && is_private(*ip)))
 }
 
-/// The result of the issuer's datagrams.
+/// The result of a dial-back test.
 struct DialBack {
     /// Whether a router has translated the source of the connection.
     is_translated: bool,
-    /// The ports at which this host has listened, and no datagram has arrived.
+    /// The ports that this host listened on but where no datagram arrived.
     closed: Vec<u16>,
     /// Why this host could not listen at a port.
     untested: Option<String>,
@@ -217,7 +218,8 @@ async fn dial_back(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option
     let mut nonce: [u8; 16] = random()
         .inspect_err(|problem| debug!("cannot test the ports of this host: {problem}"))
         .ok()?;
-    // The leading zero is no valid datagram for another node behind the same router.
+    // The leading zero keeps another node behind the same router from taking this for a valid
+    // datagram.
     nonce[0] = 0;
     // The issuer admits no node for this request, so it needs no node name.
     let answer = match session
@@ -254,7 +256,7 @@ async fn dial_back(token: &Token, addresses: &[IpAddr], ports: &[u16]) -> Option
     })
 }
 
-/// Returns when the datagram with `nonce` has arrived.
+/// Waits for the datagram that contains `nonce`.
 async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
     let mut bytes = [0; 16];
     while bytes != nonce {
@@ -263,8 +265,8 @@ async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
     Ok(())
 }
 
-/// The issuer's side: sends `nonce` to each public port of the new node. The source port is new, so
-/// that no earlier mapping of the router lets the datagrams pass.
+/// The issuer's side: sends `nonce` to each of the new node's public ports. Uses a fresh source
+/// port, so that no existing NAT mapping lets the datagrams through.
 pub(super) async fn send(config: &Config, to: IpAddr, nonce: &[u8; 16]) -> io::Result<()> {
     let socket = UdpSocket::bind((families::any_address(to), 0)).await?;
     for port in config.public_ports().repeat(COPIES) {

@@ -1,8 +1,8 @@
-//! The lifetime of a token, on a host whose clock may be wrong or be set: one without a battery
-//! starts in 1970.
+//! Token expiry that tolerates a wrong or changing wall clock. For example, a host without an RTC
+//! battery boots in 1970.
 //!
-//! The time since boot measures the lifetime. The wall clock only counts the time in which the
-//! daemon did not run.
+//! The lifetime is measured as time since boot. The wall clock only accounts for time when the
+//! daemon was not running.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,27 +28,26 @@ impl Clocks {
     }
 }
 
-/// When a token ends.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Expiry {
     /// In seconds since the epoch.
     pub expires: u64,
-    /// The whole lifetime in seconds. `None` in a file of a release up to 0.2.0.
+    /// The total lifetime in seconds. `None` in files written by 0.2.0 or earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     seconds: Option<u32>,
     #[serde(skip)]
     deadline: Deadline,
 }
 
-/// The end in seconds since boot.
+/// The expiry time in seconds since boot.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum Deadline {
     /// The token has just been read from the file.
     #[default]
     Unknown,
-    /// An earlier process has created the token.
+    /// A previous daemon created the token.
     AtTheLatest(u64),
-    /// This process has created the token.
+    /// This process created the token.
     Exactly(u64),
 }
 
@@ -61,8 +60,8 @@ impl Expiry {
         }
     }
 
-    /// The seconds until the end; 0 after it. A token from the file is also limited by its whole
-    /// lifetime, so a wall clock that has gone back cannot grant more than that.
+    /// Seconds until expiry, or 0 if expired. A token loaded from the file is capped at its total
+    /// lifetime, so a wall clock that was set back cannot grant more than that.
     pub fn remaining(&self, now: Clocks) -> u64 {
         let by_wall = self.expires.saturating_sub(now.wall);
         match self.deadline {
@@ -72,8 +71,8 @@ impl Expiry {
         }
     }
 
-    /// Starts to measure a token from the file, and corrects the stored time after the clock was
-    /// set.
+    /// Sets the deadline of a token that was just loaded, and corrects the stored expiry time if
+    /// the wall clock was changed.
     pub fn follow(&mut self, now: Clocks) {
         let remaining = self.remaining(now);
         match self.deadline {

@@ -1,8 +1,8 @@
-//! The addresses by which a new node reaches the issuer and the electors, if it lacks an address
-//! family or a route.
+//! Chooses the addresses that a new node uses for the issuer and the electors when it lacks an
+//! address family or a route.
 //!
-//! The setting `electors` lists them by name or address. `Config::relayed_ports` is `None` if they
-//! do not relay.
+//! The `electors` setting lists electors by name or address. `Config::relayed_ports` is `None` if
+//! they do not relay.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -16,7 +16,7 @@ use node_api::config::Config;
 use super::messages::{Admission, ConnectionEnds};
 use super::token::Token;
 
-/// Any port will do for a lookup of the route. This one is that of the service "discard".
+/// Any port will do for a route lookup. This is the "discard" port.
 const LOOKUP_PORT: u16 = 9;
 
 impl Admission {
@@ -28,8 +28,8 @@ impl Admission {
         self
     }
 
-    /// Whether the issuer has answered at a global IPv6 address. IPv4 is tried first, so it is
-    /// missing or does not connect the hosts.
+    /// Whether the issuer answered at a global IPv6 address. IPv4 is tried first, so this implies
+    /// that IPv4 is missing or doesn't connect the hosts.
     pub fn is_by_global_ipv6(&self) -> bool {
         self.connection
             .is_some_and(|connection| connection.dialed.is_ipv6() && !is_private(connection.dialed))
@@ -48,8 +48,8 @@ impl Admission {
         electors.is_none_or(|electors| electors.iter().any(is_usable))
     }
 
-    /// Replaces an elector's address by that of the other family, if this host has a route only to
-    /// that one, or if it is a global IPv6 address and the issuer was reached at such an address.
+    /// Switches each elector to its address in the other family if this host can only route to that
+    /// address, or if it is a global IPv6 address and we reached the issuer over global IPv6.
     fn adapt_electors(&mut self, has_route: impl Fn(IpAddr) -> bool) {
         let prefers_ipv6 = self.is_by_global_ipv6();
         let Some(toml::Value::Array(electors)) = self.settings.get_mut("electors") else {
@@ -71,8 +71,8 @@ impl Admission {
     }
 }
 
-/// Checks that this host has the address family of enough electors: of a majority, or of one that
-/// relays to the others. Electors that are listed by name count as reachable.
+/// Checks that this host can route to enough electors: a majority, or a single one if electors
+/// relay. Electors listed by name count as reachable.
 ///
 /// # Errors
 /// If it would never get a pod CIDR.
@@ -102,7 +102,7 @@ pub(super) fn check_electors(config: &Config) -> Result<(), Problem> {
     )))
 }
 
-/// Why a connection to the issuer has failed, if the routes of this host tell.
+/// Explains a failed connection to the issuer, if this host's routes reveal the cause.
 pub(super) fn missing_path(token: &Token, issuer: IpAddr, error: &io::Error) -> Option<Problem> {
     let family = IpFamily::of(issuer);
     let has_only_private =

@@ -8,22 +8,22 @@ use node_api::config::{Config, ConfigText};
 use super::messages::{self, CLUSTER_KEYS, JoinAnswer, JoinRequest, MAX_ANSWER, MAX_REQUEST};
 use super::token::{self, Token};
 
-/// The text of a token, or its fields without the checksum: an accepted token has a text with the
-/// same meaning.
+/// Parses `bytes` as a token's text and as its fields without the checksum. Asserts that any
+/// accepted token survives a round trip.
 pub fn token(bytes: &[u8]) {
-    // Most inputs are no token, which is no finding.
+    // Most inputs are not valid tokens, which is fine.
     let parsed = String::from_utf8_lossy(bytes).parse::<Token>().ok();
     for token in parsed.into_iter().chain(token::decode_fields(bytes)) {
         assert_eq!(token.encode().parse(), Ok(token));
     }
 }
 
-/// A request or an answer, with and without its length: an accepted answer changes only the keys
-/// that all nodes share.
+/// Parses `bytes` as a request and as a reply, with and without the length prefix. Asserts that an
+/// accepted reply changes only cluster-wide settings.
 pub fn exchange(bytes: &[u8]) {
     let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     for message in [bytes, &[&length.to_be_bytes()[..], bytes].concat()] {
-        // For a request, only a panic is a finding.
+        // For a request, only check that parsing doesn't panic.
         let _ = messages::receive::<JoinRequest>(&mut &*message, MAX_REQUEST).now_or_never();
         let answer = messages::receive::<JoinAnswer>(&mut &*message, MAX_ANSWER).now_or_never();
         if let Some(Ok(Ok(admission))) = answer

@@ -1,7 +1,7 @@
-//! The task that owns the tokens of this node, and listens for new nodes while there is one.
+//! The task that owns this node's tokens, and listens for new nodes while any token exists.
 //!
-//! All changes of the tokens are [`IssuerCommand`]s in one queue. They come from the daemon's
-//! socket (`routes`), and from the task that serves each connection of a new node (`serve`).
+//! All token changes arrive as [`IssuerCommand`]s on one queue, either from the daemon's socket
+//! (`routes`) or from a new node's connection task (`serve`).
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -41,11 +41,10 @@ const MAX_TOKENS: usize = 256;
 const MAX_CONNECTIONS: usize = 64;
 /// For the handshake, the request, the examination and the answer together.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
-/// While there is a token, the interval at which the expiry is checked, and the port is tried
-/// again.
+/// While any token exists, how often to check for expiry and retry opening the port.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request to the issuer's task. Each has the sender for its result.
+/// A request to the issuer task, with a channel for the result.
 pub(super) enum IssuerCommand {
     Create(TokenLimits, oneshot::Sender<Result<Token, Problem>>),
     List(oneshot::Sender<Vec<ListedToken>>),
@@ -63,15 +62,15 @@ pub(super) enum IssuerCommand {
 
 type Examination = Result<AdmittedAs, Refusal>;
 
-/// When a token ends.
+/// A new token's lifetime and number of uses.
 pub(super) struct TokenLimits {
     pub seconds: u32,
-    /// `None` for any number.
+    /// `None` for unlimited uses.
     pub uses: Option<u16>,
 }
 
-/// Passes a command to the issuer, and waits for its result. `None` if no issuer runs, which is the
-/// only cause of errors on the channels.
+/// Sends a command to the issuer and waits for the result. Returns `None` if no issuer is running,
+/// the only way that the channels can fail.
 pub(super) async fn ask<T>(
     state: &State,
     command: impl FnOnce(oneshot::Sender<T>) -> IssuerCommand,
@@ -87,7 +86,7 @@ pub(super) struct Issuer {
     membership: watch::Receiver<Membership>,
     store: TokenStore,
     reservations: Reservations,
-    /// Pending while the file has tokens that were pruned.
+    /// Pending while the file still contains tokens that were pruned from memory.
     retry: WriteRetry,
     listener: Option<(TcpListener, TlsAcceptor)>,
     connections: Connections,
@@ -96,7 +95,7 @@ pub(super) struct Issuer {
 }
 
 impl Issuer {
-    /// Loads the tokens of an earlier daemon. A damaged file is kept aside.
+    /// Loads the previous daemon's tokens. A damaged file is set aside.
     pub fn new(config: Config, state: State) -> Self {
         let mut issuer = Self {
             config,
@@ -136,8 +135,8 @@ impl Issuer {
         }
     }
 
-    /// Carries out a command and sends its result. Sending fails only if the client has gone, and
-    /// needs no result.
+    /// Runs a command and sends its result. Send errors are ignored: they only mean that the client
+    /// has gone away.
     async fn carry_out(&mut self, command: IssuerCommand) {
         self.prune().await;
         match command {
@@ -175,7 +174,7 @@ impl Issuer {
             self.membership.borrow().states.get(name) == Some(&PeerLiveness::Up)
         });
         if store != self.store || self.retry.is_pending() {
-            // The pruned tokens end even if the file cannot be written.
+            // Drop the pruned tokens even if the file cannot be written.
             self.store = store.clone();
             let written = self.commit(store).await;
             self.retry.record(written);
@@ -221,8 +220,7 @@ impl Issuer {
             public_address: public,
             ..
         } = self.in_force();
-        // In the values in force, `Auto` remains only while the public address has not been
-        // discovered.
+        // `GossipInForce` has `Auto` only while the public address has not been discovered yet.
         if matches!(public, Some(PublicAddress::Hidden | PublicAddress::Auto)) {
             return Err(Problem::new(
                 "this node",
@@ -263,8 +261,8 @@ impl Issuer {
         self.commit(store).await
     }
 
-    /// Answers the request of the host at `address`: sends the datagrams that it asks for, or else
-    /// counts a use of its token and admits it.
+    /// Answers the host at `address`. For a dial-back request, sends the test datagrams; otherwise
+    /// counts a use of the token and admits the host.
     async fn admit(
         &mut self,
         request: JoinRequest,
@@ -289,9 +287,10 @@ impl Issuer {
             address,
             local: request.connection.map(|connection| connection.local),
         };
-        // A refusal of the token precedes that of the examination. The use is counted in a copy of
-        // the store, so it takes effect only with the commit below. A member whose gossip arrives
-        // has the keys, and only compares its settings.
+        // Check the token before the examination result, so that a token refusal takes precedence.
+        // The use is counted in a copy of the store and only takes effect with the commit below. A
+        // member that is already gossiping has the keys and is only comparing its settings, so it
+        // costs no use.
         let is_up = name == self.config.node_name
             || self.membership.borrow().states.get(&name) == Some(&PeerLiveness::Up);
         if !(is_up && examination == Ok(AdmittedAs::Member) && store.contains(&hash)) {
@@ -332,9 +331,9 @@ impl Issuer {
         self.state.watch::<GossipInForce>().borrow().clone()
     }
 
-    /// Writes `store` to the file, and puts it in force if that succeeds.
+    /// Writes `store` to the file, and makes it the current store if that succeeds.
     async fn commit(&mut self, store: TokenStore) -> Result<(), Problem> {
-        // Serializing cannot fail: the store has no map with keys that JSON lacks.
+        // Serializing cannot fail: the store has no map whose keys JSON can't represent.
         let bytes = serde_json::to_vec(&store).unwrap_or_default();
         state_files::write(self.path(), bytes)
             .await
@@ -360,8 +359,8 @@ async fn bind(port: u16) -> Result<TcpListener, Problem> {
     })
 }
 
-/// The next connection, with the acceptor for it. Never returns without a listener, or after an
-/// error.
+/// Waits for the next connection and returns it with its TLS acceptor. Never completes without a
+/// listener, or after an error.
 async fn accept(
     listener: Option<&(TcpListener, TlsAcceptor)>,
 ) -> (TcpStream, SocketAddr, TlsAcceptor) {
@@ -371,11 +370,11 @@ async fn accept(
             Err(error) => debug!(%error, "cannot accept a connection"),
         }
     }
-    // After an error, the next attempt follows the check of the tokens.
+    // After an error, the main loop retries at its next token check.
     pending().await
 }
 
-/// Makes the exchange with one new node.
+/// Handles the exchange with one new node.
 async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state: State) {
     let exchange = async {
         let mut stream = acceptor.accept(stream).await?;

@@ -1,5 +1,5 @@
-//! The exchange inside of TLS: one request and one answer, each as JSON after its length in two
-//! bytes.
+//! The exchange inside the TLS session: one request and one reply, each JSON with a two-byte length
+//! prefix.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use super::token::TokenSecret;
 
 pub(super) const MAX_REQUEST: u16 = 512;
 pub(super) const MAX_ANSWER: u16 = 16 << 10;
-/// The keys of the configuration that a new node takes from the issuer. It accepts no others.
+/// The settings that a new node takes from the issuer. It accepts no others.
 pub const CLUSTER_KEYS: [&str; 18] = [
     "cluster_cidrs",
     "node_prefix_v4",
@@ -43,19 +43,19 @@ pub(super) struct JoinRequest {
     /// 0.1.0 build 3 sends none.
     #[serde(default)]
     pub connection: Option<ConnectionEnds>,
-    /// Asks only for a datagram with these bytes to each port of a node. It is no use of the token,
-    /// and yields no settings.
+    /// Asks the issuer only to send these bytes to each of the node's ports. This doesn't count as
+    /// a use of the token and returns no settings.
     #[serde(default)]
     pub dial_back: Option<[u8; 16]>,
-    /// The key of a host that has the state of a node, and lacks the gossip key.
+    /// The node key of a host that still has a node's state but lacks the gossip key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_key: Option<PublicKey>,
-    /// Whether the name is only the host name. Releases before 0.4.0 neither send nor read this.
+    /// Whether the name is just the hostname. Releases before 0.4.0 neither send nor read this.
     #[serde(default)]
     pub is_host_name: bool,
 }
 
-/// The addresses of the TCP connection at the new node.
+/// The TCP connection's addresses as the new node sees them.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct ConnectionEnds {
     pub local: IpAddr,
@@ -68,9 +68,9 @@ pub(super) type JoinAnswer = Result<Admission, Refusal>;
 #[derive(Default, Serialize, Deserialize)]
 #[allow(missing_debug_implementations, reason = "it contains the gossip keys")]
 pub struct Admission {
-    /// The keys of the configuration that are the same on all nodes.
+    /// The cluster-wide settings.
     pub settings: toml::Table,
-    /// The setting of this name. Hosts of release 0.3.0 would refuse it among the others.
+    /// The setting of the same name. Hosts running 0.3.0 would reject it in `settings`.
     #[serde(default)]
     pub(super) direct_access: Option<Vec<IpNetwork>>,
     /// The setting of the same name. Hosts before 0.6.0 would reject it in `settings`.
@@ -78,19 +78,20 @@ pub struct Admission {
     pub(super) prefer_ipv4: bool,
     /// The number of running nodes.
     pub nodes: usize,
-    /// What the host is to the cluster; `None` if the issuer has release 0.2.0.
+    /// `None` if the issuer runs 0.2.0.
     #[serde(default)]
     pub admitted_as: Option<AdmittedAs>,
     /// The source of the connection, if a router has translated it.
     #[serde(default)]
     pub(super) translated: Option<IpAddr>,
-    /// Some of the nodes whose version supports no NAT; `None` if the issuer is one.
+    /// Some of the nodes whose version doesn't support NAT. `None` if the issuer itself is that
+    /// old.
     #[serde(default)]
     pub(super) older_nodes: Option<Vec<String>>,
-    /// For each address of an elector with both families, that of the other family.
+    /// Maps each address of a dual-stack elector to its address in the other family.
     #[serde(default)]
     pub(super) other_addresses: std::collections::BTreeMap<IpAddr, IpAddr>,
-    /// Whether the issuer's uplink is a VPN; `None` if it has a release before 0.5.0.
+    /// Whether the issuer's uplink is a VPN. `None` if the issuer is older than 0.5.0.
     #[serde(default)]
     pub(super) is_in_vpn: Option<bool>,
     /// The name under which the host was admitted.
@@ -101,19 +102,19 @@ pub struct Admission {
     pub(super) connection: Option<ConnectionEnds>,
 }
 
-/// What an admitted host is to the cluster.
+/// How the cluster sees an admitted host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdmittedAs {
-    /// A new node. Any state that it has is void.
+    /// A new node. Any state that it has is obsolete.
     New,
-    /// A new node that replaces the node with its name, which does not answer.
+    /// A new node that replaces an unresponsive node of the same name.
     Successor,
-    /// The member whose key it has presented.
+    /// An existing member, identified by its key.
     Member,
 }
 
 impl Admission {
-    /// A key of the settings that is not for the issuer to set.
+    /// Returns a setting that the issuer sent but is not allowed to set.
     pub(super) fn foreign_key(&self) -> Option<&String> {
         let mut keys = self.settings.keys();
         keys.find(|key| !CLUSTER_KEYS.contains(&key.as_str()))
@@ -122,7 +123,7 @@ impl Admission {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Refusal {
-    /// Also a token that has expired or was revoked.
+    /// Also covers tokens that expired or were revoked.
     UnknownToken,
     UsedUp,
     NameInUse,

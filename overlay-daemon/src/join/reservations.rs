@@ -1,5 +1,5 @@
-//! The names of admitted hosts. Gossip learns a name only when the host's daemon starts, so hosts
-//! that join at the same time would all get it.
+//! Reserves the names of admitted hosts. Gossip learns a name only when the host's daemon starts,
+//! so without this, hosts that join at the same time could all get the same name.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 use super::store::Applicant;
 
-/// Enough for a slow host to start its daemon. Not longer, because a host that has failed to join
-/// and returns at another address counts as a namesake, and gets a suffix.
+/// Long enough for a slow host to start its daemon. Kept short because a host that failed to join
+/// and retries from another address counts as a different host, and gets a suffix.
 const HOSTNAME_HOLD: Duration = Duration::from_secs(300);
-/// Another host for which the operator has chosen the name is refused. It may be the replacement of
-/// a host that failed to join.
+/// The hold against a host whose name the operator chose. It is shorter because that host is
+/// refused outright, and may be replacing one that failed to join.
 const CHOSEN_HOLD: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
@@ -46,8 +46,8 @@ impl Reservations {
         self.0.insert(reservation.host.name.clone(), reservation);
     }
 
-    /// Frees the names of hosts that have left again. A member's reservation stays, because a
-    /// namesake's examination may predate its arrival.
+    /// Frees the names of hosts that joined and then left. A current member's reservation stays,
+    /// because another host with the same name may have been examined before the member appeared.
     pub fn prune(&mut self, is_member: impl Fn(&str) -> bool) {
         self.0.retain(|name, held| {
             let has_left = held.has_joined && !is_member(name);

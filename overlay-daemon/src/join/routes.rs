@@ -1,4 +1,4 @@
-//! The routes on the Unix socket. A refusal has the status 409, and its reason as text.
+//! Token and leave handlers on the Unix socket. A refusal is status 409 with the reason as text.
 
 use axum::extract::{self, Path};
 use axum::http::StatusCode;
@@ -26,7 +26,7 @@ async fn list(extract::State(state): extract::State<State>) -> Response<Vec<List
     respond(ask(&state, IssuerCommand::List).await.map(Ok))
 }
 
-/// Creates a token and returns its text. 0 uses stand for any number.
+/// Creates a token and returns its text. A `uses` of 0 means unlimited.
 async fn create(
     extract::State(state): extract::State<State>,
     Path((seconds, uses)): Path<(u32, u16)>,
@@ -44,7 +44,7 @@ async fn revoke(
     respond(ask(&state, |result| IssuerCommand::Revoke(id, result)).await)
 }
 
-/// Has gossip declare that this node leaves the cluster.
+/// Tells the other nodes, through gossip, that this node is leaving the cluster.
 async fn leave(extract::State(state): extract::State<State>) -> Response<()> {
     if !state.watch::<Membership>().borrow().is_known {
         let problem = Problem::new(

@@ -1,7 +1,8 @@
 //! The tokens that this node has issued, and their uses.
 //!
-//! A use is *pending* from the answer until the node is a member. Meanwhile the same address can
-//! repeat it, so that a join that failed after the exchange needs no new token.
+//! A use is *pending* from the issuer's reply until the node becomes a member. During that time the
+//! same address can use the token again, so a join that failed after the exchange needs no new
+//! token.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,7 +17,7 @@ use super::token::{self, SecretHash};
 /// The content of the state file.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct TokenStore {
-    /// The private key of TLS, from the first token on.
+    /// The TLS private key, generated with the first token.
     pub private_key: Option<[u8; 32]>,
     tokens: Vec<IssuedToken>,
     /// The fingerprints of the gossip keys under which all these tokens were created. Empty in a
@@ -30,7 +31,7 @@ struct IssuedToken {
     hash: SecretHash,
     #[serde(flatten)]
     expiry: Expiry,
-    /// `None` for any number.
+    /// `None` for unlimited uses.
     uses_left: Option<u16>,
     pending: Vec<Applicant>,
 }
@@ -40,7 +41,7 @@ struct IssuedToken {
 pub(super) struct Applicant {
     pub name: String,
     pub address: IpAddr,
-    /// Tells the hosts behind one router apart.
+    /// The host's own address, which distinguishes hosts behind the same NAT router.
     #[serde(default)]
     pub local: Option<IpAddr>,
 }
@@ -59,9 +60,9 @@ impl TokenStore {
         });
     }
 
-    /// Ends all tokens if the keys in force have changed: an excluded host must not get the new key
-    /// with its old token. `keys` is empty until gossip has started, which is no change. A store
-    /// without recorded keys keeps its tokens.
+    /// Revokes all tokens if the gossip keys changed, so that an excluded host can't get the new
+    /// key with its old token. Empty `keys` mean that gossip hasn't started, and are ignored. A
+    /// store with no recorded keys keeps its tokens.
     pub fn follow_keys(&mut self, keys: &[gossip::Key]) {
         let keys: BTreeSet<u64> = keys.iter().map(gossip::Key::fingerprint).collect();
         if keys.is_empty() {
@@ -113,8 +114,7 @@ impl TokenStore {
         let Some(left) = &mut issued.uses_left else {
             return Ok(());
         };
-        // `local` is missing in a use by 0.1.0 build 3, so then the source address alone
-        // decides.
+        // 0.1.0 build 3 doesn't send `local`, so compare only the source address in that case.
         let is_same_host = |earlier: &&mut Applicant| {
             earlier.address == node.address
                 && earlier.local.is_none_or(|local| Some(local) == node.local)

@@ -10,7 +10,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::token::{Fingerprint, fingerprint};
 use crate::system::raw_keys::{self, KeyVerifier};
 
-/// The side of the issuer with this private key, and the key's fingerprint.
+/// Builds the issuer's TLS acceptor, and returns it with the key's fingerprint.
 pub(super) fn acceptor(private_key: &[u8; 32]) -> Result<(TlsAcceptor, Fingerprint), Error> {
     let key = raw_keys::key_pair(private_key)?;
     let fingerprint = fingerprint(key.end_entity_cert()?);
@@ -18,7 +18,7 @@ pub(super) fn acceptor(private_key: &[u8; 32]) -> Result<(TlsAcceptor, Fingerpri
     Ok((Arc::new(config).into(), fingerprint))
 }
 
-/// The side of the new node.
+/// Builds the new node's TLS connector, which accepts only the key with this fingerprint.
 pub(super) fn connector(issuer: Fingerprint) -> Result<TlsConnector, Error> {
     let verifier = KeyVerifier::new(move |key| fingerprint(key) == issuer);
     let config = raw_keys::client_config(verifier)?.with_no_client_auth();

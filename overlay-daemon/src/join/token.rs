@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 /// The number is the version of the format.
 const PREFIX: &str = "heddle1_";
 const MAX_LENGTH: usize = 512;
-/// One of each address family.
+/// One per address family.
 const MAX_ADDRESSES: usize = 2;
 
 /// The first half of the SHA-256 of the issuer's public key.
@@ -30,12 +30,12 @@ pub struct Token {
     pub(super) port: u16,
     pub(super) fingerprint: Fingerprint,
     pub(super) secret: TokenSecret,
-    /// In seconds since the epoch. It only explains a refusal: the issuer's clock decides.
+    /// In seconds since the epoch. Only used in error messages: the issuer's clock decides expiry.
     pub(super) expires: u64,
     /// See [`cluster_tag`].
     pub(super) cluster_tag: [u8; 4],
-    /// The issuer's public address or name. It follows the other fields only if it is set, because
-    /// 0.1.0 build 3 would reject it.
+    /// The issuer's public address or name. It is appended after the other fields, and only if set,
+    /// because 0.1.0 build 3 would reject it.
     #[serde(skip)]
     pub(super) public: Option<PublicAddress>,
 }
@@ -47,10 +47,10 @@ pub enum InvalidToken {
         "this is not a token (tokens begin with {PREFIX}): run `heddle token create` on a node of the cluster to get one"
     )]
     Prefix,
-    /// A character has replaced one of the token, as word processors do with hyphens.
+    /// A character was replaced, as word processors do with hyphens.
     #[error("the token contains {0:?} (U+{code:04X}), which is not valid in a token: copy it again, as plain text", code = u32::from(*.0))]
     Character(char),
-    /// The rest is wrong.
+    /// The text after the prefix is invalid.
     #[error("the token is mistyped or incomplete: copy it again")]
     Damaged,
 }
@@ -66,7 +66,7 @@ impl Token {
         keys.any(|key| cluster_tag(&self.secret, key) == self.cluster_tag)
     }
 
-    /// The text, which contains the secret.
+    /// Encodes the token as text, including the secret.
     pub(super) fn encode(&self) -> String {
         // Serializing numbers and addresses into a vector cannot fail.
         let mut bytes = postcard::to_allocvec(self).unwrap_or_default();
@@ -82,8 +82,8 @@ impl Token {
 impl FromStr for Token {
     type Err = InvalidToken;
 
-    /// Skips what pasting adds around and within a token: quotes, line breaks, the marks of a
-    /// quoted mail, or the rest of a command. The checksum shows where the token ends.
+    /// Ignores what pasting adds around or inside a token: quotes, line breaks, email quote
+    /// markers, or the rest of a command. The checksum shows where the token ends.
     fn from_str(text: &str) -> Result<Self, InvalidToken> {
         let (_, rest) = text.split_once(PREFIX).ok_or(InvalidToken::Prefix)?;
         let mut encoded = String::new();
@@ -149,8 +149,8 @@ pub(super) fn secret_hash(secret: &TokenSecret) -> SecretHash {
     digest("secret", &[secret])
 }
 
-/// Lets a node that has the gossip key recognise a token of its own cluster without asking the
-/// issuer, also after the expiry.
+/// Lets a node that has the gossip key recognise its own cluster's token without asking the issuer,
+/// even after the token has expired.
 pub(super) fn cluster_tag(secret: &TokenSecret, key: &str) -> [u8; 4] {
     digest("cluster", &[secret, key.as_bytes()])
 }
@@ -160,8 +160,7 @@ pub(super) fn id(hash: &SecretHash) -> String {
     hex::encode(&hash[..4])
 }
 
-/// The first `N` bytes of the SHA-256 of `parts`. `purpose` is hashed too, so that a digest is of
-/// no use for another purpose.
+/// The first `N` bytes of the SHA-256 of `parts`. `purpose` is hashed too, for domain separation.
 fn digest<const N: usize>(purpose: &str, parts: &[&[u8]]) -> [u8; N] {
     let mut hasher = Sha256::new_with_prefix(format!("heddle token {purpose}\0"));
     for part in parts {

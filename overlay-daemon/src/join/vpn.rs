@@ -1,4 +1,5 @@
-//! Tells a cluster that runs over a VPN from a VPN that only happens to be on while a host joins.
+//! Distinguishes a cluster that runs over a VPN from a VPN that just happens to be up during a
+//! join.
 
 use std::net::IpAddr;
 
@@ -18,8 +19,8 @@ pub struct VpnToIssuer {
     pub is_only_way: bool,
 }
 
-/// `None` if the connection has used no VPN, or one that translates addresses, as those for all
-/// internet traffic do.
+/// Returns `None` if the connection did not use a VPN, or used one that translates addresses, as
+/// VPNs for all internet traffic do.
 ///
 /// # Errors
 /// If the interfaces cannot be read.
@@ -40,9 +41,9 @@ pub fn vpn_to_issuer(token: &Token, admission: &Admission) -> netlink::Result<Op
     }))
 }
 
-/// The guess for an issuer that does not tell: whether it is in the range of a VPN that gives out
-/// single addresses. A shared subnet proves nothing, because some routers give their VPN's clients
-/// addresses of the LAN, and the daemon finds such a VPN without the setting.
+/// Guesses whether an issuer that didn't say so is on the VPN: true if it is in the range of a VPN
+/// that assigns single addresses. A shared subnet proves nothing, because some routers give VPN
+/// clients LAN addresses, and the daemon finds such a VPN without the setting.
 fn is_single_member(vpn: &Vpn, issuer: IpAddr) -> bool {
     let is_in_subnet = vpn.addresses.iter().any(|own| own.contains(issuer));
     !is_in_subnet && vpn.ranges().iter().any(|range| range.contains(issuer))

@@ -16,7 +16,7 @@ use crate::core::cache::Cache;
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The known addresses of API servers; none without the setting `services`.
+/// The known API server addresses. Empty unless `services` is enabled.
 #[derive(Debug, Default)]
 pub struct ApiServers {
     /// The current and former endpoints of `default/kubernetes`.
@@ -36,9 +36,9 @@ impl ApiServers {
     }
 }
 
-/// Starts the tasks that publish the [`ApiServers`], and that let the client use the endpoints.
-/// `endpoints` stands for those of the Service `default/kubernetes`, which are stored for the next
-/// start. With `None`, only the configured servers are published.
+/// Starts the tasks that publish the [`ApiServers`] and let the client use the endpoints of the
+/// `default/kubernetes` Service, which are saved for the next start. If `endpoints` is `None`, only
+/// the configured servers are published.
 pub(super) fn follow(
     state: &State,
     config: &Config,
@@ -56,7 +56,7 @@ pub(super) fn follow(
         node_api::state_files::API_SERVERS.path(&config.state_dir),
         consequence,
     );
-    // Without a usable file, which `load` has logged, the watch supplies the endpoints.
+    // If the file is unusable, `load` logs that and the watch supplies the endpoints.
     let known = cache.load().unwrap_or_default();
     out.send_modify(|servers| servers.endpoints.clone_from(&known));
     tokio::spawn(client.follow_endpoints(endpoints, known, move |new| {
@@ -65,8 +65,8 @@ pub(super) fn follow(
     }));
 }
 
-/// Publishes the addresses of a configured host and port, and looks a name up again at intervals.
-/// After a failed lookup, the previous addresses stay.
+/// Publishes a configured server's addresses, re-resolving a hostname periodically. A failed lookup
+/// keeps the previous addresses.
 async fn resolve(server: (String, u16), out: watch::Sender<ApiServers>) {
     let (host, _) = &server;
     let is_name = host.parse::<IpAddr>().is_err();

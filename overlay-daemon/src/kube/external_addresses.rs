@@ -12,8 +12,8 @@ use services::{Key, Served, Service, Store, within};
 use super::progress::{Origin, WatchProgress};
 use super::service_store::ServiceReader;
 
-/// The addresses of interest. Controllers assign those of load balancers, but everyone who may
-/// create a Service can choose its `externalIPs`. Therefore both have their own ranges.
+/// The ranges to announce. Load balancer IPs and `externalIPs` have separate ranges, because
+/// controllers assign the former, whereas anyone who can create a Service can choose the latter.
 #[derive(Clone, Debug)]
 pub struct ExternalRanges {
     pub load_balancers: Vec<IpNetwork>,
@@ -75,7 +75,7 @@ impl ExternalAddresses {
         }
     }
 
-    /// Follows the store, and returns when an address or the progress has changed. Cancel-safe.
+    /// Waits until an address or the watch progress changes. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
             self.reader.changed().await;
@@ -115,7 +115,7 @@ impl ExternalAddresses {
 }
 
 impl AddressFilter {
-    /// The addresses of interest that a Service has; none if it does not exist.
+    /// The Service's addresses that are in the announced ranges. Empty if it does not exist.
     fn addresses(&self, store: &Store, key: &Key) -> Vec<ExternalAddress> {
         let Some(service) = store.services().get(key) else {
             return Vec::new();

@@ -1,5 +1,5 @@
-//! `proxy.json`, in which 0.1.0 build 3 has stored the Services. The file serves a node that
-//! is upgraded while the API server is unreachable.
+//! Reads `proxy.json`, where 0.1.0 build 3 stored the Services. It is needed when a node is
+//! upgraded while the API server is unreachable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ pub struct FormerCopy {
 }
 
 impl FormerCopy {
-    /// Reads the file, which blocks. `None` if it is missing, or damaged, which is logged.
+    /// Reads the file with blocking I/O. Returns `None` if it is missing or damaged, and logs
+    /// damage.
     pub fn load(config: &Config) -> Option<Self> {
         let path = node_api::state_files::PROXY.path(&config.state_dir);
         state_file::load(&path, IfDamaged::Ignore)

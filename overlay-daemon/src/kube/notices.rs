@@ -1,8 +1,7 @@
-//! Tells the owners of Services and ClusterNetworkPolicies about their problems, by Kubernetes
-//! Events.
+//! Reports problems with Services and ClusterNetworkPolicies to their owners as Kubernetes Events.
 //!
-//! The name of an Event follows from its content and the half hour, so the nodes that report the
-//! same problem create only one.
+//! An Event's name is derived from its content and the current half hour, so nodes that report the
+//! same problem create only one Event.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -23,7 +22,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30 * 60);
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
-/// A current problem of an object.
+/// An ongoing problem with an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Notice {
     /// See [`ObjectEvent::object`].
@@ -51,8 +50,7 @@ pub async fn run(client: Client, mut notices: watch::Receiver<BTreeSet<Notice>>)
                 next_notice(&current, &sent, &previous)
             };
             let Some(notice) = next else {
-                // A change, the end of the interval and the end of the sender all lead to another
-                // look.
+                // Look again after a change, a timeout or a closed channel alike.
                 let _ = timeout_at(remind_at, notices.changed()).await;
                 sleep(PAUSE).await;
                 continue;
@@ -78,8 +76,7 @@ pub async fn run(client: Client, mut notices: watch::Receiver<BTreeSet<Notice>>)
     }
 }
 
-/// The first unsent notice in the namespace that follows that of the object `previous`. After the
-/// last namespace, the first one follows.
+/// Picks the first unsent notice from the namespace after `previous`'s, wrapping around at the end.
 fn next_notice(
     current: &BTreeSet<Notice>,
     sent: &BTreeSet<Notice>,

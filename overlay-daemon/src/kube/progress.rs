@@ -1,4 +1,4 @@
-//! How much is known of a watched kind.
+//! Tracks how complete and current the data from a watch is.
 
 use k8s_client::{Event, Key};
 use node_api::Problem;
@@ -11,7 +11,7 @@ pub enum Origin {
     Pending,
     /// The first list is late, and there is no copy on disk.
     Overdue,
-    /// The objects are those of a copy on disk, and may be outdated.
+    /// The objects were loaded from disk and may be stale.
     Disk,
     /// The API server has listed the objects.
     ApiServer,
@@ -21,7 +21,7 @@ pub enum Origin {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WatchProgress {
     pub origin: Origin,
-    /// Why changes do not arrive.
+    /// Why the watch is failing.
     pub problem: Option<Problem>,
 }
 
@@ -42,7 +42,7 @@ impl WatchProgress {
         None
     }
 
-    /// The progress of two kinds together: the less trusted origin, and the first problem.
+    /// Combines two kinds' progress, taking the less trusted origin and the first problem.
     pub fn and(&self, other: &Self) -> Self {
         Self {
             origin: self.origin.min(other.origin),

@@ -1,8 +1,8 @@
 //! The Services and EndpointSlices, decoded once for all features.
 //!
-//! A reader has the set of keys that have changed since it last looked. So a slow reader delays
-//! nothing and needs no more than those keys, and a late one begins with all keys instead of a
-//! list. The watches end with the last reader.
+//! Each reader holds the set of keys that changed since its last read. A slow reader therefore
+//! blocks nothing and only accumulates keys, and a new reader starts with all keys instead of
+//! causing another list request. The watches stop when the last reader is dropped.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use super::former_copy::FormerCopy;
 use super::progress::{Origin, WatchProgress};
 
-/// The source of readers. Clones share the store.
+/// Creates readers of the store. Clones share the same store.
 #[derive(Clone, Debug, Default)]
 pub struct ServiceStore(Arc<Mutex<Weak<RunningStore>>>);
 
@@ -89,7 +89,7 @@ impl RunningStore {
 }
 
 impl ServiceReader {
-    /// Returns when [`Self::read`] may have news. Cancel-safe.
+    /// Waits until [`Self::read`] may have changes to report. Cancel-safe.
     pub async fn changed(&self) {
         self.inbox.wake.notified().await;
     }
@@ -113,7 +113,7 @@ async fn follow(client: Client, config: Config, content: Arc<Mutex<StoreContent>
         services = super::subscribe(&client, &config, state_files::SERVICES);
         slices = Some(super::subscribe(&client, &config, state_files::SLICES));
     } else {
-        // No reader must wait for slices.
+        // Slices aren't watched, so don't make readers wait for them.
         content.lock().slices.origin = Origin::ApiServer;
         services = client.subscribe();
     }
@@ -155,8 +155,7 @@ impl StoreContent {
         inbox
     }
 
-    /// Applies an event. Returns the keys of the Services that it has caused to be restored from
-    /// `proxy.json`.
+    /// Applies an event. Returns the keys of any Services restored from `proxy.json` as a result.
     fn handle_service_event(&mut self, event: Event<ApiService>, config: &Config) -> Vec<Key> {
         // `apply` returns `None` for an event about the watch itself, which it records in the
         // progress.
@@ -168,8 +167,7 @@ impl StoreContent {
         Vec::new()
     }
 
-    /// Applies an event. Returns the keys of the slices that it has caused to be restored from
-    /// `proxy.json`.
+    /// Applies an event. Returns the keys of any slices restored from `proxy.json` as a result.
     fn handle_slice_event(&mut self, event: Event<ApiSlice>, config: &Config) -> Vec<Key> {
         let Some((key, object)) = self.slices.apply(event) else {
             return self.restore_slices(config);
@@ -235,8 +233,8 @@ impl StoreContent {
     }
 }
 
-/// Loads `proxy.json` for a kind that is overdue, whose origin then becomes the disk. In any other
-/// case, and without the file, the result is empty.
+/// Loads `proxy.json` if the kind is overdue, and sets its origin to `Disk`. Returns an empty copy
+/// otherwise, or if there is no file.
 fn load_if_overdue(progress: &mut WatchProgress, config: &Config) -> FormerCopy {
     if progress.origin != Origin::Overdue {
         return FormerCopy::default();

@@ -1,8 +1,8 @@
-//! The exchange of groups with the peers, without input and output.
+//! The state machine that exchanges group memberships with peers. It does no I/O.
 //!
-//! A node sends its groups to all peers after a change, and repeats them at growing intervals,
-//! which replaces acknowledgements. Peers without multicast ignore the datagrams and send none, so
-//! they get no packets.
+//! After a change, a node sends its groups to all peers, then repeats them at growing intervals
+//! instead of waiting for acknowledgements. Peers without multicast ignore the datagrams and send
+//! none, so they get no multicast traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,8 +24,8 @@ const LIFETIME: Duration = Duration::from_secs(600);
 pub(super) struct Exchange {
     /// The groups of this node; `None` until the bridge has been read.
     own: Option<Interest>,
-    /// The peers by their address in the overlay: the first one of a pod CIDR, which their VXLAN
-    /// device has.
+    /// The peers by overlay address: the first address of the pod CIDR, which is assigned to the
+    /// peer's VXLAN device.
     peers: BTreeMap<IpAddr, PeerSchedule>,
     interests: Interests,
     /// When each interest is forgotten.
@@ -34,7 +34,7 @@ pub(super) struct Exchange {
     has_changed: bool,
 }
 
-/// When a peer gets the groups of this node.
+/// The schedule for sending our groups to one peer.
 #[derive(Debug)]
 struct PeerSchedule {
     /// The peer's underlay address.
@@ -56,7 +56,7 @@ impl Exchange {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Continues with what an earlier daemon knew, until the peers have answered.
+    /// Takes over the previous daemon's view of the peers' interests until they answer.
     pub fn adopt(&mut self, interests: Interests, now: Instant) {
         for (endpoint, interest) in interests {
             self.interests.entry(endpoint).or_insert(interest);
@@ -75,8 +75,8 @@ impl Exchange {
         }
     }
 
-    /// Sets the underlay address of each peer, by its address in the overlay. A datagram is due to
-    /// each new or moved one.
+    /// Replaces the peers with `peers`, which maps overlay to underlay addresses. Schedules an
+    /// immediate datagram to each new or moved peer.
     pub fn set_peers(&mut self, peers: &BTreeMap<IpAddr, IpAddr>, now: Instant) {
         self.peers
             .retain(|address, peer| peers.get(address) == Some(&peer.endpoint));
@@ -103,8 +103,7 @@ impl Exchange {
         });
     }
 
-    /// Records the message of the peer with the overlay address `from`. That of an unknown sender
-    /// is ignored.
+    /// Records a message from the peer with overlay address `from`. Unknown senders are ignored.
     pub fn receive(&mut self, from: IpAddr, message: GroupMessage, now: Instant) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;

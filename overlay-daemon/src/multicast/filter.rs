@@ -1,7 +1,7 @@
-//! The table `bridge heddle_multicast`: only multicast of applications passes the *port*, in both
-//! directions. That port is the VXLAN device that connects the pods' bridge to those of the peers.
-//! The bridges of all nodes stay separate links for unicast, broadcast, neighbour discovery and
-//! snooping.
+//! The nftables table `bridge heddle_multicast`. It lets only application multicast through the
+//! *port*, the VXLAN device that connects the pod bridge to the peers' bridges, in either
+//! direction. Each node's bridge stays a separate link for unicast, broadcast, neighbour discovery
+//! and snooping.
 
 use netlink::nft::{Expr, Hook, IpFamily, Op, Transaction};
 use node_api::names::MULTICAST_DEVICE;
@@ -16,7 +16,7 @@ const FILTER_PRIORITY: i32 = -200;
 const LINK_CONTROL: [u8; 12] = [130, 131, 132, 133, 134, 135, 136, 137, 143, 151, 152, 153];
 
 pub(super) fn fill(transaction: &mut Transaction) {
-    // IP packets to a group pass, unless they control the link.
+    // Accept multicast IP packets, except for link control messages.
     transaction.add_regular_chain(PACKETS);
     transaction.add_rule(PACKETS, Expr::udp().then(Expr::accept()), None);
     transaction.add_rule(PACKETS, Expr::igmp().then(Expr::drop_packet()), None);
@@ -42,7 +42,7 @@ pub(super) fn fill(transaction: &mut Transaction) {
             Hook::FORWARD.shifted(FILTER_PRIORITY),
             to_port.clone(),
         ),
-        // The queries of the bridge do not pass the hook `postrouting`.
+        // Filter in `output`, because the bridge's own queries bypass the `postrouting` hook.
         ("sent", Hook::OUTPUT.shifted(FILTER_PRIORITY), to_port),
     ] {
         transaction.add_base_chain(name, hook);

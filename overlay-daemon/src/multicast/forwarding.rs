@@ -1,7 +1,7 @@
-//! To which peers the VXLAN device sends a group.
+//! Programs which peers the VXLAN device sends each group to.
 //!
-//! The kernel uses the MDB entries of the group, or else those of the unspecified group. Link-local
-//! groups, and all groups before Linux 6.4, use the FDB entries of the all-zero MAC
+//! The kernel uses the group's MDB entries, falling back to the unspecified group's. Link-local
+//! groups, and all groups before Linux 6.4, use the FDB entries for the all-zero MAC
 //! (`vxlan_mdb_entry_skb_get`, drivers/net/vxlan/vxlan_mdb.c).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,18 +39,18 @@ pub(super) enum Delivery {
     AllAboveLimit,
 }
 
-/// The entries of the device.
+/// The VXLAN device's FDB and MDB entries.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Forwarding {
     /// The destinations of the all-zero MAC.
     peers: BTreeSet<IpAddr>,
-    /// Each group with each of its destinations.
+    /// The MDB entries, as (group, destination) pairs.
     groups: BTreeSet<(IpAddr, IpAddr)>,
 }
 
 impl Forwarding {
-    /// Reads the FDB of the device `dev`, and selects its part of `mdb`. Only entries with the
-    /// peers' UDP port count.
+    /// Reads `dev`'s FDB and picks its entries out of `mdb`. Only entries with the peers' UDP port
+    /// count.
     pub fn read(
         handle: &mut Handle,
         dev: u32,
@@ -71,7 +71,7 @@ impl Forwarding {
         })
     }
 
-    /// What an earlier daemon knew when it wrote these entries.
+    /// Reconstructs the interests from which a previous daemon wrote these entries.
     pub fn interests(&self) -> Interests {
         let without_groups = |peer: &IpAddr| (*peer, Interest::Groups(BTreeSet::new()));
         let mut interests: Interests = self.peers.iter().map(without_groups).collect();
@@ -81,15 +81,15 @@ impl Forwarding {
                 Some(Interest::Groups(groups)) => {
                     groups.insert(*group);
                 }
-                // The peer wants all groups already, or the destination is no peer.
+                // The peer already wants all groups, or the destination is not a peer.
                 _ => {}
             }
         }
         interests
     }
 
-    /// Changes the device `dev`, which has the entries of `self`, so that it serves `interests`.
-    /// New entries come first, so that no listener loses a packet.
+    /// Updates `dev`, whose current entries are `self`, to serve `interests`. Adds before it
+    /// deletes, so that no listener loses a packet.
     pub fn update(
         &self,
         handle: &mut Handle,
@@ -114,7 +114,7 @@ impl Forwarding {
         let nowhere = IpFamily::of(port.local).choose(unspecified_v4, unspecified_v6);
         let (mut wanted, mut delivery) = Self::plan(interests, nowhere);
         if self.groups.is_empty() {
-            // One entry that each plan has shows whether the kernel has an MDB for VXLAN.
+            // Probe for VXLAN MDB support with an entry that every plan includes.
             match handle.execute(vec![mdb(&(nowhere, nowhere)).replace()]) {
                 Err(error) if error.is_unsupported() => {
                     wanted.groups.clear();
@@ -152,8 +152,8 @@ impl Forwarding {
         }
         let peers: BTreeSet<_> = interests.keys().copied().collect();
         let known: BTreeSet<_> = groups.iter().map(|(group, _)| *group).collect();
-        // A group with entries does not use those of the unspecified group, so it needs one for
-        // each peer that wants all.
+        // A group with its own entries doesn't fall back to the unspecified group, so it needs an
+        // entry for each peer that wants all groups.
         let entry_count = groups.len() + known.len() * want_all.len();
         let delivery = if entry_count > MAX_ENTRIES {
             groups = iproduct!(OTHER_GROUPS, peers.iter().copied()).collect();

@@ -1,5 +1,5 @@
-//! The datagram with which a node tells a peer the groups of its pods. Each datagram has the
-//! complete list.
+//! The datagram that tells a peer which groups this node's pods have joined. Each datagram carries
+//! the complete list.
 //!
 //! ```text
 //! "hdl*" | flags (1) | zeros (3) | number of IPv4 groups (2) | number of IPv6 groups (2)
@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use node_api::channel::{Kind, MAX_MESSAGE};
 
 const HEADER: usize = 12;
-/// The bytes that all groups of a node may have together.
+/// Maximum total size of a node's groups, in bytes.
 const MAX_GROUP_BYTES: usize = 1200;
 const _: () = assert!(HEADER + MAX_GROUP_BYTES <= MAX_MESSAGE);
 const IPV4_BYTES: usize = 4;
@@ -49,9 +49,8 @@ impl Interest {
     }
 }
 
-/// Whether this is a group that is sent only to nodes with a listener. Link-local groups are sent
-/// to all: bridges do not snoop those of IPv4 (RFC 4541, section 2.1.2), and each pod has some of
-/// IPv6.
+/// Whether `group` is sent only to nodes with a listener. Link-local groups go to every node:
+/// bridges don't snoop the IPv4 ones (RFC 4541, section 2.1.2), and every pod joins some IPv6 ones.
 pub(super) fn is_published(group: IpAddr) -> bool {
     let is_link_local = match group {
         IpAddr::V4(v4) => v4.octets().starts_with(&[224, 0, 0]),
@@ -66,7 +65,7 @@ pub(super) fn is_published(group: IpAddr) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GroupMessage {
     pub interest: Interest,
-    /// Whether the sender has had no message from the receiver since its start.
+    /// Set until the sender has heard from the receiver since starting.
     pub wants_reply: bool,
 }
 
@@ -100,7 +99,7 @@ impl GroupMessage {
         parts.concat()
     }
 
-    /// `None` if the datagram is malformed or too long, or names an address that is no
+    /// Returns `None` if the datagram is malformed or too long, or lists an address that is not a
     /// [published](is_published) group.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let rest = bytes.strip_prefix(Kind::Groups.magic())?;
@@ -133,8 +132,8 @@ impl GroupMessage {
     }
 }
 
-/// The fuzz target for the datagram of a peer. It asserts that an accepted one is within the limit,
-/// and is encoded without a change of its meaning.
+/// Fuzz target for a peer's datagram. Asserts that an accepted message fits the size limit and
+/// survives a round trip.
 #[cfg(any(test, feature = "fuzzing"))]
 pub fn fuzz(bytes: &[u8]) {
     if let Some(message) = GroupMessage::decode(bytes) {

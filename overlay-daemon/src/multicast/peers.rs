@@ -19,9 +19,9 @@ pub(super) struct Reachable {
 }
 
 impl Reachable {
-    /// Sorts the peers of a node with these pod CIDRs, whose device has the underlay address
-    /// `local`. For the addresses in the overlay, both nodes select the first common family of
-    /// their pod CIDRs; a peer without one is left out.
+    /// Classifies the peers, given this node's pod CIDRs and the multicast device's underlay
+    /// address `local`. For overlay addresses, both nodes use the first family that their pod CIDRs
+    /// share; peers that share none are skipped.
     pub fn new(peers: &Peers, own_cidrs: &[IpNetwork], local: IpAddr) -> Self {
         let mut reachable = Self::default();
         for (name, peer) in peers {
@@ -49,7 +49,7 @@ pub(super) fn members(membership: &Membership) -> Option<BTreeSet<IpAddr>> {
         return None;
     }
     let nodes = membership.nodes.iter();
-    // A node has tunnel keys, those of WireGuard, only if it encrypts.
+    // A node has WireGuard tunnel keys only if it encrypts.
     let unencrypted = nodes.filter(|node| node.tunnel_keys.is_none());
     let endpoints = unencrypted.flat_map(|node| node.endpoints.iter().copied());
     Some(endpoints.collect())

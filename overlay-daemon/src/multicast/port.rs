@@ -1,4 +1,4 @@
-//! The VXLAN device as a port of the pods' bridge, and the snooping of that bridge.
+//! Attaches the VXLAN device to the pod bridge, and configures multicast snooping on that bridge.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use tracing::{debug, info};
 
 use crate::core::sysctls;
 
-/// The intervals of the bridge's querier, which are shorter than the kernel's. A new pod gets a
-/// query at once, and no neighbour solicitation until it has answered. The second query matters
-/// when snooping starts: the bridge floods the first answers, which suppresses those of other
-/// listeners (RFC 2236, section 3).
+/// The bridge querier's intervals, shorter than the kernel's defaults. A new pod is queried at
+/// once, and receives no neighbour solicitations until it answers. The second query matters when
+/// snooping is first enabled: the bridge floods the first reports, which suppresses other
+/// listeners' reports (RFC 2236, section 3).
 ///
 /// The queries have the kernel's default versions, IGMPv2 and MLDv1. The source check drops MLDv2
 /// reports of pods that were added without snooping.
@@ -30,7 +30,7 @@ pub(super) struct MulticastPort {
     /// spanning tree.
     pub local: IpAddr,
     udp_port: u16,
-    /// The UDP port of the peers, unless it is that of the device.
+    /// The peers' UDP port, if it differs from the device's.
     pub peer_port: Option<u16>,
     mtu: u32,
 }
@@ -44,9 +44,9 @@ pub(super) struct LinkIndexes {
 }
 
 impl MulticastPort {
-    /// The desired device, which has the address, UDP port and MTU of the overlay's first device;
-    /// `None` without that one. The UDP port differs from the configured one while another process
-    /// holds that.
+    /// Derives the desired device from the address, UDP port and MTU of the overlay's first device.
+    /// Returns `None` if that device doesn't exist. Its UDP port differs from the configured one
+    /// while another process holds the configured port.
     pub fn read(handle: &mut Handle, config: &Config) -> netlink::Result<Option<Self>> {
         Ok(handle.link(DEVICE)?.and_then(|link| {
             let info = link.vxlan?;
@@ -59,9 +59,9 @@ impl MulticastPort {
         }))
     }
 
-    /// Creates or corrects the device, and starts the snooping of the bridge. The device is up only
-    /// as a port of the bridge, because the filter sees no other frames. `None` if another program
-    /// has deleted the new device.
+    /// Creates or repairs the device and enables snooping on the bridge. The device is up only
+    /// while it is a bridge port, because the filter sees only bridged frames. Returns `None` if
+    /// another program deleted the new device.
     pub fn apply(
         self,
         handle: &mut Handle,
@@ -136,10 +136,10 @@ fn vni(config: &Config) -> u32 {
     config.vni ^ MULTICAST_VNI_BIT
 }
 
-/// Makes the device a port of the bridge that gets only multicast, and sets it up.
+/// Attaches the device to the bridge as a multicast-only port, and brings it up.
 fn attach(handle: &mut Handle, config: &Config, device: u32, bridge: u32) -> netlink::Result<()> {
-    // The device itself would send MLD reports past the filter. The filters of the peers drop them,
-    // so a failure does no harm.
+    // With IPv6 enabled, the device would send its own MLD reports, bypassing the filter. The
+    // peers' filters drop them, so a failure here is harmless.
     let key = format!("net/ipv6/conf/{MULTICAST_DEVICE}/disable_ipv6");
     if let Err(problem) = sysctls::ensure(config, &key, "1") {
         debug!(%problem, "cannot disable IPv6 on the port for multicast");
@@ -169,7 +169,7 @@ pub(super) fn delete_if_renumbered(handle: &mut Handle, config: &Config) -> netl
     Ok(())
 }
 
-/// Ends the snooping of the device's bridge, and deletes the device. Returns whether it existed.
+/// Disables snooping on the device's bridge and deletes the device. Returns whether it existed.
 pub(super) fn delete(handle: &mut Handle) -> netlink::Result<bool> {
     let Some(device) = handle.link(MULTICAST_DEVICE)? else {
         return Ok(false);

@@ -1,4 +1,4 @@
-//! The output of the feature, and how the status shows it.
+//! The multicast feature's report, and the status notes and warnings derived from it.
 
 use itertools::Itertools;
 use node_api::status::Warning;
@@ -7,7 +7,7 @@ use node_api::{Problem, Severity};
 use super::ABOUT;
 use super::forwarding::Delivery;
 
-/// The number of peers that a warning lists.
+/// Maximum number of peers to name in a warning.
 const LISTED_PEERS: usize = 5;
 
 /// The state after the last pass.
@@ -26,7 +26,7 @@ pub(super) struct MulticastReport {
 }
 
 impl MulticastReport {
-    /// The notes for the status: where multicast goes to nodes without a listener.
+    /// Status notes for the cases in which multicast is sent to nodes without a listener.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         let flooding = match self.delivery {

@@ -37,8 +37,8 @@ use crate::system::readiness::Readiness;
 /// The time between two passes if nothing changes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Pods decide how often groups change, so each round is followed by a pause: a multiple of its
-/// duration, and some time for each datagram.
+/// Pods control how often groups change, so rate-limit the loop: after each round, pause for a
+/// multiple of its duration plus a little per datagram sent.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_FACTOR: u32 = 5;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ const PAUSE_PER_DATAGRAM: Duration = Duration::from_micros(200);
 /// to it.
 const SITE_ROUTERS: IpAddr = IpAddr::V6(Ipv6Addr::new(0xff05, 0, 0, 0, 0, 0, 0, 2));
 
-/// The task of the thread. After a failure, it reports the problem and starts again.
+/// The multicast thread's main task. After a failure, it reports the problem and starts over.
 pub(super) async fn run(
     config: Config,
     state: State,
@@ -71,7 +71,7 @@ async fn follow(
         .map_err(|error| Problem::new("kernel", format!("cannot wait for events: {error}")))?;
     let drift = Arc::new(Notify::new());
     let mut worker = MulticastWorker::new(config, state, Arc::clone(&drift))?;
-    // The current values of both count as changes.
+    // Both receivers report their current value as the first change.
     let mut overlay = state.watch::<OverlayReport>();
     let mut membership = state.watch::<Membership>();
     loop {
@@ -83,15 +83,14 @@ async fn follow(
             }
             Ok(()) = membership.changed() => worker.members = peers::members(&membership.borrow_and_update()),
             Some(datagram) = datagrams.recv() => worker.receive(&datagram),
-            // A fault of the socket shows when it is read.
+            // Socket errors surface in the read below.
             _ = readiness.wait() => {
                 let mut is_idle = true;
                 monitor.drain(|event| {
                     is_idle = false;
                     worker.handle_event(event);
                 })?;
-                // The readiness is cleared only when the socket was empty, so that no event is left
-                // waiting.
+                // Clear readiness only once the socket was empty, so that no event is left waiting.
                 if is_idle {
                     readiness.clear();
                 }
@@ -152,8 +151,8 @@ impl<'a> MulticastWorker<'a> {
     }
 
     /// Takes the peers and the desired device from the overlay. Does nothing until the overlay has
-    /// its own device and has completed a pass, which `programmed_cidrs` shows: only then do its
-    /// firewall rules guard the VXLAN port.
+    /// created its own device and completed a pass (shown by `programmed_cidrs`), because only then
+    /// do its firewall rules guard the VXLAN port.
     fn set_overlay(&mut self, report: &OverlayReport) -> netlink::Result<()> {
         let Some(port) = MulticastPort::read(&mut self.handle, self.config)? else {
             return Ok(());
@@ -180,7 +179,7 @@ impl<'a> MulticastWorker<'a> {
         }
     }
 
-    /// Makes a pass due if an event of the kernel may concern the device or the bridge.
+    /// Schedules a pass if a kernel event may affect the device or the bridge.
     fn handle_event(&mut self, event: Event) {
         let is_relevant = match (event, self.links) {
             (Event::Neighbour(index), links) => links.is_some_and(|links| links.device == index),
@@ -226,8 +225,8 @@ impl<'a> MulticastWorker<'a> {
             }
             Err(error) => {
                 self.next_pass = Instant::now() + RETRY_DELAY;
-                // If a known link was deleted or a dump interrupted, the event of that change
-                // starts the next pass.
+                // Don't report a deleted link or an interrupted dump: the event for that change
+                // triggers the next pass.
                 let is_transient = self.links.is_some() && error.is_concurrent_change();
                 self.links = None;
                 if !is_transient {
@@ -237,8 +236,8 @@ impl<'a> MulticastWorker<'a> {
         }
     }
 
-    /// Corrects the filter and the device, reads the groups of this node's pods, and writes those
-    /// of the peers.
+    /// Repairs the filter and the device, reads the local pods' groups, and programs the peers'
+    /// groups.
     fn run_pass(&mut self) -> netlink::Result<MulticastReport> {
         let Some(port) = self.port else {
             port::delete_if_renumbered(&mut self.handle, self.config)?;
@@ -259,8 +258,8 @@ impl<'a> MulticastWorker<'a> {
         self.exchange.set_own(own, Instant::now());
 
         let observed = Forwarding::read(&mut self.handle, device, port, &mdb)?;
-        // The entries of an earlier daemon stand in for the peers' groups until these answer, so
-        // that a restart interrupts no stream.
+        // Use the previous daemon's entries until the peers answer, so that a restart doesn't
+        // interrupt any stream.
         if !self.has_adopted {
             self.has_adopted = true;
             self.exchange.adopt(observed.interests(), Instant::now());
@@ -278,8 +277,8 @@ impl<'a> MulticastWorker<'a> {
         })
     }
 
-    /// Sends the due datagrams, and returns how many have left. One that fails counts as lost, and
-    /// is repeated.
+    /// Sends the datagrams that are due and returns how many were sent. A failed send is treated as
+    /// loss and repeated later.
     fn send(&mut self) -> u32 {
         let mut count = 0;
         for (peer, bytes) in self.exchange.take_due_datagrams(Instant::now()) {
@@ -298,7 +297,7 @@ impl<'a> MulticastWorker<'a> {
     }
 }
 
-/// The groups with a listener on the bridge of which the peers have to know.
+/// The groups with a listener on the bridge that peers need to know about.
 fn own_groups(mdb: &[MdbEntry], bridge: Option<u32>) -> BTreeSet<IpAddr> {
     mdb.iter()
         .filter(|entry| Some(entry.dev) == bridge)

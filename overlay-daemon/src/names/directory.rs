@@ -1,4 +1,4 @@
-//! The names and the members of networks of all nodes, for lookups from any thread.
+//! All nodes' names and network members, for lookups from any thread.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,8 +20,8 @@ pub struct Directory(Arc<RwLock<Content>>);
 pub struct Content {
     /// The tables of this node and of its peers.
     pub index: Index,
-    /// Whether a name that `index` lacks does not exist. The flag is set when the first table of
-    /// each peer has arrived or is overdue.
+    /// Whether a name missing from `index` is known not to exist. Set once each peer's first table
+    /// has arrived or is overdue.
     pub is_complete: bool,
     /// The members of each node that has any. Unlike its names, they stay valid while the node is
     /// down.
@@ -32,8 +32,8 @@ pub struct Content {
 impl Content {
     /// Adds or replaces the entry of a node.
     pub fn insert(&mut self, node: &str, entry: NodeTable) {
-        // The essential records, which a full table keeps before all others, are those that
-        // describe members. A node may publish only the addresses in its own CIDRs.
+        // Members are described by the essential records, which take priority when a table is full.
+        // A node may only publish addresses in its own CIDRs.
         let records = entry.table.essential_records();
         let members = members::decode(records.filter(|record| entry.owns(record.address)));
         self.set_members(node, members);
@@ -95,7 +95,7 @@ impl Directory {
         self.0.read()
     }
 
-    /// Changes the content. Only this feature and tests do that.
+    /// Modifies the content. Only for use by this feature and by tests.
     pub fn update<T>(&self, update: impl FnOnce(&mut Content) -> T) -> T {
         update(&mut self.0.write())
     }

@@ -1,9 +1,9 @@
 //! Follows the names and the networks that `host-local` stores beside its leases.
 //!
-//! inotify reports which files of the two directories have changed, and only these are read again.
-//! All files are read at an interval, after lost events, and whenever inotify is not available. One
-//! start of a container causes several reads, so a read that finds the former content says so, and
-//! its caller has nothing to do.
+//! inotify reports which files changed in the two directories, and only those are reread. All files
+//! are reread periodically, after lost events, and whenever inotify is unavailable. Starting a
+//! container triggers several reads, so a read reports when nothing changed and the caller can skip
+//! its work.
 
 mod directories;
 
@@ -26,13 +26,13 @@ use super::members;
 use super::outputs::LocalMember;
 use super::scope::ScopedName;
 
-/// All files are read at this interval, for example because of a new mount.
+/// How often to reread all files, to catch changes that inotify misses, such as a new mount.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval without inotify, whose instances and watches are limited for each user, and after
-/// an error.
+/// The polling interval after an error or without inotify, whose instances and watches are limited
+/// per user.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The listed names of each address, the first name of its container first.
+/// The listed names for each address, starting with the container's primary name.
 pub(super) type LeaseNames = BTreeMap<IpAddr, Vec<String>>;
 
 /// The content of the files, by address.
@@ -80,8 +80,8 @@ fn listed_names(details: &LeaseDetails) -> Vec<String> {
 #[derive(Debug)]
 pub(super) struct LeaseWatch {
     store: NameStore,
-    /// The directory of the leases. It is watched too, because a plugin of an older version removes
-    /// a lease, but not its names.
+    /// The lease directory. It is watched too, because older plugins remove a lease without
+    /// removing its names.
     leases: PathBuf,
     inotify: Option<DirectoryEvents>,
     /// The result of the last [`Self::read_if_changed`]; `None` before the first call, and after a
@@ -96,7 +96,7 @@ pub(super) struct LeaseWatch {
 struct Tracking {
     /// The addresses whose files have had an event since the last read.
     changed: BTreeSet<IpAddr>,
-    /// The watches of the names and of the leases.
+    /// The watches on the names directory and the lease directory.
     watches: [Watch; 2],
     /// When all files have to be read again.
     expiry: Instant,
@@ -127,8 +127,8 @@ impl LeaseWatch {
         self.store.directory()
     }
 
-    /// Reads all files on the caller's thread. [`Self::changed`] does not cover the time before the
-    /// first [`Self::read_if_changed`].
+    /// Reads all files on the caller's thread. This doesn't start change tracking:
+    /// [`Self::changed`] only covers the time after the first [`Self::read_if_changed`].
     pub fn read_blocking(&self) -> io::Result<Leases> {
         let details = self.store.read_all()?;
         Ok(Leases::from(&details))
@@ -141,8 +141,8 @@ impl LeaseWatch {
         let is_valid = |tracking: &Tracking| {
             Some(&tracking.watches) == watches.as_ref() && Instant::now() < tracking.expiry
         };
-        // The tracking is taken, so that after a failed read the next call reads all files. It is
-        // void if a watch has changed, because events may then have been missed.
+        // Take the tracking state, so that the next call rereads everything if this read fails.
+        // Discard it if a watch changed, because events may have been missed.
         let tracking = self.tracking.take().filter(is_valid);
         let expiry = match &tracking {
             Some(tracking) => tracking.expiry,
@@ -161,8 +161,7 @@ impl LeaseWatch {
         Ok(leases)
     }
 
-    /// Reads files on another thread. Returns the leases, or `None` if the files have their former
-    /// content.
+    /// Reads the files on another thread. Returns the leases, or `None` if nothing changed.
     async fn read_files(&mut self, files: Files) -> io::Result<Option<Leases>> {
         let store = self.store.clone();
         let is_first_read = self.details.is_none();
@@ -177,7 +176,7 @@ impl LeaseWatch {
         Ok(leases)
     }
 
-    /// Returns when the files may differ from those of the last [`Self::read_if_changed`].
+    /// Waits until the files may have changed since the last [`Self::read_if_changed`].
     pub async fn changed(&mut self) {
         let Some(inotify) = &mut self.inotify else {
             return sleep(POLL_INTERVAL).await;
@@ -189,7 +188,7 @@ impl LeaseWatch {
         let awaits_directory = tracking.watches.iter().any(|watch| watch.is_of_ancestor);
         let expiry = tracking.expiry;
         while let Ok(Some(event)) = timeout_at(expiry, inotify.next()).await {
-            // A plugin also writes its lock, its index and temporary files.
+            // Ignore events for the plugin's lock, index and temporary files.
             if awaits_directory || concerns_leases(&event) {
                 return note_events(&mut self.tracking, &[event]);
             }
@@ -217,7 +216,7 @@ impl LeaseWatch {
     }
 }
 
-/// Reads files into `details`. Returns whether that has changed them.
+/// Reads `files` into `details`. Returns whether anything changed.
 fn update_details(
     details: &mut StoredDetails,
     store: &NameStore,
@@ -226,7 +225,7 @@ fn update_details(
     if let Files::Of(addresses) = files {
         match read_some(store, addresses) {
             Ok(updates) => return Ok(apply_updates(details, updates)),
-            // Only `read_all` tells a damaged file from a failure of this process.
+            // Only `read_all` can distinguish a damaged file from a failure in this process.
             Err(error) => debug!(%error, "cannot read a changed lease, so all are read"),
         }
     }
@@ -266,7 +265,7 @@ fn apply_updates(
     has_changed
 }
 
-/// Records what `events` tell about the files.
+/// Records which files `events` affect.
 fn note_events(tracking: &mut Option<Tracking>, events: &[EventOwned]) {
     if events.iter().any(invalidates_all) {
         *tracking = None;
@@ -281,8 +280,8 @@ fn concerns_leases(event: &EventOwned) -> bool {
     invalidates_all(event) || address_of(event).is_some()
 }
 
-/// Whether all files have to be read again. An event without a name tells of lost events, or of the
-/// end of a directory.
+/// Whether all files must be reread. An event without a name means that events were lost or that
+/// the directory itself is gone.
 fn invalidates_all(event: &EventOwned) -> bool {
     event.name.is_none()
 }

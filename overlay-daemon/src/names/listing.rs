@@ -3,7 +3,7 @@
 use names::{Origin, Record};
 use node_api::socket::names::{ListedName, NameOrigin, NameState};
 
-/// A record that `node` publishes.
+/// Converts a record published by `node`.
 pub fn listed_name(record: Record, node: &str, state: NameState) -> ListedName {
     let origin = match record.origin {
         Origin::Container => NameOrigin::Container,

@@ -14,7 +14,7 @@ use super::leases::LeaseNames;
 /// The content of a file in `state_dir`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ManualNames {
-    /// The added names, which stay until they are removed, also if no container has the address.
+    /// Added names. They stay until removed, even if no container has the address.
     added: BTreeSet<(String, IpAddr)>,
     /// Names of running containers that are not published.
     removed: BTreeSet<(String, IpAddr)>,
@@ -60,8 +60,8 @@ impl ManualNames {
         was_added || is_name_of_container
     }
 
-    /// Ends the removals whose containers are gone, so that they do not affect later ones. Returns
-    /// whether there were any.
+    /// Forgets removals whose containers are gone, so that they don't affect later containers.
+    /// Returns whether there were any.
     pub fn expire(&mut self, leases: &LeaseNames) -> bool {
         let count = self.removed.len();
         self.removed
@@ -98,8 +98,8 @@ fn has_name(leases: &LeaseNames, name: &str, address: IpAddr) -> bool {
         .is_some_and(|names| names.iter().any(|other| other == name))
 }
 
-/// The records for the names of the leases. The first name of each is that of its container, the
-/// others are aliases.
+/// The records for the leases' names. Each lease's first name is the container name, and the rest
+/// are aliases.
 fn records_of_containers(leases: &LeaseNames) -> impl Iterator<Item = Record<'_>> {
     leases.iter().flat_map(|(address, names)| {
         names.iter().enumerate().map(|(position, name)| Record {

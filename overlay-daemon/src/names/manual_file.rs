@@ -1,5 +1,5 @@
-//! The file with the operator's changes of names. No other node has a copy, so it is not written
-//! while it cannot be read.
+//! The file that stores the operator's name changes. No other node has a copy, so we never
+//! overwrite it while it is unreadable.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ pub(super) struct ManualFile {
     content: Option<ManualNames>,
     /// Why the last read has failed.
     error: Option<JsonError>,
-    /// Pending while the file has removals that have ended.
+    /// Pending while the file still contains expired removals.
     pub retry: WriteRetry,
 }
 
@@ -59,7 +59,7 @@ impl ManualFile {
         }
     }
 
-    /// The changes in force. There are none while the file is missing or unreadable.
+    /// The current changes. Empty while the file is missing or unreadable.
     pub fn content(&self) -> &ManualNames {
         static EMPTY: ManualNames = ManualNames::new();
         self.content.as_ref().unwrap_or(&EMPTY)
@@ -92,8 +92,7 @@ impl ManualFile {
         ))
     }
 
-    /// Writes new content, and returns when it is on disk. After a failure, the old content is
-    /// still in force.
+    /// Writes new content and waits until it is on disk. On failure, the old content still applies.
     pub async fn replace(&mut self, manual: ManualNames) -> Result<(), Problem> {
         self.expect_readable()?;
         write(&self.path, &manual).await.map_err(|error| {
@@ -103,8 +102,8 @@ impl ManualFile {
         Ok(())
     }
 
-    /// Ends the removals of names whose containers are gone, and writes the file if there were any.
-    /// The change stays in force if the write fails.
+    /// Forgets removals whose containers are gone, and writes the file if there were any. The
+    /// change applies even if the write fails.
     pub async fn expire_removals(&mut self, leases: &LeaseNames) {
         let Some(content) = &mut self.content else {
             return;

@@ -1,5 +1,5 @@
-//! The networks of containers, as records in the table of names. The records have valid names, so
-//! nodes of 0.1.0 accept such a table.
+//! Encodes containers' networks as records in the name table. The records have valid names, so
+//! 0.1.0 nodes accept the table.
 //!
 //! | name of the record | meaning for its address |
 //! |---|---|
@@ -9,8 +9,8 @@
 //!
 //! A container that is only in the default network has no such record.
 //!
-//! The records' prefix `-.` is `ESSENTIAL`, which makes a full table keep them
-//! before all names.
+//! The `-.` prefix is `ESSENTIAL`, which gives these records priority over names when a table is
+//! full.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -28,8 +28,8 @@ const INTERNAL: &str = "-internal";
 pub struct Member {
     /// The networks of the address's interface, in which its names resolve.
     pub attached: Networks,
-    /// The networks of all interfaces of the container. The source of a packet does not tell which
-    /// of them its sender means.
+    /// The networks of all the container's interfaces. A packet's source address doesn't show which
+    /// of them the sender means.
     pub networks: Networks,
 }
 
@@ -103,7 +103,7 @@ pub fn decode<'a>(records: impl Iterator<Item = Record<'a>>) -> Members {
 
 /// The member that the records of one address describe.
 fn decode_member(records: &[NetworkRecord]) -> Member {
-    // `Networks` makes a network internal if one of its mentions is.
+    // `Networks` marks a network as internal if any of its entries is.
     let networks: Networks = records
         .iter()
         .map(|record| (record.network, Access::of_flag(record.kind == INTERNAL)))

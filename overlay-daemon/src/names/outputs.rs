@@ -1,4 +1,4 @@
-//! What the isolation of networks needs besides the directory.
+//! Outputs that network isolation needs in addition to the directory.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 
 use super::members::Member;
 
-/// The members of this node according to their leases, also if its table is full. `None` while the
-/// leases cannot be read.
+/// This node's members according to its leases, including any that don't fit in its table. `None`
+/// while the leases cannot be read.
 #[derive(Debug, Default, PartialEq)]
 pub struct LocalMembers(pub Option<Arc<BTreeMap<IpAddr, Arc<LocalMember>>>>);
 
@@ -21,10 +21,10 @@ pub struct LocalMember {
     pub port: String,
 }
 
-/// The table of this node that each peer holds, by the name of the peer.
+/// The version of this node's table that each peer holds, by peer name.
 #[derive(Debug, Default)]
 pub struct Acknowledged(pub BTreeMap<String, Arc<Table>>);
 
-/// Asks to read the leases. The reply follows when the result is published.
+/// A request to reread the leases. The reply is sent once the result is published.
 #[derive(Debug)]
 pub struct Refresh(pub oneshot::Sender<()>);

@@ -1,4 +1,4 @@
-//! The table of this node: the names of its containers, and the changes of the operator.
+//! Builds this node's table from its containers' names and the operator's changes.
 //!
 //! The loop reads the leases and the file with the operator's changes, and publishes the result:
 //! the table in the directory and for the replication, the local members for the networks, and a
@@ -34,20 +34,20 @@ use super::warning;
 use crate::core::{State, publish};
 use crate::membership::Membership;
 
-/// The interval at which an unreadable file of the operator's changes is read again.
+/// How often to retry reading the manual names file while it is unreadable.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_QUEUED_COMMANDS: usize = 8;
 
-/// The output for the replication.
+/// This node's table, published for replication.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct OwnTable(pub Arc<Table>);
 
-/// The output for the operator.
+/// This node's name status, published for the operator.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct OwnReport {
     /// The names of running containers that the operator has removed.
     pub removed: Vec<ListedName>,
-    /// The number of records that the table lacks because of their address or its size.
+    /// The number of records left out because their address is foreign or the table is full.
     pub refused: usize,
     pub warnings: Vec<Warning>,
 }
@@ -58,7 +58,7 @@ pub(super) enum NameAction {
     Remove,
 }
 
-/// A command of the operator. The reply follows when the change is on disk.
+/// An operator command. The reply is sent once the change is on disk.
 #[derive(Debug)]
 pub(super) struct NameCommand {
     pub action: NameAction,
@@ -66,7 +66,7 @@ pub(super) struct NameCommand {
     pub reply: oneshot::Sender<Result<(), Problem>>,
 }
 
-/// The task that keeps the table of this node.
+/// The task that maintains this node's table.
 #[derive(Debug)]
 pub(super) struct OwnNames {
     state: State,
@@ -81,17 +81,16 @@ pub(super) struct OwnNames {
     /// Why `leases` may be outdated.
     read_error: Option<io::Error>,
     manual: ManualFile,
-    /// Whether the CIDRs, the leases or the operator's changes may differ from those that were
-    /// published.
+    /// Whether the CIDRs, leases or operator's changes may have changed since the last publish.
     is_outdated: bool,
     commands: mpsc::Receiver<NameCommand>,
     refreshes: mpsc::Receiver<Refresh>,
 }
 
 impl OwnNames {
-    /// Reads the leases and replaces the stored table of this node, because containers may have
-    /// started and ended since it was stored. The stored CIDRs stay until membership reports
-    /// others.
+    /// Reads the leases and replaces this node's stored table, because containers may have started
+    /// or exited since it was saved. Keeps the stored CIDRs until membership reports different
+    /// ones.
     pub fn new(config: &Config, state: &State, watch: LeaseWatch) -> Self {
         let directory = state.shared::<Directory>();
         let stored_cidrs = match directory.read().index.get(&config.node_name) {
@@ -147,8 +146,7 @@ impl OwnNames {
         }
     }
 
-    /// Reads the operator's changes and the leases, and ends the removals of names whose containers
-    /// are gone.
+    /// Reads the operator's changes and the leases, and forgets removals whose containers are gone.
     async fn read_files(&mut self) {
         let has_manual_changed = self.manual.read_if_unknown();
         if has_manual_changed {
@@ -179,7 +177,7 @@ impl OwnNames {
         let _ = command.reply.send(result);
     }
 
-    /// Applies a command to a copy of the operator's changes, which comes into force when it is on
+    /// Applies a command to a copy of the operator's changes. The copy takes effect once it is on
     /// disk.
     async fn execute(
         &mut self,
@@ -243,8 +241,8 @@ impl OwnNames {
         Err(Problem::new(name, cause).with_remedy(remedy))
     }
 
-    /// Removes a name without a network from the networks of each container, where `names add` has
-    /// put it. `only` restricts this to one address. Returns whether a container had the name.
+    /// Removes an unqualified name from each container's networks, which is where `names add` put
+    /// it. `only` restricts this to one address. Returns whether any container had the name.
     fn remove_from_networks(
         &self,
         manual: &mut ManualNames,
@@ -297,15 +295,14 @@ impl OwnNames {
         self.cidrs.iter().any(|cidr| cidr.contains(address))
     }
 
-    /// Publishes unless all inputs are as they were, because the work grows with the number of
-    /// containers.
+    /// Publishes only if an input changed, because the cost grows with the number of containers.
     fn publish_if_outdated(&mut self) {
         if self.is_outdated {
             self.publish();
         }
     }
 
-    /// Makes the table, and updates the directory and all outputs.
+    /// Builds the table, and updates the directory and all outputs.
     fn publish(&mut self) {
         self.is_outdated = false;
         let records = self.manual.content().records(&self.leases.names);
@@ -347,11 +344,10 @@ impl OwnNames {
         publish(&self.state.output(), OwnTable(table));
     }
 
-    /// The table with these listed names and with the members of networks, and the number of
-    /// records that do not fit.
+    /// Builds a table from these listed names and the network members. Also returns the number of
+    /// records that did not fit.
     fn table<'a>(&self, listed: impl IntoIterator<Item = Record<'a>>) -> (Table, usize) {
-        // A `Record` borrows its name, so the names that are composed here have to be kept
-        // elsewhere.
+        // A `Record` borrows its name, so collect the owned names first.
         let mut records: Vec<(Cow<str>, IpAddr, Origin)> = Vec::new();
         for record in listed {
             match self.leases.members.get(&record.address) {
@@ -368,7 +364,8 @@ impl OwnNames {
                 continue;
             }
             for name in members::encode(&local.member) {
-                // With this origin, a node of 0.1.0 prefers any name in reverse lookups.
+                // With this origin, 0.1.0 nodes prefer any real name over this record in reverse
+                // lookups.
                 records.push((name.into(), address, Origin::Manual));
             }
         }
@@ -417,7 +414,7 @@ async fn wait_for_other_cidrs(
     if let Ok(membership) = membership.wait_for(has_other_cidrs).await {
         return membership.own_cidrs.clone();
     }
-    // The output ends only with the daemon.
+    // The channel closes only when the daemon exits.
     pending().await
 }
 

@@ -1,4 +1,4 @@
-//! The peers of the replication, by the address of their VXLAN device.
+//! The replication peers, keyed by the address of their VXLAN device.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -35,7 +35,7 @@ use crate::overlay::OverlayReport;
 use crate::peers::Datagram;
 use crate::system::random::random;
 
-/// The number of records with foreign addresses, for each peer that has any.
+/// The number of records with foreign addresses, per peer. Peers with none are omitted.
 #[derive(Debug, Default)]
 pub(super) struct RefusedRecords(BTreeMap<String, usize>);
 
@@ -68,7 +68,7 @@ pub(super) struct Replication<T> {
     start: Instant,
     transport: T,
     peers: BTreeMap<IpAddr, NamePeer>,
-    /// Whether `peers` are all peers.
+    /// Whether `peers` is complete.
     is_settled: bool,
     refused: watch::Sender<RefusedRecords>,
     acknowledged: watch::Sender<Acknowledged>,
@@ -145,8 +145,8 @@ impl<T: Transport> Replication<T> {
         self.stored.mark_outdated();
     }
 
-    /// Brings the replica and the directory in line with the current peers. Does nothing while they
-    /// are unknown.
+    /// Syncs the replica and the directory with the current peers. Does nothing while the peers are
+    /// unknown.
     fn set_peers(&mut self, membership: &Membership, report: &OverlayReport) {
         let Some(peers) = peers(membership, report) else {
             return;
@@ -165,7 +165,7 @@ impl<T: Transport> Replication<T> {
         for address in changed {
             self.update_entry(address);
         }
-        // Before membership has settled, a stored node that is no peer may still exist.
+        // Until membership settles, a stored node that is not a peer may still exist.
         if self.is_settled {
             self.remove_former_nodes();
         }
@@ -183,8 +183,8 @@ impl<T: Transport> Replication<T> {
         }
     }
 
-    /// Tells the replica of each peer and its state. If the replica has no copy of a peer's table,
-    /// it gets that of the directory, which the previous daemon may have stored.
+    /// Tells the replica about each peer and its state. If the replica has no copy of a peer's
+    /// table, seeds it from the directory, which may hold one saved by the previous daemon.
     fn add_peers_to_replica(&mut self) {
         let now = self.now();
         for (&address, peer) in &self.peers {
@@ -239,7 +239,7 @@ impl<T: Transport> Replication<T> {
         }
     }
 
-    /// Publishes which table of this node a peer holds, if the replica knows that.
+    /// Publishes which version of this node's table a peer holds, if the replica knows.
     fn publish_acknowledgement(&self, address: IpAddr) {
         let Some(peer) = self.peers.get(&address) else {
             return;

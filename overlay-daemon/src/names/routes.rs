@@ -40,7 +40,7 @@ async fn list(
             NameState::Active
         };
         for record in entry.records() {
-            // The records that describe networks are no names.
+            // Skip the records that describe networks.
             let Some(scoped) = ScopedName::parse(record.name) else {
                 continue;
             };

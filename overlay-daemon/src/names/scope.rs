@@ -1,8 +1,8 @@
-//! In which network a name resolves, and for whom.
+//! Name scoping: which network a name resolves in, and for whom.
 //!
-//! The name `db` in the network `shop` is listed as `db.shop`, and its record is `db.shop.-name`. A
-//! node of 0.1.0 thus does not give it to its containers. Names in the default network have neither
-//! suffix.
+//! The name `db` in the network `shop` is listed as `db.shop`, and its record is `db.shop.-name`,
+//! which keeps 0.1.0 nodes from serving it to their containers. Names in the default network have
+//! neither suffix.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use names::Index;
 
 use super::members::{self, Member};
 
-/// The end of the name of a record in another network than the default one.
+/// Record name suffix for names outside the default network.
 const SUFFIX: &str = ".-name";
 
 /// A name, with the network in which it resolves.
@@ -26,9 +26,9 @@ pub struct ScopedName<'a> {
 /// Who looks up a name.
 #[derive(Clone, Debug)]
 pub enum Viewer {
-    /// A host finds all names, those of other networks than the default one as `NAME.NETWORK`.
+    /// A host can resolve all names, using `NAME.NETWORK` for non-default networks.
     Host,
-    /// A container finds the names in these networks, with and without the network.
+    /// A container can resolve the names in these networks, as `NAME` or `NAME.NETWORK`.
     Container(Networks),
 }
 
@@ -45,9 +45,9 @@ impl<'a> ScopedName<'a> {
         Some(Self { name, network })
     }
 
-    /// What a listed name of a member stands for. If its last label is one of the interface's
-    /// networks, the name is in that network. Any other name is in the default network or, if the
-    /// interface is not, in each of its networks.
+    /// Expands a member's listed name. If its last label is one of the interface's networks, the
+    /// name is in that network. Otherwise it is in the default network or, if the interface is not
+    /// attached to that, in each of the interface's networks.
     pub(super) fn of_member(listed: &'a str, member: &'a Member) -> Vec<Self> {
         if let Some((name, network)) = listed.rsplit_once('.')
             && network != DEFAULT
@@ -82,8 +82,8 @@ impl fmt::Display for ScopedName<'_> {
     }
 }
 
-/// Whether a name has the form of the records for networks, so that nobody may add it or look it
-/// up.
+/// Whether a name looks like one of the internal network records. Such names can't be added or
+/// looked up.
 pub(super) fn is_reserved(name: &str) -> bool {
     name.ends_with(SUFFIX) || members::parse(name).is_some()
 }
@@ -94,8 +94,8 @@ impl Viewer {
         addresses(index, self.meanings(name))
     }
 
-    /// The addresses of a name without the domain. In the default network, a name with a dot means
-    /// one outside the cluster.
+    /// Resolves a name that lacks the domain. In the default network, a name with a dot is taken to
+    /// be outside the cluster.
     pub fn addresses_of_short_name(&self, index: &Index, name: &str) -> Vec<IpAddr> {
         let has_dot = name.contains('.');
         let is_container = matches!(self, Self::Container(_));
@@ -104,7 +104,7 @@ impl Viewer {
         addresses(index, self.meanings(name).filter(is_meant))
     }
 
-    /// Whether a name that this viewer finds ends with a dot and `name`.
+    /// Whether this viewer can resolve any name that ends with a dot followed by `name`.
     pub fn has_descendants(&self, index: &Index, name: &str) -> bool {
         // `name` may be a network, below which its names are found as `NAME.NETWORK`.
         if self.sees(name) && (name == DEFAULT || index.has_descendants(&format!("{name}{SUFFIX}")))
@@ -136,8 +136,8 @@ impl Viewer {
         }
     }
 
-    /// What a name can stand for: the whole name in each network that this viewer searches, and
-    /// then `NAME.NETWORK` if the viewer sees a network that is called like the last label.
+    /// The possible meanings of a name: first the whole name in each network that this viewer
+    /// searches, then `NAME.NETWORK` if the last label is a network that the viewer sees.
     fn meanings<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ScopedName<'a>> {
         let searched = match self {
             Self::Host => vec![DEFAULT],
@@ -156,7 +156,7 @@ impl Viewer {
     }
 }
 
-/// The addresses of all these names, each address once.
+/// The addresses of all these names, without duplicates.
 fn addresses<'a>(index: &Index, names: impl Iterator<Item = ScopedName<'a>>) -> Vec<IpAddr> {
     names
         .flat_map(|scoped| index.addresses(&scoped.record_name()))

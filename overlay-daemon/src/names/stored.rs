@@ -19,8 +19,8 @@ use crate::core::State;
 use crate::core::cache::Cache;
 
 const FILE: StateFile = node_api::state_files::NAMES;
-/// The file grows with the cluster, and a large one changes all the time. With 1,000 peers, changed
-/// names are written once per minute.
+/// The write interval scales with the cluster, because a large cluster's file is big and changes
+/// constantly. With 1,000 peers, changed names are written once a minute.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(60);
 
 /// The content of the file.
@@ -79,7 +79,7 @@ impl StoredDirectory {
         }
     }
 
-    /// Fills the directory, unless the node had another name.
+    /// Loads the directory from disk, unless the file was written under a different node name.
     pub fn load(&self) {
         let Some(snapshot) = self.cache.load() else {
             return;
@@ -128,7 +128,7 @@ impl StoredDirectory {
         }
     }
 
-    /// Has the directory written soon, or at exit.
+    /// Schedules a write of the directory, which happens soon or at exit.
     pub fn store(&self) {
         let node = self.node.clone();
         let directory = self.directory.clone();

@@ -1,7 +1,7 @@
-//! The table of a node whose names were switched off: the members of networks, and no names.
+//! Builds the table of a node whose names were disabled: network members only, no names.
 //!
-//! Such a node goes on replicating. Its peers cannot tell silence from a fault, so they would keep
-//! its last members for ever.
+//! Such a node keeps replicating. Its peers cannot distinguish silence from a fault, so they would
+//! otherwise keep its last members forever.
 
 use std::convert::Infallible;
 use std::io;
@@ -21,8 +21,8 @@ use super::outputs::LocalMembers;
 use super::own::OwnTable;
 use crate::core::{State, publish};
 
-/// Whether this node has had names, so that its peers may hold a table of it. That shows in the
-/// stored copy of all tables, or in the file that lists the local members with rules.
+/// Whether this node ever had names enabled, so that peers may still hold its table. The evidence
+/// is the stored directory, or the file that lists the local members with rules.
 pub(super) fn is_known_to_peers(config: &Config) -> bool {
     state_files::NAMES.path(&config.state_dir).exists()
         || config.run_dir.join(admission::FILE).exists()
@@ -63,7 +63,7 @@ impl OwnMembers {
         }
     }
 
-    /// Publishes the result of a read of the leases. After an error, the last table stays in force.
+    /// Publishes the result of reading the leases. After an error, the previous table stays.
     fn publish(&self, leases: io::Result<Leases>) {
         match leases {
             Ok(leases) => {
@@ -89,7 +89,7 @@ fn table_of(leases: &Leases) -> Table {
     let records = names.iter().map(|(name, address)| Record {
         name,
         address: *address,
-        // With this origin, a node of 0.1.0 prefers any name in reverse lookups.
+        // With this origin, 0.1.0 nodes prefer any real name over this record in reverse lookups.
         origin: Origin::Manual,
     });
     let (table, _excess) = Table::new(records);

@@ -1,5 +1,4 @@
-//! How the datagrams of the replication travel. Unit tests replace the channel to the peers by a
-//! fake.
+//! The transport for replication datagrams. Unit tests replace it with a fake.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -15,8 +14,7 @@ const MAX_QUEUED_DATAGRAMS: usize = 256;
 /// Exchanges datagrams with the peers, which are identified by the addresses of their VXLAN
 /// devices.
 pub(super) trait Transport {
-    /// Waits for the next datagram; `None` if no further one can arrive. Cancelling the wait loses
-    /// no datagram.
+    /// Waits for the next datagram. Returns `None` once no more can arrive. Cancel safe.
     fn receive(&mut self) -> impl Future<Output = Option<Datagram>> + Send;
 
     /// Sends a datagram, which may be lost.
@@ -32,7 +30,7 @@ pub(super) struct ChannelTransport {
 }
 
 impl ChannelTransport {
-    /// Becomes the receiver of the datagrams with names.
+    /// Registers with the channel to receive name datagrams.
     pub fn register(config: &Config, state: &State) -> Self {
         let channel = state.shared::<Channel>();
         Self {

@@ -1,6 +1,6 @@
-//! Warns of a service of Compose that keeps data on this node, and also runs on another one.
-//! `depends_on` starts such a second database without a word, and Docker's resolver prefers the
-//! local one.
+//! Warns when a Compose service that keeps data on this node also runs on another node.
+//! `depends_on` can silently start such a second database, and Docker's resolver prefers the local
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -37,9 +37,8 @@ impl VolumesFile {
     }
 }
 
-/// A warning for each of the local `services` that has a duplicate on another node. A duplicate has
-/// the same container name in the same network. The name of the service alone can be that of
-/// another project.
+/// Returns a warning for each local service that has a duplicate on another node, meaning the same
+/// container name in the same network. The service name alone could belong to another project.
 fn duplicates(services: &[ServiceWithVolume], index: &Index, own_node: &str) -> Vec<Warning> {
     let Some(own) = index.get(own_node) else {
         return Vec::new();

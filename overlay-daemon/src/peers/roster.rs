@@ -11,8 +11,8 @@ pub trait Roster: Debug + Send + Sync {
     /// The address of this node's VXLAN device in the family of `to`.
     fn overlay_address(&self, to: IpAddr) -> Option<IpAddr>;
 
-    /// Whether an address belongs to a peer itself: its underlay address, or that of its VXLAN
-    /// device.
+    /// Whether `address` belongs to a peer's host rather than its pods: its underlay address or its
+    /// VXLAN device's address.
     fn is_peer_address(&self, address: IpAddr) -> bool;
 
     fn has_peer(&self, name: &str) -> bool;

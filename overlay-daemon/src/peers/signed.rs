@@ -1,4 +1,4 @@
-//! Statements of a node about addresses in its pod CIDRs, signed with its key.
+//! Signed messages from a node about addresses in its own pod CIDRs.
 //!
 //! ```text
 //! magic number (4) | signature (64) | message, in the encoding of `postcard`
@@ -21,7 +21,7 @@ use tracing::debug;
 
 use super::{Channel, Datagram};
 
-/// The verification of a signature takes about 0.1 ms.
+/// Rate-limits signature checks, each of which takes about 0.1 ms.
 const MIN_VERIFICATION_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A message that only the owner of its addresses may send.
@@ -33,11 +33,11 @@ pub trait SignedMessage: Serialize + DeserializeOwned {
     /// The addresses that the message is about. Their owner is the sender.
     fn addresses(&self) -> Vec<IpAddr>;
 
-    /// Increases with each message of a node, so that an old one cannot be repeated.
+    /// Increases with each message from a node, to prevent replays.
     fn sequence(&self) -> u64;
 }
 
-/// The datagram of a message.
+/// Encodes and signs a message.
 pub fn sign<M: SignedMessage>(message: &M, key: &PrivateKey) -> Vec<u8> {
     // Serialization into a vector cannot fail.
     let content = postcard::to_allocvec(message).unwrap_or_default();
@@ -45,7 +45,7 @@ pub fn sign<M: SignedMessage>(message: &M, key: &PrivateKey) -> Vec<u8> {
     [&M::KIND.magic()[..], signature.bytes(), &content].concat()
 }
 
-/// The authentic messages of one kind.
+/// Receives and verifies signed messages of one kind.
 #[derive(Debug)]
 pub struct SignedInbox<M> {
     channel: Channel,
@@ -99,8 +99,8 @@ impl<M: SignedMessage> SignedInbox<M> {
             .get(&signer.name)
             .copied()
             .unwrap_or_default();
-        // A repeated message is rejected before the expensive verification. Its number is recorded
-        // only after that.
+        // Reject replays before the expensive signature check, but record the sequence number only
+        // after it.
         if message.sequence() <= last {
             return None;
         }
@@ -112,7 +112,7 @@ impl<M: SignedMessage> SignedInbox<M> {
             .sequences
             .insert(Arc::clone(&signer.name), message.sequence());
         if previous.is_none() {
-            // The map has grown, so this is the time to forget former peers.
+            // Prune former peers whenever the map grows.
             self.sequences.retain(|name, _| roster.has_peer(name));
         }
         Some((signer.name, message))

@@ -76,7 +76,7 @@ impl Sockets {
         }
     }
 
-    /// As [`Self::send`], in one packet even if that exceeds the MTU of the route (ip(7),
+    /// Like [`Self::send`], but never fragments, even if the packet exceeds the route's MTU (ip(7),
     /// `IP_PMTUDISC_PROBE`).
     pub async fn send_unfragmented(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) {
         if let Some(socket) = self.socket(to) {
@@ -94,7 +94,7 @@ impl Sockets {
         }
     }
 
-    /// As [`Self::send`], without waiting. Returns whether the kernel has taken the datagram.
+    /// Like [`Self::send`], but does not wait. Returns whether the kernel accepted the datagram.
     pub fn try_send(&self, source: Option<IpAddr>, to: SocketAddr, bytes: &[u8]) -> bool {
         let Some(socket) = self.socket(to) else {
             return false;
@@ -106,7 +106,7 @@ impl Sockets {
         sent.is_ok()
     }
 
-    /// The length and the source of the next datagram of any family.
+    /// Receives the next datagram from either family, and returns its length and source.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         let mut sockets = [Some(&self.v4), self.v6.as_ref()];
         let is_v6_first = self.is_v6_first.fetch_not(Ordering::Relaxed);
@@ -135,7 +135,7 @@ impl Sockets {
     }
 }
 
-/// The socket for IPv6. Without it, the channel still works in IPv4.
+/// Binds the IPv6 socket if possible. Without it, the channel still works over IPv4.
 fn bind_optional_v6(port: u16) -> Option<UdpSocket> {
     match bind_udp_v6(port) {
         Ok(socket) => Some(socket),
@@ -161,7 +161,7 @@ fn set_mtu_discovery(socket: &impl AsFd, to: SocketAddr, mode: i32) -> nix::Resu
 /// `IP_PKTINFO`).
 ///
 /// # Errors
-/// Also if this host does not have the address `source`.
+/// If `sendmsg` fails, including when this host does not have the address `source`.
 pub fn send_from(
     socket: &UdpSocket,
     source: Option<IpAddr>,

@@ -12,15 +12,15 @@ const BUFFER_SIZE: usize = 4096;
 #[derive(Debug)]
 pub(super) struct DirectoryEvents {
     stream: EventStream<Vec<u8>>,
-    /// A second descriptor of the stream's queue. The stream reads only after the runtime has
-    /// polled for readiness, which can be later than a plugin's request about the lease that it has
-    /// written.
+    /// A second descriptor for the same inotify queue. The stream only reads once the runtime has
+    /// polled for readiness, which can be after a plugin has already asked about the lease it just
+    /// wrote.
     queue: Inotify,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Watch {
-    /// A new or replaced directory has another descriptor.
+    /// Changes when the directory is created or replaced.
     descriptor: WatchDescriptor,
     /// Whether the directory is missing, so that its nearest ancestor is watched.
     pub is_of_ancestor: bool,
@@ -60,7 +60,7 @@ impl DirectoryEvents {
         }
         let parent = directory.parent().ok_or(ErrorKind::NotFound)?;
         let ancestor = self.watch(parent)?;
-        // The directory may have appeared before the watch of its parent.
+        // Try again: the directory may have appeared before we watched its parent.
         match add() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Watch {
                 is_of_ancestor: true,
@@ -70,12 +70,12 @@ impl DirectoryEvents {
         }
     }
 
-    /// `None` if the queue cannot be read. Can be cancelled without losing an event.
+    /// Waits for the next event. Returns `None` if the queue cannot be read. Cancel safe.
     pub async fn next(&mut self) -> Option<EventOwned> {
         self.stream.next().await?.ok()
     }
 
-    /// Takes the events of everything that has happened before this call.
+    /// Takes all events that were queued before this call.
     pub fn take_pending(&mut self) -> Vec<EventOwned> {
         let mut pending = Vec::new();
         // The stream's buffer may have the rest of its last read.
