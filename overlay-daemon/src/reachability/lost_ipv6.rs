@@ -6,7 +6,7 @@ use node_api::status::{About, Status, Warning};
 use super::probe::{Ipv6Loss, ProbeTable};
 use crate::overlay::plan::{Path, PeerPaths};
 
-/// The number of peers that the warning names.
+/// Maximum number of peers to name in the warning.
 const LISTED: usize = 3;
 
 /// The direction of the loss and its likely cause; `None` if the peer has no IPv6 path.
@@ -43,8 +43,8 @@ pub(super) fn problem(
     Some(format!("IPv4 works, but {direction}: {cause}"))
 }
 
-/// One warning for all such peers. It is no error, because a firewall may drop only the probes,
-/// which `heddle doctor` tests.
+/// Builds one warning for all such peers. It is not an error, because a firewall may be dropping
+/// only the probes; `heddle doctor` checks that.
 pub(super) fn warning(status: &Status) -> Option<Warning> {
     let peers = status.peers.iter();
     let names: Vec<&str> = peers

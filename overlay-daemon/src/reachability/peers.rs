@@ -16,12 +16,12 @@ use crate::membership::OwnNode;
 use crate::overlay::OverlayReport;
 use crate::overlay::underlay::ProbeFindings;
 
-/// The names of the encrypted peers to which all probes are lost, or packets of the minimum MTU.
+/// The names of encrypted peers whose paths lose all probes, or lose packets of the minimum MTU.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TroubledPeers(pub BTreeSet<String>);
 
-/// Publishes what follows from the probe table, after each change of it: for the membership source,
-/// the relays and the overlay.
+/// Publishes the probe results for the membership source, the relays and the overlay whenever the
+/// probe table changes.
 pub(super) async fn publish_results(state: State) -> Infallible {
     let mut probes = state.watch::<ProbeTable>();
     let own = state.shared::<OwnNode>();
@@ -44,7 +44,7 @@ pub(super) async fn publish_results(state: State) -> Infallible {
     std::future::pending().await
 }
 
-/// Completes the peers that the overlay has put into the status.
+/// Adds probe results to the peers that the overlay put in the status.
 pub(super) fn add_results(state: &State, status: &mut Status) {
     let programmed = Arc::clone(&state.watch::<OverlayReport>().borrow().peers);
     let probes = state.watch::<ProbeTable>();

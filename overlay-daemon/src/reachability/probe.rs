@@ -1,8 +1,8 @@
-//! Probes: UDP datagrams to the VXLAN device of each peer, which its daemon returns.
+//! Probes: UDP datagrams sent to each peer's VXLAN device and answered by its daemon.
 //!
-//! Probes use the path and the source addresses that packets of pods would use. They are as small
-//! as possible, and their [pace](pace) is limited for any number of peers. [One-way
-//! probes](one_way) accompany them. Large ones only [measure the MTU](path_mtu).
+//! Probes use the same path and source addresses as pod traffic. They are as small as possible, and
+//! their [rate](pace) is bounded regardless of the number of peers. [One-way probes](one_way) are
+//! sent along with them. Large probes are only used to [measure the MTU](path_mtu).
 //!
 //! This file has the loop and the socket. The [`ProbeTable`] decides what is sent, and keeps the
 //! results.
@@ -45,10 +45,10 @@ use crate::overlay::plan::Peers;
 use crate::peers::{Channel, Datagram};
 
 const MAX_PROBES_PER_SECOND: u32 = 20;
-/// All probes of a second are sent together, because a wake-up of the CPU costs more than a probe.
+/// Each second's probes are sent in one batch, because waking the CPU costs more than a probe.
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
-/// The byte after the id of a reply to the test of [a direct path](direct_paths). The rest is that
-/// of the request.
+/// Marks a reply to a [direct path](direct_paths) test, in the byte after the id. The rest of the
+/// reply echoes the request.
 const TEST_REPLY: u8 = 1;
 const KINDS: [Kind; 4] = [
     Kind::ProbeRequest,
@@ -56,18 +56,18 @@ const KINDS: [Kind; 4] = [
     Kind::OneWayProbe,
     Kind::DirectTest,
 ];
-/// The task takes a datagram without delay, and a probe can have 64 KiB.
+/// A short queue is enough because the task reads promptly, and each probe can be 64 KiB.
 const MAX_QUEUED_DATAGRAMS: usize = 32;
-/// Payload in bytes of the test of a direct path, and of a small probe before 0.3.0.
+/// Payload size in bytes of a direct path test, and of a small probe before 0.3.0.
 const SMALL_PAYLOAD: u32 = 64;
 const MAX_QUEUED_REQUESTS: usize = 8;
 
-/// A request to measure the MTUs of the paths now, with the channel for its end.
+/// A request to measure all path MTUs now. The sender is dropped when the measurement is done.
 #[derive(Debug)]
 pub struct MeasureMtus(pub(super) oneshot::Sender<()>);
 
-/// The id of a datagram with this number. The id ends with random bits, so that only a host that
-/// receives the datagram can reply to it.
+/// Builds a datagram id from `number` and random low bits, so that only a host that received the
+/// datagram can reply to it.
 fn random_id(number: u64) -> u64 {
     const RANDOM_BITS: u32 = 24;
     // getrandom(2) does not fail on a supported kernel. Without it, the id would still be unique.
@@ -143,16 +143,16 @@ struct Prober {
     channel: Channel,
     /// The number of probes that may be sent in this interval.
     budget: u32,
-    /// The table is updated within the channel, to save the memory of a copy.
+    /// The table is updated in place inside the watch channel, to avoid keeping a copy.
     table: watch::Sender<ProbeTable>,
     bridge: Bridge,
-    /// The requests that wait for the end of the running MTU tests.
+    /// Requests waiting for the running MTU tests to finish.
     waiting: Vec<MeasureMtus>,
 }
 
 impl Prober {
-    /// Updates the table, and returns the result of `update`. Receivers are notified only if the
-    /// state of a peer changes, not of each probe.
+    /// Runs `update` on the table and returns its result. Receivers are notified only when a peer's
+    /// state changes, not on every probe.
     fn update<T: Default>(&self, update: impl FnOnce(&mut ProbeTable) -> T) -> T {
         // The closure below always runs, and replaces this value.
         let mut result = T::default();
@@ -203,16 +203,16 @@ impl Prober {
                 let reply = match Opinion::of(&bytes) {
                     // Commands and older daemons expect their whole request in the reply.
                     Opinion::Missing => probe::reply(&bytes),
-                    // A test that is too large for this node's pods gets no reply, so that the
-                    // sender lowers its MTU. ICMP does not suffice: br_netfilter joins the
-                    // fragments of the sender's pods.
+                    // Don't answer a test that is too large for this node's pods, so that the
+                    // sender lowers its MTU. ICMP isn't enough, because br_netfilter reassembles
+                    // the fragments from the sender's pods.
                     Opinion::Test if !self.bridge.carries(size) => return,
                     _ => Kind::ProbeReply.header(id),
                 };
                 self.send(from, &reply).await;
             }
             Kind::ProbeReply => {
-                // The id identifies the peer, not the address: on a direct path, the reply has its
+                // Match the peer by id, not by address: on a direct path, the reply comes from its
                 // underlay address.
                 self.update(|table| table.record_reply(id, now));
             }
@@ -224,15 +224,15 @@ impl Prober {
         }
     }
 
-    /// Records a datagram of the test of a direct path, and replies if it is a request. The reply
-    /// is sent to the underlay address of the peer, so that it uses the direct path too.
+    /// Records a direct path test datagram, and replies if it is a request. The reply goes to the
+    /// peer's underlay address, so that it takes the direct path too.
     async fn handle_direct_test(&self, id: u64, bytes: &[u8], from: IpAddr) {
         let now = Instant::now();
         if bytes.get(HEADER_LENGTH) == Some(&TEST_REPLY) {
             self.update(|table| table.record_direct_reply(id, now));
             return;
         }
-        // Such a request has no byte in which the reply could be marked.
+        // The request is too short to hold the reply marker.
         if bytes.len() <= HEADER_LENGTH {
             return;
         }
@@ -258,8 +258,8 @@ impl Prober {
         }
     }
 
-    /// Probes soon the peers that another node has missed. Such a peer stays up as long as it
-    /// counts as reachable.
+    /// Probes peers that another node reported as missing as soon as possible. Such a peer stays up
+    /// as long as our probes reach it.
     fn hurry_suspects(&self, membership: &Membership) {
         let states = membership.states.iter();
         for (name, _) in states.filter(|(_, state)| **state != PeerLiveness::Up) {
@@ -275,10 +275,11 @@ impl Prober {
         }
     }
 
-    /// Ends all waiting requests when no MTU test runs, and forgets those whose client has gone.
+    /// Completes all waiting requests once no MTU test is running, and drops any whose client has
+    /// gone away.
     fn finish_requests(&mut self) {
         let is_measuring = self.table.borrow().is_measuring_mtus();
-        // A dropped channel ends the wait of its request.
+        // Dropping the sender completes the request.
         self.waiting
             .retain(|MeasureMtus(end)| is_measuring && !end.is_closed());
     }
@@ -287,8 +288,8 @@ impl Prober {
         self.table.borrow().next_test()
     }
 
-    /// Marks the probes whose reply is overdue, and sends the due datagrams of the tests of path
-    /// MTUs, underlay addresses and direct paths.
+    /// Marks overdue probes, and sends any datagrams that are due for the MTU, underlay address and
+    /// direct path tests.
     async fn send_tests(&self) {
         let now = Instant::now();
         if self.next_test().is_none_or(|next| next > now) {
@@ -312,8 +313,8 @@ impl Prober {
         }
     }
 
-    /// Sends to an underlay address from the VXLAN device. Without a source of the same family,
-    /// nothing is sent.
+    /// Sends to an underlay address, with the VXLAN device's address as the source. Does nothing if
+    /// the device has no address in that family.
     async fn send_as_pod(&self, to: IpAddr, bytes: &[u8]) {
         if let Some(source) = self.channel.overlay_address(to) {
             self.channel
@@ -322,7 +323,8 @@ impl Prober {
         }
     }
 
-    /// Sends from the VXLAN device if the destination is in the overlay, as packets of pods would.
+    /// Sends a datagram, using the VXLAN device's address as the source for overlay destinations,
+    /// so that it is treated like pod traffic.
     async fn send(&self, to: SocketAddr, bytes: &[u8]) {
         let is_in_cluster = self.cluster_cidrs.iter().any(|cidr| cidr.contains(to.ip()));
         let source = if is_in_cluster {

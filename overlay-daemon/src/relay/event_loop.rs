@@ -30,7 +30,7 @@ use crate::overlay::underlay::MIN_IPV6_MTU;
 use crate::peers::{Channel, Datagram};
 use crate::reachability::TroubledPeers;
 
-/// The replies of all rounds arrive together.
+/// Sized for the replies to all rounds, which arrive together.
 const MAX_QUEUED_DATAGRAMS: usize = 256;
 
 pub(super) struct EventLoop {
@@ -45,7 +45,7 @@ pub(super) struct EventLoop {
     confirmed: BTreeSet<String>,
     /// The length of a large probe in bytes.
     large_length: usize,
-    /// The sources of the peers' WireGuard packets, if they were read in this second.
+    /// The source addresses of the peers' WireGuard packets, cached for the current second.
     sources: Option<BTreeMap<NodeId, SocketAddr>>,
 }
 
@@ -74,8 +74,7 @@ impl EventLoop {
         event_loop
     }
 
-    /// Handles datagrams, the tick of each second, and changes of the nodes and of the results of
-    /// the overlay's probes.
+    /// Handles datagrams, the one-second tick, node changes and new overlay probe results.
     pub async fn run(mut self) -> Infallible {
         let mut datagrams = self
             .channel
@@ -131,8 +130,8 @@ impl EventLoop {
         self.publish();
     }
 
-    /// Replaces the peers about which the overlay's probes have no doubt, and probes at once those
-    /// that have dropped out.
+    /// Replaces the set of peers that the overlay's probes confirm, and immediately probes any that
+    /// dropped out of it.
     async fn set_confirmed(&mut self, confirmed: BTreeSet<String>) {
         let doubted = self.confirmed.difference(&confirmed);
         let doubted = doubted
@@ -153,7 +152,7 @@ impl EventLoop {
         }
     }
 
-    /// Records a reply, or answers a probe. The source address tells the lane and the peer.
+    /// Records a reply or answers a probe. The source address identifies the lane and the peer.
     async fn receive(&mut self, Datagram { kind, from, bytes }: Datagram) {
         let Some((lane, peer)) = transit::split(from.ip()) else {
             return;
@@ -183,7 +182,7 @@ impl EventLoop {
         let transit = &self.paths.transit;
         let is_relay = transit.relays.contains_key(&transit.own.id);
         if is_relay && lane == Lane::DIRECT {
-            // A hidden node learns from this which address and port its router has given it.
+            // Tell a hidden node which address and port its NAT router assigned to it.
             reply.seen = self.source_of(peer).await;
         }
         self.send(
@@ -214,7 +213,7 @@ impl EventLoop {
             self.sources = match spawn_blocking(read_sources).await {
                 Ok(Ok(sources)) => Some(sources),
                 Ok(Err(error)) => {
-                    // The peer repeats its request, and the next second has another attempt.
+                    // The peer will ask again, and we retry in the next second.
                     debug!(%error, "cannot read the endpoints of the WireGuard peers");
                     Some(BTreeMap::new())
                 }

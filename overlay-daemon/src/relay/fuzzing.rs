@@ -13,8 +13,9 @@ use super::pair::ProbeSize;
 use super::paths::{LaneProbe, PathChoices, Paths};
 use crate::membership::sites::{Transit, TransitNode};
 
-/// A message from a leading and from a following peer: no reply is larger, and neither a relay nor
-/// an endpoint is made up.
+/// Feeds `bytes` in as a message from both a leading and a following peer. Asserts that no reply is
+/// larger than the probe, and that the message can't introduce an unknown relay or an invalid
+/// endpoint.
 pub fn lanes(bytes: &[u8]) {
     let mut datagram = [&Kind::LaneProbe.header(0), bytes].concat();
     datagram.resize(LENGTH, 0);

@@ -1,5 +1,5 @@
-//! The probe of a lane. Each probe and each reply carries all that the sender has to tell, so a
-//! lost one needs no repetition.
+//! The lane probe message. Every probe and reply carries the sender's full state, so lost ones need
+//! no retransmission.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::punch::{Candidates, Stage};
 
-/// The length of a small datagram in bytes. Only zeros follow in a large one.
+/// The length of a small datagram in bytes. A large one is padded with zeros.
 pub(super) const LENGTH: usize = 128;
 
 /// The content of a probe or a reply. The order of the fields is the wire format. Later versions
@@ -24,9 +24,9 @@ pub(super) struct LaneMessage {
     pub has_doubts: bool,
     /// Between hidden nodes: the address that the sender tries or uses.
     pub stage: Option<Stage>,
-    /// Where the sender may receive WireGuard's packets.
+    /// The addresses where the sender may be able to receive WireGuard packets.
     pub candidates: Candidates,
-    /// In the reply of a relay to a hidden node: the source of that node's WireGuard packets.
+    /// In a relay's reply to a hidden node: the source address of that node's WireGuard packets.
     pub seen: Option<SocketAddr>,
 }
 

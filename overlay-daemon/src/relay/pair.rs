@@ -1,13 +1,12 @@
-//! The choice of the path to one peer. The choice changes only to a path that has just carried
-//! probes, so a stopped daemon changes nothing. All times are the seconds that `paths` counts.
+//! Chooses the path to one peer. We only switch to a path that has just carried probes, so a
+//! stopped daemon causes no change. All times are in the one-second ticks that `paths` counts.
 //!
-//! - From the direct path to a relay: for three rounds, a relay answers and the direct path does
-//!   not.
-//! - To another relay: that one answers, and the chosen one does not.
-//! - Back to the direct path: for two rounds, it carries large probes.
+//! - Direct to relay: a relay answers for three rounds while the direct path does not.
+//! - Relay to relay: another relay answers and the chosen one does not.
+//! - Back to direct: the direct path carries large probes for two rounds.
 //!
-//! A pair gets a round each second only after a change or a doubt. Otherwise the overlay's probes
-//! watch its path.
+//! A pair is probed every second only after a change or a doubt. Otherwise the overlay's probes
+//! monitor its path.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +26,7 @@ const DOUBT_SECONDS: u64 = 5;
 /// How long a pair is urgent after a change.
 const CHANGE_SECONDS: u64 = 3;
 
-/// What is stored about a peer.
+/// The chosen path to a peer, as saved to disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PathChoice {
     pub detour: Detour,
@@ -76,9 +75,9 @@ impl ProbeRound {
 #[derive(Debug, Default)]
 pub(super) struct Pair {
     pub choice: PathChoice,
-    /// Why the direct path has failed in the last round.
+    /// Why the direct path failed in the last round.
     pub cause: RelayCause,
-    /// Whether a relay has answered in the last round.
+    /// Whether a relay answered in the last round.
     pub has_working_relay: bool,
     /// When the last round began.
     pub last_round: u64,
@@ -89,7 +88,7 @@ pub(super) struct Pair {
     is_leader: bool,
     /// The last message of the peer.
     peer: LaneMessage,
-    /// This node's message in the last second.
+    /// This node's message as of the last tick.
     own: LaneMessage,
     /// Until when the peer's doubts about the direct path count.
     doubted_until: u64,
@@ -124,7 +123,7 @@ impl Pair {
                 detour.is_relayed = true;
             }
         } else {
-            // One of the nodes can be dialed, so no port has to be punched.
+            // One of the nodes can be dialed, so no hole punching is needed.
             detour.endpoint = None;
             *stage = None;
             let needs_relay = detour.is_relayed || !transit.share_family(transit.own.id, peer.id);
@@ -144,7 +143,7 @@ impl Pair {
         }
     }
 
-    /// Whether the pair is probed at all. The probes of the overlay watch an ordinary direct path.
+    /// Whether the pair is probed at all. An ordinary direct path is left to the overlay's probes.
     pub fn is_watched(&self, now: u64) -> bool {
         !self.relays.is_empty() && (self.are_both_hidden || self.is_doubted(now))
     }
@@ -159,7 +158,7 @@ impl Pair {
             || now < self.changed_until
     }
 
-    /// Makes the pair urgent if this node has news for the peer.
+    /// Makes the pair urgent if our message to the peer has changed.
     pub fn note_own_message(&mut self, candidates: Candidates, now: u64) {
         let message = self.message(candidates);
         if message != self.own {
@@ -248,7 +247,7 @@ impl Pair {
     }
 
     /// Records the message of a probe or a reply that has arrived on `lane`. A follower adopts the
-    /// leader's relay and stage. `port` is that of WireGuard.
+    /// leader's relay and stage. `port` is the WireGuard port.
     pub fn record_message(&mut self, lane: Lane, message: LaneMessage, port: u16, now: u64) {
         // `seen` occurs only in some replies, and must not count as a change of the peer's message.
         let message = LaneMessage {
@@ -262,7 +261,7 @@ impl Pair {
         if message.has_doubts {
             self.doubted_until = now + DOUBT_SECONDS;
         }
-        // The peer's relay counts only if this message proves that it works.
+        // Adopt the peer's relay only if this message came through it, which proves that it works.
         let relay = message
             .relay
             .filter(|relay| Lane::through(*relay) == lane && self.relays.contains(relay));
@@ -296,8 +295,8 @@ impl Pair {
         true
     }
 
-    /// Finds a relay that has answered, if possible the chosen one. It becomes the choice if the
-    /// pair already has one, or if the direct path has failed in the previous round too.
+    /// Finds a relay that answered, preferring the current one. Adopts it if the pair already has a
+    /// relay, or if the direct path failed in both this round and the previous one.
     fn choose_relay(&mut self, round: &ProbeRound) {
         let detour = &mut self.choice.detour;
         let mut by_preference = detour.relay.into_iter().chain(self.relays.iter().copied());
@@ -345,8 +344,8 @@ impl Pair {
         }
     }
 
-    /// Lets the leader of two hidden nodes move to the next stage when it is due, while neither
-    /// node relies on the current one. `own` are the candidates of this node.
+    /// On the leader of two hidden nodes, advances to the next stage when it is due, provided that
+    /// neither node is using the current stage's path. `own` are this node's candidates.
     pub fn attempt(&mut self, own: Candidates, port: u16, now: u64) {
         if self.are_both_hidden
             && self.is_leader
@@ -362,7 +361,7 @@ impl Pair {
     }
 
     /// Sets the stage of two hidden nodes, and the peer's endpoint for it. A new stage is untested,
-    /// so the pair returns to its relay. `port` is that of WireGuard.
+    /// so the pair returns to its relay. `port` is the WireGuard port.
     fn enter(&mut self, stage: Option<Stage>, port: u16, now: u64) {
         let endpoint = if self.attempts.is_yielding(now) {
             // Without an endpoint, WireGuard waits for the first packet of the peer.
@@ -377,8 +376,8 @@ impl Pair {
             detour.is_relayed = true;
             self.streak = 0;
         } else if detour.is_relayed && endpoint.is_some() {
-            // During an attempt, the endpoint follows the peer's candidates. That of a path in use
-            // stays.
+            // During an attempt, the endpoint follows the peer's candidates. A path that is in use
+            // keeps its endpoint.
             detour.endpoint = endpoint;
         }
     }

@@ -1,5 +1,5 @@
-//! The paths to all peers, without sockets or a clock. The number of probes in a second does not
-//! depend on the number of peers.
+//! Path selection for all peers, without sockets or a clock. The number of probes per second is
+//! bounded regardless of the number of peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -24,10 +24,9 @@ const MAX_URGENT: usize = 64;
 const MAX_CALM: usize = 4;
 /// The maximum number of hidden peers to which this node tries a direct path at the same time.
 const MAX_ATTEMPTS: usize = 8;
-/// The interval of the rounds of a pair that is not urgent, and at which a hidden node asks each
-/// relay for its mapping.
+/// How often a calm pair gets a round, and how often a hidden node asks each relay for its mapping.
 const CALM_SECONDS: u64 = 20;
-/// The interval of the requests for mappings while a pair is urgent.
+/// How often to request mappings while a pair is urgent.
 const MAPPING_SECONDS: u64 = 5;
 /// A mapping is forgotten after this number of requests without a reply.
 const MAX_MAPPING_REQUESTS: u8 = 3;
@@ -60,7 +59,7 @@ impl LaneProbe {
     }
 }
 
-/// The address and port that the router of a hidden node has given its WireGuard packets to one
+/// The address and port that a hidden node's NAT router uses for its WireGuard packets to one
 /// relay.
 #[derive(Debug)]
 struct Mapping {
@@ -174,8 +173,8 @@ impl Paths {
         }
     }
 
-    /// Marks a relay as failed in all pairs that have chosen it if its lane has had no reply for
-    /// more than a second. The probes of one pair thus reveal the failure for all.
+    /// If a relay's lane has had no reply for more than a second, marks the relay as failed in
+    /// every pair that uses it. One pair's probes thus reveal the failure for all.
     fn mark_silent_relays(&mut self) {
         for pair in self.pairs.values_mut() {
             let Some(relay) = pair.choice.detour.relay else {
@@ -214,8 +213,8 @@ impl Paths {
         probes
     }
 
-    /// Tests the paths to peers that have missed a probe of the overlay, and all paths that have a
-    /// relay in common with those. The rounds end with the next tick.
+    /// Tests the paths to peers that missed an overlay probe, and all paths that share a relay with
+    /// them. The rounds end at the next tick.
     pub fn raise_doubts(&mut self, peers: &BTreeSet<NodeId>) -> Vec<LaneProbe> {
         let own = self.candidates();
         let relay_of = |pair: &Pair| {
@@ -237,8 +236,8 @@ impl Paths {
         probes
     }
 
-    /// Forgets the mappings that relays have stopped confirming. Returns a probe for each relay,
-    /// whose reply tells the mapping; none unless this node and a peer are both hidden.
+    /// Forgets mappings that relays have stopped confirming. Returns a probe for each relay, whose
+    /// reply reports the mapping. Returns none unless this node and some peer are both hidden.
     fn request_mappings(&mut self, own: Candidates) -> Vec<LaneProbe> {
         self.last_mapping_request = self.now;
         for mapping in self.mappings.values_mut() {
@@ -305,7 +304,7 @@ impl Paths {
         Some(pair)
     }
 
-    /// Whether an address can be that of a host in the underlay.
+    /// Whether `ip` could be a host's underlay address.
     fn is_underlay(&self, ip: IpAddr) -> bool {
         let mut overlay_ranges = self.cluster_cidrs.iter().chain([&transit::PREFIX]);
         is_host(ip) && !overlay_ranges.any(|range| range.contains(ip))
@@ -317,8 +316,8 @@ impl Paths {
         // A relay in this node's site sees its private address, so a public one is preferred, and
         // then IPv4.
         let mapped = seen().min_by_key(|address| (is_private(address.ip()), address.is_ipv6()));
-        // Two relays see different ports at one address, so the router would choose yet another one
-        // for a peer.
+        // If two relays see different ports at the same address, the router would pick yet another
+        // port for a peer.
         let is_random = mapped
             .is_some_and(|mapped| seen().any(|other| other.ip() == mapped.ip() && other != mapped));
         let ipv4 = self.local.iter().copied().find(IpAddr::is_ipv4);
@@ -340,7 +339,7 @@ impl Paths {
     }
 
     /// The lanes of the relayed peers, for gossip. While no relay answers, gossip tries the direct
-    /// way: only there can a node learn a relay's new key. Two hidden nodes have no such way, and
+    /// path, the only way to learn a relay's new key. Two hidden nodes have no direct path, so they
     /// keep their lane.
     pub fn lanes(&self) -> BTreeMap<NodeId, Lane> {
         let working = self

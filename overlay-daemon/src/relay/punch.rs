@@ -1,10 +1,10 @@
-//! Direct paths between two hidden nodes. Both send to the other one at the same time, so that each
-//! router takes the other's packets for answers. The node with the lower id leads through the
+//! NAT hole punching between two hidden nodes. Both send to each other at the same time, so that
+//! each router treats the incoming packets as replies. The node with the lower id leads through the
 //! stages.
 //!
-//! A packet that arrives too early can make a router give its own node another port, for as long as
-//! more such packets follow. Both nodes are therefore silent between two series of attempts, and
-//! take turns in sending first.
+//! A packet that arrives too early can make a router assign its own node a different port, for as
+//! long as such packets keep coming. Both nodes therefore stay silent between series of attempts,
+//! and take turns sending first.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -29,8 +29,8 @@ pub(super) enum Stage {
     LocalV4,
 }
 
-/// Where the first WireGuard device of a hidden node may receive. The order of the fields is part
-/// of the protocol.
+/// The addresses where a hidden node's first WireGuard device may be reachable. The field order is
+/// part of the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Candidates {
     /// The node's own addresses: IPv4, then IPv6.
@@ -42,8 +42,8 @@ pub(super) struct Candidates {
 }
 
 impl Candidates {
-    /// The endpoint to try in a stage, if the node has a usable one. `port` is that of WireGuard,
-    /// for its own addresses.
+    /// The endpoint to try in `stage`, if the node has a usable one. `port` is the WireGuard port,
+    /// used with the node's own addresses.
     pub fn endpoint(&self, stage: Stage, port: u16) -> Option<SocketAddr> {
         let [ipv4, ipv6] = self.local;
         match stage {
@@ -63,8 +63,8 @@ impl Candidates {
             // work.
             stages.reverse();
         }
-        // Both nodes need an endpoint, and not the same one. They use the same port, so its number
-        // does not matter.
+        // Both nodes need an endpoint, and the two must differ. They use the same port, so its
+        // number doesn't matter here.
         stages.retain(|stage| {
             self.endpoint(*stage, 0)
                 .zip(peer.endpoint(*stage, 0))
@@ -97,9 +97,9 @@ impl Default for Attempts {
 }
 
 impl Attempts {
-    /// Moves from `stage` to the next one if its time is over, and returns the stage from now on.
-    /// `None` is the silence after a series. `both` are the candidates of this node and of the
-    /// peer; new ones begin a new series.
+    /// Advances from `stage` if its time is up, and returns the stage to use. `None` is the silence
+    /// after a series. `both` holds this node's and the peer's candidates; a change in either
+    /// starts a new series.
     pub fn advance(
         &mut self,
         stage: Option<Stage>,
@@ -150,8 +150,7 @@ impl Attempts {
         is_turn_of_peer && has_just_begun
     }
 
-    /// Gives the current stage its full time again and forgets the failed series, because the stage
-    /// works.
+    /// Called while the current stage works. Restarts its timer and forgets the failed series.
     pub fn hold(&mut self, now: u64) {
         self.deadline = now + STAGE_SECONDS;
         self.failed_series = 0;

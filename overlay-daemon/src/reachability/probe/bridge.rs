@@ -1,5 +1,5 @@
-//! What the pods' bridge tells about the size and the amount of their packets. Unlike netlink,
-//! sysfs does not wait for the RTNL lock.
+//! Reads the pod bridge's MTU and traffic counter from sysfs, which unlike netlink does not wait
+//! for the RTNL lock.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -24,8 +24,8 @@ impl Bridge {
         }
     }
 
-    /// Returns whether pods have sent since this last returned true. The fast path, too, passes the
-    /// bridge once a second.
+    /// Returns whether pods have sent traffic since this last returned true. Even fast-path
+    /// connections cross the bridge once a second.
     pub(super) fn poll_traffic(&mut self) -> bool {
         let bytes = self.read("statistics/rx_bytes").unwrap_or(0);
         let has_sent = self.received_bytes.abs_diff(bytes) >= THRESHOLD_BYTES;

@@ -1,16 +1,15 @@
-//! Direct paths on which packets with pod addresses are lost. VXLAN replaces such a path until a
+//! Tracks direct paths that drop packets with pod addresses. VXLAN replaces such a path until a
 //! test succeeds.
 //!
-//! The datagrams of a test have the address of a VXLAN device as their source, and an underlay
-//! address as their destination: they take the direct path although the routes use VXLAN. The reply
-//! is sent in the same way.
+//! Test datagrams go from a VXLAN device's address to an underlay address, so they take the direct
+//! path even while the routes use VXLAN. Replies are sent the same way.
 //!
-//! - An open path is closed when probes with pod addresses are lost, while others arrive.
-//! - A reply to a test opens it. Without one, the next test follows after twice the time.
-//! - A test by the peer starts one at once.
+//! - An open path is closed when probes with pod addresses are lost while other probes arrive.
+//! - A reply to a test reopens the path. Without a reply, the test interval doubles.
+//! - A test from the peer triggers our own test immediately.
 //!
-//! Both nodes thus return to the direct path at the same time. Until then, a strict `rp_filter`
-//! drops the other's packets on it.
+//! Both nodes therefore return to the direct path at the same time. Until both have, a strict
+//! `rp_filter` drops the other node's packets on that path.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,7 +22,7 @@ use super::endpoints::PeerAddresses;
 use super::rounds::{ROUNDS, Rounds};
 use super::{SMALL_PAYLOAD, headers, payload, random_id};
 
-/// The time until the first test. The path may have been lost because a node was overloaded.
+/// Delay before the first test. Short, because the loss may only have been an overloaded node.
 const FIRST_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -73,13 +72,14 @@ impl DirectPaths {
         }
     }
 
-    /// When [`Self::advance`] is due.
+    /// When [`Self::advance`] should next be called.
     pub(super) fn next_round(&self) -> Option<Instant> {
         let closed = self.paths.values().filter(|path| path.is_closed);
         closed.map(|path| path.rounds.deadline()).min()
     }
 
-    /// Starts the test of a closed path unless one runs, because the peer has just started its own.
+    /// Starts testing a closed path because the peer just started its own test. Does nothing if a
+    /// test is already running.
     pub(super) fn test_now(&mut self, endpoint: IpAddr, now: Instant) {
         if let Some(path) = self.paths.get_mut(&endpoint)
             && path.rounds.sent() == 0
@@ -127,9 +127,9 @@ impl DirectPaths {
 }
 
 impl DirectPath {
-    /// Ends the running test, and plans the next one. Even a successful test doubles the time until
-    /// then: the path can still lose packets of another kind, and each attempt to use it then
-    /// interrupts connections.
+    /// Ends the running test and schedules the next. The interval doubles even after a success: the
+    /// path may still drop other kinds of packets, in which case every attempt to use it interrupts
+    /// connections.
     fn end_test(&mut self, now: Instant) {
         self.interval.advance();
         self.rounds = Rounds::starting_at(now + self.interval.peek());

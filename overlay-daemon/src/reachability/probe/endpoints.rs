@@ -1,13 +1,12 @@
-//! Tests of the underlay addresses of a peer that has one of each family. One of them can stop
-//! working, for example because its DHCP lease has expired. Membership sources do not always know
-//! this: `nodes.toml` is static.
+//! Tests both underlay addresses of a dual-stack peer. One of them can stop working, for example
+//! when its DHCP lease expires, and the membership source may not notice: `nodes.toml` is static.
 //!
 //! - A test starts when a probe is lost, or the peer reports a change.
 //! - An address becomes unreachable if only the other one responds.
 //! - It is then tested with each probe of the peer, until it replies.
 //!
-//! A node whose own addresses have changed reports this in the datagrams of a test of each peer.
-//! Both nodes thus use the same address family again after about a second.
+//! When a node's own addresses change, it tests each peer and flags the change in the test
+//! datagrams. Both nodes then agree on an address family again within about a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,13 +24,13 @@ const FIRST_ROUNDS: u32 = 9;
 /// The maximum number of simultaneous tests, so that the failure of many peers does not cause a
 /// flood.
 const MAX_TESTS: usize = 8;
-/// The maximum number of simultaneous tests while they report a change of this node. In larger
-/// clusters, the membership source reports it.
+/// The maximum number of simultaneous tests when reporting this node's own address change. In
+/// larger clusters, the remaining peers learn of it from the membership source.
 const MAX_OWN_CHANGE_TESTS: usize = 64;
-/// This bit distinguishes the ids of tests from those of other probes.
+/// Set in the ids of endpoint tests, to distinguish them from other probes.
 const ID_BIT: u64 = 1 << 63;
-/// The byte after the id of a request whose sender has other underlay addresses than before. It is
-/// 0 in all other requests.
+/// Put in the byte after a request's id if the sender's underlay addresses changed. That byte is 0
+/// in all other requests.
 const ADDRESSES_CHANGED: u8 = 1;
 
 /// Whether the sender of a request reports that its underlay addresses have changed.
@@ -62,9 +61,9 @@ impl PeerAddresses {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TestReason {
-    /// This node uses other addresses than before, which the peer may not know.
+    /// This node's addresses changed, and the peer may not know yet.
     OwnChange,
-    /// An address of the peer may work no longer, or work again.
+    /// One of the peer's addresses may have stopped working or recovered.
     PeerChange,
     /// The peer has not replied yet.
     NewPeer,
@@ -119,7 +118,7 @@ impl EndpointTests {
         }
     }
 
-    /// When [`Self::advance`] is due.
+    /// When [`Self::advance`] should next be called.
     pub(super) fn next_round(&self) -> Option<Instant> {
         self.tests.values().map(|test| test.rounds.deadline()).min()
     }

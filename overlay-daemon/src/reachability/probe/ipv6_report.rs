@@ -1,4 +1,4 @@
-//! The byte with which a probe tells whether its sender receives this node's IPv6 probes.
+//! The byte in a probe that says whether its sender is receiving our IPv6 probes.
 //!
 //! Dual-stack nodes probe each other over IPv4, and test IPv6 with [one-way probes](super::one_way).
 //! Only their receiver notices a loss, so it tells the sender. Nodes before 0.6.0 neither send nor

@@ -1,16 +1,16 @@
 //! Datagrams without a reply, which show the direction and the address family in which a path loses
 //! packets.
 //!
-//! Replies to probes cannot show this: if one direction is interrupted, both nodes get none. Each
-//! node therefore records when datagrams arrive from the VXLAN device of a peer, for each address
+//! Probe replies cannot show this: if one direction fails, neither node gets replies. Each node
+//! therefore records when datagrams arrive from a peer's VXLAN device, for each address
 //! family. `heddle cluster check` collects the results from all nodes.
 //!
-//! While a path works, the probes themselves stand for the first family. Nodes before 0.3.0 get
-//! what they expect: datagrams of both families with each probe, alternately large and small ones.
+//! While a path works, the ordinary probes cover the first family. Nodes before 0.3.0 get what they
+//! expect: datagrams in both families with each probe, alternating between large and small.
 //!
-//! Tests on demand would let each member flood the cluster. The rate of these datagrams is constant
-//! instead, so results in a large cluster can be minutes old. Packets of pods cannot replace
-//! probes, because the kernel forwards them without the daemon.
+//! On-demand tests would let any member flood the cluster, so these datagrams are sent at a
+//! constant rate, and results in a large cluster can be minutes old. Pod traffic cannot replace
+//! probes, because the kernel forwards it without involving the daemon.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -44,7 +44,7 @@ pub(super) enum OneWayRound {
     Large(u32),
 }
 
-/// The datagrams of all peers.
+/// Tracks when each peer's one-way probes last arrived.
 #[derive(Debug)]
 pub(super) struct OneWayProbes {
     /// By the address of the peer's VXLAN device.
@@ -52,7 +52,7 @@ pub(super) struct OneWayProbes {
     /// The last arguments of [`OneWayProbes::set_peers`].
     peers: Arc<Peers>,
     own: Vec<IpAddr>,
-    /// Times are seconds since this one, which need less memory.
+    /// Times are stored as whole seconds since this instant, to save memory.
     start: Instant,
 }
 
@@ -126,11 +126,11 @@ impl OneWayProbes {
         }
     }
 
-    /// Records a probe of either kind. Those of unknown senders are ignored.
+    /// Records an ordinary or one-way probe. Unknown senders are ignored.
     pub(super) fn record(&mut self, from: IpAddr, datagram: &[u8], now: Instant) {
         let now = self.seconds(now);
-        // Older nodes send large datagrams. Newer ones measure the MTU themselves, and tell the
-        // result.
+        // Older nodes send large datagrams. Newer ones measure the MTU themselves and report the
+        // result in their opinion.
         let carries_large = match Opinion::of(datagram) {
             Opinion::Missing => datagram.len() > SMALL_PAYLOAD as usize,
             Opinion::Works | Opinion::Doubtful => true,
@@ -150,7 +150,8 @@ impl OneWayProbes {
         common_addresses(self.peers.get(name)?, &self.own).nth(1)
     }
 
-    /// Gives the second family of a peer that has returned as much time as that of a new peer.
+    /// Resets the second family of a peer that came back, giving it the same grace time as a new
+    /// peer.
     pub(super) fn retest_second_family(&mut self, name: &str, now: Instant) {
         let now = self.seconds(now);
         if let Some(address) = self.second_address(name)
@@ -214,7 +215,7 @@ impl OneWayProbes {
         paths
             .flat_map(|paths| common_addresses(paths, &self.own))
             .filter(|to| includes_probed || *to != probed)
-            // The id is 0, because no reply refers to it.
+            // The id is 0, because these datagrams get no reply.
             .map(|to| (to, opinion.datagram(Kind::OneWayProbe, 0, to, size)))
             .collect()
     }

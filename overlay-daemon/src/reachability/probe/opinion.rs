@@ -1,12 +1,12 @@
-//! The byte with which a probe tells what its sender thinks of the path. Nodes before 0.3.0 leave
-//! it zero, and ignore it.
+//! The byte in a probe that carries the sender's view of the path. Nodes before 0.3.0 send zero and
+//! ignore it.
 
 use std::net::IpAddr;
 
 use node_api::channel::probe::{headers, payload};
 use node_api::channel::{HEADER_LENGTH, Kind};
 
-/// The position of the opinion in a datagram, behind the byte that reports a change of addresses.
+/// The opinion's offset in a datagram, after the byte that reports an address change.
 pub(super) const POSITION: usize = HEADER_LENGTH + 1;
 
 /// The `size` that makes [`Opinion::datagram`] as small as possible.
@@ -15,7 +15,7 @@ pub(super) const SMALLEST: u32 = 0;
 /// What the sender of a probe thinks of the path. The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opinion {
-    /// The sender is a command or an older daemon, which expects its whole request in the reply.
+    /// The sender is a CLI command or an older daemon, which expects the whole request echoed back.
     Missing = 0,
     /// The datagram belongs to a test, and says nothing about the path.
     Test = 1,
@@ -39,8 +39,8 @@ impl Opinion {
         }
     }
 
-    /// The payload, with this opinion, of an IP packet of `size` bytes, or of the smallest possible
-    /// one if that is larger.
+    /// Builds a payload with this opinion for an IP packet of `size` bytes. `size` is raised to the
+    /// minimum if necessary.
     pub(super) fn datagram(self, kind: Kind, id: u64, to: IpAddr, size: u32) -> Vec<u8> {
         let mut bytes = payload(kind, id, to, size.max(smallest_size(to)));
         bytes[POSITION] = self as u8;

@@ -1,5 +1,5 @@
-//! How often a peer is probed. All nodes of a cluster have the same pace, so it also tells when the
-//! probes of a peer are missing.
+//! How often each peer is probed. All nodes in a cluster use the same pace, so it also determines
+//! when a peer's probes count as missing.
 
 use std::time::Duration;
 
@@ -38,8 +38,7 @@ impl Pace {
 
     /// The longest time between two probes of a peer that has doubts.
     pub(super) fn gap_in_doubt(self) -> Duration {
-        // The seconds that probes of all peers take. Each peer is probed at most in every second
-        // send interval.
+        // Seconds needed to probe all peers. A peer is probed at most every other send interval.
         let round = self.peers as f64 / f64::from(MAX_PROBES_PER_SECOND);
         Duration::from_secs_f64(round.max(2.0))
     }

@@ -6,8 +6,8 @@
 //! 2. In that case, each round of the *search* divides the range between the largest reply and the
 //!    next size. The result is the largest size with a reply.
 //!
-//! Each round also has the full size, whose reply ends the test, and the smallest one, without
-//! whose reply the round says nothing.
+//! Each round also sends the full size and the smallest size. A reply to the full size ends the
+//! test; without a reply to the smallest, the round is inconclusive.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,14 +21,15 @@ use super::random_id;
 const MIN_ROUND_TIME: Duration = Duration::from_millis(600);
 /// The number of parts into which a round divides the range.
 const PARTS: u32 = 8;
-/// With two probes of the full size in each round, random loss does not pass for a smaller MTU.
+/// With two full-size probes per round, this many rounds keep random loss from looking like a
+/// smaller MTU.
 const MIN_SEARCH_ROUNDS: u32 = 3;
 /// Enough for a range of 64 KiB.
 const MAX_SEARCH_ROUNDS: u32 = 6;
 /// A check tries this many bytes above a limit. WireGuard pads packets to multiples of 16.
 const RAISE: u32 = 32;
 const MAX_TESTS: usize = 16;
-/// This bit distinguishes the ids from those of other probes.
+/// Set in the ids of MTU tests, to distinguish them from other probes.
 const ID_BIT: u64 = 1 << 62;
 
 /// What a test has to know about a path. Sizes are in bytes.
@@ -37,12 +38,12 @@ pub(super) struct MtuSubject {
     pub address: IpAddr,
     /// The size that the path should carry.
     pub full: u32,
-    /// The last result, if it was less.
+    /// The last measured MTU, if it was less than `full`.
     pub limit: Option<u32>,
     pub rtt: Duration,
 }
 
-/// The end of a test.
+/// The result of a finished test.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Measurement {
     pub peer: String,
@@ -103,7 +104,7 @@ impl MtuTests {
         self.tests.remove(name);
     }
 
-    /// When [`Self::advance`] is due; `None` if no test runs.
+    /// When [`Self::advance`] should next be called; `None` if no test is running.
     pub(super) fn next_round(&self) -> Option<Instant> {
         self.tests.values().map(|test| test.next_round).min()
     }
@@ -167,7 +168,7 @@ impl MtuTest {
         if !self.has_reply {
             return Step::GiveUp;
         }
-        // The limit is at least `passed`, and below the smallest larger size of this round.
+        // The MTU is at least `passed`, and below the next larger size sent in this round.
         let lost = self
             .sent
             .values()
@@ -176,7 +177,7 @@ impl MtuTest {
         let range = lost.min().unwrap_or(self.subject.full) - self.passed;
         let search_rounds = self.rounds - 1;
         let is_found = match search_rounds {
-            // The check has confirmed the last result: its size has passed, and no larger one.
+            // The check confirmed the last result: that size passed, and no larger one did.
             0 => self.subject.limit == Some(self.passed),
             1..MIN_SEARCH_ROUNDS => false,
             MIN_SEARCH_ROUNDS..MAX_SEARCH_ROUNDS => range == 1,

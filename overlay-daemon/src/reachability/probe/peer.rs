@@ -1,4 +1,4 @@
-//! The probes of one peer: what is sent next, and what follows from the replies.
+//! Per-peer probe state: what to send next, and what the replies imply.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use super::path_mtu::MtuSubject;
 use crate::overlay::plan::{Path, PeerPaths};
 use crate::overlay::underlay::min_route_mtu;
 
-/// The number of probes from which the loss of a peer is computed.
+/// The number of recent probes over which a peer's loss rate is computed.
 const LOSS_WINDOW: u32 = 10;
 /// A missing reply raises doubts after this time, as in SWIM, unless the path is known to be slow.
 const OVERDUE: Duration = Duration::from_millis(500);
@@ -30,16 +30,16 @@ const MTU_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two checks of the path MTU on an idle node, for the packets of the host itself.
 const IDLE_MTU_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Where the probes of a peer go. Results hold for one target only.
+/// Where a peer's probes are sent. Results are only valid for one target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ProbeTarget {
-    /// The first address of the peer's first pod CIDR, which is that of its VXLAN device.
+    /// The address of the peer's VXLAN device, which is the first address of its first pod CIDR.
     pub address: IpAddr,
     /// The peer's underlay address, if the path is direct.
     pub direct: Option<IpAddr>,
     /// The size in bytes of the largest packet that the path should carry.
     pub mtu: u32,
-    /// The size in bytes below which a route to the peer cannot go.
+    /// The lowest MTU that a route to the peer can have.
     pub min_mtu: u32,
 }
 
@@ -51,7 +51,8 @@ impl ProbeTarget {
             address: cidr.network(),
             direct: paths.endpoint.filter(|_| *path == Path::Direct),
             mtu,
-            // IPv6 requires more than IPv4, and one measurement applies to the routes of both.
+            // IPv6 has a higher minimum than IPv4, and one measurement applies to both families'
+            // routes.
             min_mtu: paths.cidrs().map(min_route_mtu).max()?.min(mtu),
         })
     }
@@ -71,7 +72,7 @@ pub struct PeerProbe {
     has_underlay_reply: bool,
     /// Whether the peer has sent a probe from its underlay address, so that it knows this node.
     pub(super) has_underlay_request: bool,
-    /// The number of other probes lost since `has_underlay_reply` is true.
+    /// The number of overlay probes lost since `has_underlay_reply` became true.
     pub(super) direct_lost: u32,
     /// The id of the last lost probe on a direct path, whose reply may still arrive.
     pub(super) lost_id: Option<u64>,
@@ -85,11 +86,11 @@ pub struct PeerProbe {
     uncounted: u32,
     /// Whether the pending probe has had no reply within [`OVERDUE`].
     pub(super) is_overdue: bool,
-    /// What the peer's last probe has said.
+    /// The opinion in the peer's last probe.
     pub(super) opinion: Opinion,
-    /// What the peer's last probe has said about IPv6.
+    /// The IPv6 report in the peer's last probe.
     pub(super) peer_ipv6: Ipv6Report,
-    /// What this node's last probe has said about IPv6.
+    /// The IPv6 report in this node's last probe.
     pub(super) own_ipv6: Ipv6Report,
     /// Whether both nodes have ever reported at the same time that IPv6 probes arrive.
     pub has_had_ipv6: bool,
@@ -97,8 +98,7 @@ pub struct PeerProbe {
     pub(super) last_request: Option<Instant>,
     /// When the last one-way probes were sent, and which.
     last_one_way: Option<(Instant, OneWayRound)>,
-    /// The size in bytes of the largest packet that the path carries, if that is less than the
-    /// target's.
+    /// The measured path MTU in bytes, if it is less than the target's.
     pub(super) limit: Option<u32>,
     /// When `limit` was measured; `None` if the path has changed since.
     pub(super) measured: Option<Instant>,
@@ -171,8 +171,8 @@ impl PeerProbe {
         self.rtt.map(|_| self.limit.unwrap_or(self.target.mtu))
     }
 
-    /// The size in bytes of packets that are lost although pods send them, because no route can
-    /// have a lower MTU.
+    /// The minimum route MTU, if the path can't carry even that. Pods still send packets of this
+    /// size, and they are lost.
     pub fn lost_size(&self) -> Option<u32> {
         let is_too_small = self.limit.is_some_and(|limit| limit < self.target.min_mtu);
         (is_too_small && self.is_reachable()).then_some(self.target.min_mtu)
@@ -190,8 +190,8 @@ impl PeerProbe {
         self.has_underlay_reply && self.has_underlay_request && self.direct_lost >= threshold
     }
 
-    /// A value that differs whenever something changes that other features and the status have to
-    /// learn without delay.
+    /// A snapshot for change detection. It covers everything that other features and the status
+    /// must learn about immediately.
     pub(super) fn state(&self) -> impl PartialEq + use<> {
         (
             self.is_new(),
@@ -203,9 +203,9 @@ impl PeerProbe {
         )
     }
 
-    /// Whether neither node has doubts, so that the next probe may follow after a longer interval.
-    /// One more probe follows the doubtful ones, to tell the peer that the path works. A peer
-    /// without an opinion is never settled.
+    /// Whether neither node has doubts, so that the next probe can wait longer. One more probe
+    /// follows the doubtful ones, to tell the peer that the path works. A peer whose opinion is
+    /// `Missing` is never settled.
     pub(super) fn is_settled(&self) -> bool {
         self.has_replies(DOUBTFUL_PROBES)
             && !matches!(self.opinion, Opinion::Doubtful | Opinion::Missing)
@@ -218,7 +218,7 @@ impl PeerProbe {
         (is_fast && self.is_confirmed()).then_some(self.last_sent? + OVERDUE)
     }
 
-    /// The test of the path MTU that is due. `last_traffic` is when pods have sent last.
+    /// Returns the MTU test to run, if one is due. `last_traffic` is when pods last sent traffic.
     pub(super) fn due_mtu_test(
         &self,
         last_traffic: Option<Instant>,
@@ -285,8 +285,8 @@ impl PeerProbe {
     pub(super) fn record(&mut self, has_reply: bool) -> Option<f64> {
         self.is_overdue = false;
         if self.is_underlay_probe {
-            // An underlay probe says nothing about the path of pods. Without a reply, the node or
-            // its daemon does not run.
+            // An underlay probe says nothing about the pods' path. No reply means that the node or
+            // its daemon is down.
             self.has_underlay_reply = has_reply;
             if !has_reply {
                 self.direct_lost = 0;
@@ -304,11 +304,11 @@ impl PeerProbe {
             0
         };
         if has_reply && self.replies == 0 {
-            // The daemon of the peer may just have started, so earlier losses do not count.
+            // The peer's daemon may have just started, so earlier losses don't count.
             self.window = 0;
         }
         if !self.is_reachable() {
-            // The path may return by other links, so its MTU has to be measured again.
+            // The path may come back over different links, so measure its MTU again.
             self.measured = None;
         }
         self.add_to_window(has_reply)
@@ -335,7 +335,7 @@ impl PeerProbe {
         }
     }
 
-    /// Whether this number of the last probes have all had a reply.
+    /// Whether the last `count` probes were all answered.
     fn has_replies(&self, count: u32) -> bool {
         self.replies.trailing_ones() >= count
     }

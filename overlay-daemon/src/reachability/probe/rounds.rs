@@ -1,5 +1,5 @@
-//! The timing of a test of an address or a path: its datagrams are sent in rounds, so that one lost
-//! packet decides nothing.
+//! Timing for address and path tests. Datagrams are sent in several rounds, so that a single lost
+//! packet doesn't decide the result.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! The order in which peers are probed: new ones first, the latest before the others, then all
-//! others by their due time.
+//! The order in which peers are probed: new peers first, most recently added first, then the rest
+//! by due time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -38,10 +38,10 @@ enum Outcome {
     Lost,
 }
 
-/// The probes of all peers.
+/// The probe state of all peers.
 #[derive(Debug, Default)]
 pub struct ProbeTable {
-    /// Boxed, because half of the slots of a map are unused if it is filled in order.
+    /// Boxed, because a `BTreeMap` that is filled in order leaves half of its slots unused.
     peers: BTreeMap<Arc<str>, Box<PeerProbe>>,
     /// The last argument of [`ProbeTable::set_peers`].
     paths: Arc<Peers>,
@@ -69,7 +69,7 @@ pub struct ProbeTable {
     pub(super) has_gossip: bool,
     /// Whether IPv6 is disabled on this node's VXLAN device, so that it sends no IPv6 probes.
     pub(super) lacks_ipv6: bool,
-    /// When the pods of this node have sent last.
+    /// When this node's pods last sent traffic.
     pub(super) last_traffic: Option<Instant>,
     endpoint_tests: EndpointTests,
     mtu_tests: MtuTests,
@@ -225,13 +225,13 @@ impl ProbeTable {
                 Some((name, paths)) => self.set_peer(name, paths, now),
                 None => self.remove_peer(name),
             }
-            // The peer leaves the published sets. One with a new target does not count: it would
-            // seem lost until its first reply.
+            // A removed peer changes the published sets. Don't count a peer that only got a new
+            // target: it would look lost until its first reply.
             if was_probed && !self.peers.contains_key(name) {
                 self.state_changes += 1;
             }
         }
-        // This step searches all peers for each unreachable or filtered address.
+        // Only when needed: this scans all peers for each unreachable or filtered address.
         if has_lost_endpoint {
             let is_used = |address| {
                 let mut all = peers.values();
@@ -257,8 +257,8 @@ impl ProbeTable {
             let underlay = |addresses: PeerAddresses| (addresses.endpoint, addresses.other);
             let known = probe.addresses.map(underlay);
             probe.addresses = addresses(probe.target.address, paths);
-            // This node uses other addresses for the peer, perhaps because its own have changed.
-            // The test tells the peer, which then tests the addresses of this node.
+            // We now use different addresses for the peer, perhaps because ours changed. The test
+            // tells the peer, which then tests our addresses.
             if let Some(addresses) = probe.addresses
                 && known != Some(underlay(addresses))
             {
@@ -271,7 +271,7 @@ impl ProbeTable {
                 self.hurry(name);
                 return;
             }
-            // The narrow link is probably part of the new path too.
+            // Keep the measured MTU: the bottleneck is probably on the new path too.
             former_limit = probe.limit;
             self.remove_peer(name);
         }
@@ -354,8 +354,8 @@ impl ProbeTable {
         Some(datagrams)
     }
 
-    /// Records the pending probes as lost that have had no reply within [`REPLY_TIMEOUT`]. Ids
-    /// rise, so the first one is the oldest.
+    /// Records pending probes as lost once [`REPLY_TIMEOUT`] has passed. Ids increase, so the first
+    /// entry is the oldest.
     fn expire_probes(&mut self, now: Instant) {
         while let Some(oldest) = self.pending.first_entry() {
             let sent = self
@@ -370,8 +370,8 @@ impl ProbeTable {
         }
     }
 
-    /// Records a lost probe, and draws the consequences: an early next probe, the closing of a
-    /// filtered direct path, and a test of both underlay addresses.
+    /// Records a lost probe. This brings the next probe forward, closes a filtered direct path, and
+    /// starts a test of both underlay addresses.
     fn record_loss(&mut self, id: u64, name: &Arc<str>, now: Instant) {
         self.lost += 1;
         self.record_result(name, Outcome::Lost);
@@ -415,8 +415,8 @@ impl ProbeTable {
             return;
         }
         if let Some(name) = self.late.remove(&id) {
-            // The path is slow, for example because a node is overloaded, but nothing drops the
-            // packets.
+            // A late reply means that the path is slow, perhaps because a node is overloaded, but
+            // not filtered.
             self.change(&name, |probe| probe.direct_lost = 0);
             return;
         }
@@ -445,8 +445,8 @@ impl ProbeTable {
         }
     }
 
-    /// Records how the last probe of a peer has ended, and each complete window in the histogram of
-    /// losses.
+    /// Records the outcome of a peer's last probe, and adds each completed window to the loss
+    /// histogram.
     fn record_result(&mut self, name: &str, outcome: Outcome) {
         let has_reply = outcome == Outcome::Answered;
         let mut loss = None;
@@ -494,7 +494,7 @@ impl ProbeTable {
         }
     }
 
-    /// Changes the probes of a peer, and counts a change of its state.
+    /// Applies `change` to a peer's probe state, and bumps `state_changes` if the state changed.
     fn change(&mut self, name: &str, change: impl FnOnce(&mut PeerProbe)) {
         if let Some(probe) = self.peers.get_mut(name) {
             let before = probe.state();
@@ -520,7 +520,7 @@ impl ProbeTable {
         tests.into_iter().chain(replies).flatten().min()
     }
 
-    /// Doubts the peers whose reply is overdue.
+    /// Marks peers whose reply is overdue as doubtful.
     pub(super) fn mark_overdue(&mut self, now: Instant) {
         for name in self.pending.values() {
             if let Some(probe) = self.peers.get_mut(name)
