@@ -61,7 +61,7 @@ impl PeerAddresses {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TestReason {
-    /// This node's addresses changed, and the peer may not know yet.
+    /// This node switched to different addresses, and the peer may not know yet.
     OwnChange,
     /// One of the peer's addresses may have stopped working or recovered.
     PeerChange,
