@@ -1,5 +1,5 @@
-//! The token of an `auth-provider`, which credential plugins have superseded. No message contains
-//! its settings, which can be secret.
+//! Gets a token from an `auth-provider`, the predecessor of credential plugins. Its settings can be
+//! secret, so they never appear in messages.
 
 use std::process::{Command, Stdio};
 
@@ -11,11 +11,11 @@ use crate::credential_plugin::Issued;
 use crate::kubeconfig::AuthProvider;
 use crate::subprocess::{self, Supervision};
 
-/// A stored token of the provider `gcp` is not used if it expires within this time.
+/// A stored `gcp` token is not used if it expires within this time.
 const MARGIN: SignedDuration = SignedDuration::from_secs(60);
 
-/// The token that kubectl has stored in the kubeconfig, or else that of the command of the provider
-/// `gcp`.
+/// Returns the token that kubectl stored in the kubeconfig. For the `gcp` provider, falls back to
+/// running the provider's command.
 pub async fn issue(provider: &AuthProvider, supervision: Supervision) -> Result<Issued, Problem> {
     let issued = match provider.config.get("id-token") {
         Some(token) => Some(Issued::token(token, None)),
@@ -31,7 +31,7 @@ pub async fn issue(provider: &AuthProvider, supervision: Supervision) -> Result<
     })
 }
 
-/// The token of the provider `gcp` in the kubeconfig. `None` if it expires soon, or if its expiry
+/// The `gcp` token stored in the kubeconfig. `None` if it expires soon, or if its expiry
 /// is missing or invalid: the command then issues a new one.
 fn stored(provider: &AuthProvider) -> Option<Issued> {
     let token = provider.config.get("access-token")?;
@@ -62,8 +62,8 @@ async fn run_command(provider: &AuthProvider, supervision: Supervision) -> Optio
     }
 }
 
-/// The token in the JSON that the command has printed; the keys are JSONPaths. The parsers' errors
-/// are not passed on, because they can quote the secret output.
+/// Extracts the token from the command's JSON output; the keys are JSONPaths. Parse errors are
+/// discarded because they can quote the secret output.
 fn parse_output(output: &[u8], token_key: &str, expiry_key: Option<&str>) -> Option<Issued> {
     let document: Value = serde_json::from_slice(output).ok()?;
     let expiry = match expiry_key {

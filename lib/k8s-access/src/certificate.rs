@@ -32,13 +32,14 @@ struct CurrentCertificate {
 }
 
 impl ClientCertificate {
-    /// A counter that increases with each change of the certificate. A connection keeps the
-    /// certificate of its handshake, so one of an older generation must not get new requests.
+    /// A counter that increases whenever the certificate changes. A connection keeps the
+    /// certificate from its handshake, so connections from an older generation must not be used for
+    /// new requests.
     pub fn generation(&self) -> u64 {
         self.0.lock().generation
     }
 
-    /// Reads the certificate of `user`. After an error, the former one stays.
+    /// Loads `user`'s certificate. On error, the previous certificate is kept.
     pub(crate) fn load(&self, user: &User) -> Result<(), Problem> {
         let chain = data_or_file(
             CERTIFICATE,
@@ -58,8 +59,8 @@ impl ClientCertificate {
         self.set(&chain, &key.unwrap_or_default())
     }
 
-    /// Replaces the certificate, unless it is unchanged. Both arguments are PEM. After an error,
-    /// the former certificate stays.
+    /// Replaces the certificate if it differs. Both arguments are PEM. On error, the previous
+    /// certificate is kept.
     pub(crate) fn set(&self, chain: &[u8], key: &[u8]) -> Result<(), Problem> {
         // The chain ends at a malformed section. The parser's error is not passed on: it can quote
         // a line of a key that is in the same file.

@@ -1,5 +1,5 @@
-//! The server, the trust in it, and the user: from a kubeconfig, or from the service account of a
-//! pod.
+//! The server's URL, how to verify it, and the user. Loaded from a kubeconfig or a pod's service
+//! account.
 
 use std::path::Path;
 use std::{env, fs};
@@ -17,23 +17,23 @@ const DEFAULT_NAMESPACE: &str = "default";
 /// How to reach an API server.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The server. A path is the prefix of all requests.
+    /// The server's URL. If it has a path, that path is prepended to every request.
     pub url: Uri,
     /// The namespace of the context or of the pod.
     pub namespace: String,
     pub trust: Trust,
-    /// The name in the server's certificate, if it is not the host of the URL.
+    /// The name to expect in the server's certificate, if it differs from the URL's host.
     pub tls_server_name: Option<String>,
-    /// Replaces the proxy of the environment.
+    /// Overrides the proxy environment variables.
     pub proxy_url: Option<String>,
     pub disable_compression: bool,
     pub user: User,
-    /// The client certificate. Empty until [`crate::Credentials`] has loaded that of `user`.
+    /// The client certificate. Empty until [`crate::Credentials`] loads it from `user`.
     pub certificate: ClientCertificate,
 }
 
 impl Config {
-    /// An anonymous user of a server.
+    /// Settings for anonymous access to `url`.
     pub fn new(url: Uri) -> Self {
         Self {
             url,
@@ -85,7 +85,7 @@ impl Config {
     /// The settings that the kubelet gives to a pod.
     ///
     /// # Errors
-    /// If this process is in no pod, or the pod has no service account.
+    /// If this process is not running in a pod, or the pod has no service account.
     pub fn in_cluster() -> Result<Self, Problem> {
         let variable = |name: &str| env::var(name).map_err(|error| Problem::new(name, error));
         let host = variable("KUBERNETES_SERVICE_HOST")?;

@@ -65,8 +65,8 @@ pub async fn run(plugin: &CredentialPlugin, supervision: Supervision) -> Result<
     Ok(first.status)
 }
 
-/// The command line and the environment of the plugin. It gets stdin only if a person can answer
-/// its questions.
+/// Builds the plugin's command line and environment. The plugin inherits stdin only if a person is
+/// there to answer its prompts.
 fn command(program: &str, plugin: &CredentialPlugin, supervision: Supervision) -> Command {
     let is_interactive = supervision == Supervision::Person
         && plugin.interactive_mode != Some(InteractiveMode::Never)

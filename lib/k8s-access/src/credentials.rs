@@ -29,8 +29,8 @@ struct CredentialState {
     reload_problem: Option<Problem>,
 }
 
-/// A kubeconfig whose user is followed. `kubeadm certs renew` replaces the certificate within the
-/// file.
+/// The kubeconfig to reload the user from. It can change at runtime: `kubeadm certs renew` replaces
+/// the certificate embedded in the file.
 struct Origin {
     path: PathBuf,
     /// Credentials for another server must not reach this one.
@@ -40,8 +40,8 @@ struct Origin {
 }
 
 impl Credentials {
-    /// Reads the files of the user, and fills [`Config::certificate`]. A credential plugin runs
-    /// with the first request.
+    /// Reads the user's files and fills in [`Config::certificate`]. A credential plugin is not run
+    /// until the first request.
     ///
     /// # Errors
     /// If a file cannot be read, or a value is invalid.
@@ -49,8 +49,8 @@ impl Credentials {
         CredentialState::load(config).map(Self::from)
     }
 
-    /// As [`Self::load`], and later the user in the kubeconfig at `path`, as long as the file names
-    /// `server`.
+    /// Like [`Self::load`], but also picks up later changes to the user in the kubeconfig at
+    /// `path`, as long as that file still points to `server`.
     pub fn following(config: &Config, path: &Path, server: Uri) -> Result<Self, Problem> {
         let mut state = CredentialState::load(config)?;
         state.origin = Some(Origin {
@@ -61,23 +61,24 @@ impl Credentials {
         Ok(state.into())
     }
 
-    /// As [`Self::load`], for a command that a person may have started.
+    /// Like [`Self::load`], but for a command that may be running interactively.
     pub(crate) fn of_command(config: &Config) -> Result<Self, Problem> {
         let mut state = CredentialState::load(config)?;
         state.supervision = Supervision::of_command();
         Ok(state.into())
     }
 
-    /// Whether requests wait for the credential plugin: only its run holds the lock for long.
+    /// Whether requests are waiting for the credential plugin. Nothing else holds the lock for
+    /// long.
     pub fn are_being_issued(&self) -> bool {
         self.0.try_lock().is_err()
     }
 
-    /// The credentials for the next request. One plugin runs at a time, and its run outlasts a
-    /// request that gives up.
+    /// Returns the credentials for the next request. Only one plugin runs at a time, and it keeps
+    /// running even if the request is cancelled.
     pub(crate) async fn refresh(&self) -> Result<Presentation, Problem> {
         let mut state = Arc::clone(&self.0).lock_owned().await;
-        // In a task of its own, so that dropping this future does not kill the plugin.
+        // Spawn a task so that dropping this future does not kill the plugin.
         let refresh = tokio::spawn(async move { state.refresh().await });
         refresh
             .await
@@ -100,7 +101,7 @@ impl CredentialState {
     }
 
     /// Reads the files again, and returns the credentials for a request. An unusable file is logged
-    /// once, and the former credentials stay.
+    /// once, and the previous credentials are kept.
     async fn refresh(&mut self) -> Result<Presentation, Problem> {
         let kubeconfig = self.reload_kubeconfig();
         let files = self.identity.reload_files();
@@ -141,7 +142,7 @@ impl CredentialState {
     }
 }
 
-/// Shows no secret.
+/// Omits all fields, which contain secrets.
 impl std::fmt::Debug for CredentialState {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter

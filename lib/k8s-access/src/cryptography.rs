@@ -1,10 +1,10 @@
-//! The cryptography of all TLS connections.
+//! The crypto provider for all TLS connections.
 
 use std::sync::Arc;
 
 use rustls::crypto::{CryptoProvider, ring};
 
-/// The algorithms of *ring*.
+/// Returns *ring*'s default provider.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange. The alternative, aws-lc, needs a C library \

@@ -31,12 +31,12 @@ pub fn new(config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
     offering(&[ALPN_HTTP2, ALPN_HTTP1], config, proxy)
 }
 
-/// As [`new`], without HTTP/2.
+/// Like [`new`], but never negotiates HTTP/2.
 pub(super) fn http1(config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
     offering(&[ALPN_HTTP1], config, proxy)
 }
 
-/// As [`new`], with the `protocols` that the TLS handshake offers by ALPN.
+/// Like [`new`], but offers the given ALPN `protocols` in the TLS handshake.
 fn offering(protocols: &[&[u8]], config: &Config, proxy: Option<Proxy>) -> Result<Dial, BoxError> {
     let url = &config.url;
     let server_tls = if url.scheme() == Some(&Scheme::HTTPS) {
@@ -106,8 +106,8 @@ fn tunnel(
     stream: Box<dyn Stream>,
     server: Uri,
 ) -> BoxFuture<'static, Result<TokioIo<Box<dyn Stream>>, BoxError>> {
-    // hyper's proxy clients open their connection by a connector. This one hands out the open
-    // stream, once.
+    // hyper's proxy clients expect a connector to open the connection. Give them one that returns
+    // the already open stream, once.
     let mut stream = Some(TokioIo::new(stream));
     let connected = service_fn(move |_: Uri| {
         std::future::ready(stream.take().ok_or("the connection is in use"))

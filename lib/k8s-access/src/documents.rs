@@ -12,8 +12,8 @@ use serde_saphyr::options::{DuplicateKeyPolicy, NonFiniteFloatPolicy};
 const MAX_SIZE: usize = 16 << 20;
 const MAX_DOCUMENTS: usize = 100_000;
 const MAX_NODES: usize = 2_000_000;
-/// Parts of the parser's messages about missing spaces that kubectl does not require, and that are
-/// no part of a value.
+/// Substrings of the parser's errors about missing whitespace. kubectl doesn't require this
+/// whitespace, and it is not part of any value.
 const MISSING_SPACE: [&str; 2] = [
     "indentation in multiline quoted scalar",
     "comments must be separated",
@@ -22,7 +22,7 @@ const MISSING_SPACE: [&str; 2] = [
 /// The number of spaces that are inserted for one of the errors in [`MISSING_SPACE`]: more than any
 /// usual indentation.
 const INSERTED_SPACES: usize = 64;
-/// Each insertion parses the text again. This limits the bytes of all attempts together.
+/// Limits the total bytes parsed across all attempts, since each insertion reparses the text.
 const MAX_PARSED_BYTES: usize = 2 * MAX_SIZE;
 
 #[derive(Debug, thiserror::Error)]
@@ -33,13 +33,13 @@ pub enum Error {
     TooLarge,
     #[error("the file is neither UTF-8 nor UTF-16: save it as UTF-8")]
     Encoding,
-    /// The file cannot be parsed: the number of the line, and the parser's message, which can quote
-    /// the file.
+    /// A parse error, with the line number and the parser's message. The message can quote the
+    /// file.
     #[error("the file is neither YAML nor JSON: {1}")]
     Syntax(usize, String),
 }
 
-/// Reads a file, or for `-` the standard input.
+/// Reads a file, or stdin if `path` is `-`.
 pub fn load(path: &Path) -> Result<Vec<u8>, Error> {
     let source: Box<dyn Read> = if path == Path::new("-") {
         Box::new(io::stdin())
@@ -54,9 +54,9 @@ pub fn load(path: &Path) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// The documents of a file. Of equal keys, the last one counts.
+/// Parses all documents in a file. If a key is duplicated, the last value wins.
 pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, Error> {
-    // Joined files have several byte order marks.
+    // Concatenated files can contain several byte order marks.
     let text = decode(bytes)?.replace("\n\u{feff}", "\n");
     // jq prints several objects without a separator, which is not YAML.
     let as_json: serde_json::Result<Vec<T>> = serde_json::Deserializer::from_str(&text)
@@ -66,11 +66,11 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, Error> {
     as_json.or_else(|_| parse_lenient_yaml(text))
 }
 
-/// Parses YAML, and tolerates two violations of the standard that kubectl accepts: a continued line
-/// of a quoted text that is not indented, and a comment without a space before it.
+/// Parses YAML, tolerating two violations of the standard that kubectl accepts: an unindented
+/// continuation line in a quoted string, and a comment with no space before it.
 ///
-/// The parser has no option for them, and only its message identifies them. So this function
-/// inserts spaces where the parser has stopped, which changes no value, and parses again.
+/// The parser has no option to allow these, and only its error message identifies them. So we
+/// insert spaces where the parser stopped, which changes no value, and try again.
 fn parse_lenient_yaml<T: DeserializeOwned>(mut text: String) -> Result<Vec<T>, Error> {
     let mut parsed_bytes = 0;
     loop {
@@ -116,7 +116,8 @@ fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, Box<serde_saphy
     serde_saphyr::from_multiple_with_options(text, options).map_err(Box::new)
 }
 
-/// The text without a byte order mark. PowerShell redirects output as UTF-16.
+/// Decodes the text and strips the byte order mark. UTF-16 is supported because PowerShell uses it
+/// for redirected output.
 fn decode(bytes: &[u8]) -> Result<String, Error> {
     match bytes {
         // The byte order marks of UTF-16LE, UTF-16BE and UTF-8. A text without one is UTF-8.

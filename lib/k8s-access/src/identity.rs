@@ -26,7 +26,7 @@ use crate::{auth_provider, credential_plugin, documents};
 
 /// Issued credentials are replaced this long before they expire.
 const MARGIN: SignedDuration = SignedDuration::from_secs(10);
-/// The pause after a failed run of an issuer. Each watch would otherwise start it once more.
+/// How long to wait after an issuer fails. Without this delay, every watch would run it again.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The characters that a header's name cannot contain (RFC 9110, section 5.6.2), and the percent
 /// sign.
@@ -39,19 +39,18 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 /// The current credentials of one user.
 #[derive(Default)]
 pub struct Identity {
-    /// The user's settings, without the sources of credentials over which another one takes
-    /// precedence.
+    /// The user's settings, minus any credential sources that another source overrides.
     user: User,
     certificate: ClientCertificate,
     impersonation: HeaderMap,
     authorization: Option<HeaderValue>,
-    /// The end of the issued credentials; `None` before the first ones.
+    /// When the issued credentials expire; `None` until the first are issued.
     expiry: Option<Timestamp>,
     rejection: Rejection,
     failure: Option<IssuerFailure>,
 }
 
-/// A failed run of the issuer. Requests get its problem until `retry_at`.
+/// A failed run of the issuer. Requests fail with `problem` until `retry_at`.
 struct IssuerFailure {
     problem: Problem,
     retry_at: Instant,
@@ -64,8 +63,8 @@ pub struct Presentation {
     pub rejection: Rejection,
 }
 
-/// Whether the server has answered 401 to the credentials of one run of the issuer. As in
-/// client-go, the next request then gets new ones.
+/// Records whether the server answered 401 to the credentials from one issuer run. As in client-go,
+/// the next request then gets new credentials.
 #[derive(Clone, Debug, Default)]
 pub struct Rejection(Arc<AtomicBool>);
 
@@ -80,8 +79,8 @@ impl Rejection {
 }
 
 impl Identity {
-    /// Reads the files of `user`, and replaces the content of `certificate` if all are valid. Runs
-    /// no program.
+    /// Reads `user`'s files and, if they are all valid, updates `certificate`. Does not run the
+    /// issuer.
     pub fn load(mut user: User, certificate: ClientCertificate) -> Result<Self, Problem> {
         let authorization = take_authorization(&mut user)?;
         let impersonation =
@@ -103,8 +102,8 @@ impl Identity {
         &self.certificate
     }
 
-    /// Reads the token file and the certificate again. What is missing, empty or invalid keeps its
-    /// last value.
+    /// Rereads the token file and the certificate. If either is missing, empty or invalid, its last
+    /// value is kept.
     pub fn reload_files(&mut self) -> Result<(), Problem> {
         // A pipe can be read only once.
         let is_regular = |file: &String| Path::new(file).is_file();
@@ -177,14 +176,15 @@ impl Identity {
         self.authorization = authorization;
         // Credentials without an expiry are used until the server rejects them.
         self.expiry = Some(issued.expiration_timestamp.unwrap_or(Timestamp::MAX));
-        // A new flag, so that a late 401 for the former credentials does not reject these.
+        // Use a new flag so that a late 401 for the old credentials does not invalidate the new
+        // ones.
         self.rejection = Rejection::default();
         Ok(())
     }
 }
 
-/// The header for a password or a token. Removes the token file and the plugin from `user` if other
-/// credentials take precedence.
+/// Builds the `Authorization` header for a password or token. Removes the token file and the plugin
+/// from `user` if other credentials take precedence.
 fn take_authorization(user: &mut User) -> Result<Option<HeaderValue>, Problem> {
     let has_certificate = (user.client_certificate.is_some()
         || user.client_certificate_data.is_some())
@@ -202,8 +202,8 @@ fn take_authorization(user: &mut User) -> Result<Option<HeaderValue>, Problem> {
         user.token_file = None;
         return authorization("Basic", &pair);
     }
-    // If there are both, the token is only the first value: `reload_files` replaces it by the
-    // content of the file.
+    // If both are set, the inline token is only the initial value: `reload_files` replaces it with
+    // the file's content.
     match (&user.token, &user.token_file) {
         (Some(token), _) => bearer(token.expose_secret()),
         (None, Some(file)) => bearer_of_file(file.as_ref()),
@@ -211,18 +211,19 @@ fn take_authorization(user: &mut User) -> Result<Option<HeaderValue>, Problem> {
     }
 }
 
-/// The header `Authorization` for the token in a file; `None` if the file is empty.
+/// The `Authorization` header for the token in `file`; `None` if the file is empty.
 fn bearer_of_file(file: &Path) -> Result<Option<HeaderValue>, Problem> {
     let content = documents::load(file).map_err(|error| Problem::new(file.display(), error))?;
     bearer(&String::from_utf8_lossy(&content))
 }
 
-/// The header `Authorization` for a token, without a byte order mark and surrounding white space.
+/// The `Authorization` header for a token, with any byte order mark and surrounding whitespace
+/// stripped.
 fn bearer(token: &str) -> Result<Option<HeaderValue>, Problem> {
     authorization("Bearer", token.trim_start_matches('\u{feff}').trim())
 }
 
-/// The value of the header `Authorization`; `None` for an empty token.
+/// The `Authorization` header value; `None` for an empty token.
 fn authorization(scheme: &str, token: &str) -> Result<Option<HeaderValue>, Problem> {
     let mut value = header_value(&format!("{scheme} {token}")).map_err(|_| {
         Problem::new(
@@ -240,7 +241,7 @@ fn header_value(text: &str) -> Result<HeaderValue, hyper::http::Error> {
     Ok(HeaderValue::from_bytes(text.as_bytes())?)
 }
 
-/// The headers by which the user acts as another one (`kubectl --as`).
+/// The headers for impersonating another user (`kubectl --as`).
 fn impersonation(user: &User) -> Result<HeaderMap, hyper::http::Error> {
     let mut headers = HeaderMap::new();
     let mut append = |name: &str, values: &[String]| -> Result<(), hyper::http::Error> {

@@ -1,4 +1,4 @@
-//! Reads and merges kubeconfigs, with the liberties of client-go (`tools/clientcmd`).
+//! Reads and merges kubeconfigs as leniently as client-go does (`tools/clientcmd`).
 
 mod format;
 mod selection;
@@ -51,9 +51,9 @@ fn read_documents(path: &Path) -> Result<Vec<Kubeconfig>, Error> {
     documents::parse(&bytes).or_else(|error| as_json(&bytes).ok_or(error))
 }
 
-/// The second attempt to parse a file, in the way of kubectl: it converts the file to JSON first,
-/// which leaves one of equal keys, and reads `null` as absent. If this fails too, the caller
-/// reports the error of the first attempt, which has a line number.
+/// Fallback that parses a file the way kubectl does: convert it to JSON first, which drops
+/// duplicate keys, and treat `null` as absent. If this also fails, the caller reports the first
+/// attempt's error, which has a line number.
 fn as_json(bytes: &[u8]) -> Option<Vec<Kubeconfig>> {
     fn remove_nulls(value: &mut Value) {
         match value {
@@ -70,7 +70,7 @@ fn as_json(bytes: &[u8]) -> Option<Vec<Kubeconfig>> {
     serde_json::from_value(parts).ok()
 }
 
-/// Combines kubeconfigs. The first current context counts, and lookups find the first entry of each
+/// Merges kubeconfigs. The first `current-context` wins, and so does the first entry with a given
 /// name.
 pub(crate) fn merge(files: Vec<Kubeconfig>) -> Kubeconfig {
     let mut merged = Kubeconfig::default();
@@ -130,7 +130,7 @@ fn normalise_user(user: &mut User, directory: &Path) {
         .map(Into::into);
 }
 
-/// Prefixes a relative path with `directory`, that of the kubeconfig. Removes an empty path.
+/// Resolves a relative path against the kubeconfig's `directory`. An empty path becomes `None`.
 fn resolve_path(file: &mut Option<String>, directory: &Path) {
     *file = file
         .take()
@@ -143,7 +143,7 @@ fn without_spaces(text: &str) -> Option<String> {
     Some(text.split_whitespace().collect::<String>()).filter(|text| !text.is_empty())
 }
 
-/// The content of a field that has the two forms `FIELD-data` and `FIELD`, which names a file.
+/// Reads a field that is given either inline (`FIELD-data`) or as a file path (`FIELD`).
 pub(crate) fn data_or_file(
     field: &str,
     data: Option<&str>,

@@ -1,14 +1,14 @@
-//! Reads a kubeconfig as kubectl does, and reaches its server. The daemon and the kubectl plugin
-//! use it, on any operating system.
+//! Reads a kubeconfig the way kubectl does and connects to its API server. Shared by the daemon and
+//! the kubectl plugin, so it works on any operating system.
 //!
 //! # Layout
-//! - `login`: the client of the plugin
-//! - `sender`: completes each request
+//! - `login`: the kubectl plugin's client
+//! - `sender`: adds the server's URL and the credentials to each request
 //! - [`dialer`], [`proxy`], [`link`], `trust`, [`x509`], `cryptography`: TCP, proxies and TLS
-//! - `credentials`: keeps the `identity` and the `certificate` of the client up to date
+//! - `credentials`: keeps the client's `identity` and `certificate` up to date
 //! - `credential_plugin`, `auth_provider`, `subprocess`: programs that issue credentials
-//! - `config`: the server and the user
-//! - [`kubeconfig`], [`documents`]: the files
+//! - `config`: the server and user settings
+//! - [`kubeconfig`], [`documents`]: reading and parsing the files
 
 mod auth_provider;
 mod certificate;

@@ -14,7 +14,7 @@ use tower::BoxError;
 /// Opens a stream to the server.
 pub type Dial = Box<dyn Fn() -> BoxFuture<'static, Result<Link, BoxError>> + Send + Sync>;
 
-/// An open stream, and what to speak on it.
+/// An open stream and the HTTP protocol to use on it.
 #[allow(missing_debug_implementations, reason = "a stream has none")]
 pub struct Link {
     pub stream: Box<dyn Stream>,

@@ -28,18 +28,18 @@ pub struct Client {
     pub namespace: String,
 }
 
-/// The options of kubectl that select the cluster and the user.
+/// The kubectl options that select the cluster and the user.
 #[derive(Clone, Debug, Default)]
 pub struct Login {
-    /// Replaces `KUBECONFIG` and `~/.kube/config`.
+    /// Overrides `KUBECONFIG` and `~/.kube/config`.
     pub kubeconfig: Option<PathBuf>,
-    /// Replaces the current context.
+    /// Overrides the current context.
     pub context: Option<String>,
     pub impersonate: Option<String>,
 }
 
 impl Login {
-    /// The client of the selected user. Sends no request.
+    /// Builds a client for the selected user, without sending a request.
     ///
     /// # Errors
     /// If there is no valid kubeconfig, or its credential plugin fails.
@@ -87,8 +87,9 @@ impl Login {
         Config::from_kubeconfig(&merged)
     }
 
-    /// The kubeconfigs to merge: that of `--kubeconfig`, or else those of `list` (`KUBECONFIG`) or
-    /// `~/.kube/config` that exist.
+    /// The kubeconfigs to merge: `--kubeconfig` if given, otherwise the files in `list`
+    /// (`KUBECONFIG`), otherwise `~/.kube/config`. In the last two cases, missing files are
+    /// skipped.
     fn paths(&self, list: Option<OsString>) -> Vec<PathBuf> {
         if let Some(path) = &self.kubeconfig {
             return vec![path.clone()];

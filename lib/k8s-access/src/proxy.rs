@@ -1,5 +1,5 @@
-//! Chooses the proxy as kubectl does: `proxy-url` of the kubeconfig, or else the environment as
-//! Go's package `httpproxy` reads it.
+//! Chooses the proxy as kubectl does: the kubeconfig's `proxy-url` if set, otherwise the
+//! environment variables, interpreted as in Go's `httpproxy` package.
 
 use std::net::IpAddr;
 
@@ -80,7 +80,7 @@ impl Proxy {
         }
     }
 
-    /// The value of the header `Proxy-Authorization`.
+    /// The `Proxy-Authorization` header value.
     pub fn authorization(&self) -> Option<HeaderValue> {
         let ProxyCredentials { user, password } = self.credentials.as_ref()?;
         let encoded = STANDARD.encode(format!("{user}:{password}"));
@@ -144,7 +144,7 @@ pub fn host(url: &Uri) -> &str {
     url.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
-/// The port of `url`, or that of its scheme.
+/// The port in `url`, or its scheme's default port.
 pub fn port(url: &Uri) -> u16 {
     let is_https = url.scheme() == Some(&Scheme::HTTPS);
     url.port_u16().unwrap_or(if is_https { 443 } else { 80 })

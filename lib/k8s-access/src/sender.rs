@@ -1,4 +1,4 @@
-//! Completes requests with the server's URL and the user's credentials.
+//! Adds the server's URL and the user's credentials to requests.
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -38,8 +38,8 @@ where
     }))
 }
 
-/// Appends the path and the query of a request to the server's URL, which has a path if it is that
-/// of a gateway.
+/// Appends a request's path and query to the server's URL. A gateway's URL can have a path of its
+/// own.
 fn join(server: &Uri, request: &Uri) -> Result<Uri, BoxError> {
     let prefix = server.path().trim_end_matches('/');
     let target = request.path_and_query().map_or("/", |path| path.as_str());

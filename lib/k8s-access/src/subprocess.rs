@@ -12,7 +12,7 @@ use tokio::time::timeout;
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 const MAX_OUTPUT: u64 = 1 << 20;
 
-/// Who ends a program that hangs.
+/// Who is responsible for stopping a program that hangs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Supervision {
     /// A person at a terminal, who may need minutes to log in.
@@ -23,7 +23,7 @@ pub enum Supervision {
 }
 
 impl Supervision {
-    /// The supervision for a command line program: by a person if it has a terminal.
+    /// The supervision for a CLI command: [`Self::Person`] if stdin or stderr is a terminal.
     pub fn of_command() -> Self {
         if io::stdin().is_terminal() || io::stderr().is_terminal() {
             Self::Person
@@ -43,14 +43,14 @@ pub enum Error {
     TimedOut,
 }
 
-/// The standard output of a successful run. Dropping the future kills the program. The runtime
-/// must have the I/O driver.
+/// Runs the program and returns its stdout if it succeeds. Dropping the future kills the program.
+/// The runtime must have the I/O driver enabled.
 pub async fn output(command: Command, supervision: Supervision) -> Result<Vec<u8>, Error> {
     let mut command = tokio::process::Command::from(command);
     command.stdout(Stdio::piped()).kill_on_drop(true);
-    // The group id 0 gives the program a process group of its own, so that its children can be
-    // killed with it. With a person, the program stays in the foreground group: only that one can
-    // read the terminal, and gets its Ctrl-C.
+    // Group id 0 puts the program in its own process group, so its children can be killed with it.
+    // An interactive program must stay in the foreground group to read the terminal and receive
+    // Ctrl-C.
     #[cfg(unix)]
     if supervision == Supervision::Timer {
         command.process_group(0);
@@ -64,8 +64,8 @@ pub async fn output(command: Command, supervision: Supervision) -> Result<Vec<u8
     }
 }
 
-/// A running program. Dropping it kills its process group, because a script hangs in one of its
-/// children.
+/// A running program. Dropping it kills the whole process group, because a hung script is usually
+/// waiting for a child.
 struct Process(Child);
 
 impl Process {
@@ -90,9 +90,10 @@ impl Drop for Process {
         use nix::sys::signal::{SIGKILL, killpg};
         use nix::unistd::Pid;
 
-        // A program that has finished has no id, so an agent that it has started stays.
+        // `id` is `None` once the program has exited, so any agent it started keeps running.
         if let Some(id) = self.0.id() {
-            // This fails without a group of its own. tokio kills and reaps the program itself.
+            // This fails if the program has no process group of its own. tokio still kills and
+            // reaps the program itself.
             let _ = killpg(Pid::from_raw(id.cast_signed()), SIGKILL);
         }
     }

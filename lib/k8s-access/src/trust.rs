@@ -17,7 +17,7 @@ use crate::cryptography::tls_provider;
 use crate::documents;
 use crate::x509::{Authorities, algorithms};
 
-/// Which certificates of a server are accepted.
+/// Which server certificates to accept.
 #[derive(Clone, Debug)]
 pub enum Trust {
     /// The certificates issued by the operating system's certificate authorities.
@@ -62,7 +62,7 @@ fn parse(pem: &[u8]) -> Result<Authorities, Problem> {
     Ok(roots)
 }
 
-/// Certificate authorities that are read for each handshake.
+/// Certificate authorities that are reread from a file for each handshake.
 #[derive(Debug)]
 struct RotatedFile {
     path: PathBuf,

@@ -1,5 +1,5 @@
-//! The rules of Go for certificates, where those of rustls are stricter. Kubernetes and etcd are
-//! written in Go.
+//! Applies Go's certificate rules where rustls is stricter, because Kubernetes and etcd are written
+//! in Go.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -13,10 +13,10 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 
 use crate::cryptography::tls_provider;
 
-/// Accepts a server by the chain of its certificate, or because the certificate itself is trusted.
+/// Accepts a server if its certificate chains to a trusted authority or is itself trusted.
 ///
-/// rustls alone rejects the result of `openssl req -x509` as a server's certificate, because it is
-/// marked as that of an authority.
+/// On its own, rustls rejects a server certificate created by `openssl req -x509`, because it is
+/// marked as a CA certificate.
 #[derive(Clone, Debug)]
 pub struct Authorities {
     roots: RootCertStore,
@@ -34,7 +34,7 @@ impl Default for Authorities {
 
 impl Authorities {
     /// # Errors
-    /// If it is malformed.
+    /// If the certificate is malformed.
     pub fn trust(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
         self.roots.add(certificate.clone())?;
         self.trusted.push(certificate);
@@ -118,8 +118,7 @@ pub fn client_certificate(
     chain: Vec<CertificateDer<'static>>,
     key_pem: &[u8],
 ) -> Result<CertifiedKey, KeyError> {
-    // The libraries' errors are not passed on: that of the PEM parser can quote a line of the
-    // secret file.
+    // Discard the libraries' errors: the PEM parser's error can quote a line of the secret file.
     let encoded = PrivateKeyDer::from_pem_slice(key_pem).map_err(|_| KeyError::Missing)?;
     let key = any_supported_type(&encoded).map_err(|_| KeyError::Unsupported)?;
     let is_certified = chain.first().is_some_and(|leaf| certifies(leaf, &*key));
@@ -132,8 +131,8 @@ pub fn client_certificate(
 /// Whether a certificate was issued for a key. The certificate is not parsed, because rustls
 /// refuses X.509 version 1, which the API server and etcd accept.
 fn certifies(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
-    // A certificate contains the encoded public key as it is. A key that does not tell its public
-    // part is accepted.
+    // A certificate contains the encoded public key verbatim. Keys that don't expose their public
+    // half are accepted.
     key.public_key().is_none_or(|public| {
         let mut parts = certificate.windows(public.len());
         parts.any(|part| part == &*public)
@@ -144,8 +143,8 @@ pub(crate) fn algorithms() -> WebPkiSupportedAlgorithms {
     tls_provider().signature_verification_algorithms
 }
 
-/// Whether an error means only that no authority vouches for the certificate. webpki reports these
-/// errors after it has checked the period of validity.
+/// Whether the only problem is that no authority vouches for the certificate. webpki reports these
+/// errors only after checking the validity period.
 fn lacks_only_chain(error: &Error) -> bool {
     match error {
         Error::InvalidCertificate(

@@ -7,9 +7,10 @@ use rand::rngs::SysRng;
 
 use super::ApiError;
 
-/// As in client-go's reflector.
+/// The same initial delay as client-go's reflector.
 const FIRST_DELAY: Duration = Duration::from_millis(800);
-/// client-go waits up to a minute, but no pod with a policy starts meanwhile.
+/// client-go waits up to a minute. We retry sooner because pods with a policy cannot start in the
+/// meantime.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
 /// Exponential back-off, with jitter so that the nodes do not retry simultaneously.

@@ -1,8 +1,8 @@
-//! The client of the API server. A process has one.
+//! The API server client, one per process.
 //!
 //! Each subscription starts a reflector task, which lists and watches one kind and sends the
-//! objects to the [`Subscription`]. Single requests, such as patches, go directly to the transport,
-//! whose connection all of them share.
+//! objects to the [`Subscription`]. One-off requests, such as patches, go directly to the
+//! transport. Watches and requests share the transport's connection.
 
 mod events;
 mod list;
@@ -32,7 +32,7 @@ use super::{ApiError, Endpoints, Kind, Resource, Scope, Subscription, kubeconfig
 /// Owner of the daemon's fields in `managedFields`.
 const FIELD_MANAGER: &str = "heddle";
 
-/// The client. Clones share the connection.
+/// An API server client. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct Client {
     transport: Transport,
@@ -44,10 +44,11 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client for the servers and credentials of the configuration. It does not contact a server
-    /// yet. Its tasks run on the caller's runtime; a [`Subscription`] can be read on any thread.
+    /// Creates a client for the configured servers and credentials, without contacting a server.
+    /// Its tasks run on the caller's runtime; a [`Subscription`] can be read on any thread.
     ///
-    /// With `services`, it also returns the [`Endpoints`], for [`Self::follow_endpoints`].
+    /// If `services` is enabled, also returns the [`Endpoints`] to pass to
+    /// [`Self::follow_endpoints`].
     ///
     /// # Errors
     /// `kubeconfig`, the service account or a proxy variable is invalid.
@@ -62,8 +63,8 @@ impl Client {
         Self::load_with(config, failover)
     }
 
-    /// As [`Self::load`], for a process that can store nothing. With `api_servers`, it follows the
-    /// endpoints, and has the ClusterIP as its last resort.
+    /// Like [`Self::load`], but for a process without persistent storage. If `api_servers` is set,
+    /// the client also follows the endpoints, and uses the ClusterIP as a last resort.
     pub fn load_stateless(config: &Config) -> Result<Self, Problem> {
         let failover = if config.api_servers.is_empty() {
             Failover::Configured
@@ -128,13 +129,13 @@ impl Client {
         subscription
     }
 
-    /// Subscribes to no objects, until [`Subscription::set_scope`] is called.
+    /// Creates a subscription that watches nothing until [`Subscription::set_scope`] is called.
     pub fn subscribe_unscoped<T: Resource>(&self) -> Subscription<T> {
         self.start_watch(None)
     }
 
-    /// As [`Self::subscribe_unscoped`], with a journal at `path`. The journal has the serialized
-    /// models, which must deserialize to equal ones.
+    /// Like [`Self::subscribe_unscoped`], but keeps a journal at `path`. The journal stores
+    /// serialized models, so `T` must survive a serde round trip unchanged.
     pub fn subscribe_stored<T: Resource + Serialize>(&self, path: &Path) -> Subscription<T> {
         let journal = Journal::new(path);
         self.journals.lock().push(journal.clone());

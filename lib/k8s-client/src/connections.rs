@@ -1,6 +1,6 @@
-//! Connections to the API server. All requests share one HTTP/2 connection, which pings supervise.
-//! HTTP/1.1 has no pings, so an idle connection could be dead unnoticed: each request gets a new
-//! one.
+//! Connections to the API server. With HTTP/2, all requests share one connection, which is
+//! monitored with pings. HTTP/1.1 has no pings, so an idle connection could die unnoticed; each
+//! request therefore gets a new connection.
 
 use std::time::Duration;
 
@@ -21,20 +21,21 @@ use super::turn::Turn;
 
 /// The time limit for TCP, a proxy and TLS together.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// A dead connection is detected after the sum of these. client-go uses 30 and 15 seconds.
+/// A dead connection is detected after `PING_INTERVAL + PING_TIMEOUT`. client-go uses 30 and 15
+/// seconds.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// The data that is buffered for a watch whose subscriber is busy.
+/// How many bytes are buffered for a watch whose subscriber is busy.
 const STREAM_WINDOW: u32 = 512 << 10;
 /// Larger than the windows of all watches together, so that none of them blocks another.
 const CONNECTION_WINDOW: u32 = 32 * STREAM_WINDOW;
 
-/// A connection to a server. The default stands for none.
+/// A connection to a server. The default value means "not connected".
 #[derive(Clone, Default)]
 struct Connection {
-    /// The handle for further requests; only with HTTP/2.
+    /// The handle for further requests. `None` with HTTP/1.1.
     sender: Option<http2::SendRequest<Full<Bytes>>>,
-    /// The turn of the server; only if there are several servers.
+    /// The server's turn. `None` unless the client can fail over between servers.
     turn: Option<Turn>,
     /// The [generation](ClientCertificate::generation) of the client certificate before the
     /// handshake.
@@ -62,8 +63,8 @@ impl Connection {
         }
     }
 
-    /// Sends a request on `link`, which is given for HTTP/1.1, or else on the shared HTTP/2
-    /// connection. A response that shows a defect of this server ends its turn.
+    /// Sends a request on `link` (HTTP/1.1) if given, otherwise on the shared HTTP/2 connection. A
+    /// response that indicates a faulty server ends that server's turn.
     async fn send(
         &mut self,
         link: Option<Link>,
@@ -142,10 +143,11 @@ impl Connections {
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, BoxError> {
         if let Some(mut current) = self.reusable_connection() {
-            // A GOAWAY or a dead peer may only show now.
+            // We may only notice a GOAWAY or a dead peer when we try to send.
             match current.send(None, request.clone()).await {
                 Ok(response) => return Ok(response),
-                // The rest of this request's time limit would count against the next server.
+                // Don't retry: the next server would get only what is left of this request's
+                // timeout, and be blamed if it ran out.
                 Err(error) if current.is_turn_over() => return Err(error),
                 Err(error) => {
                     tracing::debug!(%error, "repeating a request to the API server on a new connection");
@@ -170,7 +172,7 @@ impl Connections {
     async fn connect(&self) -> Result<(Connection, Option<Link>), BoxError> {
         let start = Instant::now();
         let mut last_failure = self.dialling.lock().await;
-        // An attempt that has failed while this request waited for the lock counts for it, too.
+        // If another attempt failed while this request was waiting for the lock, share its error.
         if let Some(failure) = last_failure.as_ref()
             && failure.time > start
         {
@@ -211,9 +213,9 @@ impl Connections {
             .map_err(|_| format!("no connection within {} seconds", DIAL_TIMEOUT.as_secs()))?
     }
 
-    /// The shared connection, if it is open and has the current client certificate. The server
-    /// checks the certificate of the connection for each request. Open watches are not checked
-    /// again, and stay on the old connection.
+    /// The shared connection, if it is open and uses the current client certificate. The server
+    /// checks the connection's certificate on every request. It doesn't recheck open watches, so
+    /// they stay on the old connection.
     fn reusable_connection(&self) -> Option<Connection> {
         let current = self.current.lock().clone();
         let is_usable = current.is_open() && current.certificate == self.certificate.generation();

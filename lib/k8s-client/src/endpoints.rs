@@ -1,5 +1,5 @@
-//! Follows the endpoints of the Service `default/kubernetes`, so that the daemon needs no
-//! translation of its ClusterIP.
+//! Follows the endpoints of the Service `default/kubernetes`, so that the daemon can reach the API
+//! without relying on ClusterIP translation.
 //!
 //! The addresses in the Service's EndpointSlice become further [`Servers`], and are stored for the
 //! next start. A client that had to begin with the ClusterIP moves to one of them as soon as it is
@@ -23,10 +23,10 @@ use super::{Event, Kind, Resource, Scope, Subscription};
 /// The certificate of each API server has this name, but not necessarily its address.
 const TLS_NAME: &str = "kubernetes.default.svc";
 const MAX_ENDPOINTS: usize = 16;
-/// The time from new endpoints until the ClusterIP is left. A watch that breaks in its first second
-/// would count as a failure.
+/// How long to wait after learning endpoints before leaving the ClusterIP. A watch that broke in
+/// its first second would count as a failure.
 const MOVE_DELAY: Duration = Duration::from_secs(3);
-/// The time between further attempts to leave the ClusterIP, and the limit for each of them.
+/// The interval between further attempts to leave the ClusterIP, and each attempt's timeout.
 const MOVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The slice that the API servers maintain themselves.
@@ -48,7 +48,7 @@ struct SlicePort {
 }
 
 impl Resource for Slice {
-    /// A watch of its own, which does not wait for the list of all slices.
+    /// Uses a separate watch, so it doesn't have to wait for the list of all slices.
     const KIND: Kind = Kind::new("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices");
 }
 
@@ -68,15 +68,15 @@ impl Slice {
     }
 }
 
-/// The current endpoints, followed by the former ones. Former endpoints stay: of servers that stop
-/// one after the other, any can be the first to return.
+/// Returns the current endpoints followed by the former ones. Former endpoints are kept because,
+/// when servers go down one after another, any of them may come back first.
 fn merge(current: Vec<SocketAddr>, former: &[SocketAddr]) -> Vec<SocketAddr> {
     let all = current.into_iter().chain(former.iter().copied());
     all.unique().take(MAX_ENDPOINTS).collect()
 }
 
-/// Adds endpoints to the servers. They have the credentials and the proxy of the first configured
-/// server.
+/// Adds endpoints to the list of servers. They use the first configured server's credentials and
+/// proxy.
 #[allow(missing_debug_implementations, reason = "it contains credentials")]
 pub struct Endpoints {
     pub(crate) servers: Arc<Servers>,
@@ -109,8 +109,8 @@ impl Endpoints {
         loop {
             tokio::select! {
                 event = slices.next() => {
-                    // Other events change nothing: the known endpoints also stay if the slice is
-                    // deleted or its watch fails.
+                    // Ignore other events: keep the known endpoints even if the slice is deleted or
+                    // its watch fails.
                     let Event::Set { object: slice, .. } = event else {
                         continue;
                     };
@@ -132,7 +132,7 @@ impl Endpoints {
         }
     }
 
-    /// Replaces the endpoints among the servers.
+    /// Replaces the endpoints in the list of servers.
     fn apply(&self, addresses: &[SocketAddr]) {
         let mut servers = Vec::new();
         for address in addresses {

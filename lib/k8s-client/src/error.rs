@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use node_api::Problem;
 
-/// A watch that does not work.
+/// The state of a failing watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// The error of the last attempt.
@@ -30,10 +30,10 @@ pub struct ApiError {
     pub(super) next_token: Option<Box<str>>,
 }
 
-/// Why a request has failed.
+/// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// No connection, no answer, an invalid answer, status 408 or 429, or an error of the server.
+    /// No connection, no answer, an invalid answer, status 408 or 429, or a server error.
     Unreachable,
     /// Status 401.
     Unauthorized,
@@ -41,16 +41,16 @@ pub enum ErrorKind {
     Forbidden,
     /// Status 404.
     NotFound,
-    /// Status 409: the object exists already, or has another resource version.
+    /// Status 409: the object already exists, or its resource version differs.
     Conflict,
     /// Status 410: the resource version or `continue` token is too old.
     Expired,
-    /// Another status 4xx.
+    /// Any other 4xx status.
     Invalid,
 }
 
 impl ApiError {
-    /// Whether the API server rejects the request until the operator changes something.
+    /// Whether the API server will keep rejecting the request until the operator changes something.
     pub fn is_rejection(&self) -> bool {
         !matches!(
             self.kind,
@@ -59,7 +59,7 @@ impl ApiError {
     }
 }
 
-/// A request in the terms of RBAC.
+/// A request's RBAC verb and resource.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Action<'a> {
     pub verb: &'static str,
@@ -67,7 +67,7 @@ pub(super) struct Action<'a> {
 }
 
 impl Action<'_> {
-    /// The error for a server that has not answered, or not as an API server does.
+    /// The error for a server that did not answer, or whose answer is not a valid API response.
     pub fn unreachable(self, cause: impl fmt::Display) -> ApiError {
         let Self { verb, resource } = self;
         ApiError {

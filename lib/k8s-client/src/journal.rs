@@ -1,15 +1,15 @@
-//! The copy of one kind on disk, for a start without the API server and for a restart without a
-//! list.
+//! An on-disk cache of one kind. It lets the daemon start without the API server, and restart
+//! without a full list.
 //!
 //! Only objects whose model has changed are appended, and the file is rewritten when most of it is
-//! outdated. So the writes are in proportion to the changes, not to the cluster.
+//! outdated. The amount written therefore depends on the rate of change, not on the cluster's size.
 //!
 //! The subscription reports each change to the [`Journal`], which keeps its line in memory. A task
 //! appends the pending lines and a checkpoint after a delay. `format` describes the lines, and
 //! `file` writes them.
 //!
-//! A *checkpoint* is a line that confirms the lines before it as the server's objects at a version;
-//! a reader ignores all lines after the last one.
+//! A *checkpoint* is a line confirming that the preceding lines match the server's objects at a
+//! given version. Readers ignore everything after the last checkpoint.
 
 mod file;
 mod format;
@@ -32,22 +32,22 @@ pub(super) use self::format::Snapshot;
 use self::format::{Checkpoint, MIN_RESUMED_OBJECTS};
 use super::{Key, Resource, Scope};
 
-/// The delay of a write. After a large one it is longer, so that objects which change all the time
-/// are written less often.
+/// The minimum delay before a write. The delay grows with the size of the previous write, so that
+/// constantly changing objects are written less often.
 const MIN_DELAY: Duration = Duration::from_secs(2);
 const MAX_DELAY: Duration = Duration::from_secs(15);
 const DELAY_PER_BYTE: Duration = Duration::from_micros(500);
-/// A version is written after this time, although no model has changed.
+/// The current version is written after this time even if no model has changed.
 const VERSION_INTERVAL: Duration = Duration::from_secs(60);
 /// A list is written in parts of this many objects, so that it is not held in memory.
 const MAX_PENDING: usize = 1000;
 /// Smaller files are not compacted.
 const MIN_COMPACTED_BYTES: usize = 64 << 10;
-/// What a line needs besides key and object, at most.
+/// An upper bound on the bytes in a line other than the key and the object.
 const LINE_OVERHEAD: usize = 32;
 
-/// The objects in a journal; `None` if it is missing or unreadable, so that the caller does without
-/// a copy. Blocks.
+/// Reads the objects in a journal. Returns `None` if the file is missing or unreadable, in which
+/// case the caller carries on without it. Blocks.
 pub fn stored_objects<T: Resource>(path: &Path) -> Option<impl Iterator<Item = (Key, T)> + use<T>> {
     let objects = read_snapshot(path)?.objects.into_iter();
     Some(
@@ -81,11 +81,11 @@ struct Shared {
     file: Mutex<JournalFile>,
     /// Starts the delay of the next write.
     changed: Notify,
-    /// Ends that delay, because [`MAX_PENDING`] lines wait.
+    /// Cuts that delay short when [`MAX_PENDING`] lines are waiting.
     full: Notify,
 }
 
-/// What the file has after the next write.
+/// What the file will contain after the next write.
 #[derive(Debug, Default)]
 struct Content {
     digests: HashMap<Key, Digest>,
@@ -97,11 +97,11 @@ struct Content {
     checkpoint: Option<Checkpoint>,
     /// Whether the checkpoint is to be written even if no object has changed.
     is_checkpoint_due: bool,
-    /// Whether the last write has failed. Only the first failure of a series is logged.
+    /// Whether the last write failed. Only the first of several consecutive failures is logged.
     has_failed: bool,
 }
 
-/// Stands for the JSON of an object: its hash, and the maximum length of its line.
+/// A summary of an object's JSON: its hash, and an upper bound on its line length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Digest {
     hash: u64,
@@ -179,7 +179,7 @@ impl Journal {
         spawn_blocking(move || read_snapshot(&path))
     }
 
-    /// Whether the journal has neither an object nor a complete list of this process.
+    /// Whether the journal has no objects, and this process has not completed a list.
     pub fn is_blank(&self) -> bool {
         let content = self.content();
         content.digests.is_empty() && content.checkpoint.is_none()
@@ -229,8 +229,8 @@ impl Journal {
         self.0.changed.notify_one();
     }
 
-    /// Notes that the journal has all changes up to a version. Does nothing to the checkpoint
-    /// during a list, which has none. This starts no write: the version is written with the next
+    /// Records that the journal has all changes up to `version`. During a list there is no
+    /// checkpoint to update. This does not trigger a write: the version is written with the next
     /// change, or after `VERSION_INTERVAL`.
     pub fn advance(&self, version: u64) {
         let mut content = self.content();
@@ -257,8 +257,8 @@ impl Journal {
     async fn write_changes(self) {
         let mut delay = MIN_DELAY;
         loop {
-            // A timeout is no failure: without a change, it is the time to write the current
-            // version.
+            // A timeout is not an error: it means nothing changed, and it is time to write the
+            // current version.
             let _ = timeout(VERSION_INTERVAL, self.0.changed.notified()).await;
             let is_full = timeout(delay, self.0.full.notified()).await.is_ok();
             let bytes = self.flush().await;
@@ -313,7 +313,7 @@ impl Journal {
         content.is_checkpoint_due = true;
     }
 
-    /// Logs a failed write, unless the previous one has failed too.
+    /// Logs a failed write, unless the previous write also failed.
     fn record_outcome(&self, result: std::io::Result<()>) {
         let had_failed = std::mem::replace(&mut self.content().has_failed, result.is_err());
         if let Err(error) = result

@@ -5,7 +5,7 @@ use std::sync::Arc;
 pub use feature_types::kinds::{Identity, Kind, Presence, Resource};
 use serde::{Deserialize, Serialize};
 
-/// Identifies an object among those of its kind; see [`Identity`].
+/// Identifies an object within its kind; see [`Identity`].
 pub type Key = Arc<str>;
 
 /// A subset of the objects of a kind.

@@ -24,15 +24,16 @@ const KEY: &str = "\"kubeconfig\"";
 /// The servers that a client may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failover {
-    /// Only the servers of `api_servers`, or else that of the kubeconfig or the service account.
+    /// Only the servers in `api_servers` or, if that is empty, the server from the kubeconfig or
+    /// service account.
     Configured,
     /// Also the endpoints of `default/kubernetes`.
     Endpoints,
-    /// Also the ClusterIP of that Service, although `api_servers` is set.
+    /// Also that Service's ClusterIP, even if `api_servers` is set.
     EndpointsAndClusterIp,
 }
 
-/// The way to the API servers.
+/// Everything needed to reach the API servers.
 pub(super) struct Access {
     pub transport: Transport,
     /// The URL of the first server.
@@ -43,7 +44,7 @@ pub(super) struct Access {
     pub endpoints: Option<Endpoints>,
 }
 
-/// Prepares the access to the API servers from the daemon's settings, `keys`. Contacts no server.
+/// Sets up API server access from the daemon's settings (`keys`), without contacting a server.
 pub(super) fn load(keys: &Config, failover: Failover) -> Result<Access, Problem> {
     let Some(path) = keys.kubeconfig.as_deref() else {
         let config = k8s_access::Config::in_cluster().map_err(|problem| {
@@ -64,7 +65,7 @@ pub(super) fn load(keys: &Config, failover: Failover) -> Result<Access, Problem>
         .map_err(|problem| unreadable.unwrap_or(problem))
 }
 
-/// Checks a kubeconfig for `heddle config check`, without contact to the server or to an exec
+/// Checks a kubeconfig for `heddle config check`, without contacting the server or running an exec
 /// plugin.
 ///
 /// # Errors
@@ -77,7 +78,7 @@ pub fn check_kubeconfig(path: &Path) -> Result<(), Problem> {
     Err(Problem::new(KEY, cause).with_remedy("select one with `kubectl config use-context`"))
 }
 
-/// Reads a kubeconfig, after a test of it and of the files that it names.
+/// Reads a kubeconfig, rejecting it if it or any file it names is a special file or too large.
 fn read(path: &Path) -> Result<Kubeconfig, Problem> {
     reject_special_or_large(path)?;
     let file = kubeconfig::read(path).map_err(|problem| Problem::new(KEY, problem))?;
@@ -108,7 +109,7 @@ fn access_by(
 ) -> Result<Access, Problem> {
     // Without a kubeconfig, this is the ClusterIP of `default/kubernetes`.
     let named_server = config.url.clone();
-    // The validation of the configuration has rejected URLs that do not parse.
+    // Config validation has already rejected URLs that do not parse.
     let mut urls: Vec<Uri> = keys
         .api_servers
         .iter()
@@ -162,7 +163,7 @@ fn access_by(
 /// The servers among which the client chooses; `None` if there is only one, and no endpoints will
 /// be added.
 ///
-/// `urls` are the configured servers. `named_server` is that of the kubeconfig, or in a pod the
+/// `urls` are the configured servers. `named_server` is the kubeconfig's server or, in a pod, the
 /// ClusterIP.
 fn failover_servers(
     config: &k8s_access::Config,
@@ -176,10 +177,11 @@ fn failover_servers(
         return Ok(None);
     }
     let server_at = |url: &Uri| dial_to(config, url).map(|dial| Server::new(url.clone(), dial));
-    // Without a kubeconfig, `named_server` is from the pod's environment, and so is the ClusterIP.
+    // Without a kubeconfig, `named_server` comes from the pod's environment, which means it is the
+    // ClusterIP.
     let knows_cluster_ip = keys.kubeconfig.is_none();
     if knows_cluster_ip && keys.api_servers.is_empty() {
-        // The only URL is the ClusterIP, which is left as soon as an endpoint is known.
+        // The only URL is the ClusterIP. We switch away from it as soon as an endpoint is known.
         return Ok(Some(Servers::new(
             Vec::new(),
             Some(server_at(named_server)?),
@@ -194,7 +196,7 @@ fn failover_servers(
     Ok(Some(Servers::new(configured, last_resort)))
 }
 
-/// The way to the server at `url`, with the trust and the certificate of `config`.
+/// Builds a dialer for `url` with `config`'s TLS settings and client certificate.
 fn dial_to(config: &k8s_access::Config, url: &Uri) -> Result<Dial, Problem> {
     let proxy = proxy_for(config, url)?;
     let mut config = config.clone();
@@ -209,7 +211,7 @@ fn proxy_for(config: &k8s_access::Config, url: &Uri) -> Result<Option<Proxy>, Pr
 }
 
 /// Loads the credentials, or removes them from `config` if none of the servers in `urls` has TLS.
-/// `named_server` is that of the kubeconfig, which `urls` may have replaced.
+/// `named_server` is the kubeconfig's server, which `urls` may have overridden.
 fn load_credentials(
     config: &mut k8s_access::Config,
     urls: &[Uri],

@@ -6,24 +6,24 @@
 //! restored etcd and the copy on disk are handled here.
 //!
 //! # Terms
-//! - *model*: a feature's type with the fields of an object that it uses
-//! - *scope*: the wanted objects of a kind: all, or those that match a field selector
-//! - *version*: a resource version of Kubernetes
+//! - *model*: a feature's own type for an object, with only the fields that the feature uses
+//! - *scope*: which objects of a kind to watch: all, or only those that match a field selector
+//! - *version*: a Kubernetes resource version
 //! - *reflector*: the task that lists and watches one kind for a subscription
-//! - *journal*: the copy of one kind on disk, which only some subscriptions have
-//! - *absent* kind: one that the server lacks and need not have, such as a custom resource that is
-//!   not installed
+//! - *journal*: an on-disk cache of one kind, which only some subscriptions have
+//! - *absent* kind: an optional kind that the server doesn't have, such as a custom resource that
+//!   is not installed
 //! - *endpoints*: the addresses of the API servers in the Service `default/kubernetes`
-//! - *turn*: the time for which one of several servers is used; its end breaks all connections to
-//!   it
-//! - *standing*: the time of a server's last failure
+//! - *turn*: the period during which one of several servers is the active one. When its turn ends,
+//!   all connections to that server are closed.
+//! - *standing*: when a server last failed
 //!
 //! # Layout
 //! - `client`, `kind`, `subscription`, `error`, `backoff`: what features use
 //! - `reflector`, `messages`: the list and watch of one kind
-//! - `journal`: the copy of a kind on disk
+//! - `journal`: the on-disk cache
 //! - `transport`, `connections`: requests with time limits, HTTP/2 or HTTP/1.1
-//! - `kubeconfig`: the address of the server and the credentials
+//! - `kubeconfig`: the server's address and the credentials
 //! - `servers`, `turn`, `endpoints`: failover between several servers, and the endpoints of
 //!   `default/kubernetes`
 //! - `testing`: a scripted server

@@ -13,7 +13,7 @@ use super::{Identity, Key};
 #[derive(Debug)]
 pub(super) struct RawObject {
     pub key: Key,
-    /// The resource version; 0 if it is no number.
+    /// The resource version; 0 if it is not numeric.
     pub version: u64,
     pub json: Bytes,
 }
@@ -118,7 +118,8 @@ pub(super) struct Status {
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct StatusMetadata {
-    /// After an expired `continue` token: one that continues the list with the current objects.
+    /// If a `continue` token has expired, a new token that continues the list with the current
+    /// objects.
     pub r#continue: Option<Box<str>>,
 }
 
@@ -143,14 +144,14 @@ impl Metadata {
     /// specification and status.
     pub fn of(object: &[u8]) -> Option<Self> {
         let mut metadata = None;
-        // The deserializer reports the unread rest as an error. An error before the end of the
-        // metadata leaves `None`.
+        // Ignore the error that the deserializer reports for the unread remainder. If it fails
+        // before the end of the metadata, `metadata` stays `None`.
         let _ = serde_json::Deserializer::from_slice(object)
             .deserialize_map(MetadataVisitor(&mut metadata));
         metadata
     }
 
-    /// The resource version as a number; 0 if it is none, which the API allows.
+    /// The resource version as a number; 0 if it is not numeric, which the API allows.
     pub fn version(&self) -> u64 {
         self.resource_version.parse().unwrap_or_default()
     }
@@ -208,8 +209,8 @@ impl<'de> Visitor<'de> for MetadataVisitor<'_> {
     }
 }
 
-/// The objects that a subscriber would get from a page of a list or from a watch event; none for
-/// other bytes.
+/// The objects that a subscriber would get from a list page or a watch event. Empty for any other
+/// input.
 #[cfg(feature = "testing")]
 pub fn objects_in(bytes: &[u8]) -> Vec<Bytes> {
     let bytes = Bytes::copy_from_slice(bytes);

@@ -1,4 +1,4 @@
-//! Lists and then watches one kind, as the reflector of client-go does
+//! Lists and then watches one kind, like client-go's reflector
 //! (`tools/cache/reflector.go`).
 //!
 //! ```text
@@ -38,17 +38,17 @@ use super::{ApiError, Backoff, ErrorKind, Failure, Kind, Scope};
 
 /// Reflector and subscriber yield to the other tasks of their thread after this number of objects.
 const QUEUE_LENGTH: usize = 16;
-/// A restarted server lets the watches of all nodes expire at once. Their lists are spread over
-/// this time for each object.
+/// When a server restarts, every node's watches expire at once. The resulting lists are spread out
+/// by this much time per object.
 const SPREAD_PER_OBJECT: Duration = Duration::from_micros(400);
-/// No change takes effect while a list waits.
+/// Caps the spread, because no change takes effect while a list is delayed.
 const MAX_SPREAD: Duration = Duration::from_secs(60);
-/// The range of `timeoutSeconds` where pings detect a dead connection. As in client-go.
+/// The range of `timeoutSeconds` when pings can detect a dead connection. Same as client-go.
 const LONG_WATCH: [Duration; 2] = [Duration::from_secs(300), Duration::from_secs(600)];
 /// The range of `timeoutSeconds` with HTTP/1.1, where only the end of the watch shows that the
 /// connection is alive.
 const SHORT_WATCH: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(25)];
-/// A watch that ends sooner, without an event, has not worked. As in client-go.
+/// A watch that ends sooner than this without an event counts as failed, as in client-go.
 const MIN_WATCH: Duration = Duration::from_secs(1);
 
 /// What a reflector sends to its subscription.
@@ -58,7 +58,8 @@ pub(super) enum Message {
     Restored,
     /// The watch has broken or expired, so changes do not arrive.
     Interrupted,
-    /// A watch has lasted for [`MIN_WATCH`], which is enough to report the changes before it.
+    /// A watch has lasted for [`MIN_WATCH`], long enough to deliver the changes made before it
+    /// started.
     CaughtUp,
     Listing(Scope),
     /// An object of the current list.
@@ -67,15 +68,15 @@ pub(super) enum Message {
         scope: Scope,
         version: u64,
     },
-    /// The watch has reported a new or modified object.
+    /// The watch reported a new or modified object.
     Changed(RawObject),
-    /// The watch has reported a deletion.
+    /// The watch reported a deletion.
     Deleted(RawObject),
     /// There was no further change up to this version.
     Bookmark(u64),
 }
 
-/// The ends of a reflector's channels that its subscription uses. Dropping them ends the reflector.
+/// The subscription's ends of a reflector's channels. Dropping them stops the reflector.
 #[derive(Debug)]
 pub(super) struct ReflectorHandle {
     pub scope: watch::Sender<Option<Scope>>,
@@ -88,7 +89,7 @@ pub(super) struct ReflectorHandle {
 pub(super) struct Signals {
     /// etcd was restored from a backup.
     restored: watch::Sender<()>,
-    /// The server answers after an interruption, so it may have been upgraded.
+    /// The server is answering again after an interruption, so it may have been upgraded.
     reconnected: watch::Sender<()>,
 }
 
@@ -248,8 +249,8 @@ impl Reflector {
     /// Forwards the events of a watch until it ends. `end` is the time at which the server is to
     /// end the watch.
     ///
-    /// A watch has worked, and so ends a failure, once it has lasted for [`MIN_WATCH`] or has
-    /// advanced the version.
+    /// A watch counts as working, and clears any failure, once it has lasted for [`MIN_WATCH`] or
+    /// has advanced the version.
     async fn read_events(&mut self, mut lines: Lines, end: Instant) -> Step {
         let mut probation = pin!(sleep(MIN_WATCH));
         let mut has_worked = false;
@@ -342,8 +343,8 @@ impl Reflector {
         }
     }
 
-    /// Checks after a broken watch whether etcd was restored, by a list of one object. A list
-    /// without a resource version is a consistent read, so its version is the server's current one.
+    /// After a broken watch, lists one object to check whether etcd was restored. A list without a
+    /// resource version is a consistent read, so it returns the server's current version.
     async fn compare_versions(&mut self, scope: &Scope) -> Step {
         match self.fetch_page(scope, 1, None).await {
             Ok(page) => {
@@ -361,12 +362,11 @@ impl Reflector {
         }
     }
 
-    /// Does not return if `current` shows a restored backup: [`Self::run`] then restarts all
-    /// reflectors. The others may not detect it themselves, because the server's version can have
-    /// passed theirs again.
+    /// Never returns if `current` shows that a backup was restored: [`Self::run`] then restarts all
+    /// reflectors. The others might not notice on their own, because the server's version may
+    /// already have overtaken theirs again.
     async fn detect_restore(&self, current: &str) {
-        // Versions that are no numbers cannot be compared. The last version is empty before the
-        // first list.
+        // Non-numeric versions cannot be compared. `self.version` is empty before the first list.
         if let Ok(version) = current.parse::<u64>()
             && let Ok(last) = self.version.parse::<u64>()
             && version < last
@@ -380,7 +380,7 @@ impl Reflector {
         }
     }
 
-    /// As [`Metadata::of`], and logs an object without valid metadata.
+    /// Like [`Metadata::of`], but logs a warning if the metadata is invalid.
     fn metadata(&self, json: &[u8]) -> Option<Metadata> {
         let metadata = Metadata::of(json);
         if metadata.is_none() {
@@ -449,7 +449,7 @@ impl Reflector {
         self.failure.send_replace(Some(failure));
     }
 
-    /// Withdraws the published failure, if there is one.
+    /// Clears the published failure, if any.
     fn recover(&self) {
         let was_failing = self.failure.borrow().is_some();
         if was_failing {

@@ -1,4 +1,4 @@
-//! The choice among several API servers.
+//! Chooses among several API servers.
 //!
 //! A connection goes to the server whose last failure is the oldest. If that takes too long, the
 //! next servers are tried in parallel, as in RFC 8305. A server that fails afterwards loses its
@@ -23,14 +23,14 @@ use tower::BoxError;
 
 use super::turn::{Standing, Turn};
 
-/// The time after which the next server is tried, too.
+/// How long to wait for one server before also trying the next.
 const HEAD_START: Duration = Duration::from_secs(1);
-/// All attempts begin within this time, so that they end before the time limit of the connection.
+/// All attempts start within this time, so that they finish before the connection timeout.
 const MAX_SPREAD: Duration = Duration::from_secs(4);
 
 const BOOTSTRAP_HINT: &str = "this ClusterIP works only with kube-proxy, so set \"api_servers\" (Helm: apiServers) to the URLs of the API servers";
 
-/// Where connections lead.
+/// The server or servers to connect to.
 pub(super) enum Target {
     One(Dial),
     Several(Arc<Servers>),
@@ -75,8 +75,8 @@ pub(super) struct Servers {
     configured: Vec<Arc<Server>>,
     /// The endpoints of the Service `default/kubernetes`.
     endpoints: Mutex<Vec<Arc<Server>>>,
-    /// The address of that Service, which is the last resort: the daemon itself may have to
-    /// translate it.
+    /// That Service's ClusterIP. It is the last resort, because the daemon itself may be
+    /// responsible for translating it.
     cluster_ip: Option<Arc<Server>>,
     /// Whether the last connection leads to the ClusterIP.
     is_on_cluster_ip: AtomicBool,
@@ -91,7 +91,7 @@ impl Servers {
         })
     }
 
-    /// Replaces the endpoints. An endpoint that stays keeps its standing.
+    /// Replaces the endpoints. Endpoints that remain keep the time of their last failure.
     pub fn set_endpoints(&self, new: impl IntoIterator<Item = Arc<Server>>) {
         let mut endpoints = self.endpoints.lock();
         let keep = |new: Arc<Server>| {
@@ -162,8 +162,8 @@ impl Servers {
         Ok((link, Some(turn)))
     }
 
-    /// The servers that need no translation, each address once. A server that has never failed
-    /// comes first, then the one whose failure is the oldest.
+    /// The servers that need no ClusterIP translation, deduplicated by address. Servers that have
+    /// never failed come first, then the others by oldest failure.
     fn direct(&self) -> Vec<Arc<Server>> {
         let endpoints = self.endpoints.lock();
         self.configured
@@ -176,7 +176,7 @@ impl Servers {
     }
 }
 
-/// Dials the servers in order, each when an earlier attempt has failed or has had its head start.
+/// Dials the servers in order, starting the next when an attempt fails or its head start runs out.
 /// Returns the first link that opens, with the index of its server, or else all errors.
 async fn race(servers: &[Arc<Server>]) -> Result<(usize, Link), BoxError> {
     let head_start = HEAD_START.min(MAX_SPREAD.div_f64(servers.len().max(1) as f64));
@@ -198,6 +198,6 @@ async fn race(servers: &[Arc<Server>]) -> Result<(usize, Link), BoxError> {
             () = sleep(head_start), if index + 1 < servers.len() => {}
         }
     }
-    // In a fixed order, because only a changed message is logged.
+    // Sort the errors to keep the message stable: it is logged again whenever it changes.
     Err(errors.iter().sorted().join("; ").into())
 }

@@ -19,7 +19,7 @@ use super::messages::RawObject;
 use super::reflector::{Message, ReflectorHandle};
 use super::{ErrorKind, Failure, Key, Resource, Scope};
 
-/// The time without a complete list after which the journal stands in for it.
+/// How long to wait for the first complete list before falling back to the journal.
 const OVERDUE_DELAY: Duration = Duration::from_secs(3);
 
 /// A change of the objects, or of the state of their watch.
@@ -55,7 +55,7 @@ pub enum Event<T> {
     /// No list was complete within three seconds after subscribing, so the objects of the journal
     /// have been sent. They may be outdated.
     Stored { scope: Scope },
-    /// In place of [`Event::Stored`] if there is no journal. At most one of the two is sent.
+    /// Sent instead of [`Event::Stored`] if there is no journal. At most one of the two is sent.
     Overdue,
     /// etcd was restored from a backup, so resource versions have decreased. [`Event::Listing`]
     /// follows.
@@ -69,7 +69,7 @@ pub(super) struct Recorder<T> {
     pub encode: fn(&T) -> serde_json::Result<Vec<u8>>,
 }
 
-/// How the journal stands in for a late list.
+/// The progress of replaying the journal while the first list is late.
 #[derive(Debug)]
 enum StandIn {
     Reading(JoinHandle<Option<Snapshot>>),
@@ -82,18 +82,20 @@ pub struct Subscription<T> {
     reflector: ReflectorHandle,
     recorder: Option<Recorder<T>>,
     stand_in: Option<StandIn>,
-    /// Whether the subscriber has got [`Event::Failed`], and no [`Event::Recovered`] since.
+    /// Whether the subscriber has received [`Event::Failed`], and no [`Event::Recovered`] since.
     is_failing: bool,
-    /// Whether the messages so far may lack changes. Unlike the end of a failure, the end of this
-    /// state cannot overtake the missing changes.
+    /// Whether changes may be missing from the messages so far. Unlike `is_failing`, this flag is
+    /// cleared through the message queue, so it cannot be cleared before the missing changes
+    /// arrive.
     is_behind: bool,
-    /// When the first list is late; `None` once it is complete or has been late.
+    /// The deadline for the first list; `None` once the list is complete or the deadline has
+    /// passed.
     overdue_at: Option<Instant>,
     /// A message that results in several events, and has not produced all of them yet.
     unfinished: Option<Message>,
     /// The keys that the subscriber has, except those in `unconfirmed`.
     known: BTreeSet<Key>,
-    /// The keys that the subscriber has and the current list has not contained so far.
+    /// The keys that the subscriber has, but that have not yet appeared in the current list.
     unconfirmed: BTreeSet<Key>,
     /// The highest resource version in the current list.
     highest_listed: u64,
@@ -117,7 +119,7 @@ impl<T: Resource> Subscription<T> {
 
     /// Sets the objects that the subscriber needs.
     pub fn set_scope(&mut self, scope: Scope) {
-        // The first list cannot begin before the first scope, so its time starts again.
+        // The first list cannot begin until a scope is set, so restart its deadline.
         let is_first_scope = self.reflector.scope.borrow().is_none();
         if is_first_scope && self.overdue_at.is_some() {
             self.overdue_at = Some(Instant::now() + OVERDUE_DELAY);
@@ -141,7 +143,7 @@ impl<T: Resource> Subscription<T> {
         }
     }
 
-    /// As [`Self::next`], but also returns without an event, in particular when the result of
+    /// Like [`Self::next`], but may return without an event, in particular when the result of
     /// [`Self::is_current`] changes.
     pub async fn advance(&mut self) -> Option<Event<T>> {
         if let Some(message) = self.unfinished.take() {
@@ -153,8 +155,7 @@ impl<T: Resource> Subscription<T> {
         }
     }
 
-    /// Whether the events so far have given the subscriber the objects of the API server, and
-    /// further changes arrive.
+    /// Whether the subscriber is up to date with the API server and is still receiving changes.
     pub fn is_current(&self) -> bool {
         !self.is_behind && !self.is_failing
     }
@@ -165,11 +166,11 @@ impl<T: Resource> Subscription<T> {
         tokio::select! {
             biased;
             () = ticks::until(self.overdue_at) => self.start_stand_in(),
-            // This branch fails, and is disabled, only if the reflector has ended.
+            // This branch is disabled only if the reflector has exited.
             Ok(()) = self.reflector.failure.changed() => self.update_failure(),
             message = self.reflector.queue.recv() => match message {
                 Some(message) => self.translate(message),
-                // The runtime of the client has ended.
+                // The client's runtime has shut down.
                 None => std::future::pending().await,
             },
         }
@@ -186,7 +187,7 @@ impl<T: Resource> Subscription<T> {
         None
     }
 
-    /// Takes over the reflector's current failure, or its end.
+    /// Turns a change in the reflector's failure state into an event.
     fn update_failure(&mut self) -> Option<Event<T>> {
         let failure = self.reflector.failure.borrow_and_update().clone();
         let was_failing = self.is_failing;
@@ -201,21 +202,22 @@ impl<T: Resource> Subscription<T> {
         }
     }
 
-    /// Writes an empty journal for a custom kind that the daemon may not read. A role may lack such
-    /// a kind for good, and without a journal, a start without the API server would wait for it.
+    /// Writes an empty journal for a custom kind that the daemon is forbidden to read. The role may
+    /// never include that kind, and without a journal, a daemon that starts while the API server is
+    /// down would wait for it.
     fn store_forbidden_kind_as_empty(&self, failure: &Failure) {
         if matches!(T::KIND.presence, Presence::ByDefinition(_))
             && failure.error.kind == ErrorKind::Forbidden
             && let Some(journal) = self.journal()
             && journal.is_blank()
         {
-            // With the version 0, no later start resumes a watch from this journal.
+            // Version 0 prevents a later start from resuming a watch from this journal.
             journal.end_list(&self.known, Scope::All, 0);
         }
     }
 
-    /// Does one step of the stand-in: waits for the journal, or sends one of its objects, or ends
-    /// with [`Event::Stored`]. Leaves out the objects that the subscriber already has.
+    /// Advances the journal replay by one step: waits for the file to be read, sends one object, or
+    /// finishes with [`Event::Stored`]. Skips objects that the subscriber already has.
     async fn next_stored(&mut self) -> Option<Event<T>> {
         coop::consume_budget().await;
         let snapshot = match self.stand_in.as_mut()? {
@@ -312,8 +314,8 @@ impl<T: Resource> Subscription<T> {
             return Event::Remove { key, version: None };
         }
         if let Some(journal) = self.journal() {
-            // The journal gets the version of the list, from which a watch can resume, whereas the
-            // event has that of its newest object.
+            // The journal gets the list's version, from which a watch can resume. The event gets
+            // the version of the newest listed object.
             journal.end_list(&self.known, scope.clone(), version);
         }
         self.is_behind = false;
@@ -323,8 +325,8 @@ impl<T: Resource> Subscription<T> {
         }
     }
 
-    /// Decodes and records an object. An object that does not fit the model has no event but counts
-    /// as known, so that its previous version stays in force.
+    /// Decodes and records an object. An object that does not fit the model produces no event but
+    /// still counts as known, so the subscriber keeps its previous version.
     fn set(&mut self, raw: &RawObject, version: Option<u64>) -> Option<Event<T>> {
         let key = self.confirm(raw.key.clone());
         let object = decode(raw)?;

@@ -124,7 +124,7 @@ impl Server {
         request
     }
 
-    /// The open connections transmit nothing from now on, without being closed.
+    /// Makes the open connections go silent without closing them.
     pub fn lose_power(&self) {
         self.acceptor.power_failures.send_replace(());
     }
@@ -194,7 +194,7 @@ impl Exchange {
     }
 
     pub fn respond(self, head: Builder, body: impl Into<Body>) {
-        // The send fails if the client has given up the request, which tests provoke.
+        // The send fails if the client has abandoned the request, which some tests do on purpose.
         drop(self.response.send(head.body(body.into()).unwrap()));
     }
 
@@ -240,7 +240,7 @@ impl Exchange {
 
 impl OpenBody {
     pub fn send(&self, chunk: impl Into<Bytes>) {
-        // The send fails if the client has dropped the body, which tests provoke.
+        // The send fails if the client has dropped the body, which some tests do on purpose.
         drop(self.0.send(chunk.into()));
     }
 

@@ -40,7 +40,7 @@ const MAX_BODY: usize = 128 << 20;
 /// The maximum size of a watch event. etcd limits objects to 1.5 MiB by default.
 const MAX_LINE: usize = 16 << 20;
 const MAX_ERROR_BODY: usize = 64 << 10;
-/// A longer `Retry-After` is taken for an error of the server.
+/// Caps `Retry-After`. A longer value is assumed to be a server bug.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 const AGENT: &str = concat!("heddle/", env!("CARGO_PKG_VERSION"));
 
@@ -187,7 +187,7 @@ impl Transport {
         Err(refusal(action, &status))
     }
 
-    /// What an error response says about its cause.
+    /// Reads the cause of the failure from an error response.
     async fn read_status(&self, action: Action<'_>, response: Response<Incoming>) -> Status {
         let code = response.status();
         // `Retry-After` can also be a date, which the API server does not send. The usual back-off
@@ -244,8 +244,8 @@ impl Transport {
         Ok(content.bytes.into())
     }
 
-    /// The error for a request without a response. One that has waited for its credentials says
-    /// nothing about the server, so the connection is kept.
+    /// The error for a request that timed out. If the request was still waiting for credentials,
+    /// the server is not at fault, so the connection is kept.
     fn timed_out(&self, action: Action<'_>, limit: Duration) -> ApiError {
         if self.credentials.are_being_issued() {
             return action
@@ -254,8 +254,8 @@ impl Transport {
         self.give_up_connection(action, limit)
     }
 
-    /// Discards the connection, which may be dead or lead to a server that hangs, and returns the
-    /// error for the silence.
+    /// Discards the connection, which may be dead or lead to a hung server, and returns a timeout
+    /// error.
     fn give_up_connection(&self, action: Action<'_>, limit: Duration) -> ApiError {
         self.discard_connection();
         action.unreachable(format!("no answer for {} seconds", limit.as_secs()))

@@ -1,5 +1,5 @@
-//! The time for which one of several API servers is used. At its end, all connections to the server
-//! break, so that the watches move, too.
+//! A server's *turn* is the period during which it is the active API server. When the turn ends,
+//! all connections to that server are closed, so that the watches also move to another server.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// When a server has last failed. A notification ends its turn.
+/// When a server last failed. Notifying the channel's receivers ends the server's turn.
 #[derive(Clone, Default)]
 pub(super) struct Standing(watch::Sender<Option<Instant>>);
 
@@ -69,7 +69,7 @@ impl Turn {
         }
     }
 
-    /// Replaces the scheme and the authority of a request's URI by those of this server.
+    /// Points a request's URI at this server by replacing its scheme and authority.
     pub fn redirect(&self, uri: &mut Uri) {
         let mut parts = self.url.clone().into_parts();
         parts.path_and_query = uri.path_and_query().cloned();
@@ -80,7 +80,7 @@ impl Turn {
         }
     }
 
-    /// A stream that breaks at the end of the turn.
+    /// Wraps `stream` so that it fails when the turn ends.
     pub fn limit<S>(&self, stream: S) -> LimitedStream<S> {
         let mut end = self.end.clone();
         // An error means that the server was removed from the list, which ends the stream, too.
@@ -89,8 +89,8 @@ impl Turn {
     }
 }
 
-/// A stream whose reads fail after the end of a turn. That closes the connection: hyper has no call
-/// that closes an HTTP/2 connection with open streams, but it always reads.
+/// A stream whose reads fail once the turn ends, which closes the connection. hyper has no API for
+/// closing an HTTP/2 connection with open streams, but it is always reading.
 pub(super) struct LimitedStream<S> {
     stream: S,
     end: Fuse<BoxFuture<'static, ()>>,

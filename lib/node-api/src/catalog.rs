@@ -1,6 +1,6 @@
-//! Lists of constants that cannot be incomplete.
+//! Defines constants together with a list that is guaranteed to include all of them.
 
-/// Defines constants of one type, and `ALL` with each of them and its doc comment.
+/// Defines constants of one type, plus `ALL`, which pairs each constant with its doc comment.
 macro_rules! catalog {
     ($type:ty; $($(#[doc = $doc:literal])+ $name:ident = $value:expr;)+) => {
         $($(#[doc = $doc])+ pub const $name: $type = $value;)+

@@ -1,5 +1,5 @@
-//! The datagrams on UDP `probe_port`, between daemons and from the commands. Each begins with the
-//! magic number of its [`Kind`].
+//! The UDP datagrams that daemons and commands send to a daemon's `probe_port`. Each begins with
+//! the magic number of its [`Kind`].
 
 pub mod path_query;
 pub mod probe;
@@ -11,14 +11,14 @@ pub const HEADER_LENGTH: usize = 12;
 /// are longer.
 pub const MAX_MESSAGE: usize = 1232;
 
-/// The kinds of datagrams. Their magic numbers are released, and a daemon ignores those that it
-/// does not know.
+/// The kinds of datagrams. Released versions use these magic numbers, so they must not change. A
+/// daemon ignores magic numbers that it does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A probe. An id (8 bytes), a byte that announces a change of the sender's addresses, and
     /// zeros follow.
     ProbeRequest,
-    /// The reply to a probe. The rest is that of the request.
+    /// The reply to a probe. The remaining bytes are copied from the request.
     ProbeReply,
     /// A probe without a reply. Zeros follow.
     OneWayProbe,
@@ -37,7 +37,7 @@ pub enum Kind {
     PodAddresses,
     /// The multicast groups of a node's pods.
     Groups,
-    /// The replication of names, whose format the crate `names` defines.
+    /// Name replication. The `names` crate defines the format.
     Names,
     /// Tests a lane between two transit addresses. An unused id, the sender's state and zeros
     /// follow.
@@ -95,7 +95,7 @@ impl Kind {
         [&self.magic()[..], &id.to_be_bytes()].concat()
     }
 
-    /// The id and the rest of a datagram. `None` if the datagram has another kind.
+    /// Splits a datagram into its id and payload. `None` if it is of a different kind.
     pub fn split(self, datagram: &[u8]) -> Option<(u64, &[u8])> {
         let (id, rest) = datagram.strip_prefix(self.magic())?.split_first_chunk()?;
         Some((u64::from_be_bytes(*id), rest))

@@ -1,11 +1,11 @@
-//! What the daemon and the commands share. It knows no feature's code, does not access the kernel,
-//! and does no asynchronous I/O.
+//! Types shared by the daemon and the commands. This crate depends on no feature's code, does not
+//! access the kernel, and does no asynchronous I/O.
 //!
-//! - [`config`]: the configuration, its validation, and what follows from it
+//! - [`config`]: the configuration, its validation, and the values derived from it
 //! - [`status`], [`socket`]: the documents and requests of the daemon's HTTP API
 //! - [`channel`]: the datagrams between nodes
 //! - [`ports`], [`state_files`]: the lists from which the manual is generated
-//! - [`host`]: the files of this host on which the configuration depends
+//! - [`host`]: the local files that the configuration depends on
 //! - the other modules: nodes, and the names of kernel objects
 
 #[macro_use]

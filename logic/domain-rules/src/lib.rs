@@ -1,17 +1,19 @@
-//! What pods have resolved, for egress rules with domain names. This crate is pure: the daemon
-//! passes it packets, rules and the time.
+//! Tracks the DNS names that pods have resolved, for egress rules with domain names. This crate is
+//! pure: the daemon passes in the packets, the rules and the time.
 //!
 //! # Terms
-//! - *resolution*: one chain of names by which a pod has received an address
+//! - *resolution*: one chain of DNS names that led a pod to an address
 //! - *list*: the `domainNames` of one egress rule
-//! - *grant*: an element of a set in the kernel that lets a pod reach an address. For each list, it
-//!   follows from the matching resolution that expires last. Its *number* identifies the list, and
-//!   has a bit that is set once the answer has expired; only open connections may use such a grant.
+//! - *grant*: an element of a kernel set that lets a pod reach an address. Each list's grant is
+//!   derived from the matching resolution that expires last. The grant's *number* identifies the
+//!   list, and has a bit that is set once the DNS answer has expired; only open connections may use
+//!   an expired grant.
 //!
 //! # Layout
-//! - `book`: [`Book`], the names of each pod's addresses, and the [`Grant`]s that follow from them
-//! - `grant`: what the kernel stores of them
-//! - `reply`: the messages in a resolver's packets; `stream` collects those of TCP
+//! - `book`: [`Book`], the names behind each address that a pod resolved, and the resulting
+//!   [`Grant`]s
+//! - `grant`: what the kernel stores for a grant
+//! - `reply`: extracts DNS messages from a resolver's packets; `stream` reassembles them for TCP
 //! - `answer`: the names and addresses in one message
 
 mod answer;
@@ -27,5 +29,5 @@ pub use book::Book;
 pub use grant::{Grant, GrantChanges};
 pub use reply::{Reply, Streams};
 
-/// The port of a resolver.
+/// The port that DNS resolvers listen on.
 pub const PORT: u16 = 53;

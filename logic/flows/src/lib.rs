@@ -1,4 +1,4 @@
-//! Recorded connections, and what follows from them.
+//! Recorded connections, and the maps, previews and policy suggestions derived from them.
 //!
 //! This crate is pure: it accesses neither the API nor the kernel.
 //!
@@ -7,15 +7,16 @@
 //!
 //! - `suggestion`: [`Suggestion`], NetworkPolicies that allow what was observed
 //! - `preview`: [`Preview`], the flows whose verdict a [`Proposal`] (`proposal`) would change;
-//!   `replay` and `decision` decide about them
-//! - `basis`: [`Basis`], the period and the gaps of the records; `wording`: parts of its messages
+//!   `replay` and `decision` compute the verdicts
+//! - `basis`: [`Basis`], the period that the records cover, and their gaps; `wording`: phrases for
+//!   its messages
 //! - `objects`: [`Objects`], the current namespaces, policies and nodes; `surroundings`:
-//!   [`Surroundings`], what else suggestions need
+//!   [`Surroundings`], the other inputs that suggestions need
 //! - `question`: [`Question`], a connection that `heddle trace` asks about
-//! - `map`: [`Map`], the flows by workload
-//! - `workload`: [`Group`], the ends that belong together
-//! - `merge`: [`merge()`], the flows of a cluster from a [`NodeReport`] (`node_report`) of each
-//!   node; `tenancy`: [`Tenancy`]
+//! - `map`: [`Map`], the flows grouped by workload
+//! - `workload`: [`Group`], clients or servers that belong together
+//! - `merge`: [`merge()`], combines each node's [`NodeReport`] (`node_report`) into the cluster's
+//!   flows; `tenancy`: [`Tenancy`]
 //! - `history`: [`History`], the flows of one node in bounded memory
 //! - `filter`: [`Filter`], which flows are listed; `subject`: [`Subject`], an object as kubectl
 //!   names it

@@ -1,18 +1,19 @@
-//! Compiles Services and EndpointSlices to the elements of nftables sets. It does no I/O.
+//! Compiles Services and EndpointSlices into nftables set elements. This crate does no I/O.
 //!
 //! ```text
 //! API objects ──▶ Service, Slice ──▶ Compiler ──▶ a Route for each Frontend ──▶ Elements
 //!                   Environment ───────┘
 //! ```
 //!
-//! A change costs time in proportion to the Service that it affects. The elements depend on the
-//! current objects only, except that a frontend that two Services claim stays with the first one.
+//! The cost of a change is proportional to the size of the affected Service. The elements depend
+//! only on the current objects, with one exception: if two Services claim the same frontend, the
+//! first keeps it.
 //!
 //! # Terms
 //! - *frontend*: an address, protocol and port of a Service. Its *route* says where new connections
 //!   go.
-//! - *claim*: the route that a Service wants for a frontend. Of several claims, that of the *owner*
-//!   applies. A *step* sets or removes one claim.
+//! - *claim*: the route that a Service wants for a frontend. If there are several claims, the
+//!   *owner*'s claim applies. A *step* sets or removes one claim.
 //! - *element*: an entry of an nftables set or map; *shared* if several routes can need it. Sizes
 //!   and budgets are numbers of elements.
 //! - *slot*: a position in a list of endpoints. A new connection draws random slots below the
@@ -26,7 +27,7 @@
 //! - `frontends`: the addresses and ports of a Service, with their routes
 //! - `control_plane`: which Service may have the address of an API server
 //! - `compiler`, `claims`: incremental updates, and the owner of each frontend
-//! - `budget`, `backlog`: the share of each namespace in the elements and in the time
+//! - `budget`, `backlog`: each namespace's share of the elements and of the processing time
 //! - `route`, `element`: the results
 //! - `extract`: one Service for a listing, with the reasons for unused endpoints
 

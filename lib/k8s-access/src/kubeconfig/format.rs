@@ -6,7 +6,7 @@ use secrecy::SecretString;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// One file, or several merged ones. Of entries with the same name, the first one counts.
+/// One kubeconfig file, or several merged together. If entries share a name, the first wins.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Kubeconfig {

@@ -11,7 +11,7 @@ use super::format::{Cluster, Context, Kubeconfig, User};
 use super::{SUBJECT, data_or_file};
 use crate::trust::Trust;
 
-/// The extension of a cluster that a credential plugin receives.
+/// The name of the cluster extension that is passed to credential plugins.
 const PLUGIN_EXTENSION: &str = "client.authentication.k8s.io/exec";
 
 /// The server and the user of the current context.
@@ -94,7 +94,8 @@ impl Kubeconfig {
         })
     }
 
-    /// The problem of a file without its current context. The remedy depends on the program.
+    /// The error for a current context that is unset or doesn't exist. The caller adds the remedy,
+    /// which depends on the binary.
     pub(crate) fn missing_context(&self) -> Problem {
         match self.current_context.as_deref() {
             None | Some("") => Problem::new(SUBJECT, "there is no current context"),
@@ -123,8 +124,8 @@ impl Kubeconfig {
     }
 }
 
-/// Which certificates of the cluster's server are accepted. `authorities` is the content of
-/// `certificate-authority-data`, or else of the file.
+/// Decides how to verify the server's certificate. `authorities` is the content of
+/// `certificate-authority-data` or, failing that, the `certificate-authority` file.
 fn trust(cluster: &Cluster, authorities: Option<Vec<u8>>) -> Trust {
     if cluster.insecure_skip_tls_verify == Some(true) {
         return Trust::Anyone;

@@ -15,7 +15,7 @@ pub struct ObjectEvent<'a> {
     /// `NAMESPACE/NAME` of a Service, or the name of a ClusterNetworkPolicy.
     pub object: &'a str,
     pub uid: &'a str,
-    /// Of several Events with the same id, the server keeps the first.
+    /// If several Events have the same id, the server keeps only the first.
     pub id: u64,
     /// Anything but `Ok` is a warning.
     pub severity: Severity,
@@ -23,7 +23,7 @@ pub struct ObjectEvent<'a> {
     pub reason: &'a str,
     /// The text for the owner of the object.
     pub message: &'a str,
-    /// The reporting program.
+    /// The name of the component that reports the Event.
     pub component: &'a str,
 }
 
@@ -36,7 +36,7 @@ struct InvolvedObject<'a> {
 }
 
 impl<'a> InvolvedObject<'a> {
-    /// Reads [`ObjectEvent::object`].
+    /// Parses [`ObjectEvent::object`].
     fn parse(object: &'a str) -> Self {
         match object.split_once('/') {
             Some((namespace, name)) => Self {
@@ -59,7 +59,7 @@ impl Client {
     /// # Errors
     /// The server is unreachable, or refuses the Event.
     pub async fn record(&self, event: ObjectEvent<'_>) -> Result<(), ApiError> {
-        // The Events of objects without a namespace are in `default`.
+        // Events for cluster-scoped objects go in the `default` namespace.
         let involved = InvolvedObject::parse(event.object);
         let namespace = involved.namespace.unwrap_or("default");
         let time = format!("{:.0}", Timestamp::now());

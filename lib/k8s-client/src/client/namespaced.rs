@@ -50,8 +50,8 @@ impl Client {
     /// Sends a strategic merge patch.
     ///
     /// # Errors
-    /// The server is unreachable or refuses the patch. It is a conflict if the patch has another
-    /// `resourceVersion` than the object.
+    /// The server is unreachable or refuses the patch. The error is a conflict if the patch's
+    /// `resourceVersion` differs from the object's.
     pub async fn patch(
         &self,
         kind: Kind,
@@ -67,7 +67,7 @@ impl Client {
         .await
     }
 
-    /// Sends a strategic merge patch for the subresource `status`.
+    /// Sends a strategic merge patch to the `status` subresource.
     ///
     /// # Errors
     /// As for [`Client::patch`].

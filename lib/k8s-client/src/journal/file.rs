@@ -1,4 +1,4 @@
-//! The blocking writes of a journal.
+//! Blocking writes to a journal file.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -15,13 +15,13 @@ const MODE: u32 = 0o600;
 #[derive(Debug)]
 pub(super) struct JournalFile {
     pub path: Arc<Path>,
-    /// The bytes that are known to be good. The next write replaces any others.
+    /// The length of the file's known-good prefix. The next write overwrites anything after it.
     pub length: usize,
 }
 
 impl JournalFile {
-    /// Writes lines after the good bytes, and waits until they are on disk. Creates the file for
-    /// the first lines only: one that was deleted later would lack the others.
+    /// Appends lines after the known-good prefix and syncs them to disk. Only the first write
+    /// creates the file: recreating a deleted file would leave it without the earlier lines.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         if self.length == 0
             && let Some(directory) = self.path.parent()

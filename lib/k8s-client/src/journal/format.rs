@@ -1,5 +1,4 @@
-//! The lines of a journal. Objects have the form of the API, without the fields that their model
-//! lacks.
+//! The journal's line format. Objects are stored as API JSON, reduced to the fields in their model.
 //!
 //! - `["shop/web",812,{"spec":{…}}]`: the key, the resource version and an object
 //! - `["shop/old",0,null]`: a deletion
@@ -21,17 +20,17 @@ use serde_json::value::RawValue;
 use crate::messages::RawObject;
 use crate::{Key, Scope};
 
-/// Fewer objects are listed, which is quicker than to wait for the end of a backlog.
+/// With fewer objects, listing them is quicker than waiting for the end of a backlog.
 pub(super) const MIN_RESUMED_OBJECTS: usize = 20;
-/// The longer a daemon was down, the likelier the version belongs to another cluster, or to the
-/// time before a restore.
+/// The longer the daemon was down, the more likely it is that the version comes from another
+/// cluster or predates an etcd restore.
 const MAX_RESUMED_AGE: SignedDuration = SignedDuration::from_mins(15);
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// A line that confirms all lines before it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
-    /// The resource version of the objects; 0 if the server's versions are no numbers.
+    /// The resource version of the objects; 0 if the server's versions are not numeric.
     pub version: u64,
     pub scope: Scope,
     time: Timestamp,
@@ -69,7 +68,7 @@ pub(super) fn deletion_line(key: &str) -> Vec<u8> {
 pub(crate) struct Snapshot {
     pub checkpoint: Checkpoint,
     pub objects: Vec<RawObject>,
-    /// The bytes of the file up to the end of the checkpoint.
+    /// The file's length in bytes up to the end of the checkpoint.
     pub(super) length: usize,
 }
 
@@ -100,7 +99,8 @@ impl Snapshot {
                 unconfirmed.push(change);
                 continue;
             }
-            // A line that is neither a change nor a checkpoint is the rest of an interrupted write.
+            // A line that is neither a change nor a checkpoint is left over from an interrupted
+            // write.
             let Ok(checkpoint) = serde_json::from_slice(line) else {
                 break;
             };
@@ -134,10 +134,9 @@ impl Snapshot {
         objects.chain([self.checkpoint.line()])
     }
 
-    /// Whether a watch may continue from these objects instead of a list. That needs the scope of
-    /// all objects: only for that scope does the server report the number of objects, which
-    /// confirms the result. The age is compared in both directions, since the clock may have been
-    /// set back.
+    /// Whether a watch may resume from these objects instead of listing. This requires
+    /// [`Scope::All`]: only then does the server report an object count, which we need to verify
+    /// the result. The age check uses the absolute value because the clock may have been set back.
     pub fn is_resumable(&self, wanted: &Scope) -> bool {
         let Checkpoint {
             version,

@@ -14,15 +14,15 @@ use crate::kind::Presence;
 use crate::{ApiError, Backoff, ErrorKind, Scope};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// The least time between two watches of a definition. Without the right to watch it, the kind
-/// itself is requested at this interval.
+/// The minimum time between two watches of a definition. If we lack permission to watch it, we poll
+/// the kind itself at this interval.
 const RETRY_INTERVAL: Duration = Duration::from_secs(20);
-/// The requests after a change of the definition: the server needs a moment before it serves the
-/// kind.
+/// How many times to request the kind after its definition changes. The server needs a moment
+/// before it serves a new kind.
 const ATTEMPTS: usize = 6;
 
 impl Reflector {
-    /// Whether an error means that the server does not have this kind, and need not have it.
+    /// Whether an error means that this kind is optional and the server doesn't have it.
     pub(super) fn is_absent(&self, error: &ApiError) -> bool {
         self.kind.presence != Presence::Always && error.kind == ErrorKind::NotFound
     }
@@ -78,8 +78,8 @@ impl Reflector {
         Ok(false)
     }
 
-    /// Asks the server for one object. Any other error than "not found" counts as present, so that
-    /// the next list reports it.
+    /// Asks the server for one object. Any error other than "not found" counts as present, so that
+    /// the next list reports the error.
     async fn is_still_absent(&self, scope: &Scope) -> bool {
         self.fetch_page(scope, 1, None)
             .await

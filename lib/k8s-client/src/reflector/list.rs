@@ -104,8 +104,8 @@ impl Reflector {
             }
         }
         self.end_list(scope, version).await;
-        // If no page has failed, the back-off belongs to failing watches, about which a list says
-        // nothing.
+        // Reset the back-off only if a page failed. Otherwise it comes from failing watches, and a
+        // successful list doesn't show that they work again.
         if has_failed {
             self.backoff.reset();
         }
@@ -116,7 +116,8 @@ impl Reflector {
     /// failure, returns `None`, and the caller starts the list again in pages, which reports a
     /// lasting problem.
     ///
-    /// An ordinary watch follows: this one would make the server compress each event for each node.
+    /// The caller then opens an ordinary watch. Keeping this one open would make the server
+    /// compress every event for every node.
     async fn stream(&mut self, scope: &Scope, oldest_version: &str) -> Option<String> {
         let parameters = [
             ("watch", "true"),
@@ -163,7 +164,7 @@ impl Reflector {
         self.version = version;
         self.send(Message::Synced {
             scope: scope.clone(),
-            // 0 stands for a version that is no number.
+            // A non-numeric version becomes 0.
             version: self.version.parse().unwrap_or_default(),
         })
         .await;

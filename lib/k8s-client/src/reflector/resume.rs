@@ -1,10 +1,10 @@
-//! Replaces the first list by the objects of the journal and the changes since then.
+//! Replaces the first list with the journal's objects plus the changes since it was written.
 //!
-//! The subscriber gets both as one list. It must not take the stored objects for the current ones:
-//! the kernel may have newer rules.
+//! The subscriber receives both as one list. It must not mistake the stored objects for current
+//! ones, because the kernel may have newer rules.
 //!
 //! The *backlog* consists of the watch events between the journal's version and the server's
-//! current one. The reflector tries this only once, for its first scope.
+//! current one. The reflector tries to resume only once, for its first scope.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::Scope;
 use crate::messages::{Metadata, WatchEvent, WatchEventType};
 use crate::transport::Interruption;
 
-/// A watch does not mark the end of its backlog. The backlog is over if a watch of this duration,
-/// the shortest, has no event.
+/// A watch does not mark the end of its backlog. We assume the backlog is over when a watch of this
+/// duration, the shortest possible, returns no event.
 const ROUND: Duration = Duration::from_secs(1);
-/// The time for reading the whole backlog.
+/// The time limit for reading the whole backlog.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// The changes are held in memory and arrive uncompressed, so a list is better than more of them.
+/// The backlog arrives uncompressed and is held in memory, so above this size a list is cheaper.
 const MAX_BACKLOG_BYTES: usize = 8 << 20;
 
 impl Reflector {
@@ -58,16 +58,17 @@ impl Reflector {
     /// The changes from `version`, at which there were `count` objects, up to the server's current
     /// version.
     ///
-    /// `None` if the journal cannot be continued: a lower version or another number of objects
-    /// shows a restored backup or another cluster. A failed request has the same result, because
-    /// the list that follows repeats and reports it.
+    /// `None` if we cannot resume from the journal: a lower version or a different object count
+    /// indicates a restored backup or another cluster. A failed request also returns `None`; the
+    /// list that follows will retry and report the error.
     async fn fetch_backlog(
         &self,
         scope: &Scope,
         version: u64,
         count: u32,
     ) -> Option<Vec<WatchEvent>> {
-        // A page with one object tells the server's current version, and how many objects remain.
+        // A one-object page reveals the server's current version and the number of remaining
+        // objects.
         let page = self.fetch_page(scope, 1, None).await.ok()?;
         let current_count = page.remaining?.checked_add(page.items.len())?;
         let current_version: u64 = page.version.parse().ok()?;
@@ -101,7 +102,7 @@ impl Reflector {
             while version < last_version {
                 let line = match lines.next().await {
                     Ok(line) => line,
-                    // A round without an event: the remaining versions are those of other kinds.
+                    // No event in a whole round: the remaining versions belong to other kinds.
                     Err(Interruption::Ended) if version == round_start => return Some(events),
                     Err(Interruption::Ended) => break,
                     Err(_) => return None,

@@ -6,9 +6,9 @@
 //! pod. A response is never longer than its query, so that it cannot be used to amplify a flood
 //! with a forged source address.
 //!
-//! Queries are not encrypted, because only gossip gives nodes a common key; an observer learns no
-//! more than by a ping. A field can be appended if zero stands for its absence, because older
-//! versions ignore trailing bytes. Any other change requires a new kind of query.
+//! Queries are not encrypted, because nodes share a key only with gossip; an observer learns no
+//! more than a ping would reveal. Older versions ignore trailing bytes, so a field can be appended
+//! as long as zero means "absent". Any other change requires a new kind of query.
 
 use std::net::IpAddr;
 
@@ -41,16 +41,16 @@ pub struct PathReply {
     /// Where the route to the destination leads.
     pub route: RouteTarget,
     pub forwards: bool,
-    /// Whether another program's chain for forwarded packets drops the packet.
+    /// Whether another program's forward chain drops the packet.
     pub is_forward_dropped: bool,
-    /// The bridge of the pods, if it exists.
+    /// The pod bridge, if it exists.
     pub bridge: Option<InterfaceState>,
     /// The destination pod.
     pub pod: PodState,
-    /// Whether there is a route of ours back to the source. True for sources that are not in the
-    /// pod CIDR of a peer.
+    /// Whether Heddle has a route back to the source. True for sources outside the peers' pod
+    /// CIDRs.
     pub has_return_route: bool,
-    /// Whether the node leaves the probes of ports out of its flows. False before 0.6.0.
+    /// Whether the node excludes port probes from its recorded flows. False before 0.6.0.
     pub ignores_port_probes: bool,
 }
 
@@ -59,7 +59,7 @@ pub struct PathReply {
 pub enum RouteTarget {
     /// To an address of the node itself.
     Node,
-    /// To the bridge of the pods.
+    /// To the pod bridge.
     Pods,
     /// To another interface.
     Elsewhere,
@@ -71,7 +71,7 @@ pub enum RouteTarget {
 /// The state of an interface. The order of the fields is the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterfaceState {
-    /// MTU in bytes.
+    /// In bytes.
     pub mtu: u32,
     /// Whether it is administratively up.
     pub is_up: bool,
@@ -79,7 +79,7 @@ pub struct InterfaceState {
     pub has_carrier: bool,
     /// Whether it is in the forwarding state, if it is a bridge port; otherwise true.
     pub is_forwarding: bool,
-    /// Whether Heddle created it.
+    /// Whether Heddle created the interface.
     pub is_ours: bool,
 }
 
