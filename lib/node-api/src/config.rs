@@ -1,10 +1,10 @@
 //! The daemon's configuration: a TOML file, overridden by environment variables, overridden by
 //! command line flags.
 //!
-//! [`Config::load`] merges the three sources and deserializes them; `messages` explains what fails
-//! there. `validate` then rejects values with which the daemon cannot run, and `mistakes` finds
-//! those that cannot do what they are meant to. The doc comments of the fields are the text of the
-//! settings reference.
+//! [`Config::load`] merges and deserializes the three sources; `messages` explains any errors.
+//! `validate` then rejects values that the daemon cannot run with, and `mistakes` finds values that
+//! are accepted but cannot work as intended. The settings reference is generated from the fields'
+//! doc comments.
 
 mod api_servers;
 mod bgp;
@@ -59,10 +59,9 @@ use self::messages::{syntax_error, value_error};
 use crate::host::identity::{self, HostAddresses};
 use crate::{Guard, Problem, contains};
 
-/// The name of the Unix socket of the status API in `run_dir`.
+/// The name of the status API's Unix socket in `run_dir`.
 pub const SOCKET: &str = "heddle.sock";
-/// The name of the socket in `run_dir` whose requests change nothing, so that it may be forwarded
-/// to a browser.
+/// The name of the read-only socket in `run_dir`, which is safe to forward to a browser.
 pub const PAGE_SOCKET: &str = "page.sock";
 
 /// All keys. Each can also be set as `HEDDLE_<KEY>` in the environment. `conf/heddle.toml` is a
@@ -397,7 +396,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether the daemon reaches the API server as a pod does, by its service account.
+    /// Whether the daemon authenticates to the API server with a pod's service account.
     pub fn is_in_pod(&self) -> bool {
         self.membership == MembershipKind::Kubernetes && self.kubeconfig.is_none()
     }
@@ -433,7 +432,7 @@ impl Config {
         Self::load_text(&text, file, flags, addresses)
     }
 
-    /// What [`Config::load`] would return if the file had this content.
+    /// Like [`Config::load`], but uses `text` as the file's content.
     pub fn load_text(
         text: &str,
         file: &Path,
@@ -454,7 +453,8 @@ impl Config {
             || self.bgp.as_ref().is_some_and(Bgp::has_secrets)
     }
 
-    /// Like [`Config::load_text`], without the discovered CIDRs and the check of the file's mode.
+    /// Like [`Config::load_text`], but neither adds discovered CIDRs nor checks the file's
+    /// permissions.
     pub fn parse(
         text: &str,
         file: &Path,
@@ -481,10 +481,10 @@ impl Config {
         let mut config: Self = sources
             .extract()
             .map_err(|error| value_error(&error, &written, &keys, file))?;
-        // Serializing cannot fail: all values, also paths, were read from UTF-8.
+        // Serializing cannot fail: all values, including paths, were read from UTF-8.
         let understood = serde_json::to_value(&config).unwrap_or_default();
-        // Comparing both forms finds addresses that were read as ranges. The empty key stands for
-        // the top level.
+        // Compare both forms to find plain addresses that were parsed as ranges. The empty key
+        // means the top level.
         prefix_lengths::check("", &written, &understood, &mut config.warnings)?;
         // Without `node_name`, a node keeps its stored name when its host name changes. With
         // Kubernetes, no name is stored.
@@ -499,8 +499,8 @@ impl Config {
         Ok(config)
     }
 
-    /// The number of node CIDRs in the cluster CIDR, at most 2²⁴; with two address families the
-    /// smaller number. The index of a node CIDR is its slot.
+    /// The number of node CIDRs in the cluster CIDR, at most 2²⁴. With two address families, the
+    /// smaller count applies. A node CIDR's index is called its *slot*.
     pub fn slots(&self) -> u32 {
         const MAX_SLOT_BITS: u8 = 24;
         let counts = self.cluster_cidrs.iter().map(|range| {
@@ -532,15 +532,15 @@ impl Config {
             .collect()
     }
 
-    /// Whether a CIDR is one of the node CIDRs in `range`, one of the cluster CIDRs.
+    /// Whether `cidr` is a valid node CIDR within the cluster CIDR `range`.
     pub fn is_node_cidr(&self, cidr: IpNetwork, range: IpNetwork) -> bool {
         cidr.prefix() == self.node_prefix(range)
             && cidr.ip() == cidr.network()
             && range.contains(cidr.ip())
     }
 
-    /// The cluster CIDRs and the node prefixes as a text that nodes compare: they can only
-    /// cooperate if they divide the same range into the same node CIDRs.
+    /// The cluster CIDRs and node prefix lengths as a string that nodes compare. Nodes can only
+    /// cooperate if they divide the same range in the same way.
     pub fn cluster_identity(&self) -> String {
         let ranges = self.cluster_cidrs.iter().map(ToString::to_string);
         format!(
@@ -559,8 +559,8 @@ impl Config {
     }
 }
 
-/// The variables `HEDDLE_<KEY>` for these keys, also under their former names. Other programs of
-/// Heddle use further variables with the same prefix.
+/// The `HEDDLE_<KEY>` variables for `keys`, including their former names. Other variables with this
+/// prefix are skipped, because Heddle's other binaries use it too.
 fn environment(keys: &[&str]) -> Env {
     Env::prefixed("HEDDLE_")
         .map(
@@ -572,14 +572,14 @@ fn environment(keys: &[&str]) -> Env {
         .only(keys)
 }
 
-/// Whether only its owner can access a file. One whose mode cannot be read counts as exposed.
+/// Whether only the owner can access a file. A file whose mode cannot be read counts as exposed.
 fn is_private(file: &Path) -> bool {
     const GROUP_AND_OTHERS: u32 = 0o077;
     file.metadata()
         .is_ok_and(|metadata| metadata.permissions().mode() & GROUP_AND_OTHERS == 0)
 }
 
-/// The name of this host. Empty if it cannot be read, which the validation of `node_name` rejects.
+/// The hostname. Empty if it cannot be read, which `node_name` validation rejects.
 fn host_name() -> String {
     let name = nix::unistd::gethostname().unwrap_or_default();
     name.to_string_lossy().into_owned()

@@ -1,4 +1,4 @@
-//! The files of this host on which the configuration depends.
+//! The local files that the configuration depends on.
 
 pub mod access;
 pub mod identity;

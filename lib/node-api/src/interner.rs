@@ -16,7 +16,7 @@ impl<T: ?Sized> Default for Interner<T> {
 }
 
 impl<T: Eq + Hash + ?Sized> Interner<T> {
-    /// Replaces a value by the stored one that equals it, or stores it.
+    /// Replaces `value` with an equal stored value, or stores it if there is none.
     pub fn share(&mut self, value: &mut Arc<T>) {
         if let Some(stored) = self.0.get(value) {
             value.clone_from(stored);

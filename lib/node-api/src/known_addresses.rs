@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// The only addresses of this node to which peers send packets. Empty if the source accepts
-/// whatever the node publishes.
+/// This node's addresses that peers send packets to; they use no others. Empty if the membership
+/// source accepts whatever the node publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownAddresses {
     pub preferred: Vec<IpAddr>,
@@ -14,7 +14,7 @@ pub struct KnownAddresses {
 }
 
 impl KnownAddresses {
-    /// Addresses that are equally good.
+    /// Treats all of the addresses as preferred.
     pub fn new(preferred: Vec<IpAddr>) -> Self {
         Self {
             preferred,

@@ -5,20 +5,20 @@ use sha2::{Digest, Sha256};
 
 /// The first VXLAN device. The names of all VXLAN devices start with it.
 pub const DEVICE: &str = "vxlan.heddle";
-/// The VXLAN devices. The outer packets of each one have a single address family: that of the
-/// underlay address of this node with the same position. The second device exists only while a peer
-/// can be reached through no other.
+/// The VXLAN devices. Each uses a single address family for its outer packets, matching this node's
+/// underlay address at the same index. The second device exists only while some peer cannot be
+/// reached through the first.
 pub const DEVICES: [&str; 2] = [DEVICE, "vxlan.heddle2"];
-/// The VXLAN device for multicast, a port of the pods' bridge.
+/// The VXLAN device for multicast, a port of the pod bridge.
 pub const MULTICAST_DEVICE: &str = "vxlan.heddle-mc";
-/// The VNI of [`MULTICAST_DEVICE`] differs from that of the other devices in this bit only, so that
-/// one rule can match both.
+/// The only bit in which the VNI of [`MULTICAST_DEVICE`] differs from the other devices' VNI, so
+/// that one rule can match both.
 pub const MULTICAST_VNI_BIT: u32 = 1 << 23;
 /// The first WireGuard device. The names of all WireGuard devices start with it.
 pub const TUNNEL: &str = "wg.heddle";
-/// The WireGuard devices: a pair for direct packets, and a pair for relayed ones, which exists only
-/// when it is needed. Traffic uses the second device of a pair only while the key of the first one
-/// is replaced.
+/// The WireGuard devices: one pair for direct packets, and one for relayed packets that exists only
+/// when needed. Traffic uses a pair's second device only while the first device's key is being
+/// rotated.
 pub const TUNNELS: [&str; 4] = [TUNNEL, "wg.heddle2", "wg.heddle3", "wg.heddle4"];
 /// Protocol number of our routes, nexthops and neighbours; not assigned in iproute2's `rt_protos`.
 pub const PROTOCOL: u8 = 176;
@@ -30,16 +30,17 @@ pub const OWN_CIDR_METRIC: u32 = BARRIER_METRIC + 1;
 pub const BRIDGE_ALIAS: &str = "heddle";
 /// The interface with the addresses of NodeLocal DNSCache.
 pub const DNS_CACHE_INTERFACE: &str = "nodelocaldns";
-/// The prefix of the packets that the table of the policies logs.
+/// The log prefix for packets logged by the policy table.
 pub const POLICY_LOG_PREFIX: &str = "policy";
-/// The initial sequence number with which `heddle trace` probes a TCP port, and by which the flows
-/// leave the probe out. An application cannot choose it without `CAP_NET_RAW` or `CAP_NET_ADMIN`.
+/// The initial sequence number of the TCP port probes sent by `heddle trace`. Flow recording uses
+/// it to ignore those probes. An application cannot choose it without `CAP_NET_RAW` or
+/// `CAP_NET_ADMIN`.
 pub const PORT_PROBE_SEQUENCE: u32 = 0x4865_646c;
 
-/// The bits of the packet mark that have the slot of a pod's egress address. kube-proxy, portmap,
-/// Istio, Tailscale and wg-quick use lower ones.
+/// The packet mark bits that hold the slot of a pod's egress address. kube-proxy, portmap, Istio,
+/// Tailscale and wg-quick use lower bits.
 pub const EGRESS_MARK_MASK: u32 = 0xff00_0000;
-/// The routing table of an egress address has this number plus its slot.
+/// An egress address's routing table number is this base plus its slot.
 const EGRESS_TABLES: u32 = 17_600;
 
 // Bits in the first byte of a MAC address (IEEE 802, clause 8.2).
@@ -61,7 +62,8 @@ pub fn egress_table(slot: u8) -> u32 {
     EGRESS_TABLES + u32::from(slot)
 }
 
-/// Whether the routes of this table that have our [`PROTOCOL`] are those of an egress address.
+/// Whether `table` is in the range used for egress addresses. Only its routes with our [`PROTOCOL`]
+/// belong to us.
 pub fn is_egress_table(table: u32) -> bool {
     (egress_table(1)..=egress_table(u8::MAX)).contains(&table)
 }
@@ -74,8 +76,8 @@ pub fn vtep_mac(node_name: &str) -> [u8; 6] {
     mac
 }
 
-/// Link-local address of a VTEP (RFC 4291, appendix A), the gateway of routes of both address
-/// families.
+/// A VTEP's link-local address (RFC 4291, appendix A), used as the gateway for both IPv4 and IPv6
+/// routes.
 pub fn vtep_gateway(mac: Mac) -> std::net::Ipv6Addr {
     const LINK_LOCAL_PREFIX: u128 = 0xfe80 << 112;
     let [a, b, c, d, e, f] = mac.bytes();
@@ -100,15 +102,15 @@ pub fn router_id_of(node_name: &str) -> std::net::Ipv4Addr {
     std::net::Ipv4Addr::from([a | 1, b, c, d])
 }
 
-/// Identifies the BFD session of a node with a peer until the host is restarted.
+/// Identifies a node's BFD session with a peer. Stable until the host reboots.
 pub fn bfd_discriminator(boot_id: &str, node_name: &str, peer: &str) -> u32 {
     let [a, b, c, d, ..] = digest(&["bfd", boot_id, node_name, peer]);
     // One bit is set, because a discriminator must not be 0.
     u32::from_be_bytes([a | 1, b, c, d])
 }
 
-/// The first bytes of the SHA-256 of the parts. Running clusters depend on the values that are
-/// derived from it.
+/// The first bytes of the SHA-256 hash of `parts`. Must not change: running clusters depend on the
+/// values derived from it.
 fn digest(parts: &[&str]) -> [u8; 6] {
     let digest = Sha256::digest(parts.join("\n"));
     let mut first = [0; 6];
@@ -116,8 +118,8 @@ fn digest(parts: &[&str]) -> [u8; 6] {
     first
 }
 
-/// The bit of the conntrack mark by which the iptables chain FORWARD recognises a translated
-/// connection between two hosts that are no pods.
+/// The conntrack mark bit that lets the iptables FORWARD chain recognise a translated connection
+/// between two hosts that are not pods.
 pub const TRANSLATED_MARK: u32 = 0x1000;
 /// The iptables chain that Docker creates for the administrator's rules.
 pub const DOCKER_CHAIN: &str = "DOCKER-USER";

@@ -13,7 +13,7 @@ pub fn contains(outer: IpNetwork, inner: IpNetwork) -> bool {
     outer.prefix() <= inner.prefix() && outer.contains(inner.ip())
 }
 
-/// The first of the networks that has the address family of `other`.
+/// The first of `networks` in the same address family as `other`.
 pub fn same_family(networks: &[IpNetwork], other: IpNetwork) -> Option<IpNetwork> {
     networks
         .iter()
@@ -21,19 +21,19 @@ pub fn same_family(networks: &[IpNetwork], other: IpNetwork) -> Option<IpNetwork
         .find(|network| network.is_ipv4() == other.is_ipv4())
 }
 
-/// The address of the bridge in a pod CIDR: the second one, or the only one of a /32 or /128.
+/// The bridge's address in a pod CIDR: the second address, or the only one in a /32 or /128.
 pub fn gateway(cidr: IpNetwork) -> IpAddr {
     cidr.iter().nth(1).unwrap_or_else(|| cidr.network())
 }
 
-/// The addresses that a node has in its pod CIDR: the first one, which is the VXLAN device's, and
-/// the second, the gateway.
+/// A node's own addresses in its pod CIDR: the first (the VXLAN device) and the second (the
+/// gateway).
 pub fn overlay_addresses(cidr: IpNetwork) -> impl Iterator<Item = IpAddr> {
     cidr.iter().take(2)
 }
 
-/// The addresses of a pod CIDR at which its node receives packets: those of the VXLAN device and
-/// the gateway, and the broadcast address.
+/// The addresses in a pod CIDR at which the node itself receives packets: the VXLAN device's
+/// address, the gateway, and the IPv4 broadcast address.
 pub fn node_addresses(cidr: IpNetwork) -> Vec<IpAddr> {
     let mut addresses: Vec<IpAddr> = overlay_addresses(cidr).collect();
     if cidr.is_ipv4() {

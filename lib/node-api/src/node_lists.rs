@@ -1,10 +1,10 @@
-//! Compares lists of shared nodes without reading the nodes that both contain. With thousands of
-//! nodes, these reads miss the processor's caches, and would take most of the time of a change.
+//! Compares lists of `Arc`-shared nodes without dereferencing the nodes that both lists contain.
+//! With thousands of nodes, the resulting cache misses would dominate the cost of a change.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The part of `old` and the part of `new` between their common beginning and their common end.
+/// The ranges of `old` and `new` that remain after removing their common prefix and suffix.
 /// Elements are compared by pointer.
 pub fn changed_ranges<T>(old: &[Arc<T>], new: &[Arc<T>]) -> (Range<usize>, Range<usize>) {
     let is_shared = |(old, new): &(&Arc<T>, &Arc<T>)| Arc::ptr_eq(old, new);

@@ -1,4 +1,4 @@
-//! The ports on which a node receives. `docs/reference/ports.md` is generated from this list.
+//! The ports that a node listens on. `docs/reference/ports.md` is generated from this list.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -8,33 +8,33 @@ use base::Protocol;
 /// A port with one purpose.
 #[derive(Clone, Copy, Debug)]
 pub struct ReceivingPort {
-    /// The key of the configuration that contains the number, or that enables the port.
+    /// The setting that holds the port number, or that enables the port.
     pub key: &'static str,
     pub number: Number,
     pub protocols: &'static [Protocol],
     /// When the port is open.
     pub used: &'static str,
-    /// Who has to reach it.
+    /// Who needs to be able to reach the port.
     pub reached_by: &'static str,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Number {
-    /// The key, which has the same value on all nodes.
+    /// Set by `key`, which must have the same value on all nodes.
     SameOnAllNodes,
-    /// The key, whose value each node may choose.
+    /// Set by `key`, which can differ between nodes.
     OfNode,
-    /// An object of Kubernetes.
+    /// Set by a Kubernetes object.
     OfService,
-    /// A standard or another program defines it.
+    /// Fixed by a standard or by another program.
     Fixed(u16),
 }
 
 impl ReceivingPort {
-    /// The number of a port that is [`Number::Fixed`], for a constant.
+    /// The number of a [`Number::Fixed`] port, for use in constants.
     ///
     /// # Panics
-    /// For another port, so that the constant does not compile.
+    /// If the number is not fixed. In a constant, this is a compile error.
     #[allow(clippy::panic, reason = "it is evaluated at compile time")]
     pub const fn fixed_number(self) -> u16 {
         match self.number {
@@ -48,7 +48,7 @@ const TCP: &[Protocol] = &[Protocol::Tcp];
 const UDP: &[Protocol] = &[Protocol::Udp];
 const BOTH: &[Protocol] = &[Protocol::Udp, Protocol::Tcp];
 
-/// The destination of the datagrams to [`HEARTBEAT`]: the group of all hosts.
+/// The all-hosts multicast group, to which [`HEARTBEAT`] datagrams are sent.
 pub fn heartbeat_group(family: IpFamily) -> IpAddr {
     family.choose(
         [224, 0, 0, 1].into(),

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-/// A file in `state_dir`. Every later release has to open it.
+/// A file in `state_dir`. Every later release must be able to read it.
 #[derive(Clone, Copy, Debug)]
 pub struct StateFile {
     pub name: &'static str,
-    /// The release that has fixed its format, followed by those of later additions.
+    /// The release that fixed the file's format, followed by the releases that extended it.
     pub since: &'static str,
 }
 

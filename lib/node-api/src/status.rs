@@ -27,10 +27,10 @@ pub use self::services::{
 pub use self::warning::{About, Warning};
 use crate::Problem;
 
-/// Settings that should be the same on all nodes, with their values as `heddle config set` takes
-/// them.
+/// Settings that should be the same on all nodes, with values in the form that `heddle config set`
+/// accepts.
 pub type SharedSettings = BTreeMap<String, String>;
-/// The value of a shared setting that has none.
+/// The value reported for a shared setting that is not set.
 pub const UNSET: &str = "unset";
 
 /// The state of this node and its peers.

@@ -59,7 +59,7 @@ pub enum Conflict {
     #[error("its {value} is that of {owner}: give each node its own")]
     Duplicate {
         value: UniqueValue,
-        /// The node that keeps it.
+        /// The node that keeps the value.
         owner: String,
     },
     #[error("its pod CIDR {cidr} overlaps {other} of {owner}: give each node its own")]
@@ -115,8 +115,8 @@ impl View {
         view
     }
 
-    /// Adds each node to `nodes`, or to `conflicts` if an earlier one has one of its unique values
-    /// or overlaps its CIDRs.
+    /// Adds each node to `nodes`, or to `conflicts` if it shares a unique value with an earlier
+    /// node or their CIDRs overlap.
     fn add_unless_in_conflict(&mut self, valid: &[Arc<Node>]) {
         // A node usually has three unique values: its name, its VTEP MAC and one address.
         let mut owners: HashMap<UniqueValue, &str> = HashMap::with_capacity(3 * valid.len());
@@ -169,7 +169,7 @@ impl View {
         (removed, added)
     }
 
-    /// Why the node of that name is excluded, if it is.
+    /// Why the named node is excluded, if it is.
     pub fn conflict(&self, name: &str) -> Option<&Conflict> {
         self.conflicts.get(name)
     }

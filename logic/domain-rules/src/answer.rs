@@ -1,8 +1,8 @@
 //! Reads the names and addresses in one DNS response, by following the CNAME chain from its
 //! question.
 //!
-//! The messages come from the network, so a damaged one is no error of the daemon: what cannot be
-//! read yields `None`, and grants nothing.
+//! The messages come from the network, so a damaged message is not a daemon error: anything
+//! unreadable yields `None` and grants nothing.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use hickory_proto::op::{Header, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
-/// Further records of the answer section are not read.
+/// Records in the answer section beyond this limit are ignored.
 const MAX_RECORDS: usize = 512;
 /// The maximum number of names in a CNAME chain: more than recursive resolvers follow.
 const MAX_CHAIN: usize = 17;
@@ -19,8 +19,7 @@ const MAX_CHAIN: usize = 17;
 /// The addresses of a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The name of the question and its aliases, in lower case and without a final dot. There is at
-    /// least one.
+    /// The queried name and its aliases, in lower case and without a trailing dot. Never empty.
     pub names: Arc<[Arc<str>]>,
     /// The addresses at the end of the chain, each with its TTL in seconds.
     pub addresses: Vec<(IpAddr, u32)>,
@@ -42,8 +41,9 @@ enum RecordData {
 impl Answer {
     /// Reads a response; `None` if it is malformed, or has no address for its question.
     ///
-    /// glibc, musl and Go do not validate the records behind the answer section, and musl uses
-    /// those before a damaged or cut one. So the message is not decoded as a whole.
+    /// The message is decoded record by record, to accept what clients accept: glibc, musl and Go
+    /// don't validate anything after the answer section, and musl uses the records that precede a
+    /// damaged or truncated one.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut decoder = BinDecoder::new(bytes);
         let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
@@ -65,9 +65,9 @@ impl Answer {
         Self::follow(question.name(), &records)
     }
 
-    /// Follows the aliases from `name` to a name without one, and returns the addresses of that
-    /// name. `None` if it has none, if no name of the chain could be in a rule, or if the chain is
-    /// too long.
+    /// Follows the CNAME chain from `name` and returns the addresses at its end. `None` if there
+    /// are no addresses, if no name in the chain could appear in a rule, or if the chain is too
+    /// long.
     fn follow<'a>(mut name: &'a Name, records: &'a [AnswerRecord]) -> Option<Self> {
         let mut names = Vec::new();
         for _ in 0..MAX_CHAIN {
@@ -104,7 +104,7 @@ impl AnswerRecord {
         let owner = Name::read(decoder).ok()?;
         let kind = RecordType::from(decoder.read_u16().ok()?.unverified());
         let class = DNSClass::from(decoder.read_u16().ok()?.unverified());
-        // A TTL with the highest bit counts as zero (RFC 2181, section 8).
+        // A TTL with the top bit set counts as zero (RFC 2181, section 8).
         let ttl = decoder.read_i32().ok()?.unverified().max(0).cast_unsigned();
         let length = decoder.read_u16().ok()?.unverified();
         let start = u16::try_from(decoder.index()).ok()?;
@@ -139,8 +139,9 @@ fn alias(mut decoder: BinDecoder, end: usize) -> Option<RecordData> {
     (decoder.index() <= end).then_some(RecordData::Alias(target))
 }
 
-/// The name in lower case and without a final dot; `None` if a label has other characters than a
-/// rule can have. With a dot in a label, the name would seem to be of another domain.
+/// The name in lower case and without a trailing dot; `None` if a label contains characters that
+/// rules don't allow. In particular, a dot inside a label would make the name appear to belong to
+/// another domain.
 fn plain_text(name: &Name) -> Option<Arc<str>> {
     let labels: Vec<&[u8]> = name.iter().collect();
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);

@@ -1,12 +1,12 @@
-//! The DNS answers that the pods of a node have received, and the grants that follow from them.
+//! The DNS answers that a node's pods have received, and the grants derived from them.
 //!
 //! [`Book::learn`] stores each address of an answer as a resolution of the receiving pod. Each
-//! change marks the pair of pod and address, and [`Book::take_changes`] compares the grants of the
-//! marked pairs with those in the kernel. In the signatures, `own` is the address of a pod, and
-//! `address` one that it has resolved.
+//! change marks its (pod, address) pair as changed, and [`Book::take_changes`] compares those
+//! pairs' grants with the grants in the kernel. In the signatures, `own` is a pod's own address,
+//! and `address` is one that it resolved.
 //!
-//! An expired answer stays, for open connections and for the names in flows, until its pod has used
-//! up its share of the memory.
+//! Expired answers are kept until the pod has used up its share of memory, because open connections
+//! and the names in flows still need them.
 
 mod entry;
 mod eviction;
@@ -25,50 +25,49 @@ use self::entry::{Resolution, ResolvedAddress};
 use crate::answer::Answer;
 use crate::grant::{self, Grant, GrantChanges};
 
-/// The share of the memory, in bytes, for a pod with rules: about 2,000 pairs of a name and an
-/// address.
+/// The memory share, in bytes, of a pod with rules: enough for about 2,000 name/address pairs.
 const SHARE: usize = 512 << 10;
-/// The share for a pod without rules, whose names only flows need.
+/// The memory share of a pod without rules. Its names are needed only for flows.
 const SMALL_SHARE: usize = 64 << 10;
-/// With this multiple of its share, a pod learns no further address. That happens if open
-/// connections use them all.
+/// A pod that exceeds this multiple of its share learns no more addresses. This happens when open
+/// connections use all of its addresses, so none can be evicted.
 const MAX_SHARES: usize = 4;
-/// How long a refusal mentions an untrusted resolver.
+/// How long refusals keep mentioning an untrusted resolver after it answered.
 const UNTRUSTED_PERIOD: Duration = Duration::from_secs(300);
 
 /// The answers of all pods of a node. A pod with two addresses counts as two.
 #[derive(Debug, Default)]
 pub struct Book {
     pods: BTreeMap<IpAddr, PodAnswers>,
-    /// The pods and addresses whose grants may differ from the written ones.
+    /// The (pod, address) pairs whose grants may differ from the kernel's.
     changed: BTreeSet<(IpAddr, IpAddr)>,
 }
 
 /// What is known about one address of a pod.
 #[derive(Debug, Default)]
 struct PodAnswers {
-    /// The domain names of each egress rule of the pod.
+    /// The domain names in each of the pod's egress rules.
     lists: Vec<Arc<Domains>>,
-    /// The pod's address of the other family. A pod asks for the addresses of both families over
-    /// one.
+    /// The pod's address in the other family. A pod queries both A and AAAA records over a single
+    /// family.
     sibling: Option<IpAddr>,
-    /// An ended pod stays until its grants have been removed.
+    /// Whether the pod is gone. Its entry is kept until its grants have been removed.
     has_ended: bool,
-    /// By the address in the answers.
+    /// Keyed by the resolved address.
     entries: BTreeMap<IpAddr, ResolvedAddress>,
-    /// The estimated bytes of all resolutions.
+    /// The estimated size of all resolutions, in bytes.
     size: usize,
     /// No resolution expires before this time.
     next_expiry: Option<Instant>,
-    /// The last untrusted resolver that has answered, and when.
+    /// The last untrusted resolver that answered, and when.
     untrusted: Option<(IpAddr, Instant)>,
 }
 
 impl Book {
-    /// Turns a grant that an earlier daemon has left in the kernel back into a resolution, so that
-    /// the pod need not resolve the name again. Unless the grant has expired, its TTL begins again.
-    /// The caller restores all grants before `set_pods`. The pair is not marked as changed: the
-    /// daemon's first write replaces the whole table, and gets all grants from `take_all`.
+    /// Turns a grant that a previous daemon left in the kernel back into a resolution, so the pod
+    /// need not resolve the name again. The TTL restarts, unless the grant has expired. Call this
+    /// for all grants before `set_pods`. The pair is not marked as changed, because the daemon's
+    /// first write replaces the whole table with the grants from `take_all`.
     pub fn restore(&mut self, grant: &Grant, now: Instant) {
         // TTL and name are in the grant's comment. Without a name, no rule could keep the grant.
         let Some((ttl, name)) = grant.ttl_and_name() else {
@@ -112,7 +111,7 @@ impl Book {
                     .copied()
                     .find(|other| other.is_ipv4() != own.is_ipv4());
                 let lists = lists_of(*own);
-                // With other lists, each resolved address may gain or lose a grant.
+                // If the lists changed, any resolved address may gain or lose a grant.
                 if pod.lists != lists {
                     self.changed
                         .extend(pod.entries.keys().map(|address| (*own, *address)));
@@ -128,8 +127,8 @@ impl Book {
         }
     }
 
-    /// Forgets the answers of a pod, because it has ended or its address belongs to a new sandbox.
-    /// Its grants end with the next [`Self::take_changes`].
+    /// Forgets a pod's answers because the pod is gone or its address belongs to a new sandbox. The
+    /// next [`Self::take_changes`] removes its grants.
     pub fn forget_pod(&mut self, own: IpAddr) {
         if let Some(pod) = self.pods.get_mut(&own) {
             pod.size = 0;
@@ -141,8 +140,8 @@ impl Book {
         }
     }
 
-    /// Forgets the answers of all pods for the addresses that `is_meant` accepts. Their grants end
-    /// with the next `take_changes`.
+    /// Forgets every pod's answers for the addresses that match `is_meant`. The next `take_changes`
+    /// removes their grants.
     pub fn forget_addresses(&mut self, is_meant: impl Fn(IpAddr) -> bool) {
         for (own, pod) in &mut self.pods {
             for (address, entry) in pod
@@ -157,13 +156,14 @@ impl Book {
         }
     }
 
-    /// The pods that have rules with names.
+    /// The pods that have rules with domain names.
     pub fn pods_with_rules(&self) -> BTreeSet<IpAddr> {
         self.pods_with(|pod| !pod.has_ended && !pod.lists.is_empty())
     }
 
-    /// Adds the answer of a trusted resolver. Each address goes to the receiving pod's own address
-    /// of the same family. Returns false if a pod with rules has no room for one of the addresses.
+    /// Adds an answer from a trusted resolver. Each address is stored under the receiving pod's own
+    /// address in the same family. Returns false if a pod with rules has no room for one of the
+    /// addresses.
     pub fn learn(&mut self, receiver: IpAddr, answer: &Answer, now: Instant) -> bool {
         let own_addresses = self.addresses_of(receiver);
         let mut fits = true;
@@ -244,7 +244,7 @@ impl Book {
             return;
         };
         let target = pod.share() / 4 * 3;
-        // The positions are collected first, because each removal shifts those behind it.
+        // Collect the positions first, because each removal shifts the later ones.
         let mut evicted: BTreeMap<IpAddr, BTreeSet<usize>> = BTreeMap::new();
         for candidate in eviction::candidates(&pod.entries, &pod.lists, now, is_open) {
             if pod.size <= target {
@@ -264,8 +264,8 @@ impl Book {
         }
     }
 
-    /// Returns the grants to add and to remove since the last call, and regards them as written to
-    /// the kernel.
+    /// Returns the grants to add and remove since the last call, and marks them as written to the
+    /// kernel.
     pub fn take_changes(&mut self) -> GrantChanges {
         let mut changes = GrantChanges::default();
         for (own, address) in mem::take(&mut self.changed) {
@@ -302,7 +302,7 @@ impl Book {
         changes
     }
 
-    /// Returns all grants as added ones, for a kernel that has none, and regards them as written.
+    /// Returns all grants as additions, for a kernel that has none, and marks them as written.
     pub fn take_all(&mut self) -> GrantChanges {
         for (own, pod) in &mut self.pods {
             for (address, entry) in &mut pod.entries {
@@ -313,8 +313,8 @@ impl Book {
         self.take_changes()
     }
 
-    /// The names that count for an open connection from a pod to an address: all that the pod has
-    /// resolved to it, including expired ones.
+    /// The names to match for an open connection: every name, even an expired one, that the pod
+    /// resolved to `address`.
     pub fn names(&self, own: IpAddr, address: IpAddr) -> Vec<Arc<str>> {
         match self
             .pods
@@ -326,8 +326,8 @@ impl Book {
         }
     }
 
-    /// The names under which a pod knows an address, for a new connection. Without a valid name,
-    /// the result has the untrusted resolver that may be the cause.
+    /// The names to match for a new connection from a pod to `address`. If there is no unexpired
+    /// name, the result includes the untrusted resolver that may be the cause.
     pub fn lookup(&self, own: IpAddr, address: IpAddr) -> Lookup {
         let Some(pod) = self.pods.get(&own) else {
             return Lookup::default();
@@ -342,7 +342,7 @@ impl Book {
         lookup
     }
 
-    /// All that a pod has resolved.
+    /// Everything that a pod has resolved.
     pub fn lookups(&self, own: IpAddr) -> Lookups {
         self.pods
             .get(&own)
@@ -400,7 +400,7 @@ impl PodAnswers {
         }
     }
 
-    /// The untrusted resolver that has recently answered. It matters only for a pod whose rules
+    /// The untrusted resolver that answered recently, if any. Reported only for pods whose rules
     /// have domain names.
     fn untrusted_resolver(&self) -> Option<IpAddr> {
         if self.lists.is_empty() {

@@ -7,8 +7,9 @@ use etherparse::PacketBuilder;
 
 use crate::{Answer, PORT, Reply, Streams};
 
-/// Reads the bytes as a packet and as a DNS message. Sent over TCP, in segments that are reversed
-/// and repeated, the message must have the same result as in a datagram, and none without the SYN.
+/// Parses the bytes as a packet and as a DNS message. When sent over TCP in reversed and duplicated
+/// segments, the message must give the same result as in a datagram. Without the SYN, it must give
+/// no result.
 pub fn answer(bytes: &[u8]) {
     const SEGMENTS: usize = 7;
     answers_in(bytes, &mut Streams::default());

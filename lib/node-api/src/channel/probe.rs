@@ -1,10 +1,11 @@
-//! Probes: datagrams of a chosen size, which the receiver returns.
+//! Probes: datagrams of a chosen size, which the receiver echoes back.
 
 use std::net::IpAddr;
 
 use super::{HEADER_LENGTH, Kind};
 
-/// The payload of a packet of `size` bytes to `address`: the magic number, the id, and zeros.
+/// Builds the payload (magic number, id and zero padding) for an IP packet of `size` bytes to
+/// `address`.
 pub fn payload(kind: Kind, id: u64, address: IpAddr, size: u32) -> Vec<u8> {
     let length = size.saturating_sub(headers(address)) as usize;
     let mut bytes = kind.header(id);
@@ -18,7 +19,7 @@ pub fn reply(request: &[u8]) -> Vec<u8> {
     [magic, request.get(magic.len()..).unwrap_or_default()].concat()
 }
 
-/// Length of the IP and UDP headers of a packet to `address` in bytes.
+/// The combined length, in bytes, of the IP and UDP headers for a packet to `address`.
 pub fn headers(address: IpAddr) -> u32 {
     const IPV4_HEADER: u32 = 20;
     const IPV6_HEADER: u32 = 40;

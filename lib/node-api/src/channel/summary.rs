@@ -1,9 +1,9 @@
-//! Summaries: `heddle cluster` on one node asks the daemons of all others for their state.
+//! Summaries: `heddle cluster` on one node asks every other node's daemon for its state.
 //!
 //! Like [path queries](super::path_query), they use the UDP port of the probes. The daemon responds
 //! only to addresses of known nodes, and a response is never longer than its query. Later versions
-//! may add fields to a [`Summary`]: unknown ones are ignored, and those that an earlier version
-//! does not send are optional.
+//! may add fields to a [`Summary`]: unknown fields are ignored, and fields that older versions
+//! don't send are optional.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ use crate::status::{PeerState, Received, SharedSettings, Status};
 
 /// Length of a query in bytes, which no response exceeds. It fits the minimum MTU of IPv6.
 pub const MAX_LENGTH: usize = 1200;
-/// The maximum length of the name of a node in Kubernetes, with the quotes and the comma of JSON.
+/// The maximum length of a Kubernetes node name, plus its JSON quotes and comma.
 const MAX_NAME_LENGTH: usize = 256;
 
 /// The state of a node, as its daemon reports it.
@@ -79,7 +79,7 @@ pub fn query_id(bytes: &[u8]) -> Option<u64> {
     (bytes.len() == MAX_LENGTH).then_some(id)
 }
 
-/// The datagram of a response with an [encoded](Summary::encode) summary.
+/// Builds a response datagram from an [encoded](Summary::encode) summary.
 pub fn reply(id: u64, summary: &[u8]) -> Vec<u8> {
     [&Kind::SummaryReply.header(id), summary].concat()
 }
@@ -101,8 +101,8 @@ impl Summary {
         }
     }
 
-    /// The content of a response. The settings, names and the problem are left out in this order
-    /// until it fits.
+    /// Encodes the summary for a response. If it is too long, drops the settings, then peer names,
+    /// then the problem, until it fits.
     pub fn encode(&self) -> Vec<u8> {
         const MAX_CONTENT: usize = MAX_LENGTH - HEADER_LENGTH;
         let mut summary = self.clone();
@@ -145,7 +145,7 @@ impl Summary {
                 return true;
             }
         }
-        // These names need no counter: `peers` and `established` tell how many are missing.
+        // These names need no counter: `peers` and `established` show how many are missing.
         self.unreachable.pop().is_some()
     }
 
@@ -156,7 +156,7 @@ impl Summary {
     }
 }
 
-/// Sorts the peers of a status by which of their packets arrive.
+/// Groups the peers by which of their packets are lost.
 fn losses(status: &Status) -> Losses {
     let mut losses = Losses::default();
     for (name, peer) in &status.peers {

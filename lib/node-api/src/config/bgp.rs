@@ -1,5 +1,5 @@
-//! The table `[bgp]` and its validation. The doc comments of the fields are the text of the
-//! settings reference.
+//! The `[bgp]` table and its validation. The settings reference is generated from the fields' doc
+//! comments.
 
 mod address;
 
@@ -117,7 +117,7 @@ impl Bgp {
         peers.filter(|peer| peer.is_used_by(node_name)).collect()
     }
 
-    /// Whether addresses of Services can be announced.
+    /// Whether any Service addresses can be announced.
     pub fn has_services(&self) -> bool {
         !self.services.is_empty() || !self.external_ips.is_empty()
     }

@@ -1,5 +1,4 @@
-//! Validates the key `chained_plugins`: the further plugins that the daemon appends to its
-//! conflist.
+//! Validates `chained_plugins`, the additional plugins that the daemon appends to its conflist.
 
 use serde_json::{Map, Value};
 
@@ -7,7 +6,7 @@ use super::Config;
 use super::validate::invalid;
 use crate::Problem;
 
-/// The plugins whose entries in the conflist result from the other keys.
+/// The plugins whose conflist entries the daemon generates from other settings.
 pub const MANAGED_PLUGINS: [&str; 4] = [
     "heddle-bridge",
     "heddle-portmap",

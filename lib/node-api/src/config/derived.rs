@@ -1,4 +1,4 @@
-//! Values that follow from the configuration, on which the daemon and the commands have to agree.
+//! Values derived from the configuration that the daemon and the commands must agree on.
 
 use std::path::PathBuf;
 
@@ -22,7 +22,7 @@ impl Config {
         self.conflist_path().with_extension("conflist.fenced")
     }
 
-    /// The destinations to which packets of pods keep their source address.
+    /// The destinations that are not masqueraded: pods' packets to them keep their source address.
     pub fn excluded_destinations(&self) -> impl Iterator<Item = IpNetwork> {
         let configured = self.cluster_cidrs.iter().chain(&self.masquerade_exclude);
         // All of these constants parse.
@@ -30,7 +30,8 @@ impl Config {
         configured.copied().chain(on_link)
     }
 
-    /// Whether the routers of the underlay have routes to the pods, so that others reach them.
+    /// Whether the underlay's routers have routes to the pods, so that outside hosts can reach
+    /// them.
     pub fn is_routed(&self) -> bool {
         self.routing == Routing::Native || self.bgp.is_some()
     }
@@ -41,14 +42,15 @@ impl Config {
         if listed.is_empty() && self.is_routed() {
             return None;
         }
-        // Firewalls list a network without the bits of a host. The prefix is valid already.
+        // Clear the host bits, as firewalls do when they list a network. The prefix length is
+        // already valid.
         let networks = listed
             .iter()
             .flat_map(|it| IpNetwork::new(it.network(), it.prefix()));
         Some(networks.collect())
     }
 
-    /// The limit for the connections of a pod; `None` if there is none.
+    /// The maximum number of connections per pod; `None` if unlimited.
     pub fn connection_limit(&self) -> Option<u32> {
         let is_enabled = self.masquerade && !self.disabled_guards.contains(&Guard::ConnectionLimit);
         let limit = self.max_connections_per_pod;

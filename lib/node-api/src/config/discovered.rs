@@ -1,5 +1,5 @@
-//! Cluster CIDRs that the daemon has found in Kubernetes. They complete `cluster_cidrs` for the
-//! daemon and for the commands.
+//! Cluster CIDRs that the daemon discovered in Kubernetes. Both the daemon and the commands add
+//! them to `cluster_cidrs`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -16,8 +16,8 @@ impl Config {
         crate::state_files::CLUSTER_CIDRS.path(&self.state_dir)
     }
 
-    /// The ranges in [`Self::discovered_cidrs_file`]. A damaged file has none, which is harmless:
-    /// the daemon discovers them again and replaces it.
+    /// The ranges in [`Self::discovered_cidrs_file`]. A damaged file is treated as empty, which is
+    /// harmless: the daemon rediscovers the ranges and rewrites it.
     pub fn stored_cidrs(&self) -> Vec<IpNetwork> {
         match files::read_json(&self.discovered_cidrs_file(), Limit::Default) {
             Ok(Some(cidrs)) => cidrs,
@@ -25,8 +25,8 @@ impl Config {
         }
     }
 
-    /// Adds the stored ranges of the families for which none is configured. This runs after the
-    /// validation, so it skips a range with host bits itself.
+    /// Adds the stored ranges for address families that have no configured range. This runs after
+    /// validation, so it must skip ranges with host bits itself.
     pub(super) fn add_discovered_cidrs(&mut self) {
         if self.membership != MembershipKind::Kubernetes {
             return;
@@ -43,8 +43,8 @@ impl Config {
     /// Makes the next daemon discover the ranges again, if the file can be deleted.
     pub fn forget_discovered_cidrs(&self) {
         if !self.discovered_cidrs.is_empty() {
-            // The caller is about to exit with the error that names the range. If the file stays,
-            // so does that error.
+            // The caller is about to exit with an error that names the range. If the file cannot be
+            // deleted, the next start reports the same error.
             let _ = fs::remove_file(self.discovered_cidrs_file());
         }
     }

@@ -1,4 +1,4 @@
-//! The settings that exclude each other. A section of `docs/reference/settings.md` is generated
+//! Mutually exclusive settings. A section of `docs/reference/settings.md` is generated
 //! from this table.
 
 use super::validate::invalid;
@@ -10,18 +10,18 @@ use crate::Problem;
 pub struct Exclusion {
     /// The key that the error names.
     pub key: &'static str,
-    /// The setting of that key.
+    /// The condition on `key`.
     pub setting: Setting,
-    /// The setting with which it cannot be combined.
+    /// The condition that it cannot be combined with.
     pub excludes: Setting,
     cause: fn(&Config) -> String,
     pub remedy: &'static str,
 }
 
-/// A property of a configuration.
+/// A condition that a configuration may meet.
 #[derive(Debug)]
 pub struct Setting {
-    /// The description of the property, in Markdown.
+    /// The condition's description, in Markdown.
     pub text: &'static str,
     holds: fn(&Config) -> bool,
 }

@@ -9,12 +9,12 @@ use toml::{Table, Value};
 use super::{Config, Routing};
 use crate::Problem;
 
-/// Former names with the current ones.
+/// Pairs of a former name and its current name.
 pub(super) const ALIASES: [(&str, &str); 2] =
     [("peers", "electors"), ("direct_routing", "routing")];
 
-/// Renames the keys of a file. It may have both names with the same meaning, as the output of
-/// [`Config::to_toml`] does.
+/// Renames a file's keys to their current names. A file may contain both names if their values are
+/// equivalent, as in the output of [`Config::to_toml`].
 pub(super) fn rename(table: &mut Table, file: &Path) -> Result<(), Problem> {
     for (alias, key) in ALIASES {
         let Some(former) = table.remove(alias) else {
@@ -30,7 +30,7 @@ pub(super) fn rename(table: &mut Table, file: &Path) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Whether two values are equal, or are the former and the current word for the same [`Routing`].
+/// Whether two values are equal, or are the old and new spellings of the same [`Routing`].
 fn is_equivalent(one: &Value, other: &Value) -> bool {
     if one == other {
         return true;
@@ -46,7 +46,7 @@ fn is_equivalent(one: &Value, other: &Value) -> bool {
 }
 
 impl Config {
-    /// All keys with their values, also under their former names. Secrets are redacted.
+    /// Serializes all keys, including their former names. Secrets are redacted.
     ///
     /// # Errors
     /// If a path is not UTF-8.

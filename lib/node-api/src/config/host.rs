@@ -1,4 +1,4 @@
-//! The host and port of an elector or of an etcd member.
+//! Parses the host and port of an elector or an etcd member.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 const MAX_NAME_LENGTH: usize = 253;
 const MAX_LABEL_LENGTH: usize = 63;
 
-/// A host in a normal form, so that its different spellings are equal.
+/// A normalized host, so that different spellings compare equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Host {
     Address(IpAddr),
@@ -51,7 +51,7 @@ pub(super) fn parse(text: &str) -> Result<(Host, Option<u16>), InvalidHost> {
     Ok((host, port))
 }
 
-/// Tries each form in turn. A text that is no address in any of them is read as a name.
+/// Tries each address form in turn, and falls back to parsing `text` as a hostname.
 fn split_host_and_port(text: &str) -> Result<(Host, Option<u16>), InvalidHost> {
     if let Ok(ip) = text.parse() {
         return Ok((Host::Address(ip), None));
@@ -74,8 +74,8 @@ fn split_host_and_port(text: &str) -> Result<(Host, Option<u16>), InvalidHost> {
     }
 }
 
-/// Parses a host name. Its last label is not a number (RFC 1123, section 2.1): such a text is a
-/// mistyped address.
+/// Parses a hostname. A numeric last label is rejected (RFC 1123, section 2.1), because it suggests
+/// a mistyped address.
 fn parse_name(text: &str) -> Result<Host, InvalidHost> {
     let name = text.strip_suffix('.').unwrap_or(text);
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);

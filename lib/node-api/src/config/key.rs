@@ -1,4 +1,4 @@
-//! The name of a setting on the command line, and the conversion of a typed value to its type.
+//! Setting names on the command line, and parsing command-line values into each setting's type.
 
 use std::path::Path;
 use std::{fmt, iter};
@@ -13,10 +13,10 @@ use super::messages::{shorten, value_error};
 use super::{Config, REDACTED};
 use crate::Problem;
 
-/// More than any setting has. Further dots are part of the last name.
+/// Deeper than any setting is nested. Any further dots become part of the last name.
 const MAX_DEPTH: usize = 4;
 
-/// A key such as `vni` or `bgp.asn`. A former name stands for the current one.
+/// A key such as `vni` or `bgp.asn`. Former names are mapped to current ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingKey {
     /// The enclosing tables, the outermost first.
@@ -71,7 +71,7 @@ impl SettingKey {
         table.get(&self.name)
     }
 
-    /// The same setting under the name that earlier releases had for it.
+    /// The same setting under its former name, if it was renamed.
     pub(super) fn former(&self) -> Option<Self> {
         let (former, _) = ALIASES
             .iter()
@@ -89,7 +89,7 @@ impl SettingKey {
             .collect()
     }
 
-    /// Fails unless the configuration `file` can have this key.
+    /// Returns an error if this is not a valid key for the configuration `file`.
     pub fn expect_known(&self, file: &Path) -> Result<(), Problem> {
         let problem = match self.type_error(&Value::Boolean(true)) {
             Some(error) if matches!(error.kind, Kind::UnknownField(..)) => {
@@ -105,8 +105,9 @@ impl SettingKey {
         Err(shorten(problem))
     }
 
-    /// Reads `text` as a TOML value, a string without quotes, or a comma-separated list, whichever
-    /// has this setting's type. If none has, the validation reports the likeliest one.
+    /// Parses `text` as a TOML value, an unquoted string or a comma-separated list, whichever
+    /// matches this setting's type. If none matches, returns the most likely reading for validation
+    /// to report.
     pub(super) fn parse_value(&self, text: &str) -> Result<Value, Problem> {
         let refuse = |cause: &str, remedy: &str| {
             Err(Problem::new(format!("\"{self}\""), cause).with_remedy(remedy))
@@ -153,12 +154,13 @@ impl SettingKey {
         let error = Figment::from(Serialized::defaults(table))
             .extract::<Config>()
             .err();
-        // The file may have the other keys that a table requires.
+        // Ignore missing fields: the file may supply the table's other required keys.
         error.filter(|error| !matches!(error.kind, Kind::MissingField(_)))
     }
 }
 
-/// Splits `a,b`, and `[a, b]`, which is what a shell leaves of `["a", "b"]`.
+/// Splits `a,b` or `[a, b]`. The latter is what remains of `["a", "b"]` once the shell strips the
+/// quotes.
 fn split_list(text: &str) -> Value {
     let inner = text
         .strip_prefix('[')

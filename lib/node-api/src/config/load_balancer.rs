@@ -16,9 +16,9 @@ use crate::Problem;
 
 const POOLS: &str = "load_balancer.pools";
 const ADDRESSES: &str = "load_balancer.pools.addresses";
-/// The maximum number of ranges of all pools together. Lookups are linear in this number.
+/// The maximum number of ranges across all pools. Lookups are linear in this number.
 const MAX_RANGES: usize = 256;
-/// The maximum length of a name in Kubernetes, and of the prefix of a qualified name.
+/// The maximum lengths of a Kubernetes name and of a qualified name's prefix.
 const MAX_NAME_LENGTH: usize = 63;
 const MAX_PREFIX_LENGTH: usize = 253;
 /// Unspecified, loopback, link-local, multicast, broadcast and IPv4-mapped addresses.
@@ -81,7 +81,7 @@ pub struct Pool {
     pub interfaces: Vec<String>,
 }
 
-/// Labels of Kubernetes, by key.
+/// Kubernetes labels, by key.
 pub type Labels = BTreeMap<String, String>;
 
 /// How the nodes announce these addresses.
@@ -224,8 +224,8 @@ impl Pool {
         Ok(())
     }
 
-    /// Fails if the pool has an address of `network`. `reason` ends the message, and says why that
-    /// is forbidden.
+    /// Fails if the pool overlaps `network`. `reason` is appended to the message to explain why
+    /// that is forbidden.
     fn reject_overlap(&self, network: IpNetwork, reason: &str) -> Result<(), Problem> {
         let name = &self.name;
         for range in &self.addresses {
@@ -261,7 +261,7 @@ impl Config {
             .collect()
     }
 
-    /// The table `[bgp]`, whose `services` also contain the pools that are announced by BGP.
+    /// The `[bgp]` table, with the BGP-announced pools added to its `services`.
     pub fn bgp_with_pools(&self) -> Option<Bgp> {
         let mut bgp = self.bgp.clone()?;
         bgp.services.extend(self.pool_networks(Announce::Bgp));
@@ -303,7 +303,7 @@ impl Config {
                 "give each pool its own name",
             ));
         }
-        // If any ranges overlap, then so do two that are neighbours in this order.
+        // Once the ranges are sorted, any overlap shows up between two neighbours.
         ranges.sort_by_key(|(range, _)| range.first());
         for ((range, pool), (next, next_pool)) in ranges.into_iter().tuple_windows() {
             if range.overlaps(next) {
@@ -317,7 +317,7 @@ impl Config {
     }
 }
 
-/// Whether a text has the form of a label's key in Kubernetes: a name with an optional DNS prefix.
+/// Whether `text` is a valid Kubernetes label key: a name with an optional DNS prefix.
 fn is_qualified_name(text: &str) -> bool {
     let Some((prefix, name)) = text.split_once('/') else {
         return is_name(text, MAX_NAME_LENGTH);

@@ -1,5 +1,5 @@
-//! The errors of the TOML parser and of serde, in the words of the configuration. They never show a
-//! secret.
+//! Turns TOML and serde errors into user-facing messages about the configuration. The messages
+//! never show a secret.
 
 use std::path::Path;
 use std::{env, io};
@@ -12,8 +12,7 @@ use serde_json::Value;
 use super::new::EXAMPLE;
 use crate::Problem;
 
-/// The least similarity of a suggested key: 1 for an equal key, 0 for one that has nothing in
-/// common.
+/// The minimum similarity for suggesting a key, from 0 (nothing in common) to 1 (identical).
 const MIN_SIMILARITY: f64 = 0.8;
 /// The maximum length of a cause, in characters.
 const MAX_LENGTH: usize = 240;
@@ -36,8 +35,8 @@ pub(super) fn unreadable(file: &Path, error: &io::Error) -> Problem {
 /// A syntax error with its line number and key. Does not show the line.
 pub(super) fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> Problem {
     let (number, key) = locate(error, text);
-    // Only a key of the example configuration is shown: other text before an equals sign may be a
-    // secret.
+    // Show the key only if it appears in the example configuration: any other text before an equals
+    // sign may be a secret.
     let example = key.and_then(|key| Some((key, example(key)?)));
     if let Some(found) = pasted_character(error, text) {
         let key = example
@@ -65,7 +64,7 @@ pub(super) fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> 
     Problem::new(file.display(), cause).with_remedy(remedy)
 }
 
-/// The number of the line with the error, and the text before the equals sign in that line.
+/// The error's line number, and the text before the equals sign on that line.
 pub fn locate<'a>(error: &toml::de::Error, text: &'a str) -> (usize, Option<&'a str>) {
     let before = error.span().and_then(|span| text.get(..span.start));
     let index = before.map_or(0, |before| before.matches('\n').count());
@@ -76,16 +75,16 @@ pub fn locate<'a>(error: &toml::de::Error, text: &'a str) -> (usize, Option<&'a 
     (index + 1, key.map(|(key, _)| key.trim()))
 }
 
-/// A character in the line with the error that looks like a valid one. Comments may contain any
-/// character.
+/// Finds a character on the error's line that merely looks like a valid one. Comments are skipped,
+/// since they may contain anything.
 pub fn pasted_character(error: &toml::de::Error, text: &str) -> Option<Lookalike> {
     let (number, _) = locate(error, text);
     let line = text.lines().nth(number - 1)?;
     Lookalike::find(line.split('#').next()?)
 }
 
-/// A value of the wrong type, or an unknown or missing key. `values` are those of all sources, and
-/// `top_level` the keys that belong outside of tables.
+/// Explains a value of the wrong type, or an unknown or missing key. `values` holds the merged
+/// values from all sources, and `top_level` lists the keys that belong outside any table.
 pub(super) fn value_error(
     error: &figment::Error,
     values: &Value,
@@ -118,8 +117,8 @@ pub(super) fn value_error(
     }
 }
 
-/// Where the value at the path `keys` comes from: the environment variable of its first key if that
-/// is set, or else the file.
+/// The source of the value at path `keys`: the top-level key's environment variable if it is set,
+/// otherwise the file.
 fn source_of(keys: &[&str], file: &Path) -> String {
     keys.first()
         .map(|key| format!("HEDDLE_{}", key.to_uppercase()))
@@ -165,7 +164,7 @@ fn invalid_value(source: String, keys: &[&str], value: Option<&Value>, kind: &Ki
             .with_remedy("type the value again, without that character");
     }
     match kind {
-        // The messages of Heddle's own types quote the value, and have a remedy.
+        // Messages from Heddle's own types already quote the value and include a remedy.
         Kind::Message(message) if message.contains(&shown) => {
             Problem::new(source, format!("\"{path}\": {message}"))
         }
@@ -202,7 +201,7 @@ fn invalid_value_remedy(kind: &Kind, path: &str, key: &str) -> String {
     }
 }
 
-/// What serde calls a type, as a user writes it.
+/// Translates serde's name for a type into a description that users understand.
 pub fn plain_type(expected: &str) -> Option<&'static str> {
     Some(match expected {
         "u8" => "a whole number from 0 to 255, without quotes",
@@ -243,8 +242,8 @@ fn for_example(key: &str) -> String {
     )
 }
 
-/// The line of `conf/heddle.toml` with this key; for a list of ranges that is empty there, another
-/// example.
+/// The line in `conf/heddle.toml` that sets this key. `keys` and some lists of ranges get a
+/// hard-coded example instead.
 fn example(key: &str) -> Option<String> {
     match key {
         "masquerade_exclude" | "direct_access" | "ranges" => {

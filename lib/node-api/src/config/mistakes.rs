@@ -1,6 +1,6 @@
-//! Values that cannot do what they are meant to, but with which the daemon may start.
-//! `heddle config check` rejects them. The daemon only reports them, so that an upgrade does not
-//! stop a node that runs with one.
+//! Values that cannot work as intended, but don't prevent the daemon from starting. `heddle config
+//! check` rejects them. The daemon only reports them, so that an upgrade doesn't stop a node that
+//! is already running with such a value.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use crate::Problem;
 use crate::names::{DEVICES, TUNNELS};
 use crate::view::validate_pod_cidr;
 
-/// `NAME_MAX`: the leases are in a directory with the name of the network.
+/// `NAME_MAX`, because the lease directory is named after the network.
 const MAX_NETWORK_LENGTH: usize = 255;
 /// The size of `sun_path` without the terminating null byte (unix(7)).
 const MAX_SOCKET_PATH_LENGTH: usize = 107;
@@ -25,7 +25,7 @@ const MAX_SECONDS: u64 = 1 << 62;
 const MAX_LEASE_SECONDS: u64 = 9_000_000_000;
 
 impl Config {
-    /// Checks a valid configuration for values that cannot do what they are meant to.
+    /// Checks a valid configuration for values that cannot work as intended.
     ///
     /// # Errors
     /// The first such value.
@@ -204,7 +204,7 @@ impl Config {
         Ok(())
     }
 
-    /// Checks that `ip`, the address in the entry `elector`, can be that of a node.
+    /// Checks that `ip`, parsed from the entry `elector`, can be a node's address.
     fn check_elector_address(&self, elector: &str, ip: IpAddr) -> Result<(), Problem> {
         if ip.is_unspecified() {
             return Err(invalid_elector(
@@ -280,7 +280,7 @@ impl Config {
         files.filter_map(|(key, file)| Some((key, file?))).collect()
     }
 
-    /// A warning about the first of [`Self::membership_files`] that does not exist. That is no
+    /// Warns about the first of [`Self::membership_files`] that does not exist. This is not an
     /// error: the file may be created later, or exist only on the node.
     ///
     /// # Errors

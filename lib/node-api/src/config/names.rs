@@ -1,10 +1,10 @@
-//! Validation of `names` and its keys.
+//! Validates `names` and its related settings.
 
 use super::Config;
 use super::validate::invalid;
 use crate::Problem;
 
-/// A name in DNS has up to 253 characters, and that of a container up to 128.
+/// A DNS name has at most 253 characters, and a container name takes up to 128 of them.
 const MAX_DOMAIN_LENGTH: usize = 124;
 
 impl Config {

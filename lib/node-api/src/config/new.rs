@@ -10,7 +10,7 @@ use super::validate::EXAMPLE_SECRET;
 
 pub(super) const EXAMPLE: &str = include_str!("../../../../conf/heddle.toml");
 
-/// The text of `conf/heddle.toml` with a new key.
+/// The text of `conf/heddle.toml` with a freshly generated gossip key.
 ///
 /// # Errors
 /// If the kernel provides no random numbers.

@@ -7,7 +7,7 @@ use super::validate::invalid;
 use super::{Config, Secret};
 use crate::Problem;
 
-/// One warning for each secret with such characters. A warning shows nothing else of the secret.
+/// Returns one warning per affected secret. Warnings reveal only the suspicious character.
 pub(super) fn warnings(config: &Config) -> Vec<Problem> {
     let mut warnings = Vec::new();
     let mut check = |key: &str, name: &str, secret: &Secret, others: &str| {
@@ -40,7 +40,8 @@ pub(super) fn warnings(config: &Config) -> Vec<Problem> {
     warnings
 }
 
-/// What looks accidental in a secret, as the predicate of a sentence; `None` if nothing does.
+/// Describes what looks accidental in a secret, such as "ends with a space"; `None` if nothing
+/// does.
 fn accident(secret: &str) -> Option<String> {
     if let Some(found) = Lookalike::find(secret) {
         return Some(format!("contains {found}"));

@@ -6,12 +6,12 @@ use serde_json::Value;
 use super::validate::invalid;
 use crate::Problem;
 
-/// The keys for which a range of one address cannot work.
+/// The keys for which a single-address range cannot work.
 const RANGES_ONLY: [&str; 1] = ["cluster_cidrs"];
 
-/// Adds a warning for each address that stands where a range is expected. Walks the values as they
-/// were `written` and as they were `understood` in parallel, so that it covers every key with a
-/// range. `key` is the path of both values, empty at the top.
+/// Adds a warning for each plain address given where a range is expected. Compares the values as
+/// `written` with the values as parsed (`understood`), which covers every key that takes a range.
+/// `key` is the path to both values, empty at the top level.
 ///
 /// # Errors
 /// If the key needs a range of several addresses.

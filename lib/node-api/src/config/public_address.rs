@@ -83,8 +83,8 @@ impl fmt::Display for PublicAddress {
 
 impl Config {
     /// The UDP ports of the WireGuard devices for relayed packets; `None` if the cluster has no
-    /// relays. A configuration that uses these ports or the transit addresses for something else
-    /// stays valid.
+    /// relays. A configuration that uses these ports or the transit addresses for something else is
+    /// still valid, but disables relays.
     pub fn relayed_ports(&self) -> Option<[u16; 2]> {
         // The two ports for direct packets come first.
         let ports = [
@@ -111,7 +111,7 @@ impl Config {
     pub fn public_ports(&self) -> Vec<u16> {
         let mut ports = vec![self.gossip_port];
         ports.extend(self.wireguard_ports());
-        // VXLAN carries the unencrypted packets, of which there are none if encryption is required.
+        // VXLAN carries only unencrypted packets, so it isn't needed if encryption is required.
         if self.encryption != Encryption::Required {
             ports.push(self.vxlan_port);
         }

@@ -6,15 +6,15 @@ use super::validate::invalid;
 use super::{Announce, Config};
 use crate::Problem;
 
-/// A smaller budget would refuse the Services of Kubernetes itself.
+/// A smaller budget would reject even Kubernetes's own Services.
 const MIN_BUDGET: usize = 1000;
 /// Lookups are linear in the number of ranges.
 const MAX_RANGES: usize = 256;
-/// The kernel stores timeouts as 31 bits of jiffies, of which a second can have 1,000.
+/// The kernel stores timeouts as 31-bit jiffies, at up to 1,000 jiffies per second.
 const MAX_TIMEOUT_SECONDS: u32 = i32::MAX as u32 / 1000;
 
 impl Config {
-    /// The ranges of the external addresses of Services that the nodes announce by BGP.
+    /// The ranges of external Service addresses that the nodes announce over BGP.
     pub fn announced_ranges(&self) -> Vec<IpNetwork> {
         self.bgp_with_pools()
             .into_iter()
@@ -23,7 +23,7 @@ impl Config {
             .collect()
     }
 
-    /// Whether the daemon translates or announces addresses of Services.
+    /// Whether the daemon translates or announces Service addresses.
     pub fn needs_endpoints(&self) -> bool {
         self.services
             || !self.announced_ranges().is_empty()

@@ -8,7 +8,7 @@ use super::{Config, Encryption, IngressPolicy};
 use crate::Problem;
 
 const EXEMPTIONS: &str = "source_exemptions";
-/// The maximum length of a label in DNS, which the name of a namespace is.
+/// A namespace name is a DNS label, so it has the same length limit.
 const MAX_NAMESPACE_LENGTH: usize = 63;
 
 /// What pods may request besides their own MAC and addresses. The plugin `bridge` has the same
@@ -27,7 +27,7 @@ pub struct SourceExemption {
 }
 
 impl Config {
-    /// The key whose promise does not hold if a pod can use the addresses of others.
+    /// The setting, if any, whose guarantee would break if pods could spoof each other's addresses.
     pub fn source_check_required_by(&self) -> Option<&'static str> {
         if self.network_policy {
             Some("network_policy")

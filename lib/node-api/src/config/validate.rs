@@ -15,8 +15,8 @@ use crate::{Problem, overlap};
 const MAX_NODE_NAME_LENGTH: usize = 63;
 /// Minimum length of a secret: 16 characters of base64 have 96 bits.
 const MIN_SECRET_LENGTH: usize = 16;
-/// Minimum number of different characters in a secret. Rejects repeated characters; random base64
-/// of 16 characters has more.
+/// Minimum number of distinct characters in a secret. This rejects repetitive secrets; 16 random
+/// base64 characters have more.
 const MIN_DIFFERENT_CHARACTERS: usize = 8;
 /// The secret in conf/heddle.toml, which is public.
 pub(super) const EXAMPLE_SECRET: &str = "replace this secret by one of your own";
@@ -163,8 +163,8 @@ impl Config {
             ("gossip_port", self.gossip_port),
             ("probe_port", self.probe_port),
         ];
-        // A feature that is off uses no port. Otherwise its default would invalidate configurations
-        // that are older than it.
+        // Check a feature's ports only if it is enabled. Otherwise its default port could
+        // invalidate configurations that predate the feature.
         if let [first, second] = self.wireguard_ports()[..] {
             // The second port has wrapped around to 0 if the first is 65535.
             if second == 0 || ports.iter().any(|(_, port)| *port == second) {
@@ -325,8 +325,8 @@ impl Config {
                 let cause = format!("{range} contains this node's underlay address {endpoint}");
                 return Err(invalid("cluster_cidrs", cause, REMEDY));
             }
-            // A route to a larger network, such as 10.0.0.0/8, does not conflict: those to pods are
-            // more specific.
+            // A route to a larger network, such as 10.0.0.0/8, does not conflict: the pod routes
+            // are more specific.
             let inside = routes
                 .iter()
                 .find(|route| route.prefix() >= range.prefix() && overlap(*range, **route));
@@ -354,8 +354,8 @@ fn require_both_or_neither<A, B>(
     Err(invalid(missing, cause, "set both or neither"))
 }
 
-/// Checks the interface name in `key`. Beyond the rules of CNI, the kernel reserves the names of
-/// two directories of sysctls, and replaces `%d` by a number.
+/// Checks the interface name in `key`. In addition to CNI's rules, the kernel reserves `all` and
+/// `default` for sysctl directories, and replaces `%d` with a number.
 pub(super) fn check_interface_name(key: &str, name: &str) -> Result<(), Problem> {
     let is_special = ["all", "default"].contains(&name) || name.contains(['%', '\0']);
     if is_special || cni::check_interface_name(name).is_err() {

@@ -1,8 +1,8 @@
 //! Explains why the daemon cannot use a path that root can use in a shell.
 //!
-//! The unit and the DaemonSet mount all but a few directories read-only. The unit grants neither
-//! `CAP_DAC_OVERRIDE` nor `CAP_DAC_READ_SEARCH`, so that the permissions of other users' files
-//! apply (capabilities(7)).
+//! The systemd unit and the DaemonSet mount all but a few directories read-only. The unit grants
+//! neither `CAP_DAC_OVERRIDE` nor `CAP_DAC_READ_SEARCH`, so the daemon is subject to the
+//! permissions on other users' files (capabilities(7)).
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Display, Path};
@@ -12,11 +12,11 @@ use nix::unistd::{AccessFlags, access, geteuid};
 
 use crate::Problem;
 
-/// Checks that no restriction prevents reading a file. `subject` is its configuration key or
-/// option.
+/// Checks that the daemon's restrictions don't prevent it from reading a file. `subject` is the
+/// setting or option that names the file.
 ///
 /// # Errors
-/// If one does. Other errors, such as a missing file, are left to the code that reads the file.
+/// If they do. Other errors, such as a missing file, are left to the code that reads the file.
 pub fn check_readable(subject: &str, file: &Path) -> Result<(), Problem> {
     check_file(subject, file, |obstacle| {
         format!(
@@ -25,21 +25,20 @@ pub fn check_readable(subject: &str, file: &Path) -> Result<(), Problem> {
     })
 }
 
-/// As [`check_readable`] for the configuration, which no other user may read.
+/// Like [`check_readable`], but for the configuration file, which no other user may read.
 ///
 /// # Errors
-/// As [`check_readable`].
+/// See [`check_readable`].
 pub fn check_configuration(file: &Path) -> Result<(), Problem> {
     check_file("configuration", file, |obstacle| {
         format!("run `chown root {obstacle} && chmod u+rX {obstacle}`")
     })
 }
 
-/// Fails if the daemon, although it runs as root, is denied reading `file`. `remedy` gets the file
-/// or directory that denies it.
+/// Fails if the daemon runs as root but still cannot read `file`. `remedy` receives the file or
+/// directory that blocks access.
 fn check_file(subject: &str, file: &Path, remedy: fn(Display) -> String) -> Result<(), Problem> {
-    // Any other outcome than "permission denied" for root is not caused by the restrictions of the
-    // daemon.
+    // The daemon's restrictions are to blame only if root gets "permission denied".
     if access(file, AccessFlags::R_OK) != Err(Errno::EACCES) || !geteuid().is_root() {
         return Ok(());
     }
@@ -52,10 +51,11 @@ fn check_file(subject: &str, file: &Path, remedy: fn(Display) -> String) -> Resu
     Err(Problem::new(subject, cause).with_remedy(remedy(obstacle.display())))
 }
 
-/// Checks that no restriction prevents creating files in a directory, or the directory itself.
+/// Checks that the daemon's restrictions don't prevent it from creating a directory, or files in
+/// it.
 ///
 /// # Errors
-/// If one does.
+/// If they do.
 pub fn check_writable(subject: &str, directory: &Path) -> Result<(), Problem> {
     let (obstacle, owner) = last_visible(directory);
     let result = access(obstacle, AccessFlags::W_OK | AccessFlags::X_OK);
@@ -86,8 +86,8 @@ pub fn check_writable(subject: &str, directory: &Path) -> Result<(), Problem> {
     }
 }
 
-/// The path itself, or the nearest directory above it whose metadata the daemon can read, with the
-/// id of its owner.
+/// Returns the path or its nearest ancestor whose metadata the daemon can read, with the owner's
+/// uid.
 fn last_visible(path: &Path) -> (&Path, u32) {
     path.ancestors()
         .find_map(|path| Some((path, path.metadata().ok()?.uid())))

@@ -1,5 +1,5 @@
-//! The name and the addresses with which this node last owned its CIDRs. They distinguish a host
-//! whose name changed from a clone.
+//! The name and addresses that this node had when it last owned its CIDRs. They distinguish a
+//! renamed host from a clone.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -30,8 +30,8 @@ impl StoredIdentity {
         files::read_json(&Self::path(state_dir), Limit::Default).unwrap_or(None)
     }
 
-    /// Whether the identity was stored on another host than the one with these addresses: the host
-    /// has none of the stored ones. False while it has no global address, because its network is
+    /// Whether the identity was stored on a different host: none of the stored addresses is in
+    /// `addresses`. Returns false if this host has no global address, because then its network is
     /// not configured yet.
     pub fn is_elsewhere(&self, addresses: &[IpAddr]) -> bool {
         let is_global = |ip: &IpAddr| match ip {
@@ -42,8 +42,9 @@ impl StoredIdentity {
     }
 }
 
-/// The name of a node without `node_name`: the stored one, also if the host name has changed. The
-/// host name applies on another host, and if `nodes_file` lists it.
+/// The node's name if `node_name` is unset. This is the stored name, even if the hostname has
+/// changed. The hostname is used instead if the state comes from another host, or if `nodes_file`
+/// lists that hostname.
 pub fn default_name(
     state_dir: &Path,
     host_name: String,
@@ -65,15 +66,15 @@ pub fn default_name(
     }
 }
 
-/// Whether the state is that of a node with another name and other addresses, whose keys and claims
-/// this one must not use.
+/// Whether the state was copied from a node with a different name and addresses. This node must not
+/// use that node's keys and claims.
 pub fn is_copied(state_dir: &Path, name: &str, host_addresses: HostAddresses) -> bool {
     StoredIdentity::load(state_dir)
         .is_some_and(|stored| stored.name != name && stored.is_elsewhere(&host_addresses()))
 }
 
-/// Detects a clone that has kept the name of its original. Returns the original's address: one that
-/// the stored identity has, that `nodes_file` lists for `name`, and that this host lacks.
+/// Detects a clone that kept the original's name. Returns the original's address, which is in the
+/// stored identity and listed for `name` in `nodes_file`, but is not on this host.
 pub fn listed_original(
     state_dir: &Path,
     name: &str,
@@ -86,10 +87,10 @@ pub fn listed_original(
     listed.find(|ip| stored.endpoints.contains(ip))
 }
 
-/// The addresses that `nodes_file` lists for a node; `None` if it lacks the node. An unreadable or
-/// invalid file lists nothing here: the membership source reports it.
+/// The addresses that `nodes_file` lists for a node; `None` if the node is not listed. An
+/// unreadable or invalid file also yields `None`, since the membership source reports that error.
 fn listed_endpoints(nodes_file: &Path, name: &str) -> Option<Vec<IpAddr>> {
-    // An entry of the file has the fields of `StoredIdentity`, and further ones, which are ignored.
+    // Each entry has the fields of `StoredIdentity`, plus others that are ignored.
     #[derive(Deserialize)]
     struct File {
         node: Vec<StoredIdentity>,

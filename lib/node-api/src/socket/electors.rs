@@ -53,11 +53,11 @@ pub struct ListedElector {
 pub enum Verb {
     /// The nodes become the only electors.
     Set,
-    /// As `Set`, also if the majority of the current electors is lost.
+    /// Like `Set`, but works even if a majority of the current electors is lost.
     Force,
     /// The nodes become electors.
     Add,
-    /// The nodes cease to be electors.
+    /// The nodes stop being electors.
     Remove,
 }
 

@@ -52,10 +52,10 @@ pub enum NameState {
     Removed,
 }
 
-/// The records that a command is for.
+/// The records that a command applies to.
 #[derive(Debug)]
 pub struct NameSelection {
-    /// As the operator has typed it.
+    /// The name as the operator typed it.
     pub name: String,
     /// `None` for all addresses of the name on this node.
     pub address: Option<IpAddr>,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The route, for `POST`.
+/// `POST` here to check the configuration file.
 pub const CHECK_RELOAD: &str = "/check-reload";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -15,14 +15,14 @@ pub struct ReloadVerdict {
     pub refusal: Option<String>,
 }
 
-/// The route that judges a text which is not in the file yet, for `POST` with a JSON string.
+/// `POST` a JSON string here to check a configuration that has not been written to the file yet.
 pub const CHECK_PROPOSAL: &str = "/check-proposal";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ProposalVerdict {
     #[serde(flatten)]
     pub reload: ReloadVerdict,
-    /// Whether the daemon already runs as it would with this text.
+    /// Whether the daemon is already running with the settings in this text.
     pub is_in_force: bool,
     /// The settings with which the daemon runs. Secrets are redacted.
     pub settings: toml::Table,

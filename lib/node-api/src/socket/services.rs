@@ -39,11 +39,11 @@ impl ServiceSelection {
     }
 }
 
-/// What the objects say about an address, as `GET /services/at/ADDRESS` returns it.
+/// The Services at an address, as returned by `GET /services/at/ADDRESS`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceNames {
-    /// The frontends at the address, sorted, each with its name: `NAMESPACE/NAME:PORT`, or without
-    /// a port that has no name.
+    /// The frontends at the address, sorted, each with its name: `NAMESPACE/NAME:PORT`, or
+    /// `NAMESPACE/NAME` if the port is unnamed.
     pub frontends: Vec<(Frontend, String)>,
     /// Whether the address is in the range of the ClusterIPs.
     pub is_in_service_cidr: bool,

@@ -9,6 +9,6 @@ pub struct ListedToken {
     pub id: String,
     /// The number of seconds until it expires.
     pub expires_in_s: u64,
-    /// The number of further nodes that can use it; null for any number.
+    /// How many more nodes can use the token; null if unlimited.
     pub uses_left: Option<u16>,
 }

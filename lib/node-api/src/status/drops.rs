@@ -1,4 +1,4 @@
-//! The keys of [`Status::drops`](super::Status::drops), and the label `reason` of the metric.
+//! The keys of [`Status::drops`](super::Status::drops), also used for the metric's `reason` label.
 
 /// UDP packets with a wrong checksum (`InCsumErrors` in /proc/net/snmp and snmp6).
 pub const CHECKSUM: &str = "checksum";
@@ -9,8 +9,8 @@ pub const REVERSE_PATH: &str = "reverse_path";
 pub const CONNTRACK: &str = "conntrack";
 /// Packets that the VXLAN devices could not send or receive.
 pub const VXLAN: &str = "vxlan";
-/// Frames dropped by the source check of the plugin `bridge`. The other guards have [their
-/// names](crate::Guard::name).
+/// Frames dropped by the `bridge` plugin's source check. The other guards use [their own
+/// names](crate::Guard::name) as keys.
 pub const SOURCE_CHECK: &str = "source_check";
-/// Packets between nodes that would have left the VPN in the setting `underlay`.
+/// Packets between nodes that would have bypassed the VPN named in the `underlay` setting.
 pub const OUTSIDE_VPN: &str = "outside_vpn";

@@ -153,7 +153,7 @@ impl BgpSession {
         }
     }
 
-    /// Whether the peer can have routes.
+    /// Whether the session is up, so that the peer can receive routes.
     pub fn is_established(&self) -> bool {
         self.state == SessionState::Established
     }

@@ -45,12 +45,12 @@ impl fmt::Display for ServicesState {
     }
 }
 
-/// A part of the listing.
+/// One page of the listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePage {
     /// Sorted by name.
     pub services: Vec<ListedService>,
-    /// The value of the parameter `after` for the next part, if there may be one.
+    /// The `after` parameter for the next page, if there may be one.
     pub next: Option<String>,
 }
 

@@ -44,14 +44,14 @@ impl Warning {
 pub struct About(Cow<'static, str>);
 
 impl About {
-    /// The ports of the daemon, whichever feature uses them.
+    /// Warnings about the daemon's ports, from any feature.
     pub const PORTS: Self = Self::new("ports");
-    /// The addresses of this node and the ranges of its pods, whichever feature finds them wrong.
+    /// Warnings about this node's addresses or pod CIDRs, from any feature.
     pub const ADDRESSES: Self = Self::new("addresses");
     /// The paths to peers.
     pub const PATHS: Self = Self::new("paths");
 
-    /// A subject. Once released, the word does not change.
+    /// Defines a subject. Once released, its word must not change.
     pub const fn new(word: &'static str) -> Self {
         Self(Cow::Borrowed(word))
     }

@@ -1,5 +1,5 @@
-//! The unique values of all nodes of a view, so that a changed node need not be compared with each
-//! of the others.
+//! Indexes the unique values of a view's nodes, so that a changed node need not be compared with
+//! every other node.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 use super::unique::unique_values;
 use crate::{Node, overlap};
 
-/// The values that the nodes of a view occupy. Both lists are sorted, and compact, because each
+/// The values in use by a view's nodes. Both lists are sorted, and are kept compact because every
 /// change copies them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
@@ -34,7 +34,7 @@ impl Index {
         index
     }
 
-    /// False if the node has no value in common with those in the index.
+    /// Whether the node may share a value with an indexed node. False positives are possible.
     pub fn may_conflict(&self, node: &Node) -> bool {
         let overlaps = |cidr: &IpNetwork| {
             // The CIDRs in the index are disjoint, so only the two around the position of this one

@@ -1,7 +1,7 @@
 //! Protects existing peers from conflicting or invalid data of other nodes.
 //!
-//! The *view* has the valid nodes, and in `conflicts` the names of the excluded ones with the
-//! reasons. A node in its grace period is in both.
+//! The *view* holds the valid nodes, and its `conflicts` map each excluded node's name to the
+//! reason. A node in its grace period appears in both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,8 +49,8 @@ impl ViewTracker {
         }
     }
 
-    /// Returns the view for the nodes, which must be sorted by name for an incremental update, and
-    /// for the nodes that the source rejected.
+    /// Computes the view from `nodes` and from the nodes that the source `rejected`. The update is
+    /// incremental only if `nodes` is sorted by name.
     pub fn update(
         &mut self,
         nodes: &[Arc<Node>],
@@ -90,7 +90,7 @@ impl ViewTracker {
             .retain(|name, _| view.conflicts.contains_key(name));
         for name in view.conflicts.keys() {
             let Ok(index) = previous.nodes.binary_search_by(|node| node.name.cmp(name)) else {
-                // The node has had no valid data.
+                // There is no previous valid data to retain.
                 continue;
             };
             self.retained

@@ -1,8 +1,8 @@
 //! Incremental update of the view, see [the module `view`](super).
 //!
-//! The view's `index` has the values of its nodes that must be unique, such as names, addresses and
+//! The view's `index` holds the node values that must be unique, such as names, addresses and
 //! CIDRs. A view with excluded nodes (`conflicts`) is always evaluated in full, because any change
-//! may admit one of them.
+//! may resolve a conflict.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::validate::validate;
 use crate::node_lists::changed_ranges;
 use crate::{Node, overlap};
 
-/// Up to this many nodes are added and removed one by one.
+/// With more changed nodes than this, the view is evaluated in full.
 const MAX_CHANGES: usize = 16;
 
 impl View {

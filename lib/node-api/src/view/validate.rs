@@ -26,7 +26,7 @@ pub enum InvalidNode {
         "its annotation contains the underlay address {0}, which is not in the Node's status.addresses"
     )]
     ForeignEndpoint(IpAddr),
-    /// The node publishes a CIDR that does not correspond to its slot.
+    /// The node publishes a CIDR that does not match its slot.
     #[error("it claims the pod CIDR {0}, which the electors have not granted to it")]
     NotGranted(IpNetwork),
     #[error("its record in etcd is malformed")]
@@ -43,10 +43,10 @@ pub enum InvalidNode {
     OutsideClusterCidr(IpNetwork),
 }
 
-/// Validates a node, and returns it with its CIDRs in the form that routes have, without host bits.
+/// Validates a node, and returns it with the host bits of its CIDRs cleared, as in routes.
 ///
 /// # Errors
-/// Why every node rejects it.
+/// The reason why the node is invalid. All nodes reach the same verdict.
 pub fn validate(
     mut node: Arc<Node>,
     cluster_cidrs: &[IpNetwork],
@@ -103,7 +103,7 @@ pub fn validate_pod_cidr(
     cidr: IpNetwork,
     cluster_cidrs: &[IpNetwork],
 ) -> Result<IpNetwork, InvalidNode> {
-    // `IpNetwork::new` cannot fail: the prefix length is that of a valid network.
+    // `IpNetwork::new` cannot fail: the prefix length comes from a valid network.
     let network = IpNetwork::new(cidr.network(), cidr.prefix()).unwrap_or(cidr);
     if network.prefix() == 0 || !is_host(network.ip()) {
         return Err(InvalidNode::PodCidr(network));
@@ -128,7 +128,7 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= MAX_NAME_LENGTH && name.chars().all(is_allowed)
 }
 
-/// Whether an address can be that of another host.
+/// Whether `ip` can be another host's address.
 pub fn is_host(ip: IpAddr) -> bool {
     let is_special = match ip {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast() || v4.octets()[0] == 0,

@@ -8,17 +8,17 @@ use std::time::Instant;
 
 use policy::{Domains, Lookup};
 
-/// The number of latest resolutions that a flow shows, besides those on which grants depend.
+/// How many recent resolutions a flow shows, in addition to those that back a grant.
 const RECENT_RESOLUTIONS: usize = 16;
-/// The estimated bytes of a resolution and of a name, besides their text.
+/// The estimated overhead in bytes of a resolution and of a name, excluding the text.
 const RESOLUTION_SIZE: usize = 192;
 const NAME_SIZE: usize = 40;
 const SERVICE_SUFFIX: &str = ".svc.cluster.local";
 
-/// One answer that has led to the address.
+/// One DNS answer that contained the address.
 #[derive(Debug)]
 pub struct Resolution {
-    /// The name of the question, and then its aliases.
+    /// The queried name, followed by its aliases.
     pub names: Arc<[Arc<str>]>,
     /// In seconds.
     pub ttl: u32,
@@ -37,8 +37,8 @@ pub struct ResolvedAddress {
 }
 
 impl ResolvedAddress {
-    /// Adds a resolution as the latest. It replaces one with the same names, but never shortens its
-    /// validity. Returns the bytes by which the entry has grown.
+    /// Adds a resolution as the most recent. It replaces any resolution with the same names,
+    /// keeping the later expiry. Returns how many bytes the entry grew by.
     pub fn add(&mut self, mut new: Resolution) -> usize {
         let same = self
             .resolutions
@@ -66,7 +66,7 @@ impl ResolvedAddress {
         self.resolutions.shrink_to_fit();
     }
 
-    /// The number of each grant, with the TTL and the name behind it.
+    /// Maps each grant's number to the TTL and name that justify it.
     pub fn grants(&self, lists: &[Arc<Domains>]) -> BTreeMap<u64, (u32, Arc<str>)> {
         let mut grants = BTreeMap::new();
         for list in lists {
@@ -89,8 +89,8 @@ impl ResolvedAddress {
         best.map(|(position, _)| position).collect()
     }
 
-    /// Of the resolutions with a name in the list, the one that expires last: its position, and
-    /// that name. An expired one is chosen only if there is no other.
+    /// Finds the last-expiring resolution with a name in `list`, and returns its position and that
+    /// name. An expired resolution is chosen only if there is no other.
     fn best(&self, list: &Domains) -> Option<(usize, &Arc<str>)> {
         let is_listed = |name: &&Arc<str>| list.match_any(slice::from_ref(*name));
         self.resolutions
@@ -108,8 +108,8 @@ impl ResolvedAddress {
         self.lookup_of(|_| true)
     }
 
-    /// A [`Self::lookup`] with a bounded number of names, for which the rules have the same result:
-    /// the recent resolutions, and those on which grants depend.
+    /// Like [`Self::lookup`], but bounded in size: includes only the recent resolutions and those
+    /// that back a grant. The rules give the same verdict for both.
     pub fn short_lookup(&self, lists: &[Arc<Domains>]) -> Lookup {
         let first_recent = self.resolutions.len().saturating_sub(RECENT_RESOLUTIONS);
         let granting = self.granting(lists);
@@ -167,14 +167,14 @@ impl Resolution {
         self.expiry.is_none()
     }
 
-    /// The estimated bytes.
+    /// The estimated size in bytes.
     pub fn size(&self) -> usize {
         let names = self.names.iter().map(|name| NAME_SIZE + name.len());
         RESOLUTION_SIZE + names.sum::<usize>()
     }
 
-    /// The position of the name that the pod has asked for, behind the names of the cluster that
-    /// lead to it.
+    /// The position of the name that the pod actually wanted, skipping any cluster-internal names
+    /// that lead to it.
     fn requested_position(&self) -> usize {
         let pairs = self.names.windows(2);
         pairs
@@ -183,9 +183,9 @@ impl Resolution {
     }
 }
 
-/// Whether `name` is that of an ExternalName Service, or is its `alias` with the first domain of
-/// the pod's search list, which CoreDNS's plugin `autopath` answers. The label `svc` alone does not
-/// tell, because public names have it, too.
+/// Whether `name` is a cluster-internal name for `alias`: either an ExternalName Service, or
+/// `alias` plus the pod's first search domain, which CoreDNS's `autopath` plugin answers. The label
+/// `svc` alone is not enough, because public names can contain it too.
 fn is_of_cluster(name: &str, alias: &str) -> bool {
     let search_domain = name
         .strip_prefix(alias)
@@ -194,7 +194,7 @@ fn is_of_cluster(name: &str, alias: &str) -> bool {
     is_searched || name.ends_with(SERVICE_SUFFIX)
 }
 
-/// The names in their order, without repetitions.
+/// Removes duplicates, preserving order.
 fn unique(names: Vec<&Arc<str>>) -> Vec<Arc<str>> {
     let mut seen = HashSet::new();
     let mut unique = Vec::new();

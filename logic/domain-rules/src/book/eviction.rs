@@ -1,4 +1,4 @@
-//! The order in which a pod that has used up its share of the memory loses its resolutions.
+//! The order in which resolutions are evicted when a pod has used up its share of memory.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,20 +9,20 @@ use policy::Domains;
 
 use super::entry::ResolvedAddress;
 
-/// The time in which a pod connects after an answer.
+/// How long a pod is given to connect after an answer, before the resolution can be evicted.
 pub const MIN_AGE: Duration = Duration::from_secs(1);
 
 /// A resolution that may be evicted.
 pub struct Candidate {
     pub address: IpAddr,
-    /// The position within the entry of the address.
+    /// The resolution's index in the entry for `address`.
     pub position: usize,
     pub size: usize,
     worth: Worth,
     received: Instant,
 }
 
-/// The value of a resolution for its pod, in the order of eviction.
+/// How valuable a resolution is to its pod. Earlier variants are evicted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Worth {
     Expired,
@@ -36,9 +36,8 @@ enum Worth {
     Granting,
 }
 
-/// The resolutions that may be evicted: the least valuable first, and among equal ones the oldest.
-/// Those that are younger than [`MIN_AGE`] stay, and so do those whose grant an open connection
-/// uses.
+/// The resolutions that may be evicted, least valuable first and then oldest first. Excludes
+/// resolutions that are younger than [`MIN_AGE`] or whose grant an open connection is using.
 pub fn candidates(
     entries: &BTreeMap<IpAddr, ResolvedAddress>,
     lists: &[Arc<Domains>],

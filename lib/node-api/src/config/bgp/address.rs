@@ -1,4 +1,4 @@
-//! The address of a peer, with the interface of a link-local one.
+//! A BGP peer's address. A link-local address can also name an interface.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -70,7 +70,7 @@ fn bits(address: IpAddr) -> u128 {
     }
 }
 
-/// The address of the family of `model` with the lowest bits of `bits`.
+/// Builds an address from the low bits of `bits`, in the same family as `model`.
 fn with_bits(model: IpAddr, bits: u128) -> IpAddr {
     match model {
         IpAddr::V4(_) => Ipv4Addr::from_bits(bits as u32).into(),

@@ -1,5 +1,5 @@
-//! The changes of `heddle config set` and `unset`, which keep the comments and the order of a file
-//! with any layout.
+//! The edits made by `heddle config set` and `unset`. They preserve a file's comments and order,
+//! whatever its layout.
 
 use std::ops::Range;
 
@@ -24,7 +24,7 @@ impl ConfigText {
         self.edit(key, Some(&value))
     }
 
-    /// Removes a key, also a misspelt one that the file has.
+    /// Removes a key. An unknown key, such as a misspelling, can be removed if it is in the file.
     ///
     /// # Errors
     /// If the key is neither known nor in the file.
@@ -71,7 +71,7 @@ fn with(text: &str, key: &SettingKey, mut value: Value) -> Option<String> {
     match table.get_mut(&key.name) {
         Some(Item::Value(old)) => {
             let comment = old.decor().suffix().and_then(|suffix| suffix.as_str());
-            // The value is the operator's from now on.
+            // Drop any `heddle join` mark, because the operator has now chosen the value.
             if !comment.is_some_and(|comment| MARKS.contains(&comment.trim())) {
                 *value.decor_mut() = old.decor().clone();
             }
@@ -130,7 +130,7 @@ fn without(text: &str, key: &SettingKey) -> Option<String> {
     Some(text)
 }
 
-/// The positions of the values and table headers of which an item consists.
+/// The byte ranges of the values and table headers that make up an item.
 fn spans_of(item: &Item) -> Vec<Range<usize>> {
     match item {
         Item::Table(table) => spans_of_table(table),
