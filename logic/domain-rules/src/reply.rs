@@ -10,8 +10,8 @@ use etherparse::{NetSlice, SlicedPacket, TcpSlice, TransportSlice};
 use crate::answer::Answer;
 use crate::stream::Stream;
 
-/// The limits for the TCP connections of one pod: their number, and the bytes of their incomplete
-/// messages. Beyond either, the connections that have been idle for the longest time are forgotten.
+/// Per-pod limits on the number of TCP connections and on the bytes in their incomplete messages.
+/// When either is exceeded, the least recently used connections are forgotten.
 const MAX_STREAMS: usize = 256;
 const MAX_BYTES: usize = 256 << 10;
 
@@ -24,9 +24,9 @@ pub struct Reply<'a> {
     transport: TransportSlice<'a>,
 }
 
-/// The TCP connections of one pod, by resolver and the pod's port. Each is followed from its SYN or
-/// not at all: from any other byte on, the pod could make the text of a record look like a message.
-/// The most recently used connection is last.
+/// One pod's TCP connections, keyed by resolver and pod port, with the most recently used last. A
+/// connection is tracked only from its SYN: if we started mid-stream, the pod could make a record's
+/// text look like a message.
 #[derive(Debug, Default)]
 pub struct Streams(Vec<((IpAddr, u16), Stream)>);
 
@@ -53,7 +53,7 @@ impl<'a> Reply<'a> {
         })
     }
 
-    /// The answers that the pod can read when it has this packet.
+    /// The answers that become readable to the pod once it receives this packet.
     pub fn answers(&self, streams: &mut Streams) -> Vec<Answer> {
         match &self.transport {
             TransportSlice::Udp(datagram) => Vec::from_iter(Answer::parse(datagram.payload())),
@@ -71,10 +71,10 @@ impl<'a> Reply<'a> {
 
 impl Streams {
     /// Adds a segment to its connection. Returns the messages that it completes, or `None` if the
-    /// connection is not followed (any more).
+    /// connection is not, or no longer, tracked.
     fn add(&mut self, resolver: IpAddr, segment: &TcpSlice) -> Option<Vec<Vec<u8>>> {
         let key = (resolver, segment.destination_port());
-        // The stream is put back only if it continues.
+        // The stream is put back below only if the connection is still open.
         let known = self.take(key);
         let mut sequence = segment.sequence_number();
         let mut stream = if segment.syn() {
@@ -105,7 +105,7 @@ impl Streams {
         Some(stream)
     }
 
-    /// The bytes of all incomplete messages.
+    /// The total size of all incomplete messages, in bytes.
     fn size(&self) -> usize {
         self.0.iter().map(|(_, stream)| stream.size()).sum()
     }

@@ -1,21 +1,20 @@
-//! The messages in the segments of one TCP connection (RFC 1035, section 4.2.2).
+//! Reassembles the DNS messages in one TCP connection (RFC 1035, section 4.2.2).
 //!
 //! Segments are put in order by their sequence numbers. The resulting bytes are split into
-//! messages, each of which follows its length in two bytes.
+//! messages, each of which is prefixed with a two-byte length.
 
-/// The size of the longest message, including its length.
+/// The size of the longest message, including its length prefix.
 const MAX_BYTES: usize = 2 + u16::MAX as usize;
-/// The maximum number of segments that wait behind a gap.
+/// The maximum number of buffered out-of-order segments.
 const MAX_EARLY: usize = 64;
 
 #[derive(Debug)]
 pub struct Stream {
     /// The sequence number of the byte after `bytes`.
     next: u32,
-    /// The bytes without a gap that are no complete message yet. They begin with the length of a
-    /// message.
+    /// In-order bytes that don't yet form a complete message. They start with a length prefix.
     bytes: Vec<u8>,
-    /// Segments behind a gap, with their sequence numbers.
+    /// Out-of-order segments, with their sequence numbers.
     early: Vec<(u32, Vec<u8>)>,
 }
 
@@ -29,15 +28,15 @@ impl Stream {
         }
     }
 
-    /// The memory for incomplete messages.
+    /// The number of bytes buffered for incomplete messages.
     pub fn size(&self) -> usize {
         self.bytes.len() + self.early.iter().map(|(_, data)| data.len()).sum::<usize>()
     }
 
-    /// Adds a segment. Returns the messages that it completes, or `None` if the stream cannot be
-    /// followed any more.
+    /// Adds a segment. Returns the messages that it completes, or `None` if the stream can no
+    /// longer be tracked.
     pub fn add(&mut self, sequence: u32, data: &[u8]) -> Option<Vec<Vec<u8>>> {
-        // Both limits bound the memory for segments that wait behind a gap.
+        // Both limits bound the memory used by out-of-order segments.
         let distance = self.overlap(sequence).unsigned_abs() as usize;
         if distance > MAX_BYTES || self.early.len() == MAX_EARLY {
             return None;
@@ -64,7 +63,7 @@ impl Stream {
         }
     }
 
-    /// Removes the complete messages from `bytes`, and returns them without their lengths.
+    /// Removes the complete messages from `bytes`, and returns them without their length prefixes.
     fn take_messages(&mut self) -> Vec<Vec<u8>> {
         let mut messages = Vec::new();
         let mut rest = &self.bytes[..];
@@ -81,7 +80,8 @@ impl Stream {
         messages
     }
 
-    /// How many bytes from this sequence number on have been received; negative behind a gap.
+    /// How many bytes starting at `sequence` have already been received; negative if a gap precedes
+    /// `sequence`.
     fn overlap(&self, sequence: u32) -> i32 {
         self.next.wrapping_sub(sequence).cast_signed()
     }

@@ -34,7 +34,8 @@ pub struct Basis {
     pub decisive_gaps: Vec<String>,
 }
 
-/// The default for the time in which each workload has run once, including nightly jobs.
+/// The default period within which every workload, including nightly jobs, is expected to run at
+/// least once.
 pub const MIN_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 
 /// Nodes that began to record within this time of each other count as having begun together.
@@ -43,7 +44,7 @@ const SAME_START_SECONDS: i64 = 60;
 /// Something that is missing from the records.
 struct Omission {
     text: String,
-    /// Whether it can hide a refusal.
+    /// Whether it can hide a connection that a policy would refuse.
     is_decisive: bool,
 }
 
@@ -66,8 +67,8 @@ impl Omission {
 impl Basis {
     /// Assesses a listing. `min_period` is the time that the records should cover without a gap.
     pub(crate) fn new(objects: &Objects, listing: &Listing, min_period: SignedDuration) -> Self {
-        // Only nodes with `history` record allowed connections. Each other node is a problem
-        // instead.
+        // Only nodes with `history` record allowed connections. The other nodes are reported as
+        // problems.
         let recording = || listing.nodes.iter().filter(|node| node.history);
         let since = recording().map(|node| node.since).min();
         let mut omissions: Vec<Omission> = recording()
@@ -114,8 +115,8 @@ fn problems(objects: &Objects, listing: &Listing) -> Vec<String> {
             node.node
         ));
     }
-    // A coverage ends before it begins if it has been narrowed to a period in which the node did
-    // not record.
+    // `since` exceeds `until` if the coverage was narrowed to a period in which the node was not
+    // recording.
     for node in listing.nodes.iter().filter(|node| node.since > node.until) {
         problems.push(format!(
             "node {} has no records of this period: select another one",
@@ -137,8 +138,8 @@ fn problems(objects: &Objects, listing: &Listing) -> Vec<String> {
     problems
 }
 
-/// A message if a node's records cover less than `min_period`. A short period misses nothing if no
-/// pod of the node is older.
+/// Returns a message if a node's records cover less than `min_period`. Nodes with no pod older than
+/// their records are exempt, because nothing can have been missed.
 fn short_period(listing: &Listing, min_period: SignedDuration) -> Option<String> {
     let with_older_pods = listing
         .nodes
@@ -175,8 +176,8 @@ fn unknown_pods(listing: &Listing) -> Option<String> {
     ))
 }
 
-/// A message for each node that has left the cluster with its flows, unless it has returned with
-/// its records.
+/// Returns a message for each node that left the cluster and took its flows with it, unless it has
+/// since rejoined with its records intact.
 fn departures(listing: &Listing) -> Vec<String> {
     let mut last_departures = BTreeMap::new();
     for departure in listing.nodes.iter().flat_map(|node| &node.departures) {
@@ -201,8 +202,7 @@ fn departures(listing: &Listing) -> Vec<String> {
     messages
 }
 
-/// What the records of one node lack. `cluster_start` is the time at which the first node began to
-/// record.
+/// What is missing from one node's records. `cluster_start` is when the first node began recording.
 fn omissions_of_node(
     coverage: &Coverage,
     cluster_start: Option<Timestamp>,
@@ -226,8 +226,8 @@ fn omissions_of_node(
             time(*since)
         )));
     }
-    // A gap matters little if the node has recorded a whole period at another time, and has
-    // recorded again since.
+    // A gap is minor if the node has a full `min_period` of records elsewhere, and has resumed
+    // recording since the gap.
     let has_whole_period = has_period_without_gap(coverage, min_period);
     for gap in &coverage.gaps {
         omissions.push(Omission {

@@ -1,4 +1,4 @@
-//! Converts a decision of the compiled rules to a flow's reason, which names the deciding policies.
+//! Converts a policy decision into a flow's [`Reason`], which names the deciding policies.
 
 use std::sync::Arc;
 

@@ -17,18 +17,19 @@ pub struct Filter {
     pub refused: bool,
     /// The namespace of the client or the server.
     pub namespace: Option<String>,
-    /// The name of the client or the server, also as `NAMESPACE/NAME`. With `namespace`, the same
-    /// end must have both.
+    /// The pod name of the client or server, as `NAME` or `NAMESPACE/NAME`. If `namespace` is also
+    /// set, the same end must match both.
     pub pod: Option<String>,
     /// The client or the server, their workload, or the Service.
     pub subject: Option<Subject>,
-    /// For a cluster: the connections that are open now count as flows of this moment.
+    /// For a cluster-wide listing: also include currently open connections, as flows at the current
+    /// time.
     pub open: bool,
     /// The port of the server or of the Service.
     pub port: Option<u16>,
-    /// The last connection is not earlier.
+    /// Only flows whose last connection is at or after this time.
     pub since: Option<Timestamp>,
-    /// The first connection is not later.
+    /// Only flows whose first connection is at or before this time.
     pub until: Option<Timestamp>,
 }
 
@@ -57,7 +58,8 @@ impl Filter {
             && (is_wanted(&flow.client) || is_wanted(&flow.server))
     }
 
-    /// Whether the flow has used the Service that `subject` names. True if `subject` is no Service.
+    /// Whether the flow went through the Service that `subject` names. True if `subject` is not a
+    /// Service.
     fn matches_service(&self, flow: &Flow) -> bool {
         let Some(subject) = self.subject.as_ref().filter(|subject| subject.is_service()) else {
             return true;
@@ -84,7 +86,7 @@ impl Filter {
         has_namespace && has_name && is_subject
     }
 
-    /// The query string of a URL, without `?`. [`str::parse`] reads it.
+    /// The filter as a URL query string, without the `?`. [`str::parse`] is the inverse.
     pub fn to_query(&self) -> String {
         let parameters = [
             ("refused", self.refused.then(|| "true".to_owned())),
@@ -105,9 +107,9 @@ impl Filter {
         query.finish()
     }
 
-    /// Sets the condition of one query parameter; `None` if the key is unknown or the value
-    /// invalid. The caller reports both with the accepted forms, which say more than the error of a
-    /// parser.
+    /// Sets the condition for one query parameter; `None` if the key is unknown or the value is
+    /// invalid. The caller's error lists the accepted forms, which is more helpful than a parse
+    /// error.
     fn set(&mut self, key: &str, value: &str) -> Option<()> {
         match key {
             "refused" => self.refused = value.parse().ok()?,

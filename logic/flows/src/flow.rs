@@ -48,12 +48,12 @@ pub struct Flow {
 }
 
 impl Flow {
-    /// The last name under which the client has resolved the server.
+    /// The most recent domain name that the client resolved to the server.
     pub fn domain(&self) -> Option<&Arc<str>> {
         self.dns.as_ref()?.names.first()
     }
 
-    /// Whether the client is the node of the server, as for the probes of kubelet.
+    /// Whether the client is the server's own node, as with kubelet probes.
     pub(crate) fn is_from_own_node(&self) -> bool {
         self.client.is_node
             && self.client.node.is_some()
@@ -61,7 +61,7 @@ impl Flow {
             && self.masqueraded_by.is_none()
     }
 
-    /// Whether the client has used the Service of the API servers.
+    /// Whether the client connected through the `default/kubernetes` Service.
     pub(crate) fn is_to_api_service(&self) -> bool {
         self.service
             .as_ref()

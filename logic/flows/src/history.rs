@@ -1,13 +1,13 @@
 //! The flows of one node, in bounded memory.
 //!
 //! # Eviction
-//! A full history removes [`EVICTED_AT_ONCE`] flows, those with the oldest last connections, from
+//! A full history removes the [`EVICTED_AT_ONCE`] least recently active flows from
 //! 1. the client that has the most flows with one verdict, if these are more than its [`SHARE`];
 //!    otherwise from
 //! 2. the largest of four pools: allowed or refused flows, of clients with or without a name.
 //!
-//! So a scanning client displaces its own flows, and a flood from many addresses those of the other
-//! nameless clients. Removing many flows at once amortises the search, so that no index by age is
+//! So a scanning client evicts only its own flows, and a flood from many addresses evicts only
+//! other nameless clients' flows. Evicting in batches amortises the search, so no index by age is
 //! needed.
 
 use std::collections::{BTreeMap, HashMap};
@@ -22,10 +22,10 @@ use crate::end::{End, Pod};
 use crate::filter::Filter;
 use crate::flow::{Flow, Reason, Verdict};
 
-/// The estimated bytes of all flows and their pods. A listing copies the flows, so the peak is
-/// below twice this limit.
+/// The limit on the estimated size of all flows and their pods, in bytes. A listing copies the
+/// flows, so peak usage stays below twice this.
 const MAX_SIZE: usize = 7 << 20;
-/// The number of flows with one verdict up to which a client is not singled out.
+/// A client is singled out for eviction only if it has more than this many flows with one verdict.
 const SHARE: usize = 1024;
 const EVICTED_AT_ONCE: usize = 256;
 
@@ -33,16 +33,16 @@ const EVICTED_AT_ONCE: usize = 256;
 #[derive(Debug, Default)]
 pub struct History {
     flows: BTreeMap<FlowKey, Arc<Flow>>,
-    /// The pods that the flows share, with the number of their uses.
+    /// The pods shared by the flows, with their reference counts.
     pods: HashMap<Arc<Pod>, usize>,
-    /// The estimated bytes of `flows` and `pods`.
+    /// The estimated size of `flows` and `pods`, in bytes.
     size: usize,
     evicted: u64,
     hasher: RandomState,
 }
 
-/// Identifies a flow. Client and server are keyed hashes of address and UID. The order of the
-/// fields keeps the flows of a pool, and those of a client, together: eviction depends on that.
+/// Identifies a flow. Client and server are keyed hashes of address and UID. Eviction relies on the
+/// field order, which keeps each pool's flows and each client's flows contiguous.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct FlowKey {
     source: FlowSource,
@@ -67,9 +67,9 @@ struct Pool {
 }
 
 impl History {
-    /// Adds connections to the flow with the same ends, port and verdict, or as a new flow. Their
-    /// labels, Service and reason replace those of earlier connections; only a refusal without a
-    /// reason keeps the earlier one.
+    /// Adds connections to the flow with the same ends, port and verdict, creating it if needed.
+    /// The new labels, Service and reason replace the stored ones, except that a refusal without a
+    /// reason keeps the stored reason.
     pub fn record(&mut self, mut flow: Flow) {
         let key = self.key(&flow);
         if let Some(stored) = self.flows.get_mut(&key) {
@@ -96,8 +96,8 @@ impl History {
         }
     }
 
-    /// Notes that the server has accepted a recorded attempt, at which the node may not have known
-    /// one of the pods yet. Does nothing if the attempt is not in the history.
+    /// Records that the server accepted an earlier attempt. The attempt may have been recorded
+    /// before the node knew one of the pods. Does nothing if the attempt is not in the history.
     pub fn accept(&mut self, flow: &Flow) {
         if let Some(key) = self.key_of_attempt(flow)
             && let Some(stored) = self.flows.get_mut(&key)
@@ -106,8 +106,8 @@ impl History {
         }
     }
 
-    /// The key under which the attempt of a flow is stored: with both pods, or else without the
-    /// client's or the server's.
+    /// Finds the key of a flow's recorded attempt. Tries with both pods, then without the client's
+    /// pod, then without the server's.
     fn key_of_attempt(&self, flow: &Flow) -> Option<FlowKey> {
         let stored_key = |attempt: &Flow| {
             let key = self.key(attempt);
@@ -123,7 +123,7 @@ impl History {
         stored_key(&without_client).or_else(|| stored_key(&without_server))
     }
 
-    /// Removes flows, which do not count as evicted.
+    /// Removes the flows that match `is_meant`, without counting them as evicted.
     pub fn discard(&mut self, is_meant: impl Fn(&Flow) -> bool) {
         let keys: Vec<FlowKey> = self
             .flows
@@ -136,12 +136,12 @@ impl History {
         }
     }
 
-    /// The flows that match, in the order of their last connections.
+    /// The matching flows, ordered by the time of their last connection.
     pub fn flows(&self, filter: &Filter) -> Vec<Arc<Flow>> {
         let matching = self.flows.values().filter(|flow| filter.matches(flow));
         let mut flows: Vec<_> = matching.cloned().collect();
-        // The connections of a batch have the same time, and the order of the keys differs from one
-        // history to the next.
+        // Break ties explicitly: connections in a batch share a timestamp, and the key order
+        // differs between histories.
         flows.sort_unstable_by_key(|flow| {
             let ends = (flow.client.address, flow.server.address);
             (flow.last, ends, flow.protocol, flow.port, flow.verdict)
@@ -158,7 +158,7 @@ impl History {
         self.evicted
     }
 
-    /// Adds the names of Services that were unknown at the time of their flows.
+    /// Fills in the names of Services that were unknown when their flows were recorded.
     pub fn name_services(&mut self, name: impl Fn(&Flow) -> Option<Arc<str>>) {
         for flow in self.flows.values_mut() {
             let lacks_name = flow
@@ -177,8 +177,8 @@ impl History {
         }
     }
 
-    /// The key of a flow. An end includes the UID of its pod, so that pods which reuse an address
-    /// get flows of their own.
+    /// A flow's key. Each end includes its pod's UID, so pods that reuse an address get separate
+    /// flows.
     fn key(&self, flow: &Flow) -> FlowKey {
         let hash = |end: &End| {
             let identity: (IpAddr, _) = (end.address, end.pod.as_ref().map(|pod| &pod.uid));
@@ -237,8 +237,8 @@ impl History {
         }
     }
 
-    /// Removes the [`EVICTED_AT_ONCE`] oldest flows of the largest client or pool, as the module's
-    /// comment describes.
+    /// Removes the [`EVICTED_AT_ONCE`] oldest flows of the largest client or pool; see the module
+    /// docs.
     fn evict(&mut self) {
         let Some(group) = self.group_to_evict() else {
             return;
@@ -259,8 +259,8 @@ impl History {
         }
     }
 
-    /// The keys of the client with the most flows if these exceed [`SHARE`], and otherwise those of
-    /// the largest pool. `None` if the history is empty.
+    /// The key range to evict from: the client with the most flows if it exceeds [`SHARE`],
+    /// otherwise the largest pool. `None` if the history is empty.
     fn group_to_evict(&self) -> Option<RangeInclusive<FlowKey>> {
         let keys: Vec<&FlowKey> = self.flows.keys().collect();
         let clients = keys.chunk_by(|one, next| one.source == next.source);
@@ -288,10 +288,10 @@ fn add_earlier(flow: &mut Flow, earlier: &Flow) {
     }
 }
 
-/// What an allocator adds to an allocation, on average.
+/// The allocator's average overhead per allocation, in bytes.
 const OVERHEAD: usize = 24;
 
-/// The estimated bytes of a stored flow, without its pods.
+/// The estimated size of a stored flow in bytes, excluding its pods.
 fn flow_size(flow: &Flow) -> usize {
     let list_size = |policies: &[Arc<str>]| {
         // An empty list has no allocation.
@@ -311,7 +311,7 @@ fn flow_size(flow: &Flow) -> usize {
         + flow.dns.as_deref().map_or(0, lookup_size)
 }
 
-/// The estimated bytes of a lookup with its names.
+/// The estimated size of a lookup in bytes, including its names.
 fn lookup_size(lookup: &Lookup) -> usize {
     /// The lookup itself and its two lists.
     const ALLOCATIONS: usize = 3;
@@ -322,9 +322,10 @@ fn lookup_size(lookup: &Lookup) -> usize {
     size_of::<Lookup>() + ALLOCATIONS * OVERHEAD + names_size
 }
 
-/// The estimated bytes of a pod with its labels and ports.
+/// The estimated size of a pod in bytes, including its labels and ports.
 fn pod_size(pod: &Pod) -> usize {
-    /// The pod with its UID, namespace and workload, and the first node of its labels.
+    /// Covers the pod itself, its UID, namespace and workload, and the first B-tree node of its
+    /// labels.
     const FIXED: usize = 1024;
     let text = |text: &str| text.len() + size_of::<String>() + OVERHEAD;
     let labels = pod

@@ -58,8 +58,8 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// Narrows the coverage to a period, and leaves out the gaps, departures and losses that do not
-    /// concern it.
+    /// Narrows the coverage to a period, dropping the gaps, departures and losses that don't affect
+    /// it.
     pub fn limit(&mut self, since: Option<Timestamp>, until: Option<Timestamp>) {
         self.since = self.since.max(since.unwrap_or(self.since));
         self.until = self.until.min(until.unwrap_or(self.until));

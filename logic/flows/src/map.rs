@@ -1,5 +1,5 @@
-//! The flows of a cluster by workload, for the map of the status page. Its size is bounded,
-//! whatever the number of flows.
+//! A cluster's flows grouped by workload, for the map on the status page. The map's size is bounded
+//! regardless of the number of flows.
 //!
 //! Each end of a flow becomes a *vertex*: a box on the map. The flows with the same two vertices
 //! and verdict become one *connection*, which lists its most recent ports. Unanswered flows get a
@@ -21,8 +21,8 @@ use crate::workload::Group;
 const MAX_CONNECTIONS: usize = 5000;
 /// The maximum number of ports of one connection.
 const MAX_PORTS: usize = 16;
-/// The maximum number of vertices for each role without names. Further addresses share a box, so
-/// that a crawler or a public server does not fill the map.
+/// The maximum number of vertices for each role other than pods and nodes. Further addresses share
+/// one box, so that a crawler or a public server does not fill the map.
 const MAX_ADDRESSES: usize = 100;
 const DNS_PORT: u16 = 53;
 const OTHER_ADDRESSES: &str = "other addresses";
@@ -46,7 +46,7 @@ struct Vertex {
     namespace: Option<Arc<str>>,
     kind: Option<Arc<str>>,
     name: Arc<str>,
-    /// The number of the vertex's pods in the flows, including deleted ones.
+    /// The number of this vertex's pods that appear in the flows, including deleted pods.
     pods: usize,
 }
 
@@ -64,7 +64,7 @@ enum Role {
 /// The flows with the same verdict from one vertex to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Connection {
-    /// An index of [`Map::workloads`].
+    /// An index into [`Map::workloads`].
     client: usize,
     server: usize,
     verdict: Verdict,
@@ -78,8 +78,8 @@ struct Connection {
     more_ports: usize,
 }
 
-/// The flows of a connection to one port. Service, masquerading and reason are those of the most
-/// recent one.
+/// A connection's flows to one port. The Service, masquerading and reason come from the most recent
+/// flow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct PortSummary {
     protocol: u8,
@@ -88,7 +88,7 @@ struct PortSummary {
     /// The node whose address the server saw instead of the client's.
     masqueraded_by: Option<String>,
     reason: Reason,
-    /// Whether all flows are allowed probes of kubelet or DNS queries.
+    /// Whether all flows are allowed kubelet probes or DNS queries.
     routine: bool,
     count: u64,
     first: Timestamp,
@@ -140,8 +140,8 @@ fn group_flows<'a>(listing: &'a Listing, vertices: &mut Vertices<'a>) -> Vec<Edg
     let mut flows: Vec<_> = listing.flows.iter().collect();
     // `Refused` is the greater verdict, so the reversed order has it first.
     flows.sort_by_key(|flow| Reverse((flow.verdict, flow.last)));
-    // An endpoint behind the Service of the API servers is an API server also for the clients that
-    // connect directly.
+    // Treat the endpoints of `default/kubernetes` as API servers even for clients that connect to
+    // them directly.
     let endpoint = |flow: &Flow| (flow.server.address, flow.port);
     let api_servers: HashSet<_> = listing
         .flows
@@ -187,8 +187,8 @@ struct Vertices<'a> {
 }
 
 impl<'a> Vertices<'a> {
-    /// Returns the index of the vertex for an end's group, which is added if it is new. Counts the
-    /// end's pod once.
+    /// Returns the index of the vertex for `group`, adding it if needed. Counts the end's pod
+    /// unless it has already been counted.
     fn add_end(&mut self, group: Group, end: &'a End) -> usize {
         let index = match self.indices.get(&group) {
             Some(index) => *index,
@@ -203,13 +203,12 @@ impl<'a> Vertices<'a> {
         index
     }
 
-    /// Returns the index of the one vertex for all API servers, which is added if it is new.
+    /// Returns the index of the single vertex for all API servers, adding it if needed.
     fn add_api_server(&mut self) -> usize {
         self.add_shared(Role::Api, "API server")
     }
 
-    /// Returns the index of the vertex that several groups with this role share, which is added if
-    /// it is new.
+    /// Returns the index of the shared vertex for this role, adding it if needed.
     fn add_shared(&mut self, role: Role, name: &str) -> usize {
         if let Some(index) = self.others.get(&role) {
             return *index;
@@ -268,8 +267,8 @@ impl Vertex {
 }
 
 impl Connection {
-    /// Sums up flows between two vertices; `None` without any. `flows` begins with the most recent
-    /// one.
+    /// Summarises the flows between two vertices; `None` if `flows` is empty. `flows` must be
+    /// sorted most recent first.
     fn new(client: usize, server: usize, flows: &[&Flow], names_port: Option<u16>) -> Option<Self> {
         let latest = flows.first()?;
         let mut ports = BTreeMap::new();
@@ -281,7 +280,7 @@ impl Connection {
         }
         let mut ports: Vec<_> = ports.into_values().collect();
         let more_ports = ports.len().saturating_sub(MAX_PORTS);
-        // The most recent ports are kept, and shown in the order of their numbers.
+        // Keep the most recently used ports, then sort them by number for display.
         ports.sort_by_key(|port| Reverse(port.last));
         ports.truncate(MAX_PORTS);
         ports.shrink_to_fit();
@@ -319,7 +318,7 @@ impl PortSummary {
         }
     }
 
-    /// Adds a flow that is not more recent than the one from which the summary was made.
+    /// Adds a flow that is no newer than the one this summary was created from.
     fn add(&mut self, earlier: &Flow, names_port: Option<u16>) {
         self.count = self.count.saturating_add(earlier.count);
         self.routine &= is_routine(earlier, names_port);
@@ -327,7 +326,7 @@ impl PortSummary {
     }
 }
 
-/// Whether the flow is an allowed probe of kubelet or an allowed DNS query.
+/// Whether the flow is an allowed kubelet probe or DNS query.
 fn is_routine(flow: &Flow, names_port: Option<u16>) -> bool {
     let service_port = flow.service.as_ref().map(|service| service.port);
     let is_to_kubernetes_pod = flow

@@ -1,7 +1,7 @@
 //! Combines the flows of several nodes, so that each connection counts once.
 //!
-//! A *row* is a flow as one node has reported it. A connection between nodes is in two rows: a
-//! *departure* of the node that forwards it, and an *arrival* of the server's node.
+//! A *row* is a flow as reported by one node. A connection between nodes appears in two rows: a
+//! *departure* on the node that forwards it, and an *arrival* on the server's node.
 //!
 //! | from the departure | from the arrival |
 //! |---|---|
@@ -30,11 +30,11 @@ use crate::flow::{Flow, Verdict};
 use crate::listing::{Coverage, Listing};
 use crate::node_report::NodeReport;
 
-/// The flows of all reports, whose clocks must agree within
-/// [`CLOCK_TOLERANCE`](crate::CLOCK_TOLERANCE). The order of the reports does not matter.
+/// Merges the flows of all reports, in any order. The nodes' clocks must agree to within
+/// [`CLOCK_TOLERANCE`](crate::CLOCK_TOLERANCE).
 pub fn merge(mut reports: Vec<NodeReport>) -> Listing {
     reports.sort_by(|one, other| one.coverage.node.cmp(&other.coverage.node));
-    // Without a report, there is no flow that needs this time.
+    // The default is never used: without reports, there are no flows.
     let now = reports
         .iter()
         .map(|report| report.coverage.until)
@@ -71,8 +71,8 @@ pub fn merge(mut reports: Vec<NodeReport>) -> Listing {
     }
 }
 
-/// Adds the connections that are open on each of the `nodes`, as flows of the moment `now`. If a
-/// flow has been recorded too, it keeps its count, and lasts until `now`.
+/// Adds each node's open connections as flows at time `now`. A flow that was also recorded keeps
+/// its count, and is extended to `now`.
 fn add_open_connections(
     rows: &mut Rows,
     nodes: &[Coverage],
@@ -84,8 +84,8 @@ fn add_open_connections(
         flow.first = now;
         flow.last = now;
     }
-    // No later report completes an open connection, so the pairing must not wait for one: each node
-    // counts as one without history.
+    // Pairing must not hold back open connections for a later report, because none will complete
+    // them. So treat every node as having no history.
     let reporters: Vec<Coverage> = nodes
         .iter()
         .map(|coverage| Coverage {
@@ -130,7 +130,8 @@ impl RowKey {
     }
 }
 
-/// Adds the connections of `other` to `row`. Names and reason are those of the last connection.
+/// Adds the connections of `other` to `row`. The names and the reason come from the more recent of
+/// the two.
 fn add(row: &mut Flow, mut other: Flow) {
     if other.last > row.last {
         std::mem::swap(row, &mut other);

@@ -6,7 +6,7 @@ use crate::flow::Flow;
 use crate::listing::Coverage;
 use crate::tenancy::Tenancy;
 
-/// By how much the times may differ at which two nodes record a connection.
+/// The maximum difference between the times at which two nodes record the same connection.
 pub const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_secs(2);
 
 /// The flows and pods of one node.
@@ -15,9 +15,9 @@ pub struct NodeReport {
     /// The node, and how complete its flows are.
     pub coverage: Coverage,
     pub flows: Vec<Flow>,
-    /// The node's open connections, on request.
+    /// The node's open connections, if they were requested.
     pub open: Vec<Flow>,
-    /// The node's pods, for the flows of nodes that have no names for them.
+    /// The node's pods, used to name addresses in other nodes' flows.
     pub tenancies: Vec<Tenancy>,
 }
 
@@ -55,7 +55,7 @@ impl NodeReport {
     }
 }
 
-/// The sum of a time and an offset, limited to the range of times.
+/// Adds an offset to a time, saturating at the limits of `Timestamp`.
 pub fn shifted(time: Timestamp, offset: SignedDuration) -> Timestamp {
     // The addition fails only for spans with calendar units, which a duration never has.
     time.saturating_add(offset).unwrap_or(time)

@@ -1,4 +1,4 @@
-//! The current objects of a cluster, with which its recorded flows are evaluated.
+//! The cluster's current objects, against which recorded flows are evaluated.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::end::{End, Pod};
 
-/// What the verdicts of policies depend on, except for pods.
+/// Everything that policy verdicts depend on, except pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Objects {
     pub namespaces: Vec<Namespace>,
@@ -17,7 +17,7 @@ pub struct Objects {
     pub cluster_policies: Vec<ClusterNetworkPolicy>,
     pub nodes: LabeledNodes,
     pub pod_cidrs: Vec<IpNetwork>,
-    /// Why the objects may differ from those of the API server.
+    /// Why the objects may be out of date with the API server.
     pub outdated: Option<String>,
 }
 
@@ -36,9 +36,9 @@ impl<'a> CurrentPods<'a> {
         Self(pods.iter().map(|pod| (&*pod.uid, pod)).collect())
     }
 
-    /// The pod of an end with its current labels, or with the recorded ones if it has been deleted.
-    /// `None` for what policies know only by its address: nodes with the pods in their network,
-    /// containers outside Kubernetes, and other hosts.
+    /// An end's pod with its current labels, or with the recorded labels if the pod has been
+    /// deleted. `None` for ends that policies match only by address: nodes and their host-network
+    /// pods, containers outside Kubernetes, and other hosts.
     pub fn of(&self, end: &'a End) -> Option<&'a Arc<Pod>> {
         let pod = end.pod.as_ref();
         let recorded = pod.filter(|pod| pod.namespace.is_some() && !end.is_node)?;

@@ -1,7 +1,7 @@
 //! The recorded connections whose verdict a proposal would change.
 //!
 //! Each flow is replayed twice, with the current policies and with the proposed ones. Where the
-//! results differ, flows with the same ends and port are summed up to one [`Change`].
+//! results differ, flows with the same ends and port are combined into one [`Change`].
 
 mod selectors;
 
@@ -54,8 +54,8 @@ pub struct Change {
 }
 
 impl Preview {
-    /// Decides about each flow with the current and with the proposed policies. `pods` are those
-    /// that exist.
+    /// Evaluates each flow against both the current and the proposed policies. `pods` are the pods
+    /// that currently exist.
     pub fn new(
         proposal: &Proposal,
         objects: &Objects,
@@ -105,7 +105,7 @@ impl Preview {
     }
 }
 
-/// The changes in the order of their first flows.
+/// The changes, in order of first appearance.
 #[derive(Default)]
 struct ChangeList<'a> {
     all: Vec<Change>,
@@ -128,7 +128,8 @@ struct ChangeKey<'a> {
 type Identity<'a> = (IpAddr, Option<&'a str>);
 
 impl<'a> ChangeList<'a> {
-    /// Adds a flow about which the current policies decide `before`, and the proposed ones `after`.
+    /// Adds a flow, with its decisions under the current (`before`) and proposed (`after`)
+    /// policies.
     fn add(&mut self, flow: &'a Flow, before: &Decision, after: &Decision) {
         let new_verdict = if after.is_allowed() {
             Verdict::Allowed
@@ -165,8 +166,8 @@ impl<'a> ChangeList<'a> {
     }
 }
 
-/// Whether policies can change the verdict of a flow. No policy allows what a guard drops, or
-/// refuses what a node sends to its own pods.
+/// Whether policies can change a flow's verdict. No policy can allow what a guard drops, or refuse
+/// what a node sends to its own pods.
 pub(crate) fn depends_on_policies(flow: &Flow) -> bool {
     flow.reason.guard.is_none() && !flow.is_from_own_node()
 }

@@ -1,4 +1,4 @@
-//! Changes of policies that have not been applied.
+//! Proposed policy changes that have not been applied yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +59,7 @@ impl AnyPolicy {
 }
 
 impl Proposal {
-    /// Adds a policy. A later one replaces an earlier one of the same name.
+    /// Adds a policy, replacing any earlier one with the same name.
     pub fn apply(&mut self, policy: AnyPolicy) {
         self.applied.insert(policy.name(), policy);
     }
@@ -83,7 +83,7 @@ impl Proposal {
                 return Err(InvalidProposal::NoPolicy(name.clone()));
             }
         }
-        // The compiler only validates the policies.
+        // The compiler is used only to validate the policies.
         let mut compiler = Compiler::default();
         for (name, policy) in &self.applied {
             match policy {
@@ -110,7 +110,7 @@ impl Proposal {
         Ok(())
     }
 
-    /// The objects after the change.
+    /// The objects as they would be after applying the proposal.
     pub(crate) fn result(&self, objects: &Objects) -> Objects {
         let stays =
             |name: String| !self.deleted.contains(&name) && !self.applied.contains_key(&name);
@@ -137,7 +137,7 @@ fn cluster_name(policy: &ClusterNetworkPolicy) -> String {
     format!("ClusterNetworkPolicy/{}", policy.name)
 }
 
-/// `policyTypes` with the default of the API server.
+/// `policyTypes`, defaulted the way the API server does it.
 fn types(policy: &NetworkPolicy) -> BTreeSet<&str> {
     let stated = policy.spec.policy_types.iter().flatten();
     let mut types: BTreeSet<_> = stated.map(String::as_str).collect();

@@ -1,4 +1,4 @@
-//! `heddle trace` asks what the policies in force would do with a connection.
+//! `heddle trace` asks what the applied policies would do with a connection.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ use crate::flow::Reason;
 pub struct Question {
     pub client: IpAddr,
     pub server: IpAddr,
-    /// The number of the IP protocol.
+    /// The IP protocol number.
     pub protocol: u8,
     /// The destination port. Without one, only rules for all ports match.
     pub port: Option<u16>,
@@ -27,7 +27,7 @@ pub enum Answer {
     Allowed(Reason),
     /// These policies refuse the connection.
     Refused(Reason),
-    /// The node drops the packets of this address, because it knows no pod with it.
+    /// The node drops this address's packets because it knows no pod with that address.
     NotAdmitted(IpAddr),
     /// Why the node cannot be asked.
     Unknown(String),

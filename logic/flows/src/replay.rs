@@ -1,8 +1,9 @@
-//! Decides about recorded flows with the compiler that the daemons use.
+//! Evaluates recorded flows with the same policy compiler that the daemons use.
 //!
-//! One rule set stands for all nodes: every pod is local in it. It knows pods by their addresses,
-//! which are reused, so each flow first makes its own ends the owners of their addresses. In the
-//! order of time, this changes an owner only as often as the cluster did.
+//! A single rule set stands in for all nodes, with every pod treated as local. Rules identify pods
+//! by address, and addresses are reused, so each flow first makes its own ends the owners of their
+//! addresses. If flows are replayed in time order, an address changes owner only as often as it did
+//! in the cluster.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -14,10 +15,10 @@ use crate::end::{End, Pod};
 use crate::flow::Flow;
 use crate::objects::{CurrentPods, Objects};
 
-/// The API server gives each namespace this label with its name.
+/// The API server sets this label on every namespace to the namespace's name.
 pub(crate) const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 
-/// The compiled rules of a set of policies, with the pods of the flows that were decided last.
+/// The compiled rules for a set of policies, plus the pods of the most recently evaluated flows.
 #[derive(Debug)]
 pub(crate) struct Replay<'a> {
     compiler: Compiler,
@@ -41,7 +42,7 @@ impl<'a> Replay<'a> {
         for policy in &objects.cluster_policies {
             compiler.set_cluster_policy(policy);
         }
-        // No `set_nodes`: flows have the underlay addresses of nodes, which are those that an
+        // Don't call `set_nodes`: flows contain the nodes' underlay addresses, which are what an
         // `ipBlock` is compared with.
         compiler.set_labeled_nodes(objects.nodes.clone());
         let names = objects.namespaces.iter().map(|found| found.name.clone());
@@ -53,7 +54,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Decides about a flow, after making its ends the owners of their addresses.
+    /// Evaluates a flow, after making its ends the owners of their addresses.
     pub fn decide(&mut self, flow: &'a Flow) -> Decision {
         for end in [&flow.client, &flow.server] {
             self.set_owner(end.address, self.pods.of(end).map(Arc::as_ref));
@@ -77,7 +78,7 @@ impl<'a> Replay<'a> {
         self.decide_from(node, flow)
     }
 
-    /// Decides about a connection from `source` to the flow's server and port.
+    /// Evaluates a connection from `source` to the flow's server and port.
     fn decide_from(&self, source: &End, flow: &Flow) -> Decision {
         let protocol = Protocol::from_number(flow.protocol);
         // All recorded names and aliases count, even if their DNS answers had expired.
@@ -100,7 +101,7 @@ impl<'a> Replay<'a> {
     fn set_owner(&mut self, address: IpAddr, pod: Option<&'a Pod>) {
         let is_unchanged = match (self.owners.get(&address), pod) {
             (Some(old), Some(new)) => {
-                // Policies depend on nothing else of a pod.
+                // These are the only pod properties that policies depend on.
                 old.namespace == new.namespace && old.labels == new.labels && old.ports == new.ports
             }
             (old, new) => old.is_none() && new.is_none(),
@@ -108,7 +109,7 @@ impl<'a> Replay<'a> {
         if is_unchanged {
             return;
         }
-        // With the address as its UID, a pod replaces the previous owner.
+        // Use the address as the UID, so that the pod replaces the previous owner.
         let uid = address.to_string();
         if let Some(pod) = pod {
             let namespace = pod.namespace.clone().unwrap_or_default();
@@ -130,12 +131,13 @@ impl<'a> Replay<'a> {
             self.owners.remove(&address);
             self.compiler.remove_pod(&uid);
         }
-        // Taking the changes updates the chains. No kernel needs the difference.
+        // Taking the changes updates the chains. The result is unused, since there is no kernel to
+        // write it to.
         self.compiler.take_changes();
     }
 
-    /// Gives the compiler a namespace that has been deleted since the flow. Of its labels, only the
-    /// one with its name is known.
+    /// Adds a namespace that has been deleted since the flow was recorded. Its only known label is
+    /// the name label.
     fn add_missing_namespace(&mut self, name: &str) {
         let is_missing = self.namespaces.insert(name.to_owned());
         if is_missing {

@@ -4,20 +4,20 @@ use std::net::{IpAddr, SocketAddr};
 
 use jiff::Timestamp;
 
-/// Connections or refused packets with the same addresses, before they get names.
+/// Connections or refused packets with the same addresses, before pod names are attached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
     /// When the kernel saw the packets.
     pub time: Timestamp,
     /// The source, before masquerading.
     pub client: IpAddr,
-    /// The destination, after its translation.
+    /// The destination, after DNAT.
     pub server: IpAddr,
-    /// The number of the IP protocol.
+    /// The IP protocol number.
     pub protocol: u8,
     /// The port of `server`.
     pub port: Option<u16>,
-    /// The destination before its translation, if there was one.
+    /// The destination before DNAT, if it was translated.
     pub original: Option<SocketAddr>,
     pub outcome: Outcome,
     /// The number of connections or refused packets.
@@ -28,10 +28,10 @@ pub struct Sighting {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Allowed,
-    /// The server has accepted a TCP connection that was sighted before.
+    /// The server accepted a TCP connection that was sighted earlier.
     Accepted,
-    /// A policy has rejected or dropped the packet.
+    /// A policy rejected or dropped the packet.
     Policy,
-    /// The guard with this name has dropped the packet.
+    /// The named guard dropped the packet.
     Guard(&'static str),
 }

@@ -9,7 +9,7 @@ use crate::end::{Pod, Workload};
 
 const POD: &str = "Pod";
 const SERVICE: &str = "Service";
-/// The supported kinds, with the short names that kubectl has for them.
+/// The supported kinds, with their kubectl short names.
 const KINDS: [(&str, &str); 8] = [
     (POD, "po"),
     (SERVICE, "svc"),
@@ -30,7 +30,7 @@ pub struct Subject {
     name: String,
 }
 
-/// A text has another form, or an unknown type.
+/// The text is malformed or names an unknown type.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
     "use TYPE/NAME or TYPE/NAMESPACE/NAME, with the type deploy, sts, ds, rs, job, cronjob, pod or svc"
@@ -47,7 +47,7 @@ impl Subject {
         self.kind == SERVICE
     }
 
-    /// Whether the object has the kind and the name of a workload.
+    /// Whether this subject has the same kind and name as `workload`.
     pub fn names(&self, workload: &Workload) -> bool {
         self.kind == *workload.kind && self.name == *workload.name
     }
@@ -64,8 +64,8 @@ impl Subject {
         has_namespace && (is_the_pod || is_its_workload)
     }
 
-    /// Whether the object has this `namespace/name`. Without a namespace of its own, any namespace
-    /// matches.
+    /// Whether this subject matches a `namespace/name` key. A subject without a namespace matches
+    /// any namespace.
     pub(crate) fn has_key(&self, key: &str) -> bool {
         key.split_once('/').is_some_and(|(namespace, name)| {
             name == self.name && self.namespace.as_ref().is_none_or(|own| own == namespace)

@@ -1,11 +1,11 @@
-//! NetworkPolicies that allow what a namespace has been observed to do, and DNS.
+//! Suggests NetworkPolicies that allow a namespace's observed traffic, plus DNS.
 //!
-//! Each workload gets one policy with all that it needs. The last policy isolates the rest, so that
-//! nothing is interrupted while the policies are created in their order.
+//! Each workload gets one policy with everything it needs. The last policy isolates all remaining
+//! pods, so creating the policies in order interrupts no traffic.
 //!
-//! The `Learner` of `needs` turns each allowed flow into a permission of a workload. `catalog`
-//! chooses the selector for each workload, and `hosts` the peers for ends that are no pods. The
-//! `Writer` then names the policies and assembles them.
+//! The `Learner` in `needs` turns each allowed flow into a workload's permission. `catalog` chooses
+//! each workload's selector, and `hosts` chooses the peers for ends that are not pods. The `Writer`
+//! then names and assembles the policies.
 //!
 //! - A *peer* is an element of `from` or `to` in a suggested rule.
 //! - A *note* tells the user where a rule allows more than was observed.
@@ -42,9 +42,9 @@ use crate::wording::count;
 /// The policies for one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suggestion {
-    /// The policies for the flows that have domain names. These policies are to be created first.
+    /// The policies for flows with domain names. Create these first.
     pub cluster_policies: Vec<SuggestedPolicy<ClusterNetworkPolicy>>,
-    /// The NetworkPolicies, in the order in which they are to be created.
+    /// The NetworkPolicies, in the order in which to create them.
     pub policies: Vec<SuggestedPolicy>,
     /// The number of allowed flows of the namespace.
     pub flows: usize,
@@ -54,8 +54,8 @@ pub struct Suggestion {
 }
 
 impl Suggestion {
-    /// Suggests the policies for a namespace from the flows in `listing`. `pods` are those that
-    /// exist.
+    /// Suggests policies for a namespace from the flows in `listing`. `pods` are the pods that
+    /// currently exist.
     pub fn new(
         namespace: &str,
         objects: &Objects,
@@ -76,8 +76,8 @@ impl Suggestion {
         let (allowed, left_out): (Vec<&Flow>, Vec<_>) =
             flows.partition(|flow| flow.verdict == Verdict::Allowed && !flow.unanswered);
 
-        // A selector must also exclude the workloads that are idle, and those that run only at
-        // times.
+        // Consider both current and recorded pods: a selector must also exclude idle workloads, and
+        // workloads that run only occasionally.
         let ends = listing
             .flows
             .iter()

@@ -1,5 +1,5 @@
-//! What the objects of a cluster declare, and no flow shows. With it, suggestions hold for other
-//! pods, clients and nodes.
+//! Facts that the cluster's objects declare but flows don't show. They keep suggestions valid for
+//! pods, clients and nodes that were not observed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::end::{Pod, Workload};
 /// What suggestions need to know about a cluster besides its flows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Surroundings {
-    /// Namespace, workload and `spec.selector`, which cannot change.
+    /// Each workload's namespace, identity and `spec.selector`, which is immutable.
     pub selectors: Vec<(Arc<str>, Workload, LabelSelector)>,
     /// The ports that are open to clients outside of the cluster.
     pub entrances: Vec<Entrance>,
@@ -27,11 +27,11 @@ pub struct Surroundings {
 /// The target of a node port, a load balancer, an external address or an Ingress.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Entrance {
-    /// The namespace of the Service.
+    /// The Service's namespace.
     pub namespace: Arc<str>,
-    /// The selector of the Service.
+    /// The Service's selector.
     pub labels: Labels,
-    /// The `targetPort` of the Service.
+    /// The Service's `targetPort`.
     pub port: PortValue,
     /// Whether only an Ingress leads to the port.
     pub is_behind_ingress: bool,

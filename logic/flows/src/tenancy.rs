@@ -13,7 +13,7 @@ use crate::end::Pod;
 pub struct Tenancy {
     pub address: IpAddr,
     pub pod: Arc<Pod>,
-    /// The start of the period: not earlier than the time at which the pod got the address.
+    /// The start of the period, which is never before the pod actually got the address.
     pub from: Timestamp,
     /// When the pod gave up the address; `None` if it still has it.
     pub until: Option<Timestamp>,

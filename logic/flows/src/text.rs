@@ -1,4 +1,4 @@
-//! The parts of a flow as text for people. Names are not escaped.
+//! Human-readable text for the parts of a flow. Names are not escaped.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 use crate::end::End;
 use crate::flow::{Flow, Reason, Verdict};
 
-/// The numbers of the IP protocols.
+/// IP protocol numbers.
 const ICMP: u8 = 1;
 const ICMPV6: u8 = 58;
 
@@ -54,7 +54,8 @@ impl fmt::Display for Verdict {
 /// For example `egress shop/dns; ingress shop/a, shop/b`. Empty without a policy or a guard.
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The reasons of networks are in the field of the guards, but are shown without that word.
+        // Network isolation reasons are stored in `guard`, but are shown without the "guard"
+        // prefix.
         if let Some(reason @ (NO_COMMON_NETWORK | INTERNAL_NETWORK)) = self.guard.as_deref() {
             return f.write_str(reason);
         }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use jiff::Timestamp;
 
-/// The length from which a list is cut.
+/// Longer lists are truncated.
 const MAX_LISTED: usize = 8;
 
 /// A number with its noun: `1 flow`, `2 flows`.
@@ -17,7 +17,7 @@ pub(crate) fn time(time: Timestamp) -> String {
     format!("{time:.0}")
 }
 
-/// The first items, and the number of the others.
+/// Joins the first [`MAX_LISTED`] items, followed by "and N more" if there are others.
 pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();
     let listed = items.by_ref().take(MAX_LISTED).map(|item| item.to_string());

@@ -1,4 +1,4 @@
-//! Groups pods into workloads, whose names outlast them.
+//! Groups pods into workloads, whose names outlive individual pods.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use crate::flow::Flow;
 /// digits until the year 2160.
 const SCHEDULE_DIGITS: usize = 8;
 
-/// The ends that an operator regards as one.
+/// A set of ends that an operator thinks of as a single client or server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Group {
     Workload {
@@ -22,7 +22,7 @@ pub enum Group {
         /// A pod without a controller has the kind `Pod`, a container the kind `Container`.
         workload: Workload,
     },
-    /// A node, with the pods in its network.
+    /// A node, including its host-network pods.
     Node(Arc<str>),
     /// An address in the pod CIDR of a node, whose pod is not known.
     UnknownPod(IpAddr),
@@ -33,7 +33,8 @@ pub enum Group {
 }
 
 impl Group {
-    /// The group of the server of a flow: its domain name, if the client has resolved one.
+    /// The group for a flow's server: its domain name if the client resolved one, otherwise
+    /// [`Self::of`].
     pub fn of_server(flow: &Flow) -> Self {
         match flow.domain() {
             Some(name) => Self::Domain(name.clone()),
@@ -71,8 +72,8 @@ impl fmt::Display for Group {
 
 impl Workload {
     /// The workload of a pod with this controller and these labels. Deployments and CronJobs are
-    /// recognised by the names that they give to their ReplicaSets and Jobs, which needs no right
-    /// to read those.
+    /// recognised from the names they give their ReplicaSets and Jobs, so we need no permission to
+    /// read those objects.
     pub fn of_owner(kind: &str, name: &str, labels: &Labels) -> Self {
         let is_schedule = |text: &str| {
             text.len() == SCHEDULE_DIGITS && text.bytes().all(|byte| byte.is_ascii_digit())

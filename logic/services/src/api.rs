@@ -1,8 +1,8 @@
-//! The used fields of the API's objects, and their conversion to the types of `model`.
+//! The fields of the API objects that we use, and their conversion to the `model` types.
 //!
-//! Values are parsed one by one, so that an invalid one affects nothing else. The API server
-//! validates addresses, ranges, ports and protocols, so one that cannot be parsed is simply left
-//! out; only the address of an endpoint is reported, as [`Slice::invalid`].
+//! Values are parsed one by one, so an invalid value affects nothing else. The API server validates
+//! addresses, ranges, ports and protocols, so unparsable values are simply skipped. Only an invalid
+//! endpoint address is reported, as [`Slice::invalid`].
 //!
 //! The daemon stores the serialized form, which lacks the fields that only the controller and the
 //! commands read.
@@ -32,8 +32,8 @@ pub struct ApiService {
     pub status: ServiceStatus,
 }
 
-/// Whether an element of a Node's `status.addresses` with this `type` is an IP address of the node.
-/// A name can look like one.
+/// Whether an entry in a Node's `status.addresses` with this `type` is an IP address. The type must
+/// be checked because a hostname can look like an address.
 pub fn is_ip_type(address_type: &str) -> bool {
     matches!(address_type, "InternalIP" | "ExternalIP")
 }
@@ -247,7 +247,7 @@ impl ApiService {
         }
     }
 
-    /// Converts the Service, also if it has no ClusterIP.
+    /// Converts the Service, even if it has no ClusterIP.
     pub fn decode(self) -> Service {
         let Self {
             metadata,
@@ -256,7 +256,7 @@ impl ApiService {
         } = self;
         let cluster_ips = spec.parsed_cluster_ips();
         let affinity = spec.affinity_seconds();
-        // The status can be left over from the time when the Service was a LoadBalancer.
+        // The status may be left over from when the Service was a LoadBalancer.
         let ingress = if spec.kind == "LoadBalancer" {
             status.load_balancer.ingress.unwrap_or_default()
         } else {
@@ -273,7 +273,7 @@ impl ApiService {
             .filter(|ranges| !ranges.is_empty())
             .map(|ranges| ranges.iter().filter_map(|range| network(range)).collect());
         let external_policy = policy(spec.external_traffic_policy.as_deref());
-        // Only with the policy `Local` does a load balancer have to ask which nodes have endpoints.
+        // A load balancer only needs to ask which nodes have endpoints if the policy is `Local`.
         let health_check_port = match external_policy {
             TrafficPolicy::Local => port_number(spec.health_check_node_port),
             TrafficPolicy::Cluster => None,
@@ -327,7 +327,8 @@ impl ServiceSpec {
         }
         let config = self.session_affinity_config.as_ref();
         let stated = config.and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
-        // The API server rejects a negative or huge value, so the default is as good as any for it.
+        // The API server rejects negative or huge values, so falling back to the default is
+        // harmless.
         let seconds = stated
             .and_then(|seconds| u32::try_from(seconds).ok())
             .unwrap_or(DEFAULT_AFFINITY_SECONDS);
@@ -345,7 +346,7 @@ impl ApiSlice {
         self.decode()
     }
 
-    /// Converts the slice, also if its Service is headless; `None` if it has names instead of
+    /// Converts the slice, even if its Service is headless; `None` if it has names instead of
     /// addresses, or no Service.
     pub fn decode(self) -> Option<Slice> {
         let service_name = self.metadata.labels?.service_name?;
@@ -385,7 +386,7 @@ impl ApiSlice {
 }
 
 impl ApiEndpoint {
-    /// `address` is the validated first address. Missing conditions have the defaults of the API.
+    /// `address` is the validated first address. Missing conditions get the API's defaults.
     fn into_model(self, address: IpAddr) -> Endpoint {
         let hints = self.hints.unwrap_or_default();
         let names =
@@ -420,8 +421,8 @@ impl ApiPort {
     }
 }
 
-/// The IP addresses among the texts. The others are no errors: a headless Service has `None`, and a
-/// load balancer with a host name has an empty text.
+/// Parses the IP addresses and skips everything else. Other values are expected: a headless Service
+/// has `None`, and a load balancer with a hostname has an empty string.
 fn addresses(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Box<[IpAddr]> {
     texts
         .into_iter()

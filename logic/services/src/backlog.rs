@@ -1,5 +1,5 @@
-//! The Services whose changes are not applied yet. Namespaces take turns, and each begins with its
-//! smallest Service.
+//! The Services whose changes have not been applied yet. Namespaces are served round-robin, each
+//! starting with its smallest Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -10,11 +10,11 @@ use crate::route::{Frontend, Route};
 /// The remaining work for one Service.
 #[derive(Debug, Default)]
 pub(crate) struct Job {
-    /// The estimated number of elements: the larger of those before and after the change.
+    /// The estimated number of elements before or after the change, whichever is larger.
     pub size: usize,
-    /// Whether `steps` follow from the current objects.
+    /// Whether `steps` were compiled from the current objects.
     pub is_compiled: bool,
-    /// The claims to set or remove, the next one last.
+    /// The claims to set or remove. Steps are popped from the end.
     pub steps: Vec<(Frontend, Option<Route>)>,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Backlog {
     jobs: BTreeMap<Key, Job>,
     /// The sizes and keys of the jobs, by namespace. No queue is empty.
     queues: BTreeMap<Box<str>, BTreeSet<(usize, Key)>>,
-    /// The namespace that had the last turn.
+    /// The namespace that was served last.
     last_namespace: Box<str>,
 }
 
@@ -33,8 +33,8 @@ impl Backlog {
         self.jobs.is_empty()
     }
 
-    /// Schedules a Service to be compiled again. An unfinished job keeps its steps, because they
-    /// tell which frontends the Service may still claim.
+    /// Schedules a Service to be recompiled. An unfinished job keeps its steps, because they show
+    /// which frontends the Service may still be claiming.
     pub fn invalidate(&mut self, service: Key, size: usize) {
         let job = self.jobs.remove(&service).unwrap_or_default();
         if let Some(queue) = self.queues.get_mut(namespace_of(&service)) {
@@ -50,7 +50,7 @@ impl Backlog {
         );
     }
 
-    /// Queues the job of a Service that has none in the backlog.
+    /// Queues a job. The Service must not already have one in the backlog.
     pub fn push(&mut self, service: Key, job: Job) {
         let queue = self
             .queues
@@ -60,8 +60,7 @@ impl Backlog {
         self.jobs.insert(service, job);
     }
 
-    /// Takes the smallest job of the next namespace. After the last namespace, the first one
-    /// follows.
+    /// Takes the next namespace's smallest job, wrapping around after the last namespace.
     pub fn pop(&mut self) -> Option<(Key, Job)> {
         let mut after_last = self
             .queues

@@ -1,8 +1,8 @@
-//! Bounds the size of the Services of each namespace, and of all together.
+//! Limits the size of each namespace's Services, and of all Services together.
 //!
-//! A namespace above its limit loses its largest Services. If the total is exceeded, the limit for
-//! namespaces is lowered until it is not, so only the largest namespaces lose any. The result
-//! depends on the current objects only.
+//! A namespace above its limit loses its largest Services. If the total is exceeded, the
+//! per-namespace limit is lowered until everything fits, so only the largest namespaces lose
+//! Services. The result depends only on the current objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,7 @@ impl Budget {
         self.refused.contains(service)
     }
 
-    /// Records the size of a Service, or with `None` that it was removed.
+    /// Records a Service's size; `None` means that it was removed.
     pub fn set_size(&mut self, service: &Key, size: Option<usize>) {
         let usage = self
             .namespaces
@@ -79,7 +79,7 @@ impl Budget {
             .collect()
     }
 
-    /// The highest limit with which all namespaces fit into the total.
+    /// The highest per-namespace limit at which all namespaces fit within the total.
     fn namespace_limit(&self) -> usize {
         let configured = self.limits.namespace;
         let demands = self

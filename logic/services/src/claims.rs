@@ -1,7 +1,7 @@
 //! Decides which Service a frontend belongs to.
 //!
-//! Only the owner's route gets into the kernel. The claims of the others stay, so that one of them
-//! takes over when the owner leaves.
+//! Only the owner's route is written to the kernel. The other claims are kept, so that one of them
+//! can take over when the owner leaves.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,11 +18,11 @@ pub(crate) struct Claim {
     is_reported: bool,
 }
 
-/// All claims of each frontend. After [`Claims::settle`], the first one is that of the owner.
+/// All claims on each frontend. After [`Claims::settle`], the owner's claim comes first.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     by_frontend: BTreeMap<Frontend, Vec<Claim>>,
-    /// The number of all claims.
+    /// The total number of claims.
     count: usize,
 }
 
@@ -60,7 +60,7 @@ impl Claims {
         })
     }
 
-    /// Each frontend with the claim of its owner.
+    /// Each frontend with its owner's claim.
     pub fn owners(&self) -> impl Iterator<Item = (Frontend, &Claim)> {
         self.by_frontend
             .iter()

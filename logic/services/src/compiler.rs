@@ -1,8 +1,9 @@
 //! Keeps the objects, and recompiles the Services that have changed.
 //!
-//! The setters put objects into the `Store` and note the affected Services. An update (module
-//! `update`) compiles these to routes, which become the `Claims` of their frontends. The routes of
-//! the owners are the result, and [`Changes`] has their difference as elements.
+//! The setters put objects into the `Store` and note the affected Services. An update (see the
+//! `update` module) compiles those Services into routes, which become `Claims` on their frontends.
+//! The owners' routes are the result, and [`Changes`] describes the difference in terms of
+//! elements.
 
 mod update;
 
@@ -21,11 +22,11 @@ use crate::problem::ServiceProblem;
 use crate::route::{Frontend, Route};
 use crate::store::Store;
 
-/// Compiles Services to routes and elements. The setters only record changes. The results are those
-/// of the last [`Compiler::update`].
+/// Compiles Services into routes and elements. The setters only record changes; the results reflect
+/// the last [`Compiler::update`].
 #[derive(Debug, Default)]
 pub struct Compiler {
-    /// The environment of the current results.
+    /// The environment that the current results were compiled for.
     environment: Environment,
     /// The environment that the next update applies.
     next_environment: Environment,
@@ -46,7 +47,7 @@ pub struct Compiler {
     health_checks: BTreeMap<(u16, Key), usize>,
 }
 
-/// What is kept of the last compilation of a Service. Its routes are in the claims.
+/// What is kept from a Service's last compilation. Its routes are stored in the claims.
 #[derive(Debug, Default)]
 struct ServiceResult {
     frontends: Box<[Frontend]>,
@@ -58,11 +59,11 @@ struct ServiceResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthCheck {
     pub service: Key,
-    /// The number of its ready pods on this node.
+    /// The number of the Service's ready pods on this node.
     pub local_pods: usize,
 }
 
-/// What an update has changed.
+/// What an update changed.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The old and the new route of each changed frontend.
@@ -108,13 +109,12 @@ impl Compiler {
         &mut self.next_environment
     }
 
-    /// Lets these Services keep contested frontends in the next update. They are the owners from
-    /// before a restart.
+    /// Lets the owners from before a restart keep their contested frontends in the next update.
     pub fn prefer_owners(&mut self, owners: Vec<(Frontend, Key)>) {
         self.former_owners = owners.into_iter().collect();
     }
 
-    /// The environment of the results.
+    /// The environment that the current results were compiled for.
     pub fn environment(&self) -> &Environment {
         &self.environment
     }
@@ -127,7 +127,7 @@ impl Compiler {
         &self.store
     }
 
-    /// The Service that has a frontend, and its route.
+    /// The Service that owns a frontend, and its route.
     pub fn route(&self, frontend: &Frontend) -> Option<(&Key, &Route)> {
         self.claims
             .owner(frontend)
@@ -145,7 +145,7 @@ impl Compiler {
             .map(|(frontend, claim)| (frontend, &claim.service, &claim.route))
     }
 
-    /// The current problems of a Service: those of its compilation, and one for each frontend that
+    /// A Service's current problems: any from compiling it, plus one for each of its frontends that
     /// another Service owns.
     pub fn problems_of(&self, service: &Key) -> Vec<ServiceProblem> {
         let Some(result) = self.results.get(service) else {
@@ -163,7 +163,7 @@ impl Compiler {
         result.problems.iter().cloned().chain(lost).collect()
     }
 
-    /// The Services that have a problem. The cost is in proportion to all frontends.
+    /// The Services that have a problem. Takes time linear in the total number of frontends.
     pub fn services_with_problems(&self) -> BTreeSet<&Key> {
         let invalid = self
             .results
@@ -216,7 +216,7 @@ impl Compiler {
         })
     }
 
-    /// The answers of the health checks, by port.
+    /// The health check responses, by port.
     pub fn health_checks(&self) -> BTreeMap<u16, HealthCheck> {
         let mut by_port = BTreeMap::new();
         for ((port, service), local_pods) in &self.health_checks {

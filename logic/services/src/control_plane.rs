@@ -1,8 +1,8 @@
-//! Keeps the addresses of the API servers from being captured.
+//! Prevents Services from hijacking the API servers' addresses.
 //!
-//! Besides `default/kubernetes`, one kind of Service may translate such an address: a load balancer
-//! in front of the API servers, which is the control plane endpoint of some clusters. Only a
-//! controller can assign its address, and it leads to nothing but API servers.
+//! Apart from `default/kubernetes`, only one kind of Service may translate such an address: a load
+//! balancer in front of the API servers, which some clusters use as their control plane endpoint.
+//! Only a controller can assign its address, and it may lead only to API servers.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use crate::model::{Environment, Protocol, Slice};
 use crate::route::{Frontend, FrontendKind};
 
-/// The key of the Service of the API servers, and of its EndpointSlice.
+/// The key of the API servers' Service, and of its EndpointSlice.
 pub(crate) const API_SERVICE: &str = "default/kubernetes";
 
 /// The addresses and ports in the slice of [`API_SERVICE`].
@@ -33,8 +33,8 @@ pub(crate) fn is_api_server(frontend: Frontend, environment: &Environment) -> bo
             || environment.api_endpoints.contains(&address))
 }
 
-/// Whether a `frontend` of this kind, which has the address of an API server, may be translated to
-/// the endpoint `target`.
+/// Whether `frontend`, which has an API server's address, may be translated to the endpoint
+/// `target`.
 pub(crate) fn may_translate(
     kind: FrontendKind,
     frontend: Frontend,
@@ -42,14 +42,14 @@ pub(crate) fn may_translate(
     environment: &Environment,
 ) -> bool {
     let nodes = &environment.all_node_addresses;
-    // The load balancer of k3s assigns the addresses of the nodes to any Service.
+    // k3s's load balancer assigns node addresses to any Service.
     if kind != FrontendKind::LoadBalancer || nodes.contains(&frontend.address) {
         return false;
     }
     let address = SocketAddr::new(frontend.address, frontend.port);
     if environment.api_endpoints.contains(&address) {
-        // The API servers advertise the load balancer, so their own addresses are known only as
-        // those of nodes.
+        // The API servers advertise the load balancer's address, so all we know about their own
+        // addresses is that they are node addresses.
         nodes.contains(&target.ip()) && target.port() == frontend.port
     } else {
         environment.api_endpoints.contains(&target)

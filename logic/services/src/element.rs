@@ -30,7 +30,7 @@ pub enum Element {
     Slot(Group, Frontend, u32, SocketAddr),
     /// The number of slots, rounded up to a power of two. Omitted if the frontend has no endpoints.
     Size(Group, Frontend, u32),
-    /// No node has an endpoint.
+    /// No node has an endpoint, so connections are rejected.
     Rejected(Frontend),
     /// The frontend has one of the properties `LocalPolicy`, `Masqueraded`, `Sticky` and
     /// `Restricted`. Other frontends skip their lookups.
@@ -57,18 +57,19 @@ pub enum Element {
     Parameter(Parameter),
 }
 
-/// A value that nftables takes only from a rule. The number of different values is bounded.
+/// A value that nftables accepts only in a rule, not in an element. The number of distinct values
+/// is bounded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Parameter {
-    /// The timeout of an affinity in seconds. A family has the rule only if it needs it: `nft`
-    /// 1.0.6 cannot load the one for IPv6.
+    /// A session affinity timeout in seconds. The rule is created only for families that need it,
+    /// because `nft` 1.0.6 cannot load the IPv6 rule.
     Timeout(IpFamily, u32),
     /// The netmask of a source range.
     Mask(IpAddr),
 }
 
 impl Route {
-    /// The elements that contain the frontend, so that no other frontend needs them.
+    /// The elements that are keyed by this frontend, and so are never shared.
     pub(crate) fn own_elements(&self, frontend: Frontend) -> impl Iterator<Item = Element> {
         // A client from outside may get an endpoint on another node, whose replies must return
         // through this one.
@@ -115,7 +116,7 @@ impl Route {
         environment: &Environment,
     ) -> BTreeSet<Element> {
         let mut elements = BTreeSet::new();
-        // An endpoint in the pod CIDRs of this node may get its own connections back.
+        // An endpoint on this node may be chosen for its own connections (hairpinning).
         for endpoint in self.endpoints.iter() {
             if within(&environment.pod_cidrs, endpoint.ip()) {
                 elements.insert(Element::Hairpin(endpoint.ip()));

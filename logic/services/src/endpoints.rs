@@ -1,4 +1,4 @@
-//! Selects the endpoints of one port and family, as `CategorizeEndpoints` of kube-proxy does.
+//! Selects the endpoints for one port and family, like kube-proxy's `CategorizeEndpoints`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -15,15 +15,15 @@ pub(crate) struct Selection {
     pub local: Arc<[SocketAddr]>,
     /// The endpoints that are ready, or terminating but serving.
     pub serving: Arc<[SocketAddr]>,
-    /// Whether `limit` has cut a list.
+    /// Whether a list was truncated to `limit`.
     pub is_truncated: bool,
 }
 
 /// The endpoints of one port and family, by address and target port.
 pub(crate) type Merged<'a> = BTreeMap<SocketAddr, &'a Endpoint>;
 
-/// The endpoints of a port in all slices, with the family of `cluster_ip`. Of duplicates, one that
-/// is not terminating wins.
+/// Collects a port's endpoints in `cluster_ip`'s family from all slices. Among duplicates, an
+/// endpoint that is not terminating wins.
 pub(crate) fn merge<'a>(slices: &[&'a Slice], port: &PortSpec, cluster_ip: IpAddr) -> Merged<'a> {
     let mut merged = Merged::new();
     for slice in slices {
@@ -99,7 +99,7 @@ fn addresses(merged: &Merged, is_wanted: impl Fn(&Endpoint) -> bool) -> Vec<Sock
         .collect()
 }
 
-/// A kind of topology hints, with the name that this node has in them.
+/// A kind of topology hint, with this node's name or zone.
 #[derive(Clone, Copy)]
 enum HintKind<'a> {
     Node(&'a str),
@@ -122,8 +122,8 @@ impl HintKind<'_> {
     }
 }
 
-/// The hints that apply: those for nodes, or else those for zones. A kind applies only if each
-/// ready endpoint has hints of it, and one of these endpoints is meant for this node.
+/// The hints to use: node hints if possible, otherwise zone hints. A kind is usable only if every
+/// ready endpoint has hints of that kind, and at least one ready endpoint is meant for this node.
 fn usable_hints<'a>(merged: &Merged, environment: &'a Environment) -> Option<HintKind<'a>> {
     let ready = || merged.values().filter(|endpoint| endpoint.is_ready);
     let is_usable = |hints: &HintKind<'_>| {

@@ -1,4 +1,5 @@
-//! A copy of one Service with its results, from which a listing is made without the compiler.
+//! A snapshot of one Service and its results, from which a listing can be built without the
+//! compiler.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +30,7 @@ pub struct PortUse<'a> {
     pub port: &'a ServicePort,
     /// The port's frontends, sorted by kind.
     pub routes: Vec<&'a (Frontend, Route)>,
-    /// All endpoints of the port, with the reason if no frontend uses one.
+    /// All of the port's endpoints. Those that no frontend uses come with the reason.
     pub endpoints: Vec<(SocketAddr, &'a Endpoint, Option<Unused>)>,
 }
 
@@ -40,9 +41,9 @@ pub enum Unused {
     NotServing,
     /// Other Services own all frontends of its family.
     NoFrontend,
-    /// The endpoint is on another node.
+    /// The endpoint is on another node, and the traffic policy is `Local`.
     LocalPolicy,
-    /// The endpoint is terminating.
+    /// The endpoint is terminating, and other endpoints are ready.
     OthersAreReady,
     /// The endpoint is meant for another node or zone.
     Hints,
@@ -63,7 +64,7 @@ impl fmt::Display for Unused {
     }
 }
 
-/// The part of a frontend that tells to which port of the Service it belongs.
+/// The part of a frontend that identifies which Service port it belongs to.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum PortKey {
     ServicePort(Protocol, u16),
@@ -146,8 +147,8 @@ impl Extract {
             route.kind == FrontendKind::ClusterIp && route.policy == TrafficPolicy::Local
         });
         let is_on_other_node = endpoint.node.as_deref() != Some(&self.node);
-        // All routes of a port and family have the same serving endpoints, so the first stands for
-        // all.
+        // All routes of a port and family have the same serving endpoints, so checking the first is
+        // enough.
         let reason = if !first.is_serving(address) {
             Unused::NotServing
         } else if are_all_local_only && is_on_other_node {
@@ -162,8 +163,8 @@ impl Extract {
         Some(reason)
     }
 
-    /// Whether the sorted endpoints of a route were cut at the Service's limit, before this
-    /// address.
+    /// Whether this address was cut off when a route's sorted endpoints were truncated to the
+    /// Service's limit.
     fn is_beyond_limit(&self, routes: &[&Route], address: SocketAddr) -> bool {
         self.problems.iter().any(|problem| {
             let ServiceProblem::TooMany(_, limit) = problem else {

@@ -1,8 +1,8 @@
 //! Compiles one Service, without regard to the others.
 //!
-//! Each valid address of the Service is combined with each of its ports to a frontend. The
-//! endpoints are selected once for each port and family, and all frontends of that port and family
-//! get their route from this selection.
+//! Each combination of a valid address and a port forms a frontend. Endpoints are selected once per
+//! port and family, and all frontends with that port and family build their route from this
+//! selection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ use crate::route::{BASE_ELEMENTS, Frontend, FrontendKind, OtherPorts, Route};
 /// endpoint or a source range.
 const MAX_FRONTENDS: usize = 10_000;
 const MAX_COMBINATIONS: usize = 200_000;
-/// Further problems of a Service are not kept.
+/// A Service's problems beyond this number are dropped.
 const MAX_PROBLEMS: usize = 100;
 
 /// The result for a Service.
@@ -33,8 +33,7 @@ pub(crate) struct Compiled {
     pub problems: Vec<ServiceProblem>,
 }
 
-/// An estimate of the elements of a Service, and of the work to compile it. The estimate itself is
-/// cheap.
+/// Cheaply estimates a Service's number of elements, and the work needed to compile it.
 pub(crate) fn size<'a>(
     service: &Service,
     slices: impl Iterator<Item = (&'a Key, &'a Slice)> + Clone,
@@ -48,7 +47,7 @@ pub(crate) fn size<'a>(
         .map_or(0, |ranges| ranges.len());
     let port_count = service.ports.len();
     let mut elements = 0;
-    // The work to select the endpoints, which a Service with few elements can need too.
+    // The cost of selecting endpoints, which can be high even for a Service with few elements.
     let mut selection_work = 0;
     for cluster_ip in &service.cluster_ips {
         let has_family = |address: &IpAddr| address.is_ipv4() == cluster_ip.is_ipv4();
@@ -68,12 +67,12 @@ pub(crate) fn size<'a>(
         elements += address_count * elements_per_address;
         selection_work += targets + port_count * slices.clone().count();
     }
-    // `compile` cuts a larger Service.
+    // `compile` truncates larger Services.
     let max_elements = MAX_COMBINATIONS + BASE_ELEMENTS * MAX_FRONTENDS;
     elements.min(max_elements).max(selection_work)
 }
 
-/// The routes of all frontends of a Service, and the problems of what is left out.
+/// Builds the routes for all of a Service's frontends, and reports a problem for anything left out.
 pub(crate) fn compile(
     key: &str,
     service: &Service,
@@ -125,7 +124,7 @@ pub(crate) fn compile(
                     continue;
                 };
                 match builder.build(kind, frontend, &merged, &selection) {
-                    // If an address is of several kinds, the first kind counts.
+                    // If an address appears under several kinds, the first kind wins.
                     Ok(route) => {
                         routes.entry(frontend).or_insert(route);
                     }
@@ -152,8 +151,8 @@ fn limit_per_frontend(address_count: usize, port_count: usize) -> usize {
     (MAX_COMBINATIONS / frontend_count).min(MAX_ENDPOINTS)
 }
 
-/// The number of pods with these addresses. A pod can have one of each family, so the larger family
-/// counts.
+/// The number of pods with these addresses. A pod can have one address per family, so count only
+/// the family with more addresses.
 fn count_pods(addresses: &BTreeSet<IpAddr>) -> usize {
     let ipv4_count = addresses.iter().filter(|address| address.is_ipv4()).count();
     let ipv6_count = addresses.len() - ipv4_count;
@@ -170,9 +169,9 @@ struct RouteBuilder<'a> {
 }
 
 impl RouteBuilder<'_> {
-    /// The route of a frontend whose port has the endpoints in `merged`, of which `selection` is
-    /// the usual choice. A frontend with the address of an API server gets only the endpoints that
-    /// it may lead to, and fails without any.
+    /// Builds a frontend's route. `merged` holds all of the port's endpoints, and `selection` the
+    /// ones normally used. A frontend at an API server's address gets only the endpoints that
+    /// `may_translate` allows; it is an error if there are none.
     fn build(
         &self,
         kind: FrontendKind,
@@ -235,14 +234,14 @@ impl RouteBuilder<'_> {
     }
 }
 
-/// What happens at the ports of an address that no Service names.
+/// How to treat an address's ports that no Service uses.
 fn other_ports(kind: FrontendKind, address: IpAddr, environment: &Environment) -> OtherPorts {
     match kind {
-        // Refusing the other ports of a host would cut it off.
+        // Refusing a host's other ports would cut that host off.
         _ if environment.may_be_host(address) => OtherPorts::Untouched,
         FrontendKind::ClusterIp => OtherPorts::Refused,
-        // A router sends an announced address to the nodes, so a packet that they passed on would
-        // loop.
+        // The router sends packets for an announced address to the nodes, so they would loop if a
+        // node forwarded them.
         FrontendKind::LoadBalancer | FrontendKind::ExternalIp
             if within(&environment.announced, address) =>
         {
@@ -283,7 +282,7 @@ fn addresses(
     ];
     let mut valid = Vec::new();
     for (kind, list) in lists {
-        // One address more than the limit is enough to exceed it, and to have that reported.
+        // Take one more than the limit, so that exceeding it is still detected and reported.
         for address in list.iter().take(MAX_FRONTENDS + 1) {
             let problem = match kind {
                 FrontendKind::ClusterIp | FrontendKind::NodePort => None,
@@ -310,8 +309,9 @@ fn external_problem(
     if let Some(reason) = why_reserved(address, environment) {
         return Some(ServiceProblem::ReservedAddress(address, reason));
     }
-    // These checks are only for the addresses that users choose. Only controllers can assign the
-    // address of a load balancer, and no kubelet must take one away by reporting it as its own.
+    // These checks apply only to addresses that users choose. Only controllers can assign a load
+    // balancer's address, and a kubelet must not be able to disable one by reporting it as its
+    // node's address.
     if kind == FrontendKind::ExternalIp {
         match &environment.external_ip_ranges {
             Some(ranges) if !within(ranges, address) => {
@@ -350,8 +350,7 @@ fn has_family(service: &Service, address: IpAddr) -> bool {
         .any(|ip| ip.is_ipv4() == address.is_ipv4())
 }
 
-/// The frontend of a port at an address; `None` at the address of a node if the port has no node
-/// port.
+/// The frontend for a port at an address; `None` for a node address if the port has no NodePort.
 fn frontend(kind: FrontendKind, address: IpAddr, port: &ServicePort) -> Option<Frontend> {
     Some(Frontend {
         address,
@@ -372,8 +371,8 @@ fn rounded_up(seconds: u32) -> u32 {
     seconds.next_multiple_of(step)
 }
 
-/// The clients that may use the load balancer's `address`: those of the first `limit` ranges that
-/// have its family. A family without a range allows no client.
+/// The clients that may use the load balancer's `address`: the ranges in its family among the first
+/// `limit` ranges. If there is no such range, no client is allowed.
 fn allowed_sources(
     ranges: &[IpNetwork],
     address: IpAddr,
@@ -392,7 +391,8 @@ fn allowed_sources(
             .iter()
             .any(|own| range.contains(*own))
     });
-    // A node that has the address on an interface uses it as its own source.
+    // A node that has the load balancer's address on an interface uses it as the source of its own
+    // connections.
     if allows_this_node {
         allowed.insert(address.into());
     }

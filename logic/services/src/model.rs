@@ -13,7 +13,7 @@ use serde::Deserialize;
 /// `NAMESPACE/NAME`.
 pub type Key = Arc<str>;
 
-/// A port of a Service or of a slice. Name and protocol link the two.
+/// A Service port or an EndpointSlice port. The two are matched by name and protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct PortSpec {
     /// The name; empty if the Service has only one port.
@@ -38,7 +38,7 @@ pub struct Service {
     pub uid: Box<str>,
     /// Whether the Service has the label `service.kubernetes.io/service-proxy-name`.
     pub is_for_other_proxy: bool,
-    /// `creationTimestamp`, whose text sorts by time.
+    /// `creationTimestamp`. Sorting the strings sorts by time.
     pub created: Box<str>,
     /// The ClusterIPs, at most one of each family.
     pub cluster_ips: Box<[IpAddr]>,
@@ -61,7 +61,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// The addresses in the status.
+    /// The load balancer addresses in the status, whatever their `ipMode`.
     pub fn assigned_ips(&self) -> impl Iterator<Item = IpAddr> + Clone {
         self.load_balancer_ips
             .iter()
@@ -83,11 +83,12 @@ impl Service {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Slice {
     pub service: Key,
-    /// The ports of all endpoints of the slice.
+    /// The ports, which apply to every endpoint in the slice.
     pub ports: Box<[PortSpec]>,
     /// The valid endpoints.
     pub endpoints: Box<[Endpoint]>,
-    /// The first address that is malformed, not one of a host, or of another family than the slice.
+    /// The first address that is malformed, is not a host address, or doesn't match the slice's
+    /// family.
     pub invalid: Option<Box<str>>,
 }
 
@@ -126,7 +127,7 @@ pub struct Environment {
     pub zone: Option<String>,
     /// The first address of each type and family in the Node object.
     pub node_addresses: Vec<IpAddr>,
-    /// The node's addresses at which NodePorts are served; `None` for `node_addresses`.
+    /// The node's addresses at which NodePorts are served; `None` means `node_addresses`.
     pub node_port_addresses: Option<Vec<IpAddr>>,
     /// The subnets of the node's interfaces.
     pub subnets: Vec<IpNetwork>,
@@ -137,19 +138,21 @@ pub struct Environment {
     pub service_cidrs: Vec<IpNetwork>,
     /// The ranges of external addresses that the nodes announce by BGP.
     pub announced: Vec<IpNetwork>,
-    /// The addresses of all nodes, which are `externalIPs` only if `external_ip_ranges` allows it.
+    /// The addresses of all nodes. They can be used as `externalIPs` only if `external_ip_ranges`
+    /// allows it.
     pub all_node_addresses: BTreeSet<IpAddr>,
-    /// The allowed `externalIPs`; `None` for all.
+    /// The allowed `externalIPs`; `None` allows all except node addresses.
     pub external_ip_ranges: Option<Vec<IpNetwork>>,
-    /// The addresses at which this node reaches API servers. No Service may lead them elsewhere.
+    /// The addresses at which this node reaches API servers. No Service may redirect them
+    /// elsewhere.
     pub api_servers: BTreeSet<SocketAddr>,
     /// The current endpoints of `default/kubernetes`, which the compiler takes from their slice.
     pub api_endpoints: BTreeSet<SocketAddr>,
 }
 
 impl Environment {
-    /// Whether an address is that of a node or an API server, or in a subnet of this node. A
-    /// ServiceCIDR can cover such addresses by mistake.
+    /// Whether an address belongs to a node or an API server, or is in one of this node's subnets.
+    /// A ServiceCIDR can cover such addresses by mistake.
     pub fn may_be_host(&self, address: IpAddr) -> bool {
         self.all_node_addresses.contains(&address)
             || self.has_api_server_at(address)
@@ -171,7 +174,7 @@ impl Environment {
             .unwrap_or(&self.node_addresses)
     }
 
-    /// Whether a client is a pod or this node, which use all endpoints despite
+    /// Whether a client is a pod or this node. Such clients use all endpoints even with
     /// `externalTrafficPolicy: Local`.
     pub fn is_inside(&self, client: IpAddr) -> bool {
         within(&self.cluster_cidrs, client) || self.node_addresses.contains(&client)
@@ -195,7 +198,7 @@ pub fn within(ranges: &[IpNetwork], address: IpAddr) -> bool {
     ranges.iter().any(|range| range.contains(address))
 }
 
-/// Whether packets can be sent to this address of another host.
+/// Whether `address` can be another host's unicast address.
 pub(crate) fn is_host(address: IpAddr) -> bool {
     let is_special = match address {
         IpAddr::V4(v4) => v4.is_broadcast(),

@@ -1,4 +1,4 @@
-//! Parts of a Service that cannot be served. The rest of it works.
+//! Parts of a Service that cannot be served. The rest of the Service still works.
 
 use std::net::IpAddr;
 
@@ -39,7 +39,7 @@ pub enum ServiceProblem {
     )]
     InvalidEndpoint {
         slice: Key,
-        /// The address as the slice has it.
+        /// The address as written in the slice.
         address: Box<str>,
     },
     /// No frontend can use a slice.
@@ -47,7 +47,7 @@ pub enum ServiceProblem {
         "the EndpointSlice {0} is not used, because the Service has no ClusterIP of its family"
     )]
     ForeignSlice(Key),
-    /// The number of elements is bounded.
+    /// The Service exceeds a size limit. Holds what was truncated, and the limit.
     #[error("it is too large, so only its first {1} {0} are used")]
     TooMany(&'static str, usize),
 }

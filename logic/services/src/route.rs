@@ -8,8 +8,8 @@ use ipnetwork::IpNetwork;
 
 use crate::model::TrafficPolicy;
 
-/// The origin of a frontend's address. In a conflict an earlier kind wins, because users can choose
-/// only the last one freely.
+/// Where a frontend's address comes from. In a conflict the earlier variant wins, because the last
+/// one is the only kind that users can choose freely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FrontendKind {
     /// `spec.clusterIPs`.
@@ -22,34 +22,35 @@ pub enum FrontendKind {
     ExternalIp,
 }
 
-/// The treatment of a frontend. All lists are sorted.
+/// How a frontend's connections are handled. All lists are sorted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     pub kind: FrontendKind,
-    /// The traffic policy for that kind.
+    /// The traffic policy that applies to `kind`.
     pub policy: TrafficPolicy,
     /// The endpoints for pods and for this node, and for all other clients unless `local` is set.
     pub endpoints: Arc<[SocketAddr]>,
     /// With `externalTrafficPolicy: Local`, the endpoints for clients outside the cluster.
     pub local: Option<Arc<[SocketAddr]>>,
-    /// The endpoints of all nodes that still answer, and may keep their UDP flows. Without any,
-    /// clients are rejected and not dropped.
+    /// The endpoints on any node that are still serving, and so may keep their UDP flows. If there
+    /// are none, clients are rejected instead of dropped.
     pub serving: Arc<[SocketAddr]>,
-    /// The seconds for which a client stays with its endpoint.
+    /// The session affinity timeout, in seconds.
     pub affinity: Option<u32>,
     /// The allowed clients; `None` for all.
     pub sources: Option<Arc<[IpNetwork]>>,
     pub other_ports: OtherPorts,
 }
 
-/// The treatment of the ports of an address that no Service names.
+/// How to treat an address's ports that no Service uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OtherPorts {
-    /// The address may belong to a host.
+    /// Left alone, because the address may belong to a host.
     Untouched,
-    /// The address exists only for Services.
+    /// Refused, because the address exists only for Services.
     Refused,
-    /// Refused if a router has sent the packet, which would otherwise loop between the two.
+    /// Refused if the packet came from a router, since it would otherwise loop between the router
+    /// and the node.
     RefusedFromOutside,
 }
 
@@ -64,7 +65,7 @@ impl Route {
             + self.sources.as_ref().map_or(0, |ranges| ranges.len())
     }
 
-    /// The endpoints among which a new connection chooses. `is_inside`: see
+    /// The endpoints that a new connection can be sent to. For `is_inside`, see
     /// [`Environment::is_inside`](crate::Environment::is_inside).
     pub fn choices(&self, is_inside: bool) -> &[SocketAddr] {
         match &self.local {
@@ -73,7 +74,7 @@ impl Route {
         }
     }
 
-    /// Whether a new connection of any client can get this endpoint.
+    /// Whether any client's new connection can be sent to this endpoint.
     pub(crate) fn may_choose(&self, endpoint: SocketAddr) -> bool {
         let is_in = |list: &[SocketAddr]| list.binary_search(&endpoint).is_ok();
         is_in(&self.endpoints) || self.local.as_deref().is_some_and(is_in)

@@ -1,4 +1,4 @@
-//! The keys of the configuration that decide how Services are served.
+//! The settings that control how Services are served.
 
 pub use feature_types::services::Conntrack;
 use ipnetwork::IpNetwork;

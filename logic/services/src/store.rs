@@ -70,8 +70,8 @@ impl Store {
             .filter_map(|(_, key)| Some((key, &**self.slices.get(key)?)))
     }
 
-    /// The endpoints that should get new connections to an address of a Service: the ready ones of
-    /// its family, or else those that are terminating but serving.
+    /// The endpoints that should receive new connections to a Service's address: the ready
+    /// endpoints in its family or, if there are none, the terminating ones that are still serving.
     pub fn usable_endpoints(
         &self,
         service: &Key,

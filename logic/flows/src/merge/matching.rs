@@ -1,9 +1,9 @@
-//! Distributes the connections of departures among the arrivals that may describe them, so that as
-//! few as possible are left over.
+//! Assigns the departures' connections to the arrivals that may describe them, leaving as few as
+//! possible unmatched.
 //!
-//! Each pair first takes what both of its rows have left, in the caller's order. With clocks that
-//! differ, the nearest arrival can be the only one that another departure could take. Augmenting
-//! paths, as in a maximum flow, then move connections to other pairs.
+//! First, each pair greedily takes what both of its rows have left, in the caller's order. With
+//! clock skew, that can use up the only arrival that another departure could match. Augmenting
+//! paths, as in a maximum-flow algorithm, then move connections to other pairs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,16 +15,16 @@ pub(super) struct Pair {
 }
 
 pub(super) struct Matching {
-    /// For each row, the connections that are in no pair.
+    /// For each row, the number of unmatched connections.
     left: Vec<u64>,
     pairs: Vec<Pair>,
-    /// For each pair, the connections that its rows have in common.
+    /// For each pair, the number of matched connections.
     counts: Vec<u64>,
-    /// The indexes of the pairs of each row that has any.
+    /// Maps each row that is in a pair to the indexes of its pairs.
     pairs_of_row: BTreeMap<usize, Vec<usize>>,
 }
 
-/// A way from a departure to an arrival that both have connections left.
+/// A path from a departure to an arrival, both of which have unmatched connections.
 struct AugmentingPath {
     ends: Pair,
     /// The indexes of the pairs that gain connections.
@@ -44,8 +44,8 @@ impl Matching {
         }
     }
 
-    /// Adds pairs, the most probable one first. No row loses a connection that earlier pairs have
-    /// matched.
+    /// Adds pairs, which must be ordered most likely first. No row loses a connection that earlier
+    /// pairs matched.
     pub fn extend(&mut self, pairs: &[Pair]) {
         for pair in pairs {
             self.add(*pair);
@@ -59,7 +59,7 @@ impl Matching {
         }
     }
 
-    /// Each pair, with the connections that its rows have in common.
+    /// Each pair with its number of matched connections.
     pub fn counts(self) -> impl Iterator<Item = (Pair, u64)> {
         self.pairs.into_iter().zip(self.counts)
     }
@@ -83,7 +83,7 @@ impl Matching {
         if self.left[start] == 0 {
             return None;
         }
-        // For each visited row, the pair through which the search has reached it.
+        // For each visited row, the pair through which the search reached it.
         let mut reached_by = BTreeMap::new();
         let mut departures = VecDeque::from([start]);
         while let Some(departure) = departures.pop_front() {
@@ -112,7 +112,7 @@ impl Matching {
         None
     }
 
-    /// The path that the search has taken from the departure `start` to the arrival `end`.
+    /// Reconstructs the search's path from the departure `start` to the arrival `end`.
     fn trace_back(
         &self,
         start: usize,

@@ -1,7 +1,7 @@
-//! Names the pods that only their own node knows.
+//! Fills in the pods that only their own node can identify.
 //!
-//! The times of a [`Tenancy`] are those of the pod's node, and the times of a
-//! flow may be those of another node.
+//! A [`Tenancy`]'s times come from the clock of the pod's node, whereas a flow's times may come
+//! from another node's clock.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -27,7 +27,7 @@ impl Tenancies {
         }
     }
 
-    /// Adds the missing pods of a flow, where they are certain.
+    /// Fills in a flow's missing pods, where they can be identified with certainty.
     pub fn name(&self, flow: &mut Flow) {
         for end in [&mut flow.client, &mut flow.server] {
             if end.pod.is_none() && !end.is_node {
@@ -36,11 +36,11 @@ impl Tenancies {
         }
     }
 
-    /// The pod that had the address of `end` during the whole period from `first` to `last`; `None`
-    /// if there is none, or if the difference of the clocks may hide another one.
+    /// The pod that had `end`'s address for the whole period from `first` to `last`. `None` if
+    /// there is no such pod, or if clock skew means it could have been another pod.
     fn only_pod(&self, end: &End, first: Timestamp, last: Timestamp) -> Option<Arc<Pod>> {
         let tenancies = self.0.get(&(end.node.clone()?, end.address))?;
-        // Both tests give the tenancy the benefit of the doubt about the clocks.
+        // Both tests allow for clock skew in the tenancy's favour.
         let has_begun = |tenancy: &Tenancy, time| tenancy.from <= shifted(time, CLOCK_TOLERANCE);
         let has_ended = |tenancy: &Tenancy, time| {
             tenancy
@@ -51,7 +51,7 @@ impl Tenancies {
             .iter()
             .filter(|tenancy| has_begun(tenancy, last) && !has_ended(tenancy, first));
         let tenancy = possible.next()?;
-        // A node may have forgotten the previous pod, so there is no tolerance for the beginning.
+        // Allow no skew at the start, because the node may have forgotten the previous pod.
         let is_certain = tenancy.from <= first
             && !has_ended(tenancy, last)
             && possible.all(|other| other.pod.uid == tenancy.pod.uid);

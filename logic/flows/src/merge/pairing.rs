@@ -1,7 +1,7 @@
-//! Finds the departures and arrivals that stand for the same connections.
+//! Finds the departures and arrivals that describe the same connections.
 //!
-//! The connections of a
-//! row that are in no pair are its *rest*. The clocks of two nodes may differ by `CLOCK_TOLERANCE`.
+//! A row's *rest* is its unmatched connections. Two nodes' clocks may differ by up to
+//! `CLOCK_TOLERANCE`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ const RETRANSMISSIONS: SignedDuration = SignedDuration::from_secs(130);
 struct Row<'a> {
     flow: Flow,
     reporter: &'a Coverage,
-    /// The part of the count that is in no pair.
+    /// The number of unmatched connections.
     left: u64,
     /// The indexes of the rows that may describe the same connections.
     partners: Vec<usize>,
@@ -42,8 +42,8 @@ struct RowGroup {
     arrivals: Vec<usize>,
 }
 
-/// Passes flows to `emit` whose counts contain each connection once. Several can have the same
-/// ends.
+/// Calls `emit` with flows that together count each connection exactly once. Several of these flows
+/// can have the same ends.
 pub(super) fn pair<'a>(
     reports: impl Iterator<Item = (&'a Coverage, Vec<Flow>)>,
     mut emit: impl FnMut(Flow),
@@ -59,11 +59,12 @@ pub(super) fn pair<'a>(
             partners: Vec::new(),
         }));
     }
-    // Masquerading is assumed only for the departures that have not arrived with their own address.
+    // Match by the client's own address first, and assume masquerading only for the departures that
+    // remain.
     for source in [Row::own_source, Row::masqueraded_source] {
         let mut matching = Matching::new(rows.iter().map(|row| row.left).collect());
         let candidates = candidates(&rows, source);
-        // Allowed arrivals are served first, because their counts are exact.
+        // Match allowed arrivals first, because their counts are exact.
         let have_same_verdict =
             |a: &Pair, b: &Pair| rows[a.arrival].flow.verdict == rows[b.arrival].flow.verdict;
         for pairs in candidates.chunk_by(have_same_verdict) {
@@ -101,8 +102,8 @@ fn common_part(departure: &Flow, arrival: &Flow, count: u64) -> Flow {
     }
 }
 
-/// The possible pairs of a departure and an arrival: those with an allowed arrival first, and then
-/// the nearest in time.
+/// The possible departure/arrival pairs. Pairs with an allowed arrival come first, and within each
+/// verdict the closest in time.
 fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> Vec<Pair> {
     let mut groups: BTreeMap<_, RowGroup> = BTreeMap::new();
     for (index, row) in rows.iter().enumerate() {
@@ -141,8 +142,8 @@ fn candidates<'a>(rows: &[Row<'a>], source: fn(&Row<'a>) -> Option<Source>) -> V
     pairs
 }
 
-/// Whether two rows with the same addresses may describe the same connections. The pods decide if
-/// both nodes know them. Otherwise the periods must overlap, because addresses are reused.
+/// Whether two rows with the same addresses may describe the same connections. If both nodes know
+/// the pods, those are compared. Otherwise the periods must overlap, because addresses are reused.
 fn may_correspond(departure: &Flow, arrival: &Flow) -> bool {
     let is_same_pod = |a: &End, b: &End| Some(identity(a)? == identity(b)?);
     match [
@@ -155,7 +156,8 @@ fn may_correspond(departure: &Flow, arrival: &Flow) -> bool {
     }
 }
 
-/// `None` if the node does not know the pod. Of another host's container, it knows only one name.
+/// The pod's UID; `None` if the reporting node doesn't know it. For a container on another host,
+/// the node knows only a name.
 fn identity(end: &End) -> Option<&str> {
     let pod = end.pod.as_ref()?;
     (pod.namespace.is_some() || *pod.uid != *pod.name).then_some(&pod.uid)
@@ -166,11 +168,11 @@ fn distance(a: &Flow, b: &Flow) -> SignedDuration {
     a.first.max(b.first).duration_since(a.last.min(b.last))
 }
 
-/// One flow from both rows: client, Service and egress policy are those of the departure, and all
-/// else, including count and times, is that of the arrival.
+/// Combines both rows into one flow. The client, Service and egress policy come from the departure;
+/// everything else, including count and times, comes from the arrival.
 fn combine(departure: &Flow, arrival: &Flow) -> Flow {
     let is_masqueraded = departure.client.address != arrival.client.address;
-    // An end's own node knows it best.
+    // Prefer the pod as reported by its own node.
     let named = |own: &End, other: &End| End {
         pod: own.pod.clone().or_else(|| other.pod.clone()),
         ..own.clone()
@@ -193,8 +195,8 @@ fn combine(departure: &Flow, arrival: &Flow) -> Flow {
 }
 
 impl Row<'_> {
-    /// Whether the connections have left the reporting node for another one. Those that it has
-    /// refused have not.
+    /// Whether the connections left the reporting node for another node. Refused connections never
+    /// left.
     fn is_departure(&self) -> bool {
         self.flow.verdict == Verdict::Allowed && self.is_elsewhere(&self.flow.server)
     }
@@ -215,23 +217,23 @@ impl Row<'_> {
             && (self.is_elsewhere(client) || is_forwarded)
     }
 
-    /// Whether an end belongs to another node than the reporting one. A host outside of the cluster
-    /// does not.
+    /// Whether an end belongs to a node other than the reporter. False for hosts outside the
+    /// cluster.
     fn is_elsewhere(&self, end: &End) -> bool {
         end.node
             .as_ref()
             .is_some_and(|node| *node != self.reporter.node)
     }
 
-    /// The source if the connections were not masqueraded. It is an `Option` for the signature of
-    /// `masqueraded_source`.
+    /// The source, assuming the connections were not masqueraded. Returns an `Option` to match the
+    /// signature of `masqueraded_source`.
     fn own_source(&self) -> Option<Source> {
         Some(Source::Address(self.flow.client.address))
     }
 
-    /// The node that is the source if the connections were masqueraded; `None` if they cannot have
-    /// been. A departure can be masqueraded if it goes to a Service or to a node, and an arrival if
-    /// its client is a node.
+    /// The source node, assuming the connections were masqueraded; `None` if they cannot have been.
+    /// A departure may have been masqueraded if it went to a Service or a node; an arrival, if its
+    /// client is a node.
     fn masqueraded_source(&self) -> Option<Source> {
         let Flow {
             client,
@@ -247,9 +249,9 @@ impl Row<'_> {
         node.map(Source::Node)
     }
 
-    /// Whether this is a departure so recent that the server's node will report its verdict only
-    /// the next time. That node records each arrival only if it has `history`, and if the server is
-    /// a pod.
+    /// Whether this departure is so recent that its verdict will only appear in the next report
+    /// from the server's node. We can count on such an arrival only if that node has `history` and
+    /// the server is a pod.
     fn may_be_in_flight(&self, reporters: &BTreeMap<&str, &Coverage>) -> bool {
         let Flow { server, first, .. } = &self.flow;
         let reporter = server.node.as_deref().and_then(|node| reporters.get(node));
@@ -261,8 +263,8 @@ impl Row<'_> {
             })
     }
 
-    /// The flow for the connections that are in no pair. If a partner most likely describes them
-    /// too, the flow is combined with it; otherwise it is as this node has reported it.
+    /// The flow for this row's unmatched connections. It is combined with a partner that most
+    /// likely describes them too, or else left as this node reported it.
     fn rest(&self, rows: &[Row<'_>]) -> Flow {
         let Flow { first, last, .. } = self.flow;
         let combined = if self.is_departure() {
@@ -278,7 +280,7 @@ impl Row<'_> {
             last,
             ..combined.unwrap_or_else(|| self.flow.clone())
         };
-        // The time of a refused connection is not that of an allowed one. If a refusal may account
+        // Don't attribute a refused connection's time to an allowed flow. If a refusal may account
         // for one end of the departure's period, only the other end is known to be the time of an
         // allowed connection.
         if self.is_departure() && rest.verdict == Verdict::Allowed {
@@ -292,15 +294,14 @@ impl Row<'_> {
         rest
     }
 
-    /// The arrival whose verdict applies to the connections of this departure that the server's
-    /// node has not counted: a refused one that may lack connections, or else the only allowed one.
-    /// `None` unless the partners cover both the beginning and the end of the departure.
+    /// The arrival whose verdict applies to this departure's unmatched connections: a refused
+    /// arrival that may be incomplete, or else the only allowed one. `None` unless the partners
+    /// cover both the start and the end of the departure.
     fn arrival_of_rest<'a>(&self, rows: &'a [Row<'a>]) -> Option<&'a Flow> {
         let allowed = || self.partners(rows, Verdict::Allowed);
         let refused = || self.partners(rows, Verdict::Refused);
-        // A refused arrival lacks connections if its node has suppressed or lost records. It also
-        // does if that node records allowed connections (`history`) and has none for this
-        // departure.
+        // A refused arrival is incomplete if its node suppressed or lost records, or if that node
+        // records allowed connections (`history`) but has none for this departure.
         let is_incomplete = |row: &&Row<'_>| {
             let Coverage {
                 suppressed,
@@ -331,24 +332,25 @@ impl Row<'_> {
         partners.filter(move |row| row.flow.verdict == verdict)
     }
 
-    /// Whether this row does not begin before the other one, within the tolerance of the clocks.
+    /// Whether this row begins no earlier than `other`, allowing for clock skew.
     fn begins_no_earlier_than(&self, other: &Row<'_>) -> bool {
         other.flow.first.duration_since(self.flow.first) <= CLOCK_TOLERANCE
     }
 
-    /// Whether this row does not end after the other one, within the tolerance of the clocks.
+    /// Whether this row ends no later than `other`, allowing for clock skew.
     fn ends_no_later_than(&self, other: &Row<'_>) -> bool {
         self.flow.last.duration_since(other.flow.last) <= CLOCK_TOLERANCE
     }
 
-    /// The departure for the rest of this arrival, such as retransmissions: its only partner, if
-    /// the arrival lies within the period of that partner and the delay of retransmissions.
+    /// The departure behind this arrival's unmatched connections, such as retransmissions. This is
+    /// the arrival's only partner, provided that the arrival falls within the partner's period plus
+    /// the retransmission delay.
     fn departure_of_rest<'a>(&self, rows: &'a [Row<'_>]) -> Option<&'a Flow> {
         let row = &rows[*only(self.partners.iter())?];
         let departure = &row.flow;
         let delay = match self.flow.verdict {
             Verdict::Refused => RETRANSMISSIONS,
-            // The departure was masqueraded, so the rest may be connections of its node itself.
+            // The departure was masqueraded, so the rest may be its node's own connections.
             Verdict::Allowed if departure.client.address != self.flow.client.address => {
                 return None;
             }

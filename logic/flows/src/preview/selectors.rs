@@ -1,4 +1,4 @@
-//! The selectors of proposed policies that match no current or recorded pod, which is often a
+//! Finds selectors in proposed policies that match no current or recorded pod. The cause is often a
 //! misspelt label.
 
 use std::collections::{HashMap, HashSet};
@@ -15,9 +15,9 @@ use crate::proposal::{AnyPolicy, Proposal};
 struct Selection<'a> {
     /// The path below `spec`.
     field: String,
-    /// `None` for the namespace of the policy.
+    /// `None` means the policy's own namespace.
     namespaces: Option<&'a LabelSelector>,
-    /// `None` for all pods of the namespaces.
+    /// `None` means all pods in the selected namespaces.
     pods: Option<&'a LabelSelector>,
 }
 
@@ -41,7 +41,7 @@ pub fn unmatched(
         };
         let own_namespace = match policy {
             AnyPolicy::Namespaced(policy) => policy.namespace.as_str(),
-            // Each selection of such a policy has a selector of namespaces.
+            // Unused: every selection in a cluster policy has a namespace selector.
             AnyPolicy::Cluster(_) => "",
         };
         for selection in selections {
@@ -56,7 +56,7 @@ pub fn unmatched(
     warnings
 }
 
-/// The labels of the current pods and of those in the flows.
+/// The labels of the current pods and of the pods in the flows.
 fn known_labels<'a>(pods: &'a [Arc<Pod>], listing: &'a Listing) -> LabelsByNamespace<'a> {
     let recorded = listing
         .flows
@@ -72,7 +72,7 @@ fn known_labels<'a>(pods: &'a [Arc<Pod>], listing: &'a Listing) -> LabelsByNames
 }
 
 impl Selection<'_> {
-    /// Whether a pod with `known` labels is selected. `own_namespace` is that of the policy.
+    /// Whether any pod with `known` labels is selected. `own_namespace` is the policy's namespace.
     fn matches_any(
         &self,
         own_namespace: &str,
@@ -92,7 +92,7 @@ impl Selection<'_> {
     }
 }
 
-/// The selections of a NetworkPolicy: its `podSelector`, and each peer that is no `ipBlock`.
+/// The selections of a NetworkPolicy: its `podSelector`, and each peer that is not an `ipBlock`.
 fn of_policy(NetworkPolicy { spec, .. }: &NetworkPolicy) -> Vec<Selection<'_>> {
     let mut selections = vec![Selection {
         field: "podSelector".into(),

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnetwork::IpNetwork;
 use policy::IpBlock;
 
-/// With more public addresses of one family, a rule allows all of them: they are the Internet's
-/// clients, or the servers of a CDN.
+/// With more public addresses than this in one family, the rule allows all public addresses. So
+/// many are most likely Internet clients or a CDN's servers.
 pub const MAX_PUBLIC: usize = 32;
 
 /// For each family, the range that contains the public addresses.
@@ -28,8 +28,8 @@ const PRIVATE: [([u8; 4], u8); 5] = [
 #[derive(Debug)]
 pub struct Blocks {
     pub blocks: Vec<IpBlock>,
-    /// Whether the blocks contain more than the observed addresses. Addresses of pods are never
-    /// added.
+    /// Whether the blocks cover more than the observed addresses. Widening never adds pod
+    /// addresses.
     pub is_widened: bool,
 }
 
@@ -108,8 +108,8 @@ fn is_within(inner: IpNetwork, outer: IpNetwork) -> bool {
     outer.contains(inner.network()) && outer.prefix() <= inner.prefix()
 }
 
-/// The fewest CIDRs that contain exactly these sorted addresses. Each new CIDR is joined with its
-/// predecessor for as long as the two are the halves of a larger one.
+/// The fewest CIDRs that cover exactly these sorted addresses. Each new CIDR is repeatedly merged
+/// with its predecessor while the two are halves of a larger CIDR.
 fn merge(addresses: &[IpAddr]) -> Vec<IpNetwork> {
     let mut cidrs: Vec<IpNetwork> = Vec::new();
     for address in addresses {
@@ -123,7 +123,7 @@ fn merge(addresses: &[IpAddr]) -> Vec<IpNetwork> {
     cidrs
 }
 
-/// The CIDR of which these are the two halves, if there is one.
+/// The CIDR whose two halves are `lower` and `upper`, if there is one.
 fn join(lower: IpNetwork, upper: IpNetwork) -> Option<IpNetwork> {
     // A shorter prefix is always valid, so `new` cannot fail.
     let both = IpNetwork::new(lower.ip(), lower.prefix().checked_sub(1)?).ok()?;

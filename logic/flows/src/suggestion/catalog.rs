@@ -14,26 +14,26 @@ use crate::end::{Pod, Workload};
 use crate::surroundings::Surroundings;
 use crate::wording::list;
 
-/// The stable labels of the pods of a workload.
+/// The distinct sets of stable labels among a workload's pods.
 type Variants = BTreeSet<Labels>;
 
 #[derive(Debug, Default)]
 pub struct Catalog {
     /// The variants of each workload, by namespace.
     workloads: HashMap<Arc<str>, BTreeMap<Workload, Variants>>,
-    /// The derived selectors by namespace and labels, which thousands of pods without a controller
-    /// may share.
+    /// Derived selectors, cached by namespace and labels, because thousands of pods without a
+    /// controller may share one.
     selectors: HashMap<(Arc<str>, Variants), Arc<Selector>>,
     /// The selectors that have been chosen, by namespace and workload.
     chosen: HashMap<(Arc<str>, Workload), Arc<Selector>>,
-    /// The own selectors of workloads, until they are asked for.
+    /// Each workload's own `spec.selector`, until `choose_selector` takes it.
     declared: HashMap<(Arc<str>, Workload), Selector>,
-    /// The weaknesses of the selectors that have been asked for.
+    /// Notes on the weaknesses of the chosen selectors.
     pub notes: BTreeSet<String>,
 }
 
 impl Catalog {
-    /// A catalog of the workloads of these pods, which may be repeated.
+    /// Builds a catalog of these pods' workloads. `pods` may contain duplicates.
     pub fn new<'a>(pods: impl Iterator<Item = &'a Arc<Pod>>, surroundings: &Surroundings) -> Self {
         let mut catalog = Self::default();
         for (namespace, workload, selector) in &surroundings.selectors {
@@ -56,8 +56,8 @@ impl Catalog {
         catalog
     }
 
-    /// Returns the selector for the workload of a pod of the catalog. The first call for a workload
-    /// chooses it, and notes its weaknesses.
+    /// Returns the selector for a catalogued pod's workload. The first call for a workload chooses
+    /// the selector and notes its weaknesses.
     pub fn choose_selector(&mut self, pod: &Pod) -> Arc<Selector> {
         let namespace = pod.namespace.clone().unwrap_or_default();
         let key = (namespace, Workload::of_pod(pod));
@@ -89,7 +89,7 @@ impl Catalog {
             return selector.clone();
         }
         let (_, own) = &key;
-        // No selector can exclude a pod that has the same labels as one of this workload.
+        // No selector can exclude a pod whose labels equal those of one of this workload's pods.
         let others = workloads
             .values()
             .flatten()
@@ -104,8 +104,8 @@ impl Catalog {
     }
 }
 
-/// The stable labels of a pod. For a Job, they include the label with its name. A CronJob's runs
-/// have different names, so that label gets an empty value, which stands for "present".
+/// A pod's stable labels. For a Job, these include the job-name label. Each run of a CronJob has a
+/// different name, so there the label gets an empty value, meaning "present".
 fn variant(pod: &Pod) -> Labels {
     let mut labels = stable(&pod.labels);
     let Some(key) = JOB_NAMES

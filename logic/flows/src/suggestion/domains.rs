@@ -1,4 +1,4 @@
-//! ClusterNetworkPolicies for the names under which a workload has reached other hosts.
+//! ClusterNetworkPolicies for the domain names that a workload has connected to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use policy::{
 use super::selector::Selector;
 use crate::replay::NAMESPACE_NAME;
 
-/// The maximum length of each list in such a policy.
+/// The maximum length of each list in a ClusterNetworkPolicy.
 const MAX_ITEMS: usize = 25;
 /// The lowest precedence, so that the administrator's own rules come first.
 const PRIORITY: i64 = 1000;

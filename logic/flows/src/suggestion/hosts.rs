@@ -1,5 +1,5 @@
-//! The peers for an end that is no pod. The observed address is often one of many that can take its
-//! place.
+//! Chooses the peers for an end that is not a pod. The observed address is often just one of
+//! several interchangeable addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -42,14 +42,14 @@ impl<'a> Hosts<'a> {
         }
     }
 
-    /// Whether the end has the address of a pod, also if that pod is unknown.
+    /// Whether the end has a pod address, even if the pod is unknown.
     pub fn is_in_pod_network(&self, end: &End) -> bool {
         !end.is_node
             && (end.node.is_some() || self.pod_cidrs.iter().any(|cidr| cidr.contains(end.address)))
     }
 
-    /// The peers of an egress rule for the server of a flow: its address, and all API servers or
-    /// all nodes if it is one of them. May add a note.
+    /// The egress peers for a flow's server: its address, plus all API servers or all nodes if it
+    /// is one of them. May add a note.
     pub fn choose_servers(&mut self, flow: &Flow) -> Vec<Peer> {
         let address = flow.server.address;
         let is_api_endpoint = |port| {
@@ -68,8 +68,8 @@ impl<'a> Hosts<'a> {
         peers
     }
 
-    /// The peers of an ingress rule for the client of a flow. `source` is the client as the pod
-    /// `server` sees it. May add a note.
+    /// The ingress peers for a flow's client. `source` is the client as the `server` pod sees it.
+    /// May add a note.
     pub fn choose_clients(&mut self, flow: &Flow, source: &End, server: &Pod) -> Vec<Peer> {
         let entrances = || {
             self.surroundings.entrances.iter().filter(|entrance| {
@@ -88,8 +88,9 @@ impl<'a> Hosts<'a> {
             return vec![Peer::Outside];
         }
         if flow.is_from_own_node() {
-            // A node may always reach its own pods, so kubelet needs no rule. But the clients of a
-            // published port do not move with the pod.
+            // A node may always reach its own pods, so kubelet needs no rule. A published port
+            // needs all nodes, though, because its clients stay put when the pod moves to another
+            // node.
             return if is_published {
                 vec![self.use_all_nodes()]
             } else {
@@ -111,7 +112,7 @@ impl<'a> Hosts<'a> {
         peers
     }
 
-    /// Returns the peer for all nodes, and notes its limit.
+    /// Returns the peer for all nodes, and adds a note that it won't cover future nodes.
     fn use_all_nodes(&mut self) -> Peer {
         self.notes.insert("a rule for a node has the addresses of all present nodes: use their network if you will add nodes");
         self.nodes.clone()

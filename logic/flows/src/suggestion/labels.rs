@@ -1,8 +1,8 @@
-//! Which labels of a pod are fit for a selector.
+//! Decides which of a pod's labels are suitable for a selector.
 
 use policy::{Labels, unknown_labels};
 
-/// Labels that say what a workload is, the most telling first.
+/// Labels that identify a workload, most informative first.
 const IDENTIFYING: [&str; 10] = [
     "app.kubernetes.io/name",
     "app",
@@ -44,10 +44,10 @@ const OF_RELEASES: [&str; 2] = ["version", "chart"];
 /// The prefix of the labels that Kubernetes copies from the node to its pods.
 const TOPOLOGY: &str = "topology.kubernetes.io/";
 
-/// The pods of a Job have one of these labels, or both, with its name.
+/// A Job's pods carry its name in one or both of these labels.
 pub const JOB_NAMES: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
 
-/// The labels that a replacement of the pod has too.
+/// The labels that a replacement pod would also have.
 pub fn stable(labels: &Labels) -> Labels {
     let mut stable = labels.clone();
     stable.retain(|key, value| {
@@ -75,12 +75,12 @@ fn is_volatile(key: &str) -> bool {
         || key.starts_with(TOPOLOGY)
 }
 
-/// Whether the next release of a workload may have another value.
+/// Whether the label's value may change with the workload's next release.
 pub fn is_of_release(key: &str) -> bool {
     OF_RELEASES.iter().any(|ending| key.ends_with(ending))
 }
 
-/// The rank of a key for a selector: lower for the keys that a reader recognises better.
+/// A key's rank for use in a selector. More recognisable keys rank lower, and are preferred.
 pub fn rank(key: &str) -> usize {
     let position = IDENTIFYING.iter().position(|known| *known == key);
     position.unwrap_or(IDENTIFYING.len())

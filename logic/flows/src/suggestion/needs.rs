@@ -68,8 +68,8 @@ impl<'a> Learner<'a> {
         }
     }
 
-    /// Opens the DNS port of a DNS server in the namespace to all clients: it must also answer the
-    /// pods that have not asked it yet.
+    /// If `pod` is a DNS server in this namespace, opens its DNS port to all clients. It must also
+    /// answer pods that have not queried it yet.
     pub fn learn_dns_server(&mut self, pod: &Pod) {
         if self.is_own(pod) {
             self.register_workload(pod)
@@ -94,7 +94,8 @@ impl<'a> Learner<'a> {
         self.learn_direction(flow, Direction::Ingress, &flow.server, source, &ports);
     }
 
-    /// Lets the end `own` of a flow exchange it with `other`, if `own` is a pod of the namespace.
+    /// Allows the flow between `own` and `other` in one direction, if `own` is a pod in the
+    /// namespace.
     fn learn_direction(
         &mut self,
         flow: &Flow,
@@ -106,8 +107,7 @@ impl<'a> Learner<'a> {
         let Some(pod) = self.pods.of(own).filter(|pod| self.is_own(pod)) else {
             return;
         };
-        // Only a server outside of the cluster has domain names, so this is the egress of the
-        // client.
+        // Only servers outside the cluster have domain names, so this must be the client's egress.
         if let Some(names) = usable_domain_names(flow) {
             let port = Protocol::from_number(flow.protocol).zip(flow.port);
             let at_port = self.register_workload(pod).domains.entry(port).or_default();
@@ -127,7 +127,7 @@ impl<'a> Learner<'a> {
         }
     }
 
-    /// The needs by selector, and what the reader should know about them.
+    /// Returns the needs by selector, and the notes for the user.
     pub fn finish(self) -> (BTreeMap<Arc<Selector>, Needs>, Vec<String>) {
         let mut notes = Vec::from_iter(self.catalog.notes);
         if !self.without_ports.is_empty() {
@@ -161,8 +161,8 @@ impl<'a> Learner<'a> {
         needs
     }
 
-    /// The peers that stand for the end `other` in a rule of the pod `own`. An address of an
-    /// unknown pod gets none, and is noted as left out.
+    /// The peers that represent `other` in a rule for the pod `own`. An unknown pod's address gets
+    /// no peer, and is noted as left out.
     fn choose_peers(
         &mut self,
         flow: &Flow,
@@ -187,8 +187,8 @@ impl<'a> Learner<'a> {
     }
 }
 
-/// The names under which the client has resolved the server, if there are any and a rule can have
-/// all of them.
+/// The names that the client resolved to the server, provided there are some and all are valid in a
+/// rule.
 fn usable_domain_names(flow: &Flow) -> Option<&[Arc<str>]> {
     let names = flow.dns.as_ref()?.names.as_slice();
     let are_usable = !names.is_empty() && names.iter().all(|name| domain_name(name).is_some());

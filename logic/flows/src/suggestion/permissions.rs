@@ -11,7 +11,7 @@ use super::blocks::Blocks;
 use super::selector::Selector;
 use crate::replay::NAMESPACE_NAME;
 
-/// Fewer consecutive ports are listed one by one.
+/// The minimum number of consecutive ports that are written as a range.
 const MIN_RANGE: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,8 +53,8 @@ pub struct SuggestedRule {
 }
 
 impl Ports {
-    /// A DNS port with UDP and TCP. A resolver repeats a query by TCP if the response is truncated,
-    /// which may not have happened yet.
+    /// A DNS port over both UDP and TCP. Resolvers retry over TCP when a response is truncated, so
+    /// TCP is needed even if it has not been observed.
     pub fn dns(port: u16) -> Self {
         Self::Listed([(Protocol::Udp, port), (Protocol::Tcp, port)].into())
     }
@@ -98,7 +98,7 @@ impl Permissions {
         self.0.is_empty()
     }
 
-    /// Adds ports to those that are allowed for a peer.
+    /// Allows additional ports for a peer.
     pub fn allow(&mut self, peer: Peer, ports: Ports) {
         let known = self.0.entry(peer).or_insert(Ports::Listed(BTreeSet::new()));
         match (known, ports) {
@@ -113,7 +113,8 @@ impl Permissions {
         }
     }
 
-    /// One rule for the peers with the same ports. `namespace` is that of the policy.
+    /// Builds one rule for each group of peers with the same ports. `namespace` is the policy's
+    /// namespace.
     pub fn rules(&self, namespace: &str, pod_cidrs: &[IpNetwork]) -> Vec<SuggestedRule> {
         let mut by_ports: BTreeMap<&Ports, Vec<&Peer>> = BTreeMap::new();
         for (peer, ports) in &self.0 {
@@ -149,7 +150,7 @@ fn rule(
                 };
             }
             Peer::Addresses(some) => addresses.extend_from_slice(some),
-            // The blocks for this peer replace those for the addresses, below.
+            // Handled below, where this peer's blocks replace the blocks for individual addresses.
             Peer::Outside => {}
             Peer::Pods {
                 namespace,

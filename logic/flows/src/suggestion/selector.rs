@@ -1,8 +1,9 @@
 //! A short selector that matches all pods of a workload, and as few others as labels permit.
 //!
-//! The selector begins with the most telling label that the pods have in common. Further
-//! requirements are added greedily while they exclude other pods; except for Jobs, also by the
-//! absence of a label: the labels of a workload may be a subset of those of another one.
+//! The selector starts with the most informative label that all of the pods share. Further
+//! requirements are added greedily as long as they exclude other pods. Except for Jobs, a
+//! requirement can also be that a label is absent, because one workload's labels may be a subset of
+//! another's.
 
 use std::collections::BTreeSet;
 
@@ -29,10 +30,10 @@ enum Condition {
 }
 
 impl Selector {
-    /// Derives the selector. `own` and `others` are the stable labels of the pods of the workload,
-    /// and of the other pods of its namespace.
+    /// Derives a selector. `own` holds the stable labels of the workload's pods, and `others` the
+    /// stable labels of the other pods in its namespace.
     pub fn new(own: &BTreeSet<Labels>, mut others: Vec<&Labels>, is_job: bool) -> Self {
-        // A Job is selected only by lasting labels that it has.
+        // For a Job, only require that lasting labels are present.
         let usable_candidates = |others: &[&Labels]| {
             let mut all = candidates(own, others);
             if is_job {
@@ -40,7 +41,7 @@ impl Selector {
             }
             all
         };
-        // The most telling common label is required even if it excludes no other pod.
+        // Always require the most informative shared label, even if it excludes no other pod.
         let mut chosen = Vec::new();
         if let Some(best) = usable_candidates(&[]).into_iter().next()
             && best.is_lasting_label()
@@ -60,8 +61,7 @@ impl Selector {
             }
         }
 
-        // A later requirement may exclude all that an earlier one does, so each is tentatively
-        // removed.
+        // A later requirement can make an earlier one redundant, so try removing each.
         for position in (fixed_count..chosen.len()).rev() {
             let requirement = chosen.remove(position);
             let matched_without = others
@@ -75,7 +75,7 @@ impl Selector {
         Self(chosen)
     }
 
-    /// The selector of a workload, which the API server has validated.
+    /// Converts a workload's own selector, which the API server has already validated.
     pub fn declared(selector: &LabelSelector) -> Self {
         let mut requirements = Vec::new();
         for (key, value) in selector.match_labels.iter().flatten() {
@@ -111,8 +111,8 @@ impl Selector {
         matches(&self.0, labels)
     }
 
-    /// Whether the selector matches a pod whose template has no labels. Kubernetes gives the label
-    /// with a Job's name to such a pod too.
+    /// Whether the selector matches a pod whose template has no labels. Kubernetes adds the
+    /// job-name label even to such pods.
     pub fn matches_unlabeled(&self) -> bool {
         self.0
             .iter()
@@ -162,7 +162,7 @@ fn matches(requirements: &[Requirement], labels: &Labels) -> bool {
         .all(|requirement| requirement.matches(labels))
 }
 
-/// For each key, the strictest requirement that all own pods meet; the best first.
+/// For each key, the strictest requirement that all of the workload's pods meet, sorted best first.
 fn candidates(own: &BTreeSet<Labels>, others: &[&Labels]) -> Vec<Requirement> {
     let all = own.iter().chain(others.iter().copied());
     let keys: BTreeSet<&String> = all.flat_map(Labels::keys).collect();
@@ -175,7 +175,7 @@ fn candidates(own: &BTreeSet<Labels>, others: &[&Labels]) -> Vec<Requirement> {
             });
         }
     }
-    // `false` sorts first, so these are the drawbacks of a requirement, the worst first.
+    // `false` sorts first, so the key lists a requirement's drawbacks from worst to mildest.
     candidates.sort_by_key(|candidate| {
         let is_enumeration = matches!(candidate.condition, Condition::In(_));
         let key = &candidate.key;
@@ -190,8 +190,8 @@ fn candidates(own: &BTreeSet<Labels>, others: &[&Labels]) -> Vec<Requirement> {
     candidates
 }
 
-/// The strictest condition for a label that all own pods meet; `None` if only some of them have the
-/// label, and no other pod has another value.
+/// The strictest condition on a label that all of the workload's pods meet. `None` if only some of
+/// them have the label and no other pod has a different value.
 fn strictest_condition(key: &str, own: &BTreeSet<Labels>, others: &[&Labels]) -> Option<Condition> {
     let mut own_values: BTreeSet<String> = own
         .iter()
@@ -201,7 +201,7 @@ fn strictest_condition(key: &str, own: &BTreeSet<Labels>, others: &[&Labels]) ->
     if own_values.is_empty() {
         return Some(Condition::Absent);
     }
-    // If some own pods lack the label, only the values of other pods can be excluded.
+    // If some of the workload's pods lack the label, we can only exclude other pods' values.
     if own.iter().any(|labels| !labels.contains_key(key)) {
         let foreign_values: BTreeSet<String> = others
             .iter()

@@ -14,8 +14,8 @@ use crate::end::Workload;
 use crate::objects::Objects;
 use crate::wording::list;
 
-/// Keeps the names apart from those of policies that people have written, which applying would
-/// replace.
+/// Avoids name clashes with hand-written policies, which would be replaced when the suggestions are
+/// applied.
 const PREFIX: &str = "observed";
 const DEFAULT_DENY: &str = "observed-default-deny";
 /// The maximum length of a workload's part in a name. It leaves room for the prefix, a namespace
@@ -35,14 +35,14 @@ pub struct Writer<'a> {
     namespace: &'a str,
     objects: &'a Objects,
     dns: Permissions,
-    /// The names of policies that are taken.
+    /// The policy names already in use.
     names: BTreeSet<String>,
     policies: Vec<SuggestedPolicy>,
     notes: &'a mut Vec<String>,
 }
 
 impl<'a> Writer<'a> {
-    /// `dns` is what all pods may do.
+    /// `dns` holds the DNS permissions that every pod gets.
     pub fn new(
         namespace: &'a str,
         objects: &'a Objects,
@@ -72,7 +72,8 @@ impl<'a> Writer<'a> {
             mut egress,
             domains,
         } = needs;
-        // With egress rules, the policy isolates its pods before the last policy allows DNS.
+        // A policy with egress rules isolates its pods before the last policy allows DNS, so it
+        // must allow DNS itself.
         if !egress.is_empty() {
             egress.extend(&self.dns);
         }
@@ -88,8 +89,8 @@ impl<'a> Writer<'a> {
             .map(|(spec, number)| SuggestedPolicy {
                 subject: format!("{subject}: domain names"),
                 policy: ClusterNetworkPolicy {
-                    // A ClusterNetworkPolicy has no namespace, so its name contains that of the
-                    // pods.
+                    // A ClusterNetworkPolicy is not namespaced, so put the pods' namespace in its
+                    // name.
                     name: format!("{name}.{}.{number}", self.namespace),
                     spec,
                 },
@@ -207,8 +208,8 @@ impl<'a> Writer<'a> {
         name
     }
 
-    /// Notes which policies of the namespace the suggested ones would replace, and which stay in
-    /// force beside them.
+    /// Notes which of the namespace's existing policies would be replaced, and which would still
+    /// apply alongside the suggested ones.
     fn note_existing_policies(&mut self) {
         let existing = self.objects.policies.iter();
         let existing = existing.filter(|policy| policy.namespace == self.namespace);

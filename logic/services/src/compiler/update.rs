@@ -25,15 +25,16 @@ impl Compiler {
         self.update_portion(usize::MAX)
     }
 
-    /// Applies changes of about `limit` elements, so that a small change never waits for a large
-    /// one. Each frontend changes at once, and so does each Service within the limit.
+    /// Applies about `limit` elements' worth of changes, so that a small change never waits for a
+    /// large one. Each frontend changes atomically, and so does each Service that fits within the
+    /// limit.
     pub fn update_portion(&mut self, limit: usize) -> Changes {
         let mut changes = Changes::default();
         let previous_environment = self.apply_environment();
         self.schedule_changes();
         changes.has_new_inputs = previous_environment.is_some() || self.has_backlog();
-        // The shared elements of all routes depend on the pod CIDRs. After a change, all routes are
-        // counted again in one portion, because the next one does not know the previous CIDRs.
+        // Every route's shared elements depend on the pod CIDRs. If those changed, recount all
+        // routes in this portion, because the next portion won't know the previous CIDRs.
         let has_new_cidrs = previous_environment
             .as_ref()
             .is_some_and(|previous| previous.pod_cidrs != self.environment.pod_cidrs);
@@ -67,8 +68,8 @@ impl Compiler {
         !self.backlog.is_empty()
     }
 
-    /// Updates the budget for the changed Services, and gives a job to each of them and to each
-    /// that the budget newly refuses or admits.
+    /// Updates the budget for the changed Services. Queues a job for each of them, and for each
+    /// Service that the budget newly refuses or admits.
     fn schedule_changes(&mut self) {
         for key in std::mem::take(&mut self.changed) {
             let size = self.store.services().get(&key).map(|service| {
@@ -84,8 +85,8 @@ impl Compiler {
         }
     }
 
-    /// Takes steps of a job up to `limit` elements, and returns the number of their elements.
-    /// Records the previous owner of each touched frontend in `before`.
+    /// Takes steps from a job until they reach `limit` elements, and returns how many elements they
+    /// covered. Records each touched frontend's previous owner in `before`.
     fn take_steps(
         &mut self,
         key: &Key,
@@ -127,8 +128,8 @@ impl Compiler {
                 .as_ref()
                 .or_else(|| owners_before_restart.get(&frontend));
             let new_route = self.choose_owner(frontend, incumbent, changes);
-            // The old route releases the elements that it has counted, which follow from the
-            // previous environment.
+            // Release the old route's shared elements, which were counted under the previous
+            // environment.
             if let Some(route) = &old_route {
                 let environment = previous_environment.unwrap_or(&self.environment);
                 for element in route.shared_elements(frontend, environment) {
@@ -178,8 +179,8 @@ impl Compiler {
         Some(owner.route.clone())
     }
 
-    /// Reports the shared elements that have got their first user or lost their last one, and
-    /// forgets the unused ones. `touched` tells for each element whether it existed before.
+    /// Reports the shared elements that gained their first user or lost their last, and forgets the
+    /// unused ones. `touched` records whether each element existed before.
     fn report_shared_elements(&mut self, touched: BTreeMap<Element, bool>, changes: &mut Changes) {
         for (element, existed) in touched {
             let exists = self.shared[&element] > 0;
@@ -194,8 +195,8 @@ impl Compiler {
         }
     }
 
-    /// Puts the next environment in force, and marks the Services that it affects. Returns the
-    /// previous one; `None` if nothing has changed.
+    /// Switches to the next environment and marks the affected Services as changed. Returns the
+    /// previous environment, or `None` if nothing changed.
     fn apply_environment(&mut self) -> Option<Environment> {
         if self.next_environment == self.environment {
             return None;
@@ -267,8 +268,9 @@ impl Compiler {
     }
 }
 
-/// Gives a job the steps that lead to `routes`. The Service may still claim the frontends of its
-/// previous result, and those of the steps that the job has not taken.
+/// Replaces a job's steps with those that lead to `routes`. The Service may still hold claims on
+/// its previous frontends and on the frontends of the job's pending steps, so obsolete ones get a
+/// removal step.
 fn replace_steps(job: &mut Job, old_frontends: &[Frontend], routes: BTreeMap<Frontend, Route>) {
     let unfinished = job.steps.iter().map(|(frontend, _)| frontend);
     let removed: BTreeSet<Frontend> = unfinished
