@@ -1,8 +1,9 @@
-//! `kubectl heddle`, for Linux, macOS and Windows. `heddle` contains it too.
+//! The `kubectl heddle` plugin, for Linux, macOS and Windows. It is also built into `heddle`.
 //!
-//! - `cli`: the command line, and the nodes for each command
+//! - `cli`: the command line, and which nodes each command runs on
 //! - `takeover`: what would change if Heddle replaced kube-proxy
-//! - `cluster`: pods, Services and commands in containers, through the API server
+//! - `cluster`: access to pods and Services, and running commands in containers, through the API
+//!   server
 
 mod cli;
 mod cluster;

@@ -1,27 +1,26 @@
-//! Colour for the words that tell whether something works. The colour is added after the text has
-//! been escaped and wrapped.
+//! Colours status words such as `ok` and `down`. Colour is added after the text has been escaped
+//! and wrapped.
 
 use std::env;
 use std::io::{self, IsTerminal};
 
 use itertools::Itertools;
 
-/// Parameters of the control sequence SGR (ECMA-48).
+/// Parameters for the SGR control sequence (ECMA-48).
 const GREEN: u8 = 32;
 const YELLOW: u8 = 33;
 const RED: u8 = 31;
 /// Separates the cells of a table.
 const GAP: &str = "  ";
 
-/// Whether stdout is a terminal with colours, and the user has not switched them off
-/// (no-color.org).
+/// Whether stdout is a colour terminal and the user has not disabled colours (no-color.org).
 pub fn is_wanted() -> bool {
     let is_refused = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let is_dumb = env::var_os("TERM").is_some_and(|name| name == "dumb");
     io::stdout().is_terminal() && !is_refused && !is_dumb
 }
 
-/// Colours the label at the start of a line, or else the cells that consist of a state.
+/// Colours the label at the start of a line or, if there is none, each cell that is just a state.
 pub fn highlight(line: &str) -> String {
     if let Some((label, rest)) = line.split_once(' ')
         && let Some(colour) = colour_of_label(label)
@@ -37,7 +36,7 @@ pub fn highlight(line: &str) -> String {
     cells.join(GAP)
 }
 
-/// The colour of a word of [`crate::output::label`]; `None` for any other word.
+/// The colour for a severity label (see [`crate::output::label`]), or `None` for any other word.
 fn colour_of_label(label: &str) -> Option<u8> {
     match label {
         "ok" => Some(GREEN),
@@ -47,7 +46,7 @@ fn colour_of_label(label: &str) -> Option<u8> {
     }
 }
 
-/// The colour of the state of a node, peer or session; `None` for any other text.
+/// The colour for a node, peer or session state, or `None` for any other text.
 fn colour_of_state(state: &str) -> Option<u8> {
     match state {
         "established" | "ready" | "up" => Some(GREEN),
@@ -57,7 +56,6 @@ fn colour_of_state(state: &str) -> Option<u8> {
     }
 }
 
-/// Encloses a text in the control sequences that set and reset its colour.
 fn paint(text: &str, colour: u8) -> String {
     format!("\u{1b}[{colour}m{text}\u{1b}[0m")
 }

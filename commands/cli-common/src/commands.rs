@@ -5,7 +5,8 @@
 
 use textwrap::core::Word;
 
-/// How commands start whose second word may be neither an option nor a pipe. `--set` is Helm's.
+/// Known command prefixes. They identify a command even if its second word is neither an option nor
+/// a pipe. `--set` is a Helm flag.
 #[rustfmt::skip]
 const STARTS: &[&str] = &[
     "--set", "apt", "bridge link", "chmod", "chown", "cp", "crictl", "docker", "echo", "etcdctl",
@@ -13,10 +14,10 @@ const STARTS: &[&str] = &[
     "nmcli", "podman", "printf", "resolvectl", "restorecon", "rm", "ssh", "sudo", "systemctl",
     "tailscale", "tc", "timedatectl", "touch", "ufw", "wg",
 ];
-/// Words that introduce a command, as punctuation does.
+/// Words after which a command may start, just as it may after punctuation.
 const LEAD_INS: &[&str] = &["or", "run", "see", "then", "with"];
 
-/// Splits a line into the parts between which it may be wrapped: words and whole commands.
+/// Splits a line into the parts that wrapping must keep intact: words and whole commands.
 pub fn unbreakable_parts(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
     let mut parts = Vec::new();
     let mut rest = line;
@@ -56,7 +57,8 @@ fn starts_with_command(text: &str) -> bool {
     is_name && (is_option || argument == "|")
 }
 
-/// The length of the first word with the spaces after it. Text in backticks is part of the word.
+/// The length of the first word, including trailing spaces. Spaces inside backticks don't end the
+/// word.
 fn word_length(text: &str) -> usize {
     let mut is_quoted = false;
     let mut has_ended = false;

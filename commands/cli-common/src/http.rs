@@ -1,5 +1,5 @@
-//! The HTTP/1 client of all commands: for the daemon's socket, Docker's socket, and the tunnel to a
-//! daemon in Kubernetes.
+//! The HTTP/1 client that commands use for the daemon's socket, Docker's socket, and the tunnel to
+//! a daemon in Kubernetes.
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
@@ -12,18 +12,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The path contains characters that a URI cannot have.
+    /// The path contains characters that are not allowed in a URI.
     #[error(transparent)]
     Path(#[from] hyper::http::Error),
-    /// The request or the head of the response was interrupted.
+    /// The connection failed while sending the request or reading the response headers.
     #[error(transparent)]
     Exchange(#[from] hyper::Error),
-    /// The body of the response was interrupted, or exceeds the limit.
+    /// The response body was cut short or exceeds the size limit.
     #[error(transparent)]
     Body(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// A connection for one request at a time. The caller limits the time.
+/// A connection that handles one request at a time. Timeouts are up to the caller.
 #[derive(Debug)]
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
@@ -31,8 +31,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Begins HTTP/1 on a connected stream. `max_response` limits the body of each response, in
-    /// bytes.
+    /// Starts HTTP/1 on a connected stream. `max_response` is the maximum size of a response body,
+    /// in bytes.
     pub async fn over(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         max_response: usize,

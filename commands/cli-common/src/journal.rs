@@ -1,4 +1,4 @@
-//! Priorities for journald, which takes them from a prefix of each line on stderr (sd-daemon(3)).
+//! Log priorities for journald, which reads them from a prefix on each stderr line (sd-daemon(3)).
 
 /// A syslog priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

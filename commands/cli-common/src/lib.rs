@@ -1,10 +1,10 @@
-//! What the command lines of `heddle` and of the kubectl plugin share. This crate builds for any
-//! operating system.
+//! Command-line code shared by `heddle` and the kubectl plugin. This crate builds on any operating
+//! system.
 //!
-//! - [`options`], [`period`]: the options of the commands that both have
-//! - [`output`]: what commands print, and how they end
-//! - [`journal`]: priorities for journald
-//! - [`manifests`]: policies in the files that kubectl takes
+//! - [`options`], [`period`]: options for the commands that both binaries have
+//! - [`output`]: command output and exit codes
+//! - [`journal`]: log priorities for journald
+//! - [`manifests`]: reading and writing policies as kubectl manifests
 //! - [`http`]: the HTTP client
 
 mod colour;

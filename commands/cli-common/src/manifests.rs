@@ -1,11 +1,11 @@
-//! Reads and writes policies in the files that kubectl takes.
+//! Reads and writes policies as kubectl manifests.
 //!
 //! `files` reads the bytes, and `documents` splits them into objects. This module finds the kind of
 //! each object, checks it against the shapes in `api`, and converts it to a policy. `yaml` writes
 //! suggested policies.
 //!
-//! What the API server would reject is an error here, as is an unknown field: ignoring it would
-//! change the meaning of a policy.
+//! Anything that the API server would reject is an error here. So is an unknown field, because
+//! ignoring it would change the policy's meaning.
 
 mod api;
 mod documents;
@@ -23,8 +23,8 @@ pub use self::files::read_each;
 pub use self::shape::Mistake;
 pub use self::yaml::write;
 
-/// The other kinds in the API groups of the policies. A kind in these groups that is not listed is
-/// misspelt.
+/// The other kinds in the policies' API groups. Any unlisted kind in these groups is treated as a
+/// typo.
 const RELATED_KINDS: [&str; 6] = [
     "Ingress",
     "IngressClass",
@@ -46,23 +46,23 @@ pub enum Error {
     },
 }
 
-/// The objects of a file.
+/// The objects in a manifest file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// The policies, in the order of the file.
+    /// The policies, in file order.
     pub policies: Vec<AnyPolicy>,
     /// The names of the Namespaces.
     pub namespaces: Vec<String>,
-    /// Kind and name of each object that is no policy.
+    /// The kind and name of each object that is not a policy.
     pub skipped: Vec<String>,
 }
 
-/// Reads the policies to apply. A policy that names no namespace gets `namespace`.
+/// Reads the policies to apply. Policies without a namespace default to `namespace`.
 pub fn read(bytes: &[u8], namespace: &str) -> Result<Contents, Error> {
     let mut contents = Contents::default();
     for (position, object) in (1..).zip(objects(bytes)?) {
         let description = describe(&object, position);
-        // `parse_policy` consumes the object, so what is needed of other kinds is read first.
+        // `parse_policy` consumes the object, so first save what we need if it isn't a policy.
         let name = object["metadata"]["name"].as_str().map(str::to_owned);
         let is_namespace = object["kind"] == "Namespace";
         match parse_policy(object, namespace) {
@@ -114,7 +114,6 @@ fn describe(object: &Value, position: usize) -> String {
     }
 }
 
-/// The kinds of objects that are policies.
 #[derive(Clone, Copy, Debug)]
 enum PolicyKind {
     Namespaced,
@@ -124,7 +123,7 @@ enum PolicyKind {
 impl PolicyKind {
     const ALL: [Self; 2] = [Self::Namespaced, Self::Cluster];
 
-    /// The value of the field `kind`.
+    /// The value of the `kind` field.
     fn name(self) -> &'static str {
         match self {
             Self::Namespaced => "NetworkPolicy",
@@ -132,7 +131,7 @@ impl PolicyKind {
         }
     }
 
-    /// The supported value of the field `apiVersion`.
+    /// The supported `apiVersion`.
     fn api_version(self) -> &'static str {
         match self {
             Self::Namespaced => "networking.k8s.io/v1",
@@ -156,17 +155,17 @@ fn parse_policy(object: Value, namespace: &str) -> Result<Option<AnyPolicy>, Mis
     convert(kind, object, namespace).map(Some)
 }
 
-/// Which kind of policy an object is. `None` for objects of other kinds, which include the
-/// NetworkPolicies of other projects. Fails if `kind` or `apiVersion` is missing, or looks like a
-/// mistake in that of a policy.
+/// Determines which kind of policy an object is. Returns `None` for other objects, including other
+/// projects' NetworkPolicies. Fails if `kind` or `apiVersion` is missing, or if the object looks
+/// like a policy with a mistake in one of these fields.
 fn policy_kind(object: &Value) -> Result<Option<PolicyKind>, Mistake> {
     let missing = || Mistake::Missing("kind or apiVersion".to_owned());
     let kind_name = object["kind"].as_str().ok_or_else(missing)?;
     let api_version = object["apiVersion"].as_str().ok_or_else(missing)?;
     let group = api_group(api_version);
 
-    // A group such as `projectcalico.org` has a NetworkPolicy of its own. A group without a dot, or
-    // with "k8s" in it, is an outdated or misspelt one of Kubernetes.
+    // Groups such as `projectcalico.org` define their own NetworkPolicy. A group without a dot, or
+    // with "k8s" in it, is an outdated or misspelt Kubernetes group.
     let is_of_other_project = group.contains('.') && !group.contains("k8s");
     if let Some(kind) = PolicyKind::ALL
         .into_iter()
@@ -200,7 +199,7 @@ fn api_group(api_version: &str) -> &str {
     api_version.split('/').next().unwrap_or(api_version)
 }
 
-/// Deserialises a validated object. If it names no namespace, it gets `namespace`.
+/// Deserialises a validated object. Its namespace defaults to `namespace`.
 fn convert(kind: PolicyKind, mut object: Value, namespace: &str) -> Result<AnyPolicy, Mistake> {
     let own_namespace = object["metadata"]["namespace"].as_str();
     if own_namespace.is_none_or(str::is_empty) {
@@ -214,7 +213,7 @@ fn convert(kind: PolicyKind, mut object: Value, namespace: &str) -> Result<AnyPo
     Ok(policy)
 }
 
-/// Removes the fields that are `null`, at any depth. For the API server, such a field is absent.
+/// Recursively removes `null` fields, which the API server treats as absent.
 fn remove_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {

@@ -1,4 +1,4 @@
-//! The options of the commands that the kubectl plugin runs on nodes.
+//! Options for the commands that the kubectl plugin runs on nodes.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -82,11 +82,12 @@ pub struct Trace {
     pub format: Format,
 }
 
-/// The destination of a trace and its port, from `web:80` or `[fd00::2]:80`, or else from the value
-/// of `--port`. An IPv6 address and the path of a namespace stay whole.
+/// Splits a trace destination such as `web:80` or `[fd00::2]:80` into host and port. If it has no
+/// port, `option` (the value of `--port`) is used. Bare IPv6 addresses and namespace paths are not
+/// split.
 ///
 /// # Errors
-/// If both name a port, and these differ.
+/// Fails if `to` and `option` specify different ports.
 pub fn split_port(to: &str, option: Option<u16>) -> Result<(String, Option<u16>), Failure> {
     let (host, port) = if let Ok(address) = to.parse::<SocketAddr>() {
         (address.ip().to_string(), address.port())
@@ -148,7 +149,7 @@ pub enum PolicyCommand {
     Suggest(Suggest),
 }
 
-/// The operand of `flows`.
+/// The positional argument of `flows`.
 #[derive(Clone, Debug)]
 pub enum FlowsOf {
     /// A container or pod, as for `--pod`.
@@ -242,7 +243,7 @@ pub struct Suggest {
     pub period: Period,
 }
 
-/// The parser of `--proto`: accepts the keywords of the protocols, and lists them in the help.
+/// The parser for `--proto`. It accepts the protocol keywords and lists them in the help.
 fn protocol_parser() -> impl TypedValueParser<Value = Protocol> {
     // clap passes on only these keywords, so the default is never used.
     PossibleValuesParser::new(Protocol::ALL.map(Protocol::keyword))

@@ -1,4 +1,4 @@
-//! What commands print, and how they end. All text from outside of this program is escaped here.
+//! Command output and exit codes. All text that comes from outside this program is escaped here.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
@@ -16,25 +16,25 @@ use terminal_size::{Width, terminal_size_of};
 use crate::journal::{self, Priority};
 use crate::{colour, commands};
 
-/// The width at which no line is wrapped: for `-o wide`, pipes and files.
+/// A width that disables wrapping, used for `-o wide`, pipes and files.
 pub const UNLIMITED_COLUMNS: usize = usize::MAX;
-/// Lines are not wrapped to less than this.
+/// Lines are never wrapped to fewer columns than this.
 const MIN_COLUMNS: usize = 40;
-/// If a line of a table has less space left than this, the last column begins on the next line.
+/// If a table row has less space left than this, its last column starts on the next line.
 const MIN_LAST_COLUMN: usize = 15;
-/// The indentation of the lines that continue a row of a table.
+/// Indentation for a table row's continuation lines.
 const ROW_INDENT: &str = "    ";
-/// The exit code of clap for a wrong command line.
+/// clap's exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;
-/// Exit codes of `sysexits.h`.
+/// Exit codes from `sysexits.h`.
 const EX_DATAERR: u8 = 65;
 const EX_UNAVAILABLE: u8 = 69;
 const EX_CONFIG: u8 = 78;
 
-/// Set when a write to stdout has failed because the reader has closed the pipe.
+/// Set once a write to stdout fails because the reader closed the pipe.
 static IS_PIPE_BROKEN: AtomicBool = AtomicBool::new(false);
 
-/// The exit code of a command that has done its work, or why it has not.
+/// A command's exit code, or the failure that kept it from finishing.
 pub type Result<T = ExitCode> = std::result::Result<T, Failure>;
 
 /// A message for stderr, and an exit code.
@@ -61,13 +61,13 @@ impl Failure {
         }
     }
 
-    /// Keeps the message, with the exit code of [`Self::unavailable`]: for commands whose exit code
-    /// 1 is a verdict.
+    /// Changes the exit code to the one [`Self::unavailable`] uses. This is for commands that
+    /// reserve exit code 1 for a negative verdict.
     pub fn into_unavailable(self) -> Self {
         Self::unavailable(self.message)
     }
 
-    /// A file or a name that the user has passed is invalid.
+    /// The user passed an invalid file or name.
     pub fn invalid_input(error: impl Display) -> Self {
         Self {
             code: EX_DATAERR,
@@ -75,7 +75,7 @@ impl Failure {
         }
     }
 
-    /// An argument of the command is invalid.
+    /// A command-line argument is invalid.
     pub fn usage(error: impl Display) -> Self {
         Self {
             code: EXIT_USAGE,
@@ -126,13 +126,13 @@ pub fn print_error(message: &str) {
     let _ = writeln!(io::stderr(), "heddle: {}", escape(message));
 }
 
-/// Prints lines of text. Use [`wrapped`] for texts that could contain a line feed from outside.
+/// Prints lines of text. Use [`wrapped`] for external text, which could contain newlines.
 pub fn print(text: &str) -> Result<()> {
     let lines: Vec<_> = text.split('\n').map(escape).collect();
     print_verbatim(&lines.join("\n"))
 }
 
-/// As [`print()`], with labels and states in colour on a terminal.
+/// Like [`print()`], but colours labels and states if stdout is a terminal.
 pub fn print_in_colour(text: &str) -> Result<()> {
     if !colour::is_wanted() {
         return print(text);
@@ -143,8 +143,8 @@ pub fn print_in_colour(text: &str) -> Result<()> {
     print_verbatim(&lines.join("\n"))
 }
 
-/// Prints a text that this program has generated. If the reader has closed the pipe, as `head`
-/// does, the rest is discarded.
+/// Prints text that this program generated, without escaping it. If the reader has closed the pipe,
+/// as `head` does, the rest is discarded.
 pub fn print_verbatim(text: &str) -> Result<()> {
     let mut stdout = io::stdout().lock();
     let written = writeln!(stdout, "{text}").and_then(|()| stdout.flush());
@@ -168,7 +168,8 @@ pub fn is_reader_gone() -> bool {
 
         let stdout = io::stdout();
         let mut polled = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
-        // poll(2) shows a closed pipe without a write. If the call fails, the next write finds out.
+        // poll(2) detects a closed pipe without writing to it. If the call fails, the next write
+        // will notice.
         let events = match poll(&mut polled, PollTimeout::ZERO) {
             Ok(_) => polled[0].revents(),
             Err(_) => None,
@@ -184,15 +185,15 @@ pub fn is_reader_gone() -> bool {
 pub fn block_on(command: impl Future<Output = Result>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        // Most blocking jobs run at the start. By default, their threads would then idle for ten
+        // Most blocking jobs run at startup. By default, their threads would then idle for ten
         // seconds.
         .thread_keep_alive(Duration::from_secs(1))
         .build();
     let result = match runtime {
         Ok(runtime) => {
             let result = runtime.block_on(command);
-            // There, a thread reads the output of a credential plugin, which a child of a killed
-            // plugin can keep open.
+            // On Windows, a thread reads the credential plugin's output. If the plugin was killed,
+            // one of its children can keep the pipe open, so don't wait for that thread.
             if cfg!(windows) {
                 runtime.shutdown_background();
             }
@@ -225,13 +226,13 @@ enum Output {
 }
 
 impl Format {
-    /// Whether the output is for people.
+    /// Whether the output is human-readable text.
     pub fn is_text(self) -> bool {
         !self.json && matches!(self.output, None | Some(Output::Wide))
     }
 
-    /// Prints a document, or else the text for people, which `text` wraps to the given number of
-    /// columns.
+    /// Prints `value` as JSON or YAML if requested. Otherwise prints the result of `text`, which is
+    /// passed the number of columns to wrap to.
     pub fn print<T: Serialize + ?Sized>(
         self,
         value: &T,
@@ -250,7 +251,7 @@ impl Format {
         }
     }
 
-    /// The number of columns to which the text for people is wrapped.
+    /// The number of columns to wrap human-readable text to.
     fn width(self) -> usize {
         match self.columns.or_else(terminal_columns) {
             Some(columns) => columns.max(MIN_COLUMNS),
@@ -264,7 +265,7 @@ pub fn terminal_columns() -> Option<usize> {
     terminal_size_of(io::stdout()).map(|(Width(columns), _)| columns.into())
 }
 
-/// The exit code of a command that finds problems.
+/// The exit code for a command that checks for problems.
 pub fn exit_code(is_good: bool) -> ExitCode {
     if is_good {
         ExitCode::SUCCESS
@@ -273,7 +274,7 @@ pub fn exit_code(is_good: bool) -> ExitCode {
     }
 }
 
-/// The word for a severity, of at most four letters. Scripts search the output for these words.
+/// The label for a severity, at most four letters long. Scripts search the output for these words.
 pub fn label(severity: Severity) -> &'static str {
     match severity {
         Severity::Ok => "ok",
@@ -282,9 +283,9 @@ pub fn label(severity: Severity) -> &'static str {
     }
 }
 
-/// Escapes a text and wraps it to a width. The first line begins with `head`, and the others are
-/// indented by its length. Commands and long words are not broken, so that they can be pasted: a
-/// terminal's own line breaks are not copied.
+/// Escapes `text` and wraps it to `columns`. The first line starts with `head`, and the others are
+/// indented to match. Commands and long words are never broken, so that they can be pasted: the
+/// terminal may still wrap them, but its line breaks are not copied.
 pub fn wrapped(columns: usize, head: &str, text: &str) -> String {
     let head = escape(head);
     let indent = " ".repeat(head.chars().count());
@@ -297,12 +298,12 @@ pub fn wrapped(columns: usize, head: &str, text: &str) -> String {
     textwrap::fill(&escape(text), options)
 }
 
-/// As [`wrapped`], with a line feed at the end.
+/// Like [`wrapped`], but appends a newline.
 pub fn wrapped_line(columns: usize, head: &str, text: &str) -> String {
     wrapped(columns, head, text) + "\n"
 }
 
-/// A round trip time, as the status page shows it.
+/// Formats a round-trip time the way the status page does.
 pub fn round_trip(microseconds: u64) -> String {
     let milliseconds = Duration::from_micros(microseconds).as_secs_f64() * 1000.0;
     match microseconds {
@@ -318,8 +319,8 @@ pub fn counted(number: usize, noun: &str) -> String {
     format!("{number} {noun}{plural}")
 }
 
-/// Rows with aligned columns. The last column is wrapped. A column for which the line has no space
-/// begins a further line.
+/// Formats rows with aligned columns, wrapping the last column. A column that doesn't fit on the
+/// line starts a new one.
 pub fn table<const N: usize>(columns: usize, rows: &[[String; N]]) -> String {
     let widths = column_widths(rows);
     let last_width = min_width_of_last_column(rows);

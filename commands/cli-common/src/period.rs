@@ -17,7 +17,7 @@ pub struct Period {
 }
 
 impl Period {
-    /// The filter with only this condition.
+    /// Returns a filter that selects by this period only.
     pub fn filter(self) -> Filter {
         Filter {
             since: self.since,
@@ -27,10 +27,9 @@ impl Period {
     }
 }
 
-/// Parses a timestamp, or an age that is counted back from the present.
+/// Parses a timestamp, or an age relative to the current time.
 fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
-    // The remedy replaces the errors of both parsers, since it is unknown which form the user
-    // meant.
+    // We can't tell which form the user meant, so this advice replaces both parsers' errors.
     const REMEDY: &str = "use an age like 90s, 10m or 2d, or a time like 2030-01-31T12:00:00Z";
     if let Ok(time) = text.parse::<Timestamp>() {
         return Ok(time);
@@ -41,7 +40,7 @@ fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
 
 /// Parses a duration such as `90s` or `2d`, and ignores its sign. Only `0` needs no unit.
 pub(crate) fn parse_duration(text: &str) -> Result<SignedDuration, &'static str> {
-    // The remedy replaces the errors of jiff, which describe its own formats.
+    // This advice replaces jiff's errors, which describe jiff's own formats.
     const REMEDY: &str = "use a duration like 90s, 10m or 2d";
     if text == "0" {
         return Ok(SignedDuration::ZERO);

@@ -10,8 +10,8 @@ pub fn unspecified(family: IpFamily) -> IpAddr {
     family.choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into())
 }
 
-/// The first address that a pod can get in a CIDR: the one after the network address and the
-/// gateway. For a smaller CIDR, the address with which the CIDR is written.
+/// The first address in `cidr` that a pod can get, which follows the network address and the
+/// gateway. Falls back to the CIDR's own address if the range is too small.
 pub fn first_pod(cidr: IpNetwork) -> IpAddr {
     cidr.iter().nth(2).unwrap_or(cidr.ip())
 }

@@ -1,5 +1,5 @@
-//! `heddle check`: creates two temporary pods with the node's conflist and tests connections
-//! between them, this node, its peers and other destinations, with packets of the full size.
+//! `heddle check`: creates two temporary pods from the node's conflist, then uses full-size packets
+//! to test connectivity between them and to this node, its peers and other destinations.
 
 mod dns;
 mod echo;
@@ -22,7 +22,7 @@ use crate::{firewall, packet_filter, trace};
 /// Runtimes copy the name servers in this file into pods.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const TCP_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The size of the packets if the daemon does not know the MTU of the overlay: the minimum of IPv6
+/// The packet size to use if the daemon doesn't know the overlay's MTU. This is IPv6's minimum MTU
 /// (RFC 8200, section 5).
 const DEFAULT_MTU: u32 = 1280;
 
@@ -71,15 +71,15 @@ pub fn check(
     connections
 }
 
-/// Runs the tests. A connection that fails is a result of a test, not an [`Error`].
+/// Runs the tests. A failed connection is a test result, not an [`Error`].
 struct Tester<'a> {
     config: &'a Config,
     status: &'a Status,
 }
 
 impl Tester<'_> {
-    /// Runs all tests in the order of the output. `client` opens the connections, and `server` is
-    /// the other pod.
+    /// Runs all tests in output order. `client` opens the connections, and `server` is the other
+    /// pod.
     fn run(
         &self,
         client: &TestPod,
@@ -97,11 +97,11 @@ impl Tester<'_> {
         Ok(connections)
     }
 
-    /// Tests each address of the pod `server`, from the pod `client` and from this node.
+    /// Tests each of `server`'s addresses, both from `client` and from this node.
     fn test_pod(&self, client: &TestPod, server: &TestPod) -> Result<Vec<Connection>, Error> {
         let mut connections = Vec::new();
         for address in &server.addresses {
-            // The outer error is that of entering the pod's namespace.
+            // The outer error comes from entering the pod's namespace.
             let echo_server = server.run(|| EchoServer::start(*address))??;
             let from_pod = client.run(|| echo::request(echo_server.address, self.mtu()))?;
             connections.push(self.connection(Some(client), "pod", *address, from_pod));
@@ -111,8 +111,9 @@ impl Tester<'_> {
         Ok(connections)
     }
 
-    /// Tests each gateway address of this node from the pod. A firewall rightly closes the test's
-    /// port, so the node opens the flow, and the rules are evaluated for the ports that pods need.
+    /// Tests connectivity between the pod and each of its gateway addresses. A host firewall may
+    /// legitimately block the test port, so the node initiates the exchange. For the ports that
+    /// pods really need, we evaluate the firewall rules instead.
     fn test_node(&self, client: &TestPod) -> Result<Vec<Connection>, Error> {
         let blockades = firewall::blockades(self.config, Some(self.status))?;
         let mut connections = Vec::new();
@@ -155,7 +156,7 @@ impl Tester<'_> {
         Ok(connections)
     }
 
-    /// Queries each name server of this node from the pod.
+    /// Queries each of this node's name servers from the pod.
     fn test_name_servers(&self, client: &TestPod) -> Result<Vec<Connection>, Error> {
         // If root cannot read this file, runtimes cannot copy it either, and pods have no name
         // servers to test.
@@ -169,7 +170,7 @@ impl Tester<'_> {
         Ok(connections)
     }
 
-    /// Opens a TCP connection from the pod to a destination that the user has named.
+    /// Opens a TCP connection from the pod to a user-supplied destination.
     fn test_target(&self, client: &TestPod, target: SocketAddr) -> Result<Connection, Error> {
         let start = Instant::now();
         let stream = client.run(|| TcpStream::connect_timeout(&target, TCP_CONNECT_TIMEOUT))?;
@@ -179,9 +180,8 @@ impl Tester<'_> {
         Ok(self.connection(Some(client), &target.to_string(), target.ip(), result))
     }
 
-    /// The connections from pods of other nodes that a packet filter of this node refuses, one for
-    /// each destination. This node cannot make other nodes connect to it, so the rules are
-    /// evaluated instead.
+    /// Lists the connections from remote pods that this node's firewall refuses, one per
+    /// destination. We cannot make other nodes connect to us, so we evaluate the rules instead.
     fn refused_connections(&self) -> netlink::Result<Vec<Connection>> {
         let mut route = netlink::Handle::new()?;
         let mut nft = netlink::nft::Handle::new()?;
@@ -246,7 +246,7 @@ impl Tester<'_> {
             [source.as_str(), &to.to_string()],
             trace::Packet::default(),
         );
-        // If the trace fails, the caller still reports the error of the connection itself.
+        // If the trace fails, the caller still reports the original connection error.
         trace.ok()?.hops.into_iter().find_map(|hop| hop.problem)
     }
 

@@ -1,4 +1,4 @@
-//! The client of the daemon's status API, over its Unix socket.
+//! A client for the daemon's status API on its Unix socket.
 
 use std::env;
 use std::io::{self, ErrorKind};
@@ -16,8 +16,8 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// For requests that the daemon passes on to other nodes or to the API server, and for large
-/// responses.
+/// The timeout for requests that the daemon forwards to other nodes or the API server, and for
+/// large responses.
 const SLOW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The daemon measures for at most four seconds.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ pub enum Error {
     Rejected(String),
     #[error("the request to the daemon failed: {0}")]
     Request(#[source] http::Error),
-    /// The path contains characters that a URI cannot have.
+    /// The path contains characters that are not allowed in a URI.
     #[error("invalid request path: {0}")]
     Path(#[source] hyper::http::Error),
     /// The response is not the expected JSON document.
@@ -59,7 +59,7 @@ impl From<http::Error> for Error {
     }
 }
 
-/// What the user can do about an error of connect(2).
+/// Suggests what the user can do about a connect(2) error.
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::PermissionDenied => "Run this command as root, with sudo",
@@ -76,16 +76,16 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Requests a JSON document from the daemon of a run directory.
+/// Requests a JSON document from the daemon whose socket is in `run_dir`.
 pub async fn get<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Result<T, Error> {
     let (_, body) = request(run_dir, Method::GET, path).await?;
     Ok(serde_json::from_slice(&body)?)
 }
 
-/// Lets the daemon send large probes now, and waits for their results. A daemon before 0.3.0 sends
-/// them all the time.
+/// Asks the daemon to send large probes immediately, and waits for the results. Daemons older than
+/// 0.3.0 send them continuously.
 pub async fn measure_mtus(run_dir: &Path) {
-    // The request for the status, which follows, reports a missing daemon.
+    // If the daemon isn't running, the status request that follows will report it.
     let _ = request_within(
         MEASUREMENT_TIMEOUT,
         run_dir,
@@ -96,7 +96,7 @@ pub async fn measure_mtus(run_dir: &Path) {
     .await;
 }
 
-/// Sends a request without a body to the daemon of a run directory.
+/// Sends a request without a body to the daemon whose socket is in `run_dir`.
 pub async fn request(
     run_dir: &Path,
     method: Method,
@@ -118,10 +118,11 @@ pub async fn daemon_process(run_dir: &Path) -> Option<Pid> {
     (id > 0).then(|| Pid::from_raw(id))
 }
 
-/// As [`get`], for a response that can take a minute.
+/// Like [`get`], but waits up to a minute for the response.
 ///
 /// # Errors
-/// If there is no response, it reports an error, or it cannot be decoded.
+/// Fails if the daemon doesn't respond, returns an error, or sends a response that cannot be
+/// decoded.
 pub async fn get_slowly<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Result<T, Error> {
     let (status, body) =
         request_within(SLOW_RESPONSE_TIMEOUT, run_dir, Method::GET, path, None).await?;

@@ -1,7 +1,7 @@
 //! The state of all nodes, as their daemons report it.
 //!
-//! [`nodes`] sends a query to the probe port of each peer, whose daemon responds with a
-//! [`Summary`]. [`check()`] derives from the summaries which nodes cannot reach which others.
+//! [`nodes`] sends a query to each peer's probe port, and the peer's daemon responds with a
+//! [`Summary`]. [`check()`] uses the summaries to work out which nodes cannot reach each other.
 
 mod check;
 mod differences;
@@ -24,10 +24,9 @@ use tokio::time::{Instant, timeout_at};
 pub use self::check::{Connectivity, PathProblem, check};
 pub use self::differences::{Difference, differences};
 
-/// The number of nodes that are queried at the same time. Their responses fit the default receive
-/// buffer of a socket.
+/// How many nodes are queried at once. Their responses fit in a socket's default receive buffer.
 const GROUP_SIZE: usize = 64;
-/// How often a node that does not respond is queried.
+/// How many times an unresponsive node is queried.
 const ATTEMPTS: usize = 3;
 /// How long each attempt waits for responses.
 const TIMEOUT: Duration = Duration::from_millis(300);
@@ -43,7 +42,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Its shared settings, if it reports them.
+    /// The node's shared settings, if it reports them.
     pub fn settings(&self) -> Option<&SharedSettings> {
         self.summary.as_ref()?.settings.as_ref()
     }
@@ -56,8 +55,9 @@ struct QueriedPeer<'a> {
     address: IpAddr,
 }
 
-/// Queries all peers over the underlay, and those that do not respond through the overlay, which
-/// also passes NAT. `status` is that of this node, which is the first in the result.
+/// Queries all peers over the underlay, then retries the silent ones over the overlay, which also
+/// works through NAT. `status` is the local node's status. The local node comes first in the
+/// result.
 ///
 /// # Errors
 /// If no socket can be created, for example because this node no longer has its address.
@@ -85,7 +85,7 @@ pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// The peers whose endpoint has the family of `own_endpoint`.
+/// The peers whose endpoint is in the same address family as `own_endpoint`.
 fn peers_in_underlay(status: &Status, own_endpoint: IpAddr) -> Vec<QueriedPeer<'_>> {
     status
         .peers
@@ -100,8 +100,8 @@ fn peers_in_underlay(status: &Status, own_endpoint: IpAddr) -> Vec<QueriedPeer<'
         .collect()
 }
 
-/// The established peers that have a pod CIDR of the family of `own_cidr`. A node's address in the
-/// overlay is the network address of its pod CIDR.
+/// The established peers that have a pod CIDR in the same address family as `own_cidr`. A node's
+/// overlay address is the network address of its pod CIDR.
 fn peers_in_overlay(status: &Status, own_cidr: IpNetwork) -> Vec<QueriedPeer<'_>> {
     status
         .peers
@@ -114,8 +114,8 @@ fn peers_in_overlay(status: &Status, own_cidr: IpNetwork) -> Vec<QueriedPeer<'_>
         .collect()
 }
 
-/// Queries the peers from the address `own`, one group after another. Returns the responses by the
-/// name of the peer.
+/// Queries the peers from the address `own`, one group at a time. Returns the responses keyed by
+/// peer name.
 async fn query_from<'a>(
     own: IpAddr,
     port: u16,
@@ -129,9 +129,8 @@ async fn query_from<'a>(
     Ok(summaries)
 }
 
-/// Queries the peers at the same time, and repeats the queries that have no response. Each query
-/// has a random id, by which its response is recognized. Returns the responses by the name of the
-/// peer.
+/// Queries the peers concurrently and retries unanswered queries. Each query has a random id that
+/// identifies its response. Returns the responses keyed by peer name.
 async fn query_group<'a>(
     socket: &UdpSocket,
     port: u16,
@@ -146,7 +145,7 @@ async fn query_group<'a>(
     let mut bytes = [0; MAX_LENGTH];
     for _ in 0..ATTEMPTS {
         for (id, peer) in &pending {
-            // An error has the same result as a lost packet.
+            // Treat a send error like a lost packet.
             let _ = socket
                 .send_to(&query(*id), SocketAddr::new(peer.address, port))
                 .await;
@@ -154,11 +153,10 @@ async fn query_group<'a>(
         let deadline = Instant::now() + TIMEOUT;
         while !pending.is_empty() {
             let Ok(received) = timeout_at(deadline, socket.recv_from(&mut bytes)).await else {
-                // The time of this attempt is over.
+                // This attempt timed out.
                 break;
             };
-            // An error here concerns a query that was sent before, and has the same result as its
-            // loss.
+            // An error here belongs to an earlier query. Treat that query as lost.
             let Ok((length, _)) = received else { continue };
             let Some((id, summary)) = Summary::decode(&bytes[..length]) else {
                 continue;

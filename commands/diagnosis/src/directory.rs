@@ -1,5 +1,5 @@
-//! Finds a container by any form in which a command prints it: its name or alias, with or without
-//! network and domain, its id, its interface, or an address.
+//! Looks up a container by any identifier that commands print: its name or alias (with or without
+//! network and domain), its id, its interface, or an address.
 
 use std::net::IpAddr;
 
@@ -10,10 +10,10 @@ use node_api::socket::names::{ListedName, NameOrigin, NameState, PATH};
 use crate::client;
 use crate::pods::{Pod, docker_leases, pods};
 
-/// Shorter prefixes of container ids are ambiguous.
+/// Container id prefixes shorter than this are too ambiguous.
 pub(crate) const MIN_ID_PREFIX: usize = 6;
 
-/// A name without a network stands for different containers.
+/// A name without a network suffix matches more than one container.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("several networks have the name {name:?}: write one of {candidates}")]
 pub struct Ambiguous {
@@ -21,23 +21,23 @@ pub struct Ambiguous {
     candidates: String,
 }
 
-/// The pods of this node, and the DNS names of the containers of all nodes.
+/// This node's pods, and the DNS names of the containers on all nodes.
 #[derive(Debug)]
 pub struct Directory {
     pods: Vec<Pod>,
     docker_leases: Vec<Pod>,
     names: Vec<ListedName>,
-    /// The DNS domain of the names, without a dot at either end.
+    /// The names' DNS domain, without leading or trailing dots.
     domain: String,
 }
 
 impl Directory {
-    /// Reads the pods from this node and the names from its daemon. A part that cannot be read is
-    /// empty, so that the other part and plain addresses still work: the daemon may be stopped, or
-    /// serve no names.
+    /// Reads the pods from this node and the names from its daemon. The daemon may be stopped or
+    /// serve no names, so whichever part cannot be read is left empty. The other part and plain
+    /// addresses then still work.
     pub async fn read(config: &Config) -> Self {
         Self {
-            // The check `leases` of `heddle doctor` reports why the pods cannot be read.
+            // The `leases` check in `heddle doctor` reports why the pods cannot be read.
             pods: pods(config).unwrap_or_default(),
             docker_leases: docker_leases(&config.network),
             names: client::get(&config.run_dir, PATH).await.unwrap_or_default(),
@@ -45,10 +45,10 @@ impl Directory {
         }
     }
 
-    /// The addresses that a text stands for, IPv4 first; none if it is unknown.
+    /// Resolves `text` to addresses, IPv4 first. The result is empty if `text` is unknown.
     ///
     /// # Errors
-    /// If the text lacks a network that is needed.
+    /// Fails if `text` is ambiguous without a network suffix.
     pub fn addresses(&self, text: &str) -> Result<Vec<IpAddr>, Ambiguous> {
         if let Ok(address) = text.parse() {
             return Ok(vec![address]);
@@ -70,7 +70,7 @@ impl Directory {
             .sorted()
             .dedup()
             .collect_vec();
-        // Records with the same addresses stand for one container.
+        // Records with the same addresses belong to the same container.
         let mut containers = records
             .iter()
             .map(|record| self.addresses_of_record(record))
@@ -85,10 +85,10 @@ impl Directory {
         Ok(containers.pop().unwrap_or_default())
     }
 
-    /// The records that give a name to a container, in any of its networks.
+    /// The DNS records that assign `name` to `container`, in any of its networks.
     ///
     /// # Errors
-    /// As [`Self::addresses`].
+    /// Fails if `container` is ambiguous, as in [`Self::addresses`].
     pub fn records(&self, name: &str, container: &str) -> Result<Vec<&ListedName>, Ambiguous> {
         // Up to 0.4.0, `names add` also named the leases that a Docker container does not use.
         let mut addresses = self
@@ -108,14 +108,14 @@ impl Directory {
         Ok(records.collect())
     }
 
-    /// The name under which flows and policies know the container. An unknown text is returned as
-    /// it is.
+    /// The name that flows and policies use for the container. If `text` is unknown, it is returned
+    /// unchanged.
     ///
     /// # Errors
-    /// As [`Self::addresses`].
+    /// Fails if `text` is ambiguous, as in [`Self::addresses`].
     pub fn container_name(&self, text: &str) -> Result<String, Ambiguous> {
-        // DNS names are in lower case, whereas flows keep the spelling of the runtime. So the
-        // user's spelling is kept.
+        // DNS names are lowercase, whereas flows keep the runtime's spelling, so return the name as
+        // the user typed it.
         let is_main_name = self
             .main_names()
             .any(|listed| without_network(listed).eq_ignore_ascii_case(text));
@@ -135,7 +135,7 @@ impl Directory {
         Ok(name_of_local_pod.or(name_in_dns).unwrap_or(text).to_owned())
     }
 
-    /// A name in lower case, without the domain.
+    /// Lowercases a name and strips the domain.
     fn relative_name(&self, text: &str) -> String {
         let typed = text.trim_end_matches('.').to_ascii_lowercase();
         let relative = typed.strip_suffix(&format!(".{}", self.domain));
@@ -150,14 +150,14 @@ impl Directory {
             .filter(|listed| listed.origin == NameOrigin::Container)
     }
 
-    /// The addresses of a DNS name without the domain, IPv4 first.
+    /// The addresses for a DNS name (given without the domain), IPv4 first.
     fn addresses_of_record(&self, name: &str) -> Vec<IpAddr> {
         let records = self.names.iter().filter(|listed| listed.name == name);
         records.map(|listed| listed.address).sorted().collect()
     }
 }
 
-/// Whether the text is a prefix of the pod's container id, its name, or the name of its host end.
+/// Whether `text` is the pod's name, its host interface's name, or a prefix of its container id.
 fn is_called(pod: &Pod, text: &str) -> bool {
     let is_id = text.len() >= MIN_ID_PREFIX && pod.container.starts_with(text);
     is_id || pod.name.as_deref() == Some(text) || pod.interface.as_deref() == Some(text)
@@ -165,13 +165,13 @@ fn is_called(pod: &Pod, text: &str) -> bool {
 
 /// Whether the record is `name` or `name.NETWORK`.
 fn has_name(listed: &ListedName, name: &str) -> bool {
-    // The daemon does not tell the network of a removed record.
+    // The daemon doesn't report the network of a removed record.
     let may_have_network = listed.network.is_some() || listed.state == NameState::Removed;
     let unqualified = listed.name.rsplit_once('.').map(|(start, _)| start);
     listed.name == name || (may_have_network && unqualified == Some(name))
 }
 
-/// `NAME` for a record `NAME.NETWORK`; any other record's name as it is.
+/// Strips the network from a `NAME.NETWORK` record. Other names are returned unchanged.
 fn without_network(listed: &ListedName) -> &str {
     match (&listed.network, listed.name.rsplit_once('.')) {
         (Some(_), Some((name, _))) => name,

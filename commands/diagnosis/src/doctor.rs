@@ -56,15 +56,15 @@ use crate::client;
 
 struct Check {
     name: &'static str,
-    /// Returns the problems, or `None` if the check does not apply to this node: then nothing is
-    /// printed.
+    /// Returns the problems found, or `None` if the check doesn't apply to this node, in which case
+    /// nothing is printed.
     run: fn(&mut Context) -> Option<Vec<NodeProblem>>,
     /// The text that is printed if the check finds no problem.
     ok_text: &'static str,
 }
 
-/// All checks, in the order of the output: causes before their effects, so that the first problem
-/// is the one to solve first.
+/// All checks, in output order. Causes come before their effects, so the first problem shown is the
+/// one to fix first.
 const CHECKS: &[Check] = &[
     Check {
         name: "kernel",
@@ -240,7 +240,7 @@ const CHECKS: &[Check] = &[
     },
 ];
 
-/// The checks for a host without a daemon, which has only the plugins.
+/// The checks for a host that has only the plugins and no daemon.
 const PLUGIN_CHECKS: &[Check] = &[
     Check {
         name: "plugins",
@@ -316,7 +316,7 @@ pub struct Finding {
     pub fix: Option<Sysctl>,
 }
 
-/// Runs all checks. `status` is the status of the daemon, or why it cannot be read.
+/// Runs all checks. `status` is the daemon's status, or the error from requesting it.
 ///
 /// # Errors
 /// If no netlink socket can be opened.
@@ -357,10 +357,10 @@ pub fn examine(
     Ok(findings)
 }
 
-/// Sets the sysctls that solve problems, and returns them.
+/// Applies the sysctl fixes in `findings` and returns them.
 ///
 /// # Errors
-/// If a sysctl cannot be set. The remaining ones are then not set.
+/// Stops at the first sysctl that cannot be set.
 pub fn fix<'a>(config: &Config, findings: &'a [Finding]) -> netlink::Result<Vec<&'a Sysctl>> {
     let tree = Tree::new(&config.sysctl_dir);
     let mut fixed = Vec::new();

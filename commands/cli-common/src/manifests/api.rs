@@ -1,6 +1,6 @@
-//! The fields of policies, and what the API server demands of them
-//! (`pkg/apis/networking/validation` of Kubernetes, and the CustomResourceDefinition of
-//! network-policy-api). The compiler of the crate `policy` finds the remaining mistakes.
+//! The fields of a policy and the API server's validation rules for them (see
+//! `pkg/apis/networking/validation` in Kubernetes, and network-policy-api's
+//! CustomResourceDefinition). The compiler in the `policy` crate catches the remaining mistakes.
 
 use ipnetwork::IpNetwork;
 use serde_json::Value;
@@ -8,10 +8,10 @@ use serde_json::Value;
 use super::shape::Shape::{self, Any, Both, List, Map, Object, OneOf, Required, Tested};
 
 const UNLIMITED: usize = usize::MAX;
-/// The greatest length of each list in a ClusterNetworkPolicy.
+/// The maximum length of each list in a ClusterNetworkPolicy.
 const MAX_ITEMS: usize = 25;
 const MAX_PRIORITY: u64 = 1000;
-/// The greatest lengths of names.
+/// Maximum name lengths.
 const MAX_RULE_NAME: usize = 100;
 const MAX_SUBDOMAIN: usize = 253;
 const MAX_LABEL: usize = 63;
@@ -181,8 +181,8 @@ const NAME: Shape = Tested(
 const TEXT: Shape = Tested(Value::is_string, "use a text in quotes");
 const NUMBER: Shape = Tested(Value::is_i64, "use a whole number without quotes");
 
-/// Whether each CIDR in `except` of an `ipBlock` is a smaller part of its `cidr`. A text that is no
-/// CIDR passes this test, because the compiler of policies reports it.
+/// Whether each `except` entry of an `ipBlock` is a strict subnet of its `cidr`. Strings that are
+/// not CIDRs pass this test, because the policy compiler reports them.
 fn has_valid_exceptions(block: &Value) -> bool {
     let parse_cidr = |value: &Value| value.as_str()?.parse::<IpNetwork>().ok();
     let Some(cidr) = parse_cidr(&block["cidr"]) else {
@@ -197,7 +197,7 @@ fn has_valid_exceptions(block: &Value) -> bool {
         .all(|exception| cidr.contains(exception.ip()) && cidr.prefix() < exception.prefix())
 }
 
-/// Whether a text is a valid name of a container port: a short DNS label with at least one letter.
+/// Whether `name` is a valid container port name: a short DNS label with at least one letter.
 fn is_port_name(name: &str) -> bool {
     name.len() <= MAX_PORT_NAME
         && is_dns_label(name)
@@ -205,7 +205,7 @@ fn is_port_name(name: &str) -> bool {
         && name.bytes().any(|byte| byte.is_ascii_lowercase())
 }
 
-/// Whether a text is a valid key of a Kubernetes label: `NAME` or `DOMAIN/NAME`.
+/// Whether `key` is a valid Kubernetes label key: `NAME` or `DOMAIN/NAME`.
 fn is_label_key(key: &str) -> bool {
     match key.split_once('/') {
         Some((prefix, name)) => is_subdomain(prefix) && is_label_name(name),
@@ -225,7 +225,7 @@ fn is_dns_label(name: &str) -> bool {
     is_word(name, "-") && !name.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
-/// Whether a text consists of letters and digits, with the `separators` only between them.
+/// Whether `word` consists of letters, digits and `separators`, with no separator at either end.
 fn is_word(word: &str, separators: &str) -> bool {
     let is_alphanumeric = |character: char| character.is_ascii_alphanumeric();
     word.starts_with(is_alphanumeric)

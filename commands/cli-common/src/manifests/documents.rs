@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::Error;
 
-/// The documents that are not empty, with the items of lists in their place.
+/// Parses the non-empty documents, replacing each list with its items.
 pub fn objects(bytes: &[u8]) -> Result<Vec<Value>, Error> {
     let mut objects = Vec::new();
     for mut document in parse(bytes)? {
@@ -15,14 +15,14 @@ pub fn objects(bytes: &[u8]) -> Result<Vec<Value>, Error> {
     Ok(objects)
 }
 
-/// Turns whole numbers into integers, at any depth, because kubectl sends 53.0 as 53.
+/// Recursively converts whole numbers to integers, because kubectl sends 53.0 as 53.
 fn shorten_numbers(value: &mut Value) {
     match value {
         Value::Object(fields) => fields.values_mut().for_each(shorten_numbers),
         Value::Array(items) => items.iter_mut().for_each(shorten_numbers),
         _ => {
-            // Rust prints 53.0 as "53". A fraction or a larger number does not parse, and stays as
-            // it is.
+            // Rust prints 53.0 as "53". Fractions and numbers too large for an `i32` fail to parse
+            // and are left unchanged.
             if let Some(number) = value.as_f64()
                 && let Ok(whole) = number.to_string().parse::<i32>()
             {
@@ -32,8 +32,7 @@ fn shorten_numbers(value: &mut Value) {
     }
 }
 
-/// Appends the objects of a document: its items if it is a list, nothing if it is empty, and
-/// otherwise itself.
+/// Appends a document to `objects`. Lists are flattened, and empty documents are skipped.
 fn add_objects(mut document: Value, objects: &mut Vec<Value>) {
     let Some(item_kind) = kind_of_items(&document) else {
         if !document.is_null() {
@@ -57,8 +56,8 @@ fn add_objects(mut document: Value, objects: &mut Vec<Value>) {
     }
 }
 
-/// `NetworkPolicy` for a `NetworkPolicyList`, an empty text for a plain `List`, and `None` if the
-/// document is no list.
+/// Returns `NetworkPolicy` for a `NetworkPolicyList`, an empty string for a plain `List`, and
+/// `None` if the document is not a list.
 fn kind_of_items(document: &Value) -> Option<String> {
     if !document["items"].is_array() {
         return None;

@@ -1,4 +1,4 @@
-//! Reads the files and directories that options such as `--filename` name.
+//! Reads the files and directories passed to options such as `--filename`.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use k8s_access::documents::load;
 use super::Error;
 use crate::output::{Failure, Result, print_error};
 
-/// The extensions of the files that are read in a directory, as by kubectl.
+/// In a directory, only files with these extensions are read, as in kubectl.
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
 
-/// Parses each file. A directory stands for its manifests, in the order of their names.
+/// Parses each file. A directory expands to the manifests in it, sorted by name.
 pub fn read_each<T>(
     paths: &[PathBuf],
     is_recursive: bool,
@@ -39,8 +39,8 @@ pub fn read_each<T>(
     files.iter().map(read_and_parse).collect()
 }
 
-/// The number of the first line that repeats the key `kind` of a YAML document. kubectl silently
-/// takes the last of equal keys.
+/// Returns the number of the first line that repeats the `kind` key within a YAML document. If a
+/// key is duplicated, kubectl silently uses the last value.
 fn second_kind(bytes: &[u8]) -> Option<usize> {
     let mut has_kind = false;
     for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
@@ -56,7 +56,7 @@ fn second_kind(bytes: &[u8]) -> Option<usize> {
     None
 }
 
-/// Appends the manifests of a directory to `files`, sorted by name. Links to directories are not
+/// Appends a directory's manifests to `files`, sorted by name. Symlinks to directories are not
 /// followed.
 fn add_manifests(directory: &Path, is_recursive: bool, files: &mut Vec<PathBuf>) -> io::Result<()> {
     let mut entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
@@ -83,7 +83,7 @@ fn invalid(path: &Path, error: &dyn std::error::Error) -> Failure {
     Failure::invalid_input(format!("{}: {error}", display_name(path)))
 }
 
-/// How messages name a file. As in kubectl, the path `-` stands for the standard input.
+/// The file's name for use in messages. As in kubectl, `-` means standard input.
 fn display_name(path: &Path) -> String {
     match path.to_str() {
         Some("-") => "the standard input".to_owned(),

@@ -1,26 +1,27 @@
-//! Checks a document against a description of its fields, and names the first mistake by its path.
+//! Checks a document against a description of its fields, and reports the first mistake with its
+//! path.
 
 use itertools::Itertools;
 use serde_json::{Map, Value};
 
-/// The names of the fields of an object, with their shapes.
+/// An object's field names and their shapes.
 type Fields = &'static [(&'static str, Shape)];
 
 /// What a JSON value must look like.
 #[derive(Clone, Copy, Debug)]
 pub enum Shape {
     Any,
-    /// An object that has no other fields than these.
+    /// An object that may only have these fields.
     Object(Fields),
     /// An object with exactly one of the fields.
     OneOf(Fields),
     /// A field that must have a value.
     Required(&'static Shape),
-    /// A list: the shape of its items, its least length and its greatest length.
+    /// A list: item shape, minimum length and maximum length.
     List(&'static Shape, usize, usize),
-    /// An object with arbitrary keys: the shape of its keys, and that of its values.
+    /// An object with arbitrary keys: key shape and value shape.
     Map(&'static Shape, &'static Shape),
-    /// A value that passes a test, and the remedy for others.
+    /// A value that must pass a test, and the remedy to show if it fails.
     Tested(fn(&Value) -> bool, &'static str),
     /// A value that has both shapes. The first is checked first.
     Both(&'static Shape, &'static Shape),
@@ -43,7 +44,7 @@ pub enum Mistake {
     },
     #[error("{0} is missing: add it")]
     Missing(String),
-    /// The object has passed the checks, but cannot be converted.
+    /// The object passed the checks but could not be deserialised.
     #[error(transparent)]
     Conversion(#[from] serde_json::Error),
 }
@@ -132,7 +133,7 @@ fn names(fields: Fields) -> String {
     fields.iter().map(|(name, _)| name).join(", ")
 }
 
-/// A value as JSON, cut to a length that suits a message.
+/// Formats a value as JSON, truncated to fit in a message.
 fn abridged(value: &Value) -> String {
     const MAX_LENGTH: usize = 100;
     let mut text = value.to_string();

@@ -1,10 +1,10 @@
-//! Writes suggested policies as YAML in which names and labels are always data.
+//! Writes suggested policies as YAML, making sure that names and labels are never read as syntax.
 //!
-//! kubectl reads YAML 1.1, where `no`, `1e3` and `12:30` are not texts. A text is therefore quoted
-//! unless it is an ordinary word.
+//! kubectl reads YAML 1.1, where `no`, `1e3` and `12:30` are not strings. We therefore quote every
+//! string that is not an ordinary word.
 //!
-//! A suggestion has the policies that would allow the recorded connections (flows) of a namespace.
-//! Its `basis` says how long and how completely the nodes have recorded.
+//! A suggestion contains the policies that would allow a namespace's recorded connections (flows).
+//! Its `basis` says how long the nodes have been recording and how complete the records are.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::PolicyKind;
 
-/// The fields that precede the others, which are sorted by name.
+/// These fields are written first, in this order. The rest follow, sorted by name.
 const ORDER: [&str; 16] = [
     "apiVersion",
     "kind",
@@ -34,13 +34,13 @@ const ORDER: [&str; 16] = [
     "protocol",
     "port",
 ];
-/// Booleans and null in any version of YAML, and what some parsers take for a number.
+/// Words that some YAML version reads as a boolean or null, or that some parsers read as a number.
 const KEYWORDS: [&str; 12] = [
     "y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "infinity",
 ];
 const COMMENT_COLUMNS: usize = 120;
 
-/// One document for each policy, after comments that state what they are based on.
+/// Writes one document per policy, after a comment header that says what the policies are based on.
 pub fn write(namespace: &str, suggestion: &Suggestion) -> serde_json::Result<String> {
     let mut lines = header(namespace, suggestion);
     for suggested in &suggestion.cluster_policies {
@@ -92,7 +92,7 @@ fn document(kind: PolicyKind, subject: &str, mut object: Value) -> Vec<String> {
     lines
 }
 
-/// A text as YAML comment, wrapped to several lines if necessary.
+/// Formats `text` as a YAML comment, wrapping it if necessary.
 fn comment(text: &str) -> String {
     let options = textwrap::Options::new(COMMENT_COLUMNS)
         .initial_indent("# ")
@@ -139,7 +139,7 @@ fn rank(key: &str) -> usize {
         .unwrap_or(ORDER.len())
 }
 
-/// Whether a value is written on one line: a scalar, a list of texts, or an empty object.
+/// Whether a value is written on one line: a scalar, a list of strings, or an empty object.
 fn is_inline(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.values().all(Value::is_null),
@@ -148,7 +148,7 @@ fn is_inline(value: &Value) -> bool {
     }
 }
 
-/// The one line of a value for which [`is_inline`] holds.
+/// Formats a value that satisfies [`is_inline`].
 fn inline(value: &Value) -> String {
     match value {
         Value::Object(_) => "{}".to_owned(),
@@ -158,7 +158,7 @@ fn inline(value: &Value) -> String {
     }
 }
 
-/// A text as YAML scalar: in quotes, unless it is an ordinary word.
+/// Formats `text` as a YAML scalar, quoting it unless it is an ordinary word.
 fn scalar(text: &str) -> Cow<'_, str> {
     let starts_with_letter = text.starts_with(|first: char| first.is_ascii_alphabetic());
     let is_word = text

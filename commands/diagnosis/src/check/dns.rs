@@ -9,7 +9,7 @@ use base::IpFamily;
 use crate::addresses::unspecified;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Resolvers also repeat a query once.
+/// Resolvers also retry a query once.
 const ATTEMPTS: u8 = 2;
 const PORT: u16 = 53;
 const HEADER_LENGTH: usize = 12;
@@ -21,11 +21,10 @@ const QUERY: [u8; 17] = [
     0, 1, 0, 0, 0, 0, 0, 0, // one question
     0, 0, 2, 0, 1, // ".", NS, IN
 ];
-/// The bit QR in the third byte of the header.
+/// The QR bit in the header's third byte.
 const RESPONSE_FLAG: u8 = 0x80;
 const MAX_RESPONSE_LENGTH: usize = 4_096;
 
-/// Why there was no response.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot query the name server {0}: {1}")]
@@ -36,9 +35,9 @@ pub enum Error {
     NoResponse(IpAddr),
 }
 
-/// The name servers in a resolv.conf, except those on the node's loopback interface, which pods
-/// cannot reach. An invalid address is ignored, as resolvers do, and so is one with a scope, which
-/// names an interface of the node.
+/// Returns the name servers in a resolv.conf, except loopback addresses, which pods cannot reach.
+/// Like a resolver, we ignore invalid addresses. We also ignore scoped addresses, because the scope
+/// refers to one of the node's interfaces.
 pub fn servers(resolv_conf: &str) -> Vec<IpAddr> {
     cni::resolv_conf::parse(resolv_conf)
         .nameservers
@@ -48,7 +47,7 @@ pub fn servers(resolv_conf: &str) -> Vec<IpAddr> {
         .collect()
 }
 
-/// Sends a query from the network namespace of the calling thread, and returns the round trip time.
+/// Sends a query from the calling thread's network namespace and returns the round-trip time.
 pub fn query(server: IpAddr) -> Result<Duration, Error> {
     let failed = |error| Error::Send(server, error);
     let any = unspecified(IpFamily::of(server));
@@ -63,7 +62,7 @@ pub fn query(server: IpAddr) -> Result<Duration, Error> {
     for _ in 0..ATTEMPTS {
         let start = Instant::now();
         socket.send(&QUERY).map_err(failed)?;
-        // A timeout and an ICMP error both mean that the server has not responded to this attempt.
+        // Whether it is a timeout or an ICMP error, this attempt got no response.
         let Ok(length) = socket.recv(&mut response) else {
             continue;
         };

@@ -1,4 +1,4 @@
-//! A UDP echo server and client that use the format of the daemon's probes.
+//! A UDP echo server and client that use the daemon's probe format.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -13,11 +13,11 @@ use node_api::channel::probe::{self, payload};
 
 use crate::addresses::unspecified;
 
-/// Longer than the second after which ARP and neighbour discovery repeat a request.
+/// Just over one second, which is the retry interval of ARP and neighbour discovery.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_100);
 /// A working path can lose a packet, especially the first, during address resolution.
 const ATTEMPTS: u64 = 3;
-/// How often the server checks whether it is to stop.
+/// How often the server checks its stop flag.
 const STOP_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_DATAGRAM: usize = 65_536;
 
@@ -40,7 +40,7 @@ pub struct EchoServer {
 }
 
 impl EchoServer {
-    /// Listens on a free port of `address`, in the network namespace of the calling thread.
+    /// Listens on a free port at `address`, in the calling thread's network namespace.
     pub fn start(address: IpAddr) -> Result<Self, Error> {
         let failed = |error| Error::Listen(address, error);
         let socket = UdpSocket::bind((address, 0)).map_err(failed)?;
@@ -64,8 +64,8 @@ impl EchoServer {
 fn serve(socket: &UdpSocket, stop: &AtomicBool) {
     let mut bytes = vec![0; MAX_DATAGRAM];
     while !stop.load(Ordering::Relaxed) {
-        // The usual error is the timeout after `STOP_INTERVAL`. After any other, the client reports
-        // a missing response.
+        // This is usually just the `STOP_INTERVAL` timeout. Any other error shows up at the client
+        // as a missing response.
         let Ok((length, from)) = socket.recv_from(&mut bytes) else {
             continue;
         };
@@ -84,13 +84,13 @@ impl Drop for EchoServer {
     }
 }
 
-/// Sends packets of `size` bytes from the network namespace of the calling thread, until one is
-/// answered. Returns its round trip time.
+/// Sends `size`-byte packets from the calling thread's network namespace until one is answered, and
+/// returns its round-trip time.
 pub fn request(to: SocketAddr, size: u32) -> Result<Duration, Error> {
     request_from(unspecified(IpFamily::of(to.ip())), to, size)
 }
 
-/// As [`request`], from this address.
+/// Like [`request`], but sends from `source`.
 pub fn request_from(source: IpAddr, to: SocketAddr, size: u32) -> Result<Duration, Error> {
     let failed = |error| Error::Send(to.ip(), error);
     let socket = UdpSocket::bind((source, 0)).map_err(failed)?;
@@ -104,7 +104,7 @@ pub fn request_from(source: IpAddr, to: SocketAddr, size: u32) -> Result<Duratio
         socket.send_to(&request, to).map_err(failed)?;
         // Late responses to previous attempts are skipped.
         while start.elapsed() < RESPONSE_TIMEOUT {
-            // The error is the timeout. If it recurs in each attempt, the result is `NoResponse`.
+            // The read timed out. If every attempt does, the result is `NoResponse`.
             let Ok((length, _)) = socket.recv_from(&mut response) else {
                 break;
             };

@@ -1,5 +1,5 @@
-//! Temporary pods: network namespaces with an attachment, created and removed as a container
-//! runtime does it.
+//! Temporary pods: network namespaces that are attached and removed the way a container runtime
+//! would do it.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use node_api::config::Config;
 
 use node_host::runtime;
 
-/// The names are constant, so that a check removes the pods of an interrupted one.
+/// The names are fixed so that the next check can remove the pods that an interrupted check left.
 const NAMES: [&str; 2] = ["heddle-check-1", "heddle-check-2"];
 const NETNS_DIR: &str = "/run/netns";
 
@@ -27,13 +27,13 @@ pub enum Error {
     Remove(Vec<String>),
 }
 
-/// A temporary pod, with the addresses that ADD has returned.
+/// A temporary pod and the addresses that ADD returned for it.
 #[derive(Debug)]
 pub struct TestPod {
     netns: Netns,
     name: &'static str,
     pub addresses: Vec<IpAddr>,
-    /// The addresses of this node that are the pod's default gateways.
+    /// The pod's default gateways, which are addresses of this node.
     pub gateways: Vec<IpAddr>,
 }
 
@@ -65,7 +65,7 @@ fn netns_path(name: &str) -> PathBuf {
     PathBuf::from(NETNS_DIR).join(name)
 }
 
-/// The arguments with which the plugins are called for the pod `name`.
+/// The plugin arguments for the pod called `name`.
 fn attachment(name: &str) -> RuntimeConf {
     RuntimeConf {
         attachment: Attachment {
@@ -78,7 +78,7 @@ fn attachment(name: &str) -> RuntimeConf {
 }
 
 impl TestPods {
-    /// Creates the network namespace of a pod, and calls ADD for it.
+    /// Creates a pod's network namespace and calls ADD for it.
     fn add(&mut self, name: &'static str) -> Result<(), Error> {
         let attachment = attachment(name);
         let netns = Netns::create(&netns_path(name))?;
@@ -102,13 +102,13 @@ impl TestPods {
 
     /// Removes the pods. Unlike dropping the value, this reports errors.
     pub fn remove(mut self) -> Result<(), Error> {
-        // Closes the namespaces, which open handles would keep alive.
+        // Close our namespace handles, which would otherwise keep the namespaces alive.
         self.pods.clear();
         self.delete_all()
     }
 
-    /// Calls DEL for both pods and removes their namespaces, also if they do not exist. Continues
-    /// after an error.
+    /// Calls DEL for both pods and removes their namespaces. It is safe to call if the pods don't
+    /// exist, and keeps going after an error.
     fn delete_all(&self) -> Result<(), Error> {
         let mut errors = Vec::new();
         for name in NAMES {
@@ -134,8 +134,8 @@ impl TestPods {
 
 impl Drop for TestPods {
     fn drop(&mut self) {
-        // A failure here follows an error that `create` or `remove` has returned. The next check
-        // deletes the pods again.
+        // This only fails after `create` or `remove` has already returned an error. The next check
+        // retries the deletion.
         let _ = self.delete_all();
     }
 }

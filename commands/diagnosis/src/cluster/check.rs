@@ -1,7 +1,7 @@
-//! Which nodes do not receive the packets of which others, with the most probable cause.
+//! Finds the paths between nodes that lose packets, and the most likely cause.
 //!
-//! Each node reports the packets that do not arrive there. A member can report anything, so names
-//! that this node does not know are ignored, and a report that the sender contradicts is marked.
+//! Each node reports which packets fail to reach it. A member can report anything, so we ignore
+//! unknown node names and flag any report that the sender contradicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -48,32 +48,32 @@ pub struct PathProblem {
     pub remedy: String,
 }
 
-/// How a path loses packets. The paths of one [`PathProblem`] have this in common.
+/// How a path loses packets. All paths in a [`PathProblem`] share the same `Loss`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Loss {
     families: BTreeSet<IpFamily>,
     lost: LostPackets,
-    /// Whether the sender reports replies, so that one of the reports is wrong.
+    /// Whether the sender claims to get replies, in which case one of the two reports is wrong.
     is_contradicted: bool,
 }
 
-/// Which packets of a path are lost. The order of the variants is that of the output.
+/// Which packets a path loses. The variants are in output order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LostPackets {
     All,
     OnlyLarge,
 }
 
-/// Paths between nodes: for the name of each receiver, the names of the senders.
+/// A set of paths between nodes, as a map from each receiver's name to its senders' names.
 type SendersByReceiver<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// What the daemon of a node reports, if its version reports losses.
+/// The report from a daemon that is recent enough to report losses.
 struct NodeReport<'a> {
     summary: &'a Summary,
     losses: &'a Losses,
 }
 
-/// Evaluates the summaries of all nodes. `status` is that of this node.
+/// Evaluates the summaries of all nodes. `status` is the local node's status.
 pub fn check(status: &Status, config: &Config, nodes: &[Node]) -> Connectivity {
     let checker = Checker {
         tunnel_port: tunnel_port(config),
@@ -87,7 +87,8 @@ pub fn check(status: &Status, config: &Config, nodes: &[Node]) -> Connectivity {
     }
 }
 
-/// The UDP port that packets between segments use, unless routers carry them without a tunnel.
+/// The UDP port for tunnelled traffic between segments, or `None` if routers carry the traffic
+/// natively.
 fn tunnel_port(config: &Config) -> Option<u16> {
     match (config.encryption, config.routing) {
         (Encryption::Preferred | Encryption::Required, _) => Some(config.wireguard_port),
@@ -96,7 +97,7 @@ fn tunnel_port(config: &Config) -> Option<u16> {
     }
 }
 
-/// The pod CIDRs of this node and of its peers, by the name of the node.
+/// The pod CIDRs of this node and its peers, keyed by node name.
 fn cidrs(status: &Status) -> BTreeMap<&str, &[IpNetwork]> {
     let mut cidrs = BTreeMap::new();
     for (name, peer) in &status.peers {
@@ -106,7 +107,7 @@ fn cidrs(status: &Status) -> BTreeMap<&str, &[IpNetwork]> {
     cidrs
 }
 
-/// The reports of the nodes that respond and report losses, by the name of the node.
+/// The reports from nodes that responded and can report losses, keyed by node name.
 fn reports(nodes: &[Node]) -> BTreeMap<&str, NodeReport<'_>> {
     let mut reports = BTreeMap::new();
     for node in nodes {
@@ -119,7 +120,7 @@ fn reports(nodes: &[Node]) -> BTreeMap<&str, NodeReport<'_>> {
     reports
 }
 
-/// What is known about the nodes. The keys of both maps are the names of nodes.
+/// What we know about the nodes. Both maps are keyed by node name.
 struct Checker<'a> {
     /// See [`tunnel_port`].
     tunnel_port: Option<u16>,
@@ -128,8 +129,7 @@ struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    /// The number of paths of a family: one from each node that has the family to each other such
-    /// node.
+    /// Counts the paths in an address family: one per ordered pair of nodes that have the family.
     fn count_paths(&self, family: IpFamily) -> usize {
         let nodes = self
             .cidrs
@@ -152,8 +152,8 @@ impl<'a> Checker<'a> {
         problems
     }
 
-    /// One problem for the nodes that do not respond, and one for those whose daemon does not
-    /// report losses.
+    /// Returns up to two problems: one for unresponsive nodes, and one for nodes whose daemon is
+    /// too old to report losses.
     fn missing_reports(&self, nodes: &[Node]) -> Vec<PathProblem> {
         let mut silent = Vec::new();
         let mut outdated = Vec::new();
@@ -207,9 +207,8 @@ impl<'a> Checker<'a> {
         losses
     }
 
-    /// Regroups the lists in the report of `receiver`: for each sender and kind of lost packets,
-    /// the affected families. Senders without a report are left out, because their packets are not
-    /// expected.
+    /// Regroups `receiver`'s report into the affected families per sender and kind of loss. Senders
+    /// without a report of their own are skipped, because no packets are expected from them.
     fn lost_families(
         &self,
         receiver: &str,
@@ -245,9 +244,9 @@ impl<'a> Checker<'a> {
         lists_all && !summary.unreachable.iter().any(|listed| listed == peer)
     }
 
-    /// Turns the paths with the same loss into problems: one for each sender that reaches no node,
+    /// Groups paths with the same loss into problems: one for each sender that reaches no node,
     /// then one for each receiver of the remaining paths. If all paths from or to a node lose
-    /// packets, the cause is at that node.
+    /// packets, that node is to blame.
     fn group_paths(&self, loss: &Loss, mut paths: SendersByReceiver<'a>) -> Vec<PathProblem> {
         let other_nodes = self.reports.len().saturating_sub(1);
         // With only two nodes, either of them can be the cause.
@@ -280,9 +279,9 @@ impl<'a> Checker<'a> {
         problems
     }
 
-    /// Describes the paths from the nodes `from` to the nodes `to`; neither list may be empty.
-    /// `culprit` is the node whose paths all lose packets. The texts use the first path as an
-    /// example.
+    /// Describes the paths from the nodes in `from` to the nodes in `to`. Neither list may be
+    /// empty. `culprit` is the node whose paths all lose packets. The messages use the first path
+    /// as an example.
     fn problem(
         &self,
         loss: &Loss,
@@ -292,7 +291,7 @@ impl<'a> Checker<'a> {
     ) -> PathProblem {
         let sender = from[0];
         let receiver = to[0];
-        // The family of the example in the texts.
+        // The address family to use as the example in messages.
         let family = if loss.families.contains(&IpFamily::Ipv4) {
             IpFamily::Ipv4
         } else {
@@ -343,7 +342,7 @@ impl<'a> Checker<'a> {
         problem(cause, remedy)
     }
 
-    /// The reasons why the report of the node `name` may not show all lost packets.
+    /// Lists the reasons why node `name`'s report might not show all lost packets.
     fn gaps_in_report(
         &self,
         name: &str,
@@ -376,8 +375,7 @@ impl<'a> Checker<'a> {
                 "solve the other problems first",
             );
         }
-        // Peers that the node does not reach, although no report has lost packets in either
-        // direction.
+        // Peers that the node cannot reach, even though no report shows a loss in either direction.
         let unexplained: Vec<&str> = report
             .summary
             .unreachable
@@ -416,7 +414,7 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Inverts the map of paths: for the name of each sender, the sorted names of the receivers.
+/// Inverts `paths`, mapping each sender's name to the sorted names of its receivers.
 fn receivers_by_sender<'a>(paths: &SendersByReceiver<'a>) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut receivers: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (receiver, senders) in paths {

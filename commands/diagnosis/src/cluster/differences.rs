@@ -1,4 +1,4 @@
-//! The settings that should be the same on all nodes, and are not.
+//! Finds settings that should be the same on all nodes but differ.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ pub struct Difference<'a> {
     pub wanted: &'a str,
 }
 
-/// Compares the settings of this node, which is the first, with those that the others report.
+/// Compares the local node's settings with those that the other nodes report. The local node must
+/// come first in `nodes`.
 pub fn differences(nodes: &[Node]) -> Vec<Difference<'_>> {
     let Some(own) = nodes.first().and_then(Node::settings) else {
         return Vec::new();
@@ -44,7 +45,8 @@ pub fn differences(nodes: &[Node]) -> Vec<Difference<'_>> {
     differences
 }
 
-/// Whether a value is safe in a command that the operator pastes. It comes from another node.
+/// Whether a value is safe to put in a command that the operator will paste. Values come from other
+/// nodes, so they are untrusted.
 fn is_plain(value: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._:/,-".contains(&byte);
     value == "[]" || (!value.is_empty() && !value.starts_with('-') && value.bytes().all(is_allowed))

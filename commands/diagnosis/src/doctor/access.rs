@@ -1,5 +1,5 @@
-//! Who reaches the containers and the host: the setting `direct_access`, and whether the entries in
-//! ufw and firewalld have followed it. Only `heddle init` and `join` write those.
+//! Checks who can reach the containers and the host: the `direct_access` setting, and whether the
+//! ufw and firewalld entries match it. Only `heddle init` and `join` write those entries.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! CHECK of the plugins for every pod, as a container runtime can call it: it finds rules and other
+//! Runs the plugins' CHECK for every pod, as a container runtime might. This finds rules and other
 //! objects that another program removed.
 
 use cni::Code;
@@ -14,32 +14,32 @@ use super::problem::NodeProblem;
 use crate::inventory::Inventory;
 use crate::pods::CREATE_AGAIN;
 
-/// The number of pods that are listed.
+/// The maximum number of pods to list.
 const LISTED: usize = 5;
-/// Keys of the plugin `bridge` that protect other pods. CHECK accepts a pod that was created
+/// Settings of the `bridge` plugin that protect other pods. CHECK accepts a pod that was created
 /// without them.
 const PROTECTIONS: [&str; 2] = ["sourceCheck", "policySocket"];
 
-/// `None` if no pod could be checked.
+/// Returns `None` if no pod could be checked.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
-    // Without our conflist, no pod can be checked. A host with only the plugins need not have one,
-    // and the check `conflist` reports its absence on other hosts.
+    // No pod can be checked without our conflist. A host with only the plugins need not have one,
+    // and on other hosts the `conflist` check reports that it is missing.
     let mut list = Conflist::load(&context.config.conflist_path()).ok()?;
-    // The remedy would not help against a failure of a neighbour's plugin.
+    // Skip other projects' plugins: our remedy would not fix their failures.
     list.plugins
         .retain(|plugin| plugin.plugin_type.starts_with("heddle-"));
     let rearranged = super::pods::rearranged(context);
     let runtime = runtime::local();
     let mut attachments = runtime.attachments(&context.config.network);
-    // The check `leases` reports a failure.
+    // The `leases` check reports this error.
     let inventory = Inventory::read(&mut context.route, context.config).ok()?;
     attachments.retain(|conf| inventory.has_attachment(&conf.attachment) && has_netns(conf));
 
     let mut has_passed_any = false;
     let mut problems = Vec::new();
     for pod in &attachments {
-        // Such a pod has changed its interface on purpose, as for a virtual machine, so CHECK would
-        // fail.
+        // The pod reconfigured its interface on purpose, for example for a virtual machine, so
+        // CHECK would fail.
         if rearranged.contains(&pod.attachment.container_id) {
             continue;
         }
@@ -65,7 +65,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     (has_passed_any || !problems.is_empty()).then_some(problems)
 }
 
-/// Names `heddle-cni` by its path, because plugin directories are not in `PATH`.
+/// The remedy gives the full path to `heddle-cni`, because plugin directories are not in `PATH`.
 fn repair_remedy(runtime: &Runtime) -> String {
     let mut programs = runtime.path.iter().map(|bin| upkeep::program_in(bin));
     match programs.find(|program| program.is_file()) {
@@ -77,8 +77,8 @@ fn repair_remedy(runtime: &Runtime) -> String {
     }
 }
 
-/// A warning about the pods that were created before the conflist's first plugin, the bridge, had
-/// `key`. There is none if the key is `false`.
+/// Warns about pods that were created before `key` was added to the conflist's first plugin, the
+/// bridge. Returns `None` if the key is set to `false`.
 fn created_without(
     key: &str,
     runtime: &Runtime,
@@ -88,8 +88,8 @@ fn created_without(
     // `Conflist::load` has parsed these bytes, so this cannot fail.
     let conf: Value = serde_json::from_slice(&list.bytes).ok()?;
     let bridge = &conf["plugins"][0];
-    // `gained_keys` compares the plugin's keys with those that the runtime has cached at the pod's
-    // ADD.
+    // `gained_keys` compares the plugin's current keys with the ones that the runtime cached during
+    // the pod's ADD.
     let is_older = |pod: &&RuntimeConf| {
         cni::gained_keys(&runtime.cache_dir, &list.name, &pod.attachment, bridge)
             .iter()
@@ -109,14 +109,14 @@ fn created_without(
     ))
 }
 
-/// Whether the pod's namespace can be opened. This fails for a deleted pod, and for caches of
-/// libcni before 1.2, which do not contain the path.
+/// Whether the pod's namespace can be opened. It cannot if the pod was deleted, or if the cache
+/// entry was written by libcni before 1.2, which doesn't record the path.
 fn has_netns(attachment: &RuntimeConf) -> bool {
     let netns = attachment.netns.as_ref();
     netns.is_some_and(|path| Netns::open(path).is_ok())
 }
 
-/// The name in Kubernetes, or the container id.
+/// The pod's Kubernetes name, or else its container id.
 fn name(attachment: &RuntimeConf) -> String {
     runtime::pod_name(attachment).unwrap_or_else(|| attachment.attachment.container_id.clone())
 }

@@ -1,6 +1,6 @@
-//! Checks that the runtime uses our network configuration. The runtime takes the file whose name
-//! sorts first (libcni, `ConfFiles`). This can be the file of a neighbour, another CNI project on
-//! the node, which refers to ours or contains a copy of it:
+//! Checks that the runtime uses our network configuration. The runtime picks the file whose name
+//! sorts first (libcni, `ConfFiles`). That file may belong to a *neighbour*, another CNI project on
+//! the node, and either refer to our conflist or contain a copy of it:
 //!
 //! - Multus' thin plugin writes `00-multus.conflist`. The first of its `delegates` is a copy, taken
 //!   when its pod starts (`cmd/thin_entrypoint`).
@@ -26,11 +26,11 @@ use super::context::Context;
 use super::problem::NodeProblem;
 
 const WAITING: &str = "heddle status shows what the conflist is waiting for";
-/// The plugins of Multus.
+/// Multus' plugin types.
 const MULTUS: [&str; 2] = ["multus", "multus-shim"];
-/// The plugins of service meshes, which are also the names of their pods.
+/// The service meshes' plugin types, which are also the names of their pods.
 const MESHES: [&str; 2] = ["istio-cni", "linkerd-cni"];
-/// The key of the conflist that repeats `chained_plugins`
+/// The conflist key that records the `chained_plugins` setting
 /// (`overlay-daemon/src/cni/foreign_plugins.rs`).
 const CHAINED_PLUGINS: &str = "heddle.dev/chainedPlugins";
 
@@ -61,7 +61,7 @@ fn is_migrating(context: &mut Context) -> bool {
 }
 
 pub fn byte_order_mark(path: &Path) -> Option<NodeProblem> {
-    // A file that this user cannot read has no known mark. The runtime reads it as root.
+    // If this user cannot read the file, assume that it has no mark. The runtime reads it as root.
     let content = files::read(path).ok()?;
     let has_mark = files::reject_byte_order_mark(&content).is_err();
     if !has_mark {
@@ -74,8 +74,8 @@ pub fn byte_order_mark(path: &Path) -> Option<NodeProblem> {
     ))
 }
 
-/// Why a runtime with this directory of configurations does not use `own`, the path of our
-/// conflist; `None` if it does.
+/// Explains why a runtime that reads its configuration from `directory` doesn't use our conflist at
+/// `own`. Returns `None` if it does.
 fn problem_in(directory: &Path, own: &Path) -> Option<NodeProblem> {
     let paths = match conflists::paths(directory) {
         Ok(paths) => paths,
@@ -126,7 +126,7 @@ fn problem_of_multus(file: &Path, multus: &Value, own: &Path) -> Option<NodeProb
     if current["name"] == network {
         return None;
     }
-    // The path may be one in Multus' container, so only its file name is used.
+    // The path may refer to Multus' container, so use only the file name.
     let file_name = Path::new(network).file_name().unwrap_or_default();
     let named = own.with_file_name(file_name);
     if is_copy(&read(&named), &current) {
@@ -147,8 +147,8 @@ fn unused_by_multus(file: &Path, own: &Path) -> NodeProblem {
     )
 }
 
-/// The problem of the file with which pods get their first interface; `None` if it is our conflist
-/// `own`, or a current copy of it.
+/// Checks the file that configures each pod's first interface. Returns `None` if it is our
+/// conflist, `own`, or an up-to-date copy.
 fn problem_of_file(file: &Path, own: &Path) -> Option<NodeProblem> {
     if file == own {
         return None;
@@ -191,8 +191,8 @@ fn is_copy(configuration: &Value, current: &Value) -> bool {
     configuration["name"] == current["name"] && !daemons_plugins(configuration).is_empty()
 }
 
-/// An error that names the keys in which the `copy` in `file` differs from our `current` conflist,
-/// if there are any. Neighbours append their plugins and may set another `cniVersion`, so only the
+/// Returns an error listing the keys in which `copy`, read from `file`, differs from our `current`
+/// conflist. Other CNI projects append their plugins and may change `cniVersion`, so only the
 /// daemon's entries are compared.
 fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Option<NodeProblem> {
     let copied = daemons_plugins(copy);
@@ -222,8 +222,8 @@ fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Op
     ))
 }
 
-/// The entries of a conflist that the daemon has written: our plugins, and those of the setting
-/// `chained_plugins`.
+/// The conflist entries that the daemon wrote: our own plugins and the ones from the
+/// `chained_plugins` setting.
 fn daemons_plugins(conflist: &Value) -> Vec<&Value> {
     let chained = conflist[CHAINED_PLUGINS].as_array();
     let is_daemons = |plugin: &&Value| {
@@ -233,7 +233,7 @@ fn daemons_plugins(conflist: &Value) -> Vec<&Value> {
     plugins(conflist).filter(is_daemons).collect()
 }
 
-/// The first entry of a configuration, if it is a plugin of Multus.
+/// The configuration's first entry, if it is a Multus plugin.
 fn multus_in(configuration: &Value) -> Option<&Value> {
     let first = plugins(configuration).next()?;
     MULTUS.contains(&first["type"].as_str()?).then_some(first)

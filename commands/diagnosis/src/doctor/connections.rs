@@ -1,4 +1,4 @@
-//! Pods that have reached the limit of connections.
+//! Finds pods that have reached the connection limit.
 
 use std::net::IpAddr;
 
@@ -16,8 +16,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         Ok(addresses) => addresses,
         Err(error) => return Some(vec![NodeProblem::unknown("connections", error)]),
     };
-    // Without the leases, pods are named by their addresses. The check `leases` reports the
-    // failure.
+    // Without the leases, we identify pods by address. The `leases` check reports the error.
     let leases = leases::leases(&context.config.network).unwrap_or_default();
     let problem = |address: IpAddr| {
         let lease = leases.iter().find(|lease| lease.address == address);

@@ -1,5 +1,5 @@
-//! The running containers of a node with the setting `names`, for the checks `names` and
-//! `networks`.
+//! Lists the running containers for the `names` and `networks` checks, on nodes where the `names`
+//! setting is on.
 
 use std::io;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use super::context::wait_for;
 use crate::client;
 use crate::inventory::Inventory;
 
-/// A container of this node that uses the names of the cluster.
+/// A local container that uses the cluster's DNS names.
 pub struct RunningContainer {
     pub name: String,
     pub netns: Netns,
@@ -27,11 +27,11 @@ pub struct RunningContainer {
 }
 
 impl RunningContainer {
-    /// The names of those of `all` networks in which the container has an address, or else the
+    /// The names of the networks in `all` where the container has an address. Falls back to the
     /// default network.
     pub fn networks<'a>(&self, all: &'a [ListedNetwork]) -> Vec<&'a str> {
-        // If the namespace cannot be entered, the query of the check `names` fails too, and reports
-        // the error.
+        // If we cannot enter the namespace, the `names` check's query also fails and reports the
+        // error.
         let own = Handle::in_netns(&self.netns)
             .and_then(|mut handle| handle.addresses(None))
             .unwrap_or_default();
@@ -54,14 +54,14 @@ impl RunningContainer {
     }
 }
 
-/// The containers of Docker, then those of other runtimes. `None` if there are none, or the setting
-/// `names` is off.
+/// Lists Docker's containers, followed by other runtimes' containers. Returns `None` if there are
+/// none, or if the `names` setting is off.
 pub fn running_containers(config: &Config) -> Option<Vec<RunningContainer>> {
     if !config.names {
         return None;
     }
-    // Without a usable conflist, no container can start. The check `conflist` reports a missing
-    // one.
+    // No container can start without a usable conflist. The `conflist` check reports if it is
+    // missing.
     let list = Conflist::load(&config.conflist_path()).ok()?;
     let runtime = runtime::local();
     let mut containers = Vec::new();
@@ -72,7 +72,7 @@ pub fn running_containers(config: &Config) -> Option<Vec<RunningContainer>> {
             name_server: docker_driver::RESOLVER,
         });
     }
-    // The check `leases` reports a failure.
+    // The `leases` check reports this error.
     let mut handle = Handle::new().ok()?;
     let inventory = Inventory::read(&mut handle, config).ok()?;
     // The cache also has Docker's containers, which were added above, and one entry for each
@@ -94,8 +94,8 @@ pub fn running_containers(config: &Config) -> Option<Vec<RunningContainer>> {
     (!containers.is_empty()).then_some(containers)
 }
 
-/// The container of an attachment, from the runtime's cached result of ADD. `None` if that names no
-/// name server.
+/// Looks up an attachment's container in the runtime's cached ADD result. Returns `None` if the
+/// result lists no name server.
 ///
 /// An error also gives `None`: the container has been deleted in the meantime, or its name server
 /// is unknown, so there is nothing to test.

@@ -1,4 +1,4 @@
-//! What checks read from: the configuration, the daemon's status, and the kernel.
+//! The inputs to the checks: the configuration, the daemon's status, and the kernel.
 
 use std::time::Duration;
 use std::{fs, io, thread};
@@ -19,15 +19,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The inputs that all checks share.
 pub struct Context<'a> {
     pub config: &'a Config,
-    /// The status of the daemon, or why it cannot be read.
+    /// The daemon's status, or the error from requesting it.
     pub status: Result<Status, client::Error>,
-    /// Links, addresses, routes and neighbours.
+    /// The netlink handle for links, addresses, routes and neighbours.
     pub route: Handle,
     pub nft: nft::Handle,
     /// The interface that connects this node to the underlay.
     pub uplink: Option<String>,
-    /// The chains of this host that refuse packets of the cluster. The check `forwarding` finds
-    /// them for the later ones.
+    /// The firewall chains on this host that refuse cluster traffic. The `forwarding` check fills
+    /// this in for later checks.
     pub blockades: Vec<Blockade>,
 }
 
@@ -47,21 +47,21 @@ impl<'a> Context<'a> {
         })
     }
 
-    /// Whether a daemon is configured on this host, or has ever run. The defaults, which stand in
-    /// for a missing file, name no electors.
+    /// Whether a daemon is configured on this host or has ever run here. Without a configuration
+    /// file we get the defaults, which list no electors.
     pub fn expects_daemon(&self) -> bool {
         let config = self.config;
         let is_configured =
             config.membership != MembershipKind::Gossip || !config.electors.is_empty();
         let has_state = match fs::read_dir(&config.state_dir) {
             Ok(mut files) => files.next().is_some(),
-            // A directory that this user may not read exists nonetheless.
+            // The directory exists even if this user may not read it.
             Err(error) => error.kind() != io::ErrorKind::NotFound,
         };
         is_configured || has_state || self.status.is_ok()
     }
 
-    /// The status of the daemon; `None` if it cannot be read. The check `daemon` reports the error.
+    /// The daemon's status, or `None` if it cannot be read. The `daemon` check reports the error.
     pub fn daemon_status(&self) -> Option<&Status> {
         self.status.as_ref().ok()
     }
@@ -74,13 +74,13 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Whether Kubernetes runs the daemon and the pods, so that remedies use kubectl.
+    /// Whether Kubernetes runs the daemon and the pods, in which case remedies use kubectl.
     pub fn has_kubernetes(&self) -> bool {
         self.config.membership == MembershipKind::Kubernetes
     }
 
-    /// Whether the daemon leaves this Kubernetes node to another pod network. It has then set up no
-    /// forwarding, and none is needed.
+    /// Whether the daemon leaves this Kubernetes node to another pod network. In that case it sets
+    /// up no forwarding, and none is needed.
     pub fn is_on_standby(&mut self) -> bool {
         let has_no_links = [DEVICE, &self.config.bridge]
             .into_iter()
@@ -88,16 +88,16 @@ impl<'a> Context<'a> {
         has_no_links && !PodNetwork::detect(self.config).is_heddle()
     }
 
-    /// The value of a sysctl, by its path below `/proc/sys`. `None` if it cannot be read: the
-    /// sysctls of the checks are readable for everyone, so its module is not loaded or its
-    /// interface does not exist.
+    /// Reads a sysctl, given its path under `/proc/sys`. The sysctls that we check are
+    /// world-readable, so `None` means that the module is not loaded or the interface doesn't
+    /// exist.
     pub fn sysctl(&self, key: &str) -> Option<String> {
         Tree::new(&self.config.sysctl_dir).get(key).ok()
     }
 }
 
-/// Waits for a request, at most for [`REQUEST_TIMEOUT`]. The request runs in a thread with a
-/// runtime of its own, because the checks block the runtime of the command.
+/// Waits up to [`REQUEST_TIMEOUT`] for a request. The request runs on its own thread and tokio
+/// runtime, because the checks block the command's runtime.
 pub fn wait_for<T: Send>(request: impl Future<Output = T> + Send) -> io::Result<T> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread()

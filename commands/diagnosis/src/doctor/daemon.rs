@@ -1,8 +1,8 @@
-//! What the daemon reports: its own problems, and the warnings of its features.
+//! Checks based on what the daemon reports: its own problems and its features' warnings.
 //!
-//! Each warning in the daemon's status names its topic, an [`About`]. Most checks here select the
-//! warnings of one topic, and [`features`] takes the rest. Only [`check`] reports a daemon that
-//! does not answer: the others return `None` then.
+//! Each warning in the daemon's status has a topic, an [`About`]. Most checks here select the
+//! warnings for one topic, and [`features`] takes the rest. If the daemon doesn't answer, only
+//! [`check`] reports it, and the others return `None`.
 
 use node_api::config::MembershipKind;
 use node_api::status::{About, Warning};
@@ -21,7 +21,7 @@ const POLICY: About = About::new("policy");
 const BGP: About = About::new("bgp");
 const MULTICAST: About = About::new("multicast");
 pub const SERVICES: About = About::new("services");
-/// The topics of warnings that have a check of their own.
+/// The warning topics that have a dedicated check.
 const CHECKED: [About; 12] = [
     About::PORTS,
     About::ADDRESSES,
@@ -84,7 +84,7 @@ pub fn gossip(context: &mut Context) -> Option<Vec<NodeProblem>> {
     source_warnings(context, GOSSIP, MembershipKind::Gossip)
 }
 
-/// Checks that the clocks of the nodes agree, on which gossip depends.
+/// Checks that the nodes' clocks agree, because gossip depends on them.
 pub fn clock(context: &mut Context) -> Option<Vec<NodeProblem>> {
     source_warnings(context, CLOCK, MembershipKind::Gossip)
 }
@@ -99,19 +99,19 @@ pub fn api(context: &mut Context) -> Option<Vec<NodeProblem>> {
     source_warnings(context, API, MembershipKind::Kubernetes)
 }
 
-/// Checks that no other process holds a port of the daemon.
+/// Checks that no other process holds one of the daemon's ports.
 pub fn ports(context: &mut Context) -> Option<Vec<NodeProblem>> {
     warnings(context, SUBJECT, About::PORTS)
 }
 
-/// Checks that the node has the addresses and ranges that the cluster expects. Without a problem,
-/// nothing is printed.
+/// Checks that the node has the addresses and ranges that the cluster expects. Prints nothing if
+/// the check passes.
 pub fn addresses(context: &mut Context) -> Option<Vec<NodeProblem>> {
     warnings(context, SUBJECT, About::ADDRESSES).filter(|problems| !problems.is_empty())
 }
 
-/// The warnings of all features without a check of their own, also those of a later version of the
-/// daemon.
+/// Reports the warnings from all features that have no dedicated check, including features added by
+/// a newer daemon.
 pub fn features(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let warnings = context.daemon_status()?.warnings.iter();
     let problems: Vec<NodeProblem> = warnings
@@ -145,7 +145,7 @@ pub fn warnings(context: &Context, subject: &str, about: About) -> Option<Vec<No
     Some(warnings.map(|warning| problem(subject, warning)).collect())
 }
 
-/// A warning of the daemon as a problem, with the severity that the daemon has given it.
+/// Converts a daemon warning to a problem, keeping its severity.
 fn problem(subject: &str, warning: &Warning) -> NodeProblem {
     NodeProblem {
         severity: warning.verdict,
@@ -153,7 +153,7 @@ fn problem(subject: &str, warning: &Warning) -> NodeProblem {
     }
 }
 
-/// Checks that all parts of the NetworkPolicies are in force, and that their changes arrive.
+/// Checks that the NetworkPolicies are fully applied, and that updates to them arrive.
 pub fn policies(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let enforces_policies = context.daemon_status()?.network_policy.is_some();
     if !enforces_policies {
@@ -179,7 +179,7 @@ pub fn multicast(context: &mut Context) -> Option<Vec<NodeProblem>> {
     warnings(context, "multicast", MULTICAST)
 }
 
-/// Checks that the fast path is available, and that nothing keeps connections from it.
+/// Checks that the fast path is available, and that nothing keeps connections from using it.
 pub fn fast_path(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let state = context.daemon_status()?.fast_path.as_ref()?;
     let unavailable = state.problem.iter().map(|cause| {

@@ -29,7 +29,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if context.expects_daemon()
         && let Some(fault) = Fault::of(&config.state_dir, config)
     {
-        // A daemon works on with the state that it has.
+        // The daemon keeps running with the state it already has, so this is only a warning.
         let problem = fault.problem(&config.state_dir, "the daemon cannot save changes");
         problems.push(NodeProblem {
             severity: Severity::Warning,
@@ -39,7 +39,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// `host-local` creates a file for each address.
+/// Checks the file system that holds the leases. `host-local` creates a file for each address.
 pub fn of_leases(context: &Context) -> Option<NodeProblem> {
     let leases = leases::directory(&context.config.network);
     let directory = leases.parent()?;
@@ -51,8 +51,8 @@ pub fn of_leases(context: &Context) -> Option<NodeProblem> {
     Some(fault.problem(directory, "new pods get no address"))
 }
 
-/// Tries to create a file without a name. The flags of statvfs(3) are not enough: after an error,
-/// a current ext4 refuses writes, but remains mounted read-write.
+/// Tries to create an unnamed file. The statvfs(3) flags are not enough: after an error, recent
+/// ext4 versions refuse writes but remain mounted read-write.
 fn is_read_only(directory: &Path) -> bool {
     let created = OpenOptions::new()
         .write(true)
@@ -68,7 +68,7 @@ fn existing_ancestor(directory: &Path) -> &Path {
 }
 
 impl Fault {
-    /// The fault of the file system that has this directory, or will have it.
+    /// Checks the file system that contains `directory`, or will contain it once it is created.
     fn of(directory: &Path, config: &Config) -> Option<Self> {
         // No disk error affects /run. If it is read-only too, this command runs in a sandbox, such
         // as a monitoring unit with ProtectSystem=strict.

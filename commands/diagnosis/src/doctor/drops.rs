@@ -1,8 +1,8 @@
 //! Packets that the kernel or a guard dropped recently, and a connection tracking table that is
 //! almost full.
 //!
-//! The daemon's status counts the drops of the last ten seconds by their reason, which is a kind of
-//! the kernel's drops or the name of a guard.
+//! The daemon's status counts the drops in the last ten seconds by reason. A reason is either a
+//! kind of kernel drop or a guard's name.
 
 use itertools::Itertools;
 use node_api::Guard;
@@ -14,13 +14,13 @@ use super::context::Context;
 use super::problem::NodeProblem;
 
 const CONNTRACK_MAX: &str = "net.netfilter.nf_conntrack_max";
-/// From this use of the connection tracking table on, it is reported as almost full.
+/// The usage at which the connection tracking table is reported as almost full.
 const ALMOST_FULL_PERCENT: u64 = 90;
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems: Vec<_> = connection_tracking(context).into_iter().collect();
     if let Some(status) = context.daemon_status() {
-        // The interface of a stopped VPN is known only from the configuration.
+        // If the VPN is stopped, only the configuration still knows its interface.
         let uplink = context.uplink.as_ref().or(context.config.underlay.as_ref());
         let uplink = uplink.map_or("IFACE", String::as_str);
         for (reason, count) in &status.drops {
@@ -35,8 +35,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// An error if the connection tracking table is almost full. Without the module nf_conntrack, there
-/// is no table.
+/// Reports an error if the connection tracking table is almost full. There is no table unless the
+/// nf_conntrack module is loaded.
 fn connection_tracking(context: &Context) -> Option<NodeProblem> {
     // The kernel writes these values as numbers, so parsing cannot fail.
     let number = |key: &str| context.sysctl(key)?.parse::<u64>().ok();
@@ -51,8 +51,8 @@ fn connection_tracking(context: &Context) -> Option<NodeProblem> {
     })
 }
 
-/// The cause and remedy for the kernel's drops of one kind; `None` for other reasons, such as the
-/// name of a guard.
+/// Gives the cause and remedy for one kind of kernel drop. Returns `None` for other reasons, such
+/// as a guard's name.
 fn explain(reason: &str, count: u64, uplink: &str) -> Option<NodeProblem> {
     let dropped = format!("{count} packets dropped in the last 10 seconds");
     Some(match reason {

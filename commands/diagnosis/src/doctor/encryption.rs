@@ -1,5 +1,5 @@
-//! Checks the encryption between nodes. If it is preferred, the check names the peers to which
-//! packets are not encrypted. If it is required, the check looks for the rules and routes that drop
+//! Checks encryption between nodes. If encryption is preferred, the check lists the peers that get
+//! unencrypted packets. If it is required, the check looks for the rules and routes that drop
 //! unencrypted packets.
 
 use itertools::Itertools;
@@ -33,8 +33,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
         Encryption::Preferred => problems.extend(unencrypted_peers(context)),
         Encryption::Required => {
-            // Both the table and the routes must exist, since each protects while the other is
-            // missing.
+            // Both the table and the routes must exist, because each is the safety net for the
+            // other.
             problems.extend(missing_table(context));
             problems.extend(missing_reject_routes(context));
             problems.extend(dropped_packets(context));
@@ -44,8 +44,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// One warning for all peers that this node reaches on another path than WireGuard. A peer without
-/// any path gets no packets, so it is not listed.
+/// Returns a single warning listing the peers that this node doesn't reach over WireGuard. A peer
+/// without any path gets no packets, so it is not listed.
 fn unencrypted_peers(context: &Context) -> Option<NodeProblem> {
     let names = context
         .daemon_status()?
@@ -73,8 +73,8 @@ fn missing_table(context: &mut Context) -> Option<NodeProblem> {
     }
 }
 
-/// One problem for each cluster CIDR without our route that rejects the packets for which there is
-/// no tunnel.
+/// Returns a problem for each cluster CIDR that lacks our reject route, which stops packets that
+/// have no tunnel.
 fn missing_reject_routes(context: &mut Context) -> Vec<NodeProblem> {
     let routes = match context.route.reject_routes() {
         Ok(routes) => routes,
@@ -110,14 +110,14 @@ fn dropped_packets(context: &mut Context) -> Option<NodeProblem> {
     }
 }
 
-/// The age of the WireGuard key: a warning if its rotation is overdue, otherwise a line without a
-/// problem.
+/// Reports the WireGuard key's age: as a warning if rotation is overdue, and otherwise as an `ok`
+/// line.
 fn key_age(context: &Context) -> Option<NodeProblem> {
     let days = key_age_days(context.config)?;
     let text = format!("the WireGuard key is {days} days old");
     let limit = u64::from(context.config.key_rotation_days);
-    // The limit 0 means never. With a file of nodes, the daemon keeps its key, since peers could
-    // not learn a new one.
+    // A limit of 0 disables rotation. With a static node list, the daemon also keeps its key,
+    // because peers could not learn a new one.
     let is_rotated = limit > 0 && context.config.membership != MembershipKind::Static;
     if is_rotated && days > limit {
         Some(NodeProblem::warning(SUBJECT, text, "heddle rotate-key"))

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::client;
 
-/// A silent peer gets its verdict after about eight seconds. The rest is for busy hosts.
+/// It takes about eight seconds to get a result for a silent peer. The rest is margin for busy
+/// hosts.
 const MAX_WAIT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -22,7 +23,7 @@ pub async fn settled_status(run_dir: &Path) -> Result<Status, client::Error> {
     poll(run_dir, deadline).await?;
     // An idle daemon rarely sends large probes, so the path MTUs in its status could be outdated.
     client::measure_mtus(run_dir).await;
-    // A lost peer can have turned from unreachable to suspect in the meantime.
+    // A lost peer may have gone from unreachable to suspect in the meantime.
     poll(run_dir, deadline).await
 }
 

@@ -1,5 +1,6 @@
-//! On a host without the daemon: a default policy that drops all forwarded packets of a pod, as
-//! Docker sets it. A rule that drops them is not reported, since it is probably deliberate.
+//! On hosts without the daemon, detects a default policy that drops all of a pod's forwarded
+//! packets, such as the one Docker sets. An explicit drop rule is not reported, since it is
+//! probably deliberate.
 
 use std::path::Path;
 

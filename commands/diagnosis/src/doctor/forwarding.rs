@@ -1,4 +1,4 @@
-//! Rules of other programs on this host that drop packets of the cluster.
+//! Finds other programs' firewall rules on this host that drop cluster traffic.
 
 use node_api::config::Config;
 use node_api::status::PeerState;
@@ -7,7 +7,7 @@ use super::context::Context;
 use super::problem::NodeProblem;
 use crate::firewall::{Blockade, blockades};
 
-/// Reports the blockades, and stores them in the context for the check `paths`.
+/// Reports the blockades, and stores them in the context for the `paths` check.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if context.is_on_standby() {
         return None;

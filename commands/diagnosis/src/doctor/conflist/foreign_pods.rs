@@ -1,5 +1,5 @@
-//! Finds the Kubernetes pods that another network has started. They keep their addresses after that
-//! network's conflist has gone.
+//! Finds Kubernetes pods that were started on another pod network. They keep their addresses after
+//! that network's conflist is removed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,14 +26,14 @@ struct ForeignPod {
     address: IpAddr,
 }
 
-/// One problem for each namespace with such pods.
+/// Returns one problem per namespace that has pods on another network.
 pub fn problems(context: &mut Context) -> Vec<NodeProblem> {
     let config = context.config;
     // During a migration, the previous network's pods keep working.
     if !context.has_kubernetes() || !config.previous_devices.is_empty() {
         return Vec::new();
     }
-    // The check `leases` reports a failure.
+    // The `leases` check reports this error.
     let Ok(leases) = leases(&config.network) else {
         return Vec::new();
     };
@@ -64,7 +64,7 @@ pub fn problems(context: &mut Context) -> Vec<NodeProblem> {
         .collect()
 }
 
-/// `None` if the call is not from Kubernetes, or its pod has ended.
+/// Returns `None` if the call did not come from Kubernetes, or if its pod is gone.
 fn running_pod(call: &Call, route: &mut Handle) -> Option<ForeignPod> {
     let result = call.conf.prev_result.as_ref()?;
     if !has_host_end(result, route) {
@@ -91,10 +91,12 @@ fn has_host_end(result: &AddResult, route: &mut Handle) -> bool {
         .any(|link| link.peer_netns_id.is_some())
 }
 
-/// Only a warning if all addresses are in the cluster CIDRs, because those pods may work.
+/// Describes a namespace's foreign pods. This is only a warning if all their addresses are in the
+/// cluster CIDRs, because the pods may then work.
 ///
-/// `is_unproven` says that nothing shows that the runtime uses Heddle. It may read another
-/// directory, as k3s does while it runs flannel, and recreated pods would then stay on that network.
+/// `is_unproven` means that there is no evidence that the runtime uses Heddle. It may read another
+/// directory, as k3s does while it runs flannel, and recreated pods would then stay on that
+/// network.
 fn problem(
     context: &Context,
     namespace: &str,
