@@ -1,4 +1,4 @@
-//! Unencrypted traffic that probably crosses the internet.
+//! Detects unencrypted traffic that probably crosses the internet.
 
 use netlink::Handle;
 use node_api::config::{Config, Encryption, MembershipKind};
@@ -6,8 +6,8 @@ use node_api::status::Status;
 use overlay_daemon::commands::is_private;
 use overlay_daemon::inspect;
 
-/// Whether a cluster of hosts does not encrypt, although this node or a peer uses a public address
-/// outside a VPN.
+/// Whether a gossip cluster runs without encryption even though this node or a peer uses a public
+/// address outside a VPN.
 pub fn has_plain_public_traffic(config: &Config, status: Option<&Status>) -> bool {
     if config.encryption != Encryption::Off || config.membership != MembershipKind::Gossip {
         return false;

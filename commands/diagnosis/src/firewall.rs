@@ -1,8 +1,8 @@
-//! What a node needs from the host's firewall, and the chains of other programs that refuse it.
+//! What a node needs from the host's firewall, and which chains from other programs block it.
 //!
-//! [`openings`] derives the needs from the configuration. `syntax` writes them as rules of each
-//! firewall, and [`blockades`] evaluates the kernel's rules for them. Over a VPN,
-//! [`vpn_interface`] narrows the openings for other nodes.
+//! [`openings`] derives the requirements from the configuration. `syntax` formats them as rules for
+//! each firewall, and [`blockades`] checks them against the kernel's rules. If the nodes connect
+//! over a VPN, [`vpn_interface`] restricts the openings for other nodes to that interface.
 
 mod blockades;
 pub mod firewalld;
@@ -22,22 +22,22 @@ pub use self::vpn::{gateway_ranges, vpn_interface};
 /// Packets that the firewall has to accept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// New connections to ports of this host.
+    /// New connections to ports on this host.
     Ports {
         protocol: Protocol,
-        /// The numbers, in ascending order.
+        /// The port numbers, in ascending order.
         ports: Vec<u16>,
-        /// The range of the cluster from which they come; `None` for the hosts of other nodes,
-        /// whose addresses can change.
+        /// The cluster range that the connections come from. `None` means other nodes' hosts, whose
+        /// addresses can change.
         from: Option<IpNetwork>,
     },
-    /// Forwarded packets from a range of the cluster, and the replies to them.
+    /// Forwarded packets from one of the cluster's ranges, and their replies.
     Forwarding(IpNetwork),
     /// New connections into the cluster.
     Access {
-        /// The network from which they come; `None` for any.
+        /// The source network, or `None` for any source.
         from: Option<IpNetwork>,
-        /// A range of the cluster.
+        /// The destination, one of the cluster's ranges.
         to: IpNetwork,
     },
 }
@@ -69,7 +69,7 @@ pub fn openings(config: &Config) -> Vec<Opening> {
     }
 
     let mut forwarded_ranges = config.cluster_cidrs.clone();
-    // Packets that pass a relay have addresses of the transit prefix.
+    // Relayed packets have addresses in the transit prefix.
     if let Some(relayed) = config.relayed_ports() {
         let mut ports = relayed.to_vec();
         ports.extend([config.gossip_port, config.probe_port]);
@@ -96,7 +96,8 @@ fn access(config: &Config, to: IpNetwork) -> Vec<Opening> {
     networks.into_iter().map(opening).collect()
 }
 
-/// An [`Opening::Ports`] with each port once, in ascending order; `None` if there is no port.
+/// Builds an [`Opening::Ports`] with sorted, deduplicated ports. Returns `None` if `ports` is
+/// empty.
 fn open_ports(protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>) -> Option<Opening> {
     if ports.is_empty() {
         return None;
@@ -134,7 +135,7 @@ fn tcp_ports_of_underlay(config: &Config) -> Vec<u16> {
         ports.push(config.gossip_port);
     }
     let mut routers = config.bgp.iter().flat_map(|bgp| &bgp.peers);
-    // This node connects to its routers itself, except to those that are marked as passive.
+    // This node initiates the connections to its routers, except for routers marked as passive.
     if routers.any(|router| router.passive) {
         ports.push(BGP.fixed_number());
     }

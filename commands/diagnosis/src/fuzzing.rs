@@ -1,5 +1,5 @@
-//! Parsers of the output of other programs must not panic. For the tests of this crate and for
-//! `fuzz/`.
+//! Fuzzing entry points for this crate's tests and for `fuzz/`. Code that parses other programs'
+//! output must not panic.
 
 #[cfg(test)]
 mod tests;

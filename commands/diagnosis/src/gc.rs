@@ -1,4 +1,4 @@
-//! `heddle gc`: removes what deleted pods left on this node.
+//! `heddle gc`: removes what deleted pods left behind on this node.
 
 use std::path::PathBuf;
 
@@ -33,9 +33,9 @@ pub enum Error {
     Plugin(cni::Error),
 }
 
-/// Returns what deleted pods left. Unless `dry_run`, it is removed by the plugins of the conflist:
-/// they are called with GC and the existing attachments, so that they also remove rules, set
-/// elements and backups.
+/// Returns what deleted pods left behind and, unless `dry_run` is set, removes it. Removal calls GC
+/// on the conflist's plugins with the list of existing attachments, so the plugins also remove
+/// their rules, set elements and backups.
 pub fn gc(config: &Config, dry_run: bool) -> Result<Vec<Leftover>, Error> {
     let mut handle = Handle::new().map_err(inventory::Error::from)?;
     let inventory = Inventory::read(&mut handle, config)?;

@@ -17,8 +17,8 @@ use node_api::config::Config;
 use node_host::is_pod_port;
 use node_host::leases::{directory, leases};
 
-/// ADD writes the lease of a pod before it creates the link. A younger lease without a link counts
-/// as used.
+/// ADD writes a pod's lease before it creates the link, so a lease younger than this counts as used
+/// even without a link.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -33,12 +33,12 @@ pub enum Error {
 #[derive(Debug)]
 pub struct Inventory {
     pub leases: Vec<Lease>,
-    /// The directory of the leases.
+    /// The lease directory.
     directory: PathBuf,
-    /// The label of each link that belongs to an attachment of our network, by the name of the
-    /// link.
+    /// The labels of the links attached to our network, keyed by link name.
     labels: BTreeMap<String, String>,
-    /// Whether another plugin added pods to the bridge. Which leases belong to them is unknown.
+    /// Whether another plugin added pods to the bridge. We cannot tell which leases belong to those
+    /// pods.
     has_foreign_pods: bool,
 }
 
@@ -66,7 +66,7 @@ impl Inventory {
         leases.filter(|lease| !self.is_used(lease)).collect()
     }
 
-    /// The names of the host ends of the pods that have no lease.
+    /// The host interface names of pods that have no lease.
     pub fn unleased(&self) -> Vec<&str> {
         // Old versions of host-local did not write the interface name: such a lease can belong to
         // any link of its container.
@@ -105,7 +105,7 @@ impl Inventory {
         addresses
     }
 
-    /// The attachments that exist or are being created: those with a used lease, and those with a
+    /// The attachments that exist or are being created, meaning that they have a used lease or a
     /// host end.
     pub fn attachments(&self) -> BTreeSet<Attachment> {
         let used = self.leases.iter().filter(|lease| self.is_used(lease));
@@ -119,8 +119,8 @@ impl Inventory {
         with_lease.chain(with_host_end).collect()
     }
 
-    /// Whether an attachment has a lease or a link. An attachment without either has ended, and the
-    /// path of its namespace may lead to the namespace of another one.
+    /// Whether an attachment has a lease or a link. If it has neither, it is gone, and its
+    /// namespace path may since have been reused by another attachment.
     pub fn has_attachment(&self, attachment: &Attachment) -> bool {
         let has_lease = self
             .leases
@@ -133,8 +133,8 @@ impl Inventory {
         self.labels.contains_key(name)
     }
 
-    /// The links, such as ifb devices, whose attachment no longer exists: the name of each, and
-    /// that attachment.
+    /// The links, such as ifb devices, whose attachment no longer exists. Each entry is the link's
+    /// name and its former attachment.
     pub fn stale_links(&self) -> Vec<(&str, Attachment)> {
         let existing = self.attachments();
         let links = self.labels.iter().filter_map(|(name, label)| {
@@ -146,7 +146,7 @@ impl Inventory {
             .collect()
     }
 
-    /// Whether a lease belongs to a pod, or may do so.
+    /// Whether a lease belongs to a pod, or might.
     fn is_used(&self, lease: &Lease) -> bool {
         self.has_foreign_pods
             || self.is_recent(lease.address)
@@ -166,10 +166,11 @@ impl Inventory {
         })
     }
 
-    /// Whether the lease of an address was written within the last [`CREATION_TIMEOUT`].
+    /// Whether the address's lease was written within the last [`CREATION_TIMEOUT`].
     fn is_recent(&self, address: IpAddr) -> bool {
         let file = self.directory.join(address.to_string());
-        // `read` could read the file, so an error means that the lease has been released since.
+        // The file was readable during `read`, so an error means that the lease has since been
+        // released.
         let Ok(written) = fs::metadata(file).and_then(|metadata| metadata.modified()) else {
             return false;
         };
@@ -185,8 +186,8 @@ pub fn owner(lease: &Lease) -> Option<&Attachment> {
     lease.owner.as_ref().map(|owner| &owner.0)
 }
 
-/// Whether a pod's port of the bridge lacks our label, which means that another plugin has added
-/// the pod.
+/// Whether any pod port on the bridge lacks our label, which means that another plugin added the
+/// pod.
 fn has_unlabelled_pod_port(links: &[Link], bridge_name: &str) -> bool {
     let Some(bridge) = links.iter().find(|link| link.name == bridge_name) else {
         return false;

@@ -1,9 +1,9 @@
-//! Packet filters of other programs that drop packets of the cluster, in the words of `doctor`,
+//! Finds other programs' firewall rules that drop cluster traffic, and describes them for `doctor`,
 //! `check` and `trace`.
 //!
-//! [`refusing_chains`] lets the crate `foreign_rules` evaluate nftables and iptables-legacy for the
-//! first packet of a connection. Each result is a [`ForeignChain`], which knows the program with
-//! which an administrator changes it.
+//! [`refusing_chains`] uses the `foreign_rules` crate to evaluate nftables and iptables-legacy for
+//! a connection's first packet. Each result is a [`ForeignChain`], which knows the tool that an
+//! administrator would use to change it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +22,7 @@ use crate::addresses::first_pod;
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;
 
-/// A base chain of another program that refuses a packet.
+/// Another program's base chain that refuses a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignChain {
     /// The family of the nftables table; `None` for iptables-legacy.
@@ -36,7 +36,7 @@ pub struct ForeignChain {
     is_of_ufw: bool,
 }
 
-/// The program with which an administrator changes a chain.
+/// The tool that an administrator uses to change a chain.
 pub enum Filter {
     Ufw,
     Firewalld,
@@ -45,7 +45,7 @@ pub enum Filter {
 
 /// The program that lists a chain.
 pub enum Program {
-    /// A variant of iptables, with the option for the table, such as `ip6tables-legacy` or
+    /// An iptables variant, including the table option if needed, such as `ip6tables-legacy` or
     /// `iptables -t raw`.
     Iptables(String),
     /// `nft`, with the arguments that name the chain, such as `inet filter input`.
@@ -74,8 +74,8 @@ pub fn obstacles(nft: &mut nft::Handle, packet: &FirstPacket) -> netlink::Result
     Ok(chains.into_iter().map(obstacle).collect())
 }
 
-/// The chains of other programs in nftables, and in the table `filter` of iptables-legacy, that
-/// refuse the packet.
+/// Finds other programs' chains that refuse the packet, both in nftables and in the iptables-legacy
+/// `filter` table.
 pub fn refusing_chains(
     nft: &mut nft::Handle,
     hook: FilterHook,
@@ -83,7 +83,7 @@ pub fn refusing_chains(
 ) -> netlink::Result<Vec<ForeignChain>> {
     let family = IpFamily::of(packet.source);
     let mut found = Vec::new();
-    // The last argument excludes Heddle's own tables, whose names all begin with that of `TABLE`.
+    // The last argument excludes Heddle's own tables, whose names all start with `TABLE.name`.
     for chain in foreign_rules::refusing_chains(nft, hook, packet, TABLE.name)? {
         let filter = nft::Table {
             family: chain.family,
@@ -107,7 +107,7 @@ pub fn refusing_chains(
     Ok(found)
 }
 
-/// The chain in the table `filter` of iptables-legacy that refuses the packet, if any.
+/// The chain in the iptables-legacy `filter` table that refuses the packet, if any.
 fn refusing_legacy_chain(
     hook: FilterHook,
     packet: &FirstPacket,
@@ -119,7 +119,7 @@ fn refusing_legacy_chain(
     let Some(refusal) = table.refusal(hook, packet) else {
         return Ok(None);
     };
-    // The table `filter` has no chain at the hook prerouting, so any other refusal is one of INPUT.
+    // The `filter` table has no prerouting chain, so any other refusal comes from INPUT.
     let name = if hook == FilterHook::Forward {
         "FORWARD"
     } else {
@@ -135,13 +135,13 @@ fn refusing_legacy_chain(
     }))
 }
 
-/// The chain by which a table `filter` is recognized as ufw's.
+/// The chain whose presence shows that ufw manages a `filter` table.
 fn ufw_chain(family: IpFamily) -> &'static str {
     family.choose("ufw-user-input", "ufw6-user-input")
 }
 
 impl ForeignChain {
-    /// The program with which an administrator changes this chain.
+    /// The tool that an administrator uses to change this chain.
     pub fn filter(&self) -> Filter {
         if self.is_of_ufw && self.place_of_exception() != DOCKER_CHAIN {
             Filter::Ufw
@@ -152,7 +152,8 @@ impl ForeignChain {
         }
     }
 
-    /// The chain for a rule that lets the packet pass. Docker keeps its chain first in FORWARD.
+    /// The chain in which to add a rule that lets the packet pass. Docker keeps its own chain first
+    /// in FORWARD, so a refusal there has to be fixed there.
     pub fn place_of_exception(&self) -> &str {
         match &self.refusal.rule {
             Some(rule) if rule.chain == DOCKER_CHAIN => DOCKER_CHAIN,
@@ -160,8 +161,7 @@ impl ForeignChain {
         }
     }
 
-    /// Whether the packet is refused by the policy of FORWARD, and not by a rule, in the nftables
-    /// variant of iptables.
+    /// Whether the packet is refused by the FORWARD policy of iptables-nft, rather than by a rule.
     pub fn is_forward_policy(&self) -> bool {
         let is_iptables = matches!(self.table_family, Some(Family::Ipv4 | Family::Ipv6));
         is_iptables
@@ -178,8 +178,8 @@ impl ForeignChain {
         }
     }
 
-    /// The program that lists this chain: a variant of iptables if that can have created the chain,
-    /// otherwise `nft`.
+    /// The program that lists this chain: an iptables variant if iptables could have created the
+    /// chain, and otherwise `nft`.
     fn program(&self) -> Program {
         if let Some(family) = self.family {
             let iptables = family.choose("iptables", "ip6tables");
@@ -214,14 +214,14 @@ impl fmt::Display for ForeignChain {
     }
 }
 
-/// The tables of iptables-legacy in which kube-proxy has its chains.
+/// The iptables-legacy tables that hold kube-proxy's chains.
 pub struct LegacyProxyTables {
     pub nat: LegacyTable,
     pub filter: Option<LegacyTable>,
 }
 
 impl LegacyProxyTables {
-    /// Reads the tables of a family; `None` if there is no table `nat`.
+    /// Reads the tables for an address family. Returns `None` if there is no `nat` table.
     pub fn read(family: IpFamily) -> netlink::Result<Option<Self>> {
         let Some(nat) = LegacyTable::read(family, "nat")? else {
             return Ok(None);
@@ -239,8 +239,8 @@ impl LegacyProxyTables {
     }
 }
 
-/// Sample TCP packets from pods of other nodes to a pod of this one: one for each pod CIDR of this
-/// node and each input interface. The cluster CIDRs stand in for pod CIDRs that are unknown.
+/// Builds sample TCP packets from remote pods to a local pod, one per local pod CIDR and input
+/// interface. If the pod CIDRs are unknown, the cluster CIDRs are used instead.
 pub fn packets_from_peers(
     route: &mut Handle,
     config: &Config,
@@ -288,9 +288,9 @@ pub fn packets_from_peers(
     packets
 }
 
-/// The name of the interface that the route to an address uses; `None` if there is no route, or the
-/// kernel does not return it. Callers evaluate the rules for an unknown or a default interface in
-/// both cases.
+/// The name of the interface that the route to `address` uses. Returns `None` if there is no route
+/// or the lookup fails. In both cases, callers evaluate the rules for an unknown or default
+/// interface.
 pub fn interface_to(route: &mut Handle, address: IpAddr) -> Option<String> {
     let found = route.route_to(address).ok().flatten()?;
     let link = route.link_by_index(found.dev).ok().flatten()?;

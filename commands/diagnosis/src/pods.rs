@@ -37,7 +37,7 @@ pub struct Pod {
 /// Returns the pods of this node, sorted by container id.
 pub fn pods(config: &Config) -> Result<Vec<Pod>, Error> {
     let inventory = Inventory::read(&mut Handle::new()?, config)?;
-    // The arguments of each ADD, as far as the container runtime has cached them.
+    // The arguments of each ADD, if the container runtime cached them.
     let mut cached: BTreeMap<_, _> = runtime::local()
         .attachments(&config.network)
         .into_iter()

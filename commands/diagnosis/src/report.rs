@@ -1,5 +1,5 @@
-//! `heddle report`: one archive with the state of this node for a bug report, without secrets.
-//! `heddle cluster report` adds the state of all other nodes, as their daemons report it.
+//! `heddle report`: archives this node's state for a bug report, with secrets removed. `heddle
+//! cluster report` adds the state of all other nodes, as their daemons report it.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -39,10 +39,10 @@ const COMMANDS: [(&str, &str); 14] = [
     ("log", "journalctl -u heddle -n 2000 --no-pager"),
 ];
 
-/// Files that are copied.
+/// Files that are copied into the archive.
 const FILES: [&str; 3] = ["/etc/os-release", "/proc/meminfo", "/proc/net/snmp"];
 
-/// The mode of the archive and of its files: only the owner may read the details of the node.
+/// The mode of the archive and its files. Only the owner may read the node's details.
 const OWNER_ONLY: u32 = 0o600;
 
 #[derive(Debug, thiserror::Error)]
@@ -52,13 +52,13 @@ pub struct Error {
     source: io::Error,
 }
 
-/// What the daemons respond.
+/// The daemons' responses.
 #[derive(Debug)]
 pub struct Responses {
     pub status: Result<Status, client::Error>,
     pub events: Result<Vec<Event>, client::Error>,
     pub services: Result<Vec<ListedService>, services::Error>,
-    /// All nodes, if the archive is to contain them.
+    /// The state of all nodes, if the archive should include it.
     pub nodes: Option<io::Result<Vec<Node>>>,
 }
 
@@ -89,7 +89,7 @@ pub fn stream(config: &Config, responses: Responses) -> io::Result<()> {
     )
 }
 
-/// What distinguishes an archive from those of other nodes and times.
+/// The node name and time that identify an archive.
 struct Stamp {
     /// `heddle-report-NODE-TIME`: the name of the archive, and of the directory in it.
     name: String,
@@ -129,8 +129,8 @@ fn write(
             .map(str::to_owned)
             .collect(),
     };
-    // A report is needed most when the daemon's state is damaged, so it is written nonetheless.
-    // The error itself is left out, because it could quote a key from the damaged file.
+    // A report is needed most when the daemon's state is damaged, so write it anyway. Leave out the
+    // error itself, because it could quote a key from the damaged file.
     if rotated.is_err() {
         let warning = "the state of gossip cannot be read, so only the keys of the configuration were removed from these files";
         archive.add("redaction.txt", warning)?;
@@ -141,8 +141,7 @@ fn write(
     archive.builder.into_inner()?.flush()
 }
 
-/// Adds the responses of the daemons, and the results of `cluster check`, `doctor` and
-/// `gc --dry-run`.
+/// Adds the daemons' responses, and the results of `cluster check`, `doctor` and `gc --dry-run`.
 fn add_diagnosis(archive: &mut Archive, config: &Config, responses: Responses) -> io::Result<()> {
     let Responses {
         status,
@@ -153,7 +152,7 @@ fn add_diagnosis(archive: &mut Archive, config: &Config, responses: Responses) -
     archive.add("status.json", &json_or_error(&status))?;
     if let Some(nodes) = nodes {
         archive.add("cluster.json", &json_or_error(&nodes))?;
-        // An error of either is in the files above.
+        // If either request failed, its error is already in the files above.
         if let (Ok(status), Ok(nodes)) = (&status, &nodes) {
             let connectivity = cluster::check(status, config, nodes);
             archive.add("cluster-check.json", &escaped_json(&connectivity))?;
@@ -201,8 +200,8 @@ fn json_or_error(value: &Result<impl Serialize, impl Display>) -> String {
     }
 }
 
-/// Indented JSON with control characters escaped, which keeps its meaning. Names and messages of
-/// other nodes could otherwise control a terminal.
+/// Formats indented JSON with control characters escaped, which doesn't change its meaning. Names
+/// and messages from other nodes could otherwise control the reader's terminal.
 fn escaped_json(value: &impl Serialize) -> String {
     let json = text_or_error(serde_json::to_string_pretty(value));
     let lines: Vec<_> = json.lines().map(escape).collect();
@@ -223,8 +222,8 @@ fn listing(directory: &Path) -> io::Result<String> {
     Ok(paths.join("\n"))
 }
 
-/// Runs a command whose words are separated by spaces. Returns its stdout and stderr, or why it
-/// cannot run.
+/// Runs a space-separated command. Returns its stdout and stderr, or the reason why it could not be
+/// run.
 #[allow(clippy::disallowed_methods, reason = "no pod waits for a report")]
 fn run_command(command: &str) -> String {
     let mut words = command.split(' ');

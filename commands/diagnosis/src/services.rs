@@ -21,7 +21,7 @@ pub enum Error {
         "this node does not implement Services, which exist only with Kubernetes: `heddle names` shows how containers find each other"
     )]
     WithoutKubernetes,
-    /// The daemon waits for the API server.
+    /// The daemon is still waiting for the API server.
     #[error("the daemon has not listed the Services yet: heddle status shows why")]
     Incomplete,
 }
@@ -50,8 +50,8 @@ pub async fn list(config: &Config, scope: Option<String>) -> Result<Vec<ListedSe
     }
 }
 
-/// The names of the Services at the destination of a trace: from the daemon, or else from its copy
-/// on disk. A destination that is no IP address has none.
+/// Looks up the names of the Services at a trace's destination. Asks the daemon first, and falls
+/// back to its on-disk copy. A destination that is not an IP address has no Services.
 pub async fn names(config: &Config, destination: &str) -> ServiceNames {
     let Ok(address) = destination.parse::<IpAddr>() else {
         return ServiceNames::default();
@@ -63,7 +63,7 @@ pub async fn names(config: &Config, destination: &str) -> ServiceNames {
         Ok((StatusCode::OK, body)) => serde_json::from_slice(&body).unwrap_or_default(),
         // The daemon does not implement Services.
         Ok((StatusCode::NOT_FOUND, _)) => ServiceNames::default(),
-        // The daemon is stopped or has not listed the Services yet. A trace also works then.
+        // The daemon is stopped or hasn't listed the Services yet. The trace should work anyway.
         _ => {
             if are_expected(config) {
                 overlay_daemon::inspect::stored_service_names(config, address)
@@ -74,8 +74,9 @@ pub async fn names(config: &Config, destination: &str) -> ServiceNames {
     }
 }
 
-/// Whether a daemon that does not answer implements Services. The daemon can get the setting
-/// `services` from its environment, which a command lacks, so its table in the kernel counts too.
+/// Guesses whether an unresponsive daemon implements Services. The daemon may get the `services`
+/// setting from its environment, which this command doesn't share, so we also look for its table in
+/// the kernel.
 pub(crate) fn are_expected(config: &Config) -> bool {
     let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(SERVICES_TABLE));
     // If nftables cannot be read, the setting alone decides. `doctor` and `trace` report that

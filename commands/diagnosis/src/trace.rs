@@ -55,7 +55,7 @@ pub(crate) use self::service::parse_ipvs;
 use self::service::{ProxiedService, Sender};
 use self::tracer::{Step, Tracer};
 
-/// The number of backends of a Service that are traced.
+/// The maximum number of a Service's backends to trace.
 const MAX_TRACED_BACKENDS: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
@@ -84,9 +84,9 @@ pub enum Error {
     Families(String, String),
 }
 
-/// Traces a packet from a pod of this node, or from the node itself (`node`), to an address or a
-/// pod. A pod is given by an address, the path of its network namespace, a prefix of its container
-/// id, or its name in `heddle pods`.
+/// Traces a packet from a local pod, or from the node itself (`node`), to an address or a pod. A
+/// pod can be identified by its address, its network namespace path, a prefix of its container id,
+/// or its name in `heddle pods`.
 pub fn trace(
     config: &Config,
     status: Option<&Status>,
@@ -126,8 +126,8 @@ pub fn trace(
         older_peer: None,
     };
     let local_destination = destination.is_local().then_some(destination);
-    // `step` alone does not tell whether the packet arrives: for a Service, it is the result for
-    // only one backend.
+    // `step` alone doesn't say whether the packet arrives: for a Service, it covers only one
+    // backend.
     let step = tracer.run(source, dst, local_destination);
     let is_lost = tracer.hops.iter().any(|hop| hop.problem.is_some());
     let misses_backend = tracer
@@ -150,8 +150,8 @@ pub fn trace(
     })
 }
 
-/// The source and the destination address for a trace from a local pod: the first pair of the same
-/// family.
+/// Picks the source and destination addresses for a trace from a local pod: the first pair in the
+/// same address family.
 fn addresses(source: &TraceEnd, destination: &TraceEnd) -> Result<(IpAddr, IpAddr), Error> {
     if !source.is_local() {
         return Err(Error::RemoteSource(source.name.clone()));
@@ -167,15 +167,15 @@ fn addresses(source: &TraceEnd, destination: &TraceEnd) -> Result<(IpAddr, IpAdd
     ))
 }
 
-/// The part of a trace from the choice of a Service's backend on.
+/// The part of a trace that starts when a Service's backend is chosen.
 struct BackendTrace {
     hops: Vec<Hop>,
     step: Step,
 }
 
 impl Tracer<'_> {
-    /// Follows the packet to `dst`. `source` is `None` for a packet of the node itself, and
-    /// `destination` is `None` unless `dst` belongs to a pod of this node.
+    /// Follows the packet to `dst`. `source` is `None` if the node itself sends the packet, and
+    /// `destination` is `None` unless `dst` belongs to a local pod.
     fn run(
         &mut self,
         source: Option<TraceEnd>,
@@ -219,8 +219,8 @@ impl Tracer<'_> {
         }
     }
 
-    /// From the node's routing to the destination: the node itself, the local pod `destination`, or
-    /// another host.
+    /// Follows the packet from the node's routing decision to its destination: the node itself, the
+    /// local pod `destination`, or another host.
     fn follow_route(&mut self, src: IpAddr, dst: IpAddr, destination: Option<TraceEnd>) -> Step {
         match self.leave_node(src, dst)? {
             NextStep::Arrived => Step::Continue(()),
@@ -229,11 +229,11 @@ impl Tracer<'_> {
         }
     }
 
-    /// Traces to the first backends of a Service, and records for each whether the packet arrives.
-    /// Only the hops to one backend are kept: to the first at which the packet does not arrive, or
-    /// else to the first of all.
+    /// Traces to a Service's first few backends, and records whether the packet reaches each one.
+    /// Only one backend's hops are kept: the first backend that the packet fails to reach or, if it
+    /// reaches them all, the first backend.
     ///
-    /// `bridge` is the bridge of the source, if that is a pod.
+    /// `bridge` is the source's bridge, if the source is a pod.
     fn trace_backends(&mut self, proxied: ProxiedService, bridge: Option<&Link>) -> Step {
         let ProxiedService {
             mut service,
@@ -242,8 +242,7 @@ impl Tracer<'_> {
         } = proxied;
         self.is_masqueraded = masquerades_all;
         let is_own = service.mode == ProxyMode::Heddle;
-        // The hops so far are set aside, so that `self.hops` collects those of one backend at a
-        // time.
+        // Set aside the hops so far, so that `self.hops` collects one backend's hops at a time.
         let common_hops = std::mem::take(&mut self.hops);
         let mut kept: Option<BackendTrace> = None;
         for backend in service.backends.iter_mut().take(MAX_TRACED_BACKENDS) {
@@ -287,8 +286,8 @@ impl Tracer<'_> {
         kept.step
     }
 
-    /// Traces from the node to one backend. With `client_bridge`, the bridge of the client, this
-    /// also checks that the response of a backend on the same bridge is translated.
+    /// Traces from the node to one backend. If `client_bridge` is given and the backend is on that
+    /// bridge too, also checks that the backend's response is translated.
     fn trace_backend(
         &mut self,
         to: SocketAddr,
@@ -310,9 +309,8 @@ impl Tracer<'_> {
             }
         }
         let mut src = self.src;
-        // The node does not forward its own packets, whichever source their route prefers. So the
-        // trace continues with that source. If the route cannot be found, `leave_node` reports
-        // that.
+        // The node doesn't forward its own packets, whichever source address their route prefers,
+        // so continue the trace with that address. If there is no route, `leave_node` reports it.
         if self.input.is_none()
             && let Ok(Some(route)) = self.route.route_to(to.ip())
             && let Some(preferred) = route.src

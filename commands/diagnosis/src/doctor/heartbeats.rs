@@ -1,5 +1,5 @@
-//! Packet filters that block the heartbeats by which nodes agree on the holders of the addresses of
-//! load balancers.
+//! Finds firewall rules that block the heartbeats that nodes use to agree on who holds each load
+//! balancer address.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use crate::packet_filter::{interface_to, refusing_chains};
 
 const PORT: u16 = HEARTBEAT.fixed_number();
 
-/// One problem for each chain that refuses a heartbeat on the interface of a pool that is announced
-/// by ARP or NDP.
+/// Returns a problem for each chain that refuses heartbeats on the interface of a pool announced by
+/// ARP or NDP.
 pub(super) fn problems(context: &mut Context) -> Vec<NodeProblem> {
     let mut chains = BTreeMap::new();
     for pool in context.config.pool_networks(Announce::Layer2) {

@@ -1,4 +1,4 @@
-//! Addresses, routes and bridge ports of the node that other programs may have changed.
+//! Checks the node's addresses, routes and bridge ports, which other programs may have changed.
 
 use ipnetwork::IpNetwork;
 use netlink::{Link, Route, RouteFilter};
@@ -23,7 +23,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// A name server of the site whose address is in the cluster's range, but in no node's.
+/// Warns if one of the host's name servers is inside the cluster CIDRs, but not in any node's pod
+/// CIDR.
 fn covered_name_server(context: &Context) -> Option<NodeProblem> {
     let status = context.daemon_status()?;
     let is_in = |ranges: &[IpNetwork], ip| ranges.iter().any(|range| range.contains(ip));
@@ -71,10 +72,10 @@ fn duplicate_addresses(context: &mut Context, links: &[Link]) -> netlink::Result
     Ok(problems)
 }
 
-/// Routes of other programs that take precedence over ours for a peer's pods. Those through
-/// `previous_devices` are meant to.
+/// Finds other programs' routes that override our routes to a peer's pods. Routes through
+/// `previous_devices` are supposed to do that, so they are skipped.
 fn foreign_routes(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<NodeProblem>> {
-    // The check `daemon` reports a missing status.
+    // The `daemon` check reports a missing status.
     let Ok(status) = &context.status else {
         return Ok(Vec::new());
     };
@@ -111,7 +112,7 @@ fn foreign_routes(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<
     Ok(problems)
 }
 
-/// Whether another program has added the route, and its destination is `cidr` or a part of it.
+/// Whether another program added the route, and its destination is `cidr` or a subnet of it.
 fn is_foreign_route_into(route: &Route, cidr: IpNetwork) -> bool {
     route.protocol != Some(PROTOCOL)
         && route.dst.is_ipv4() == cidr.is_ipv4()
@@ -119,9 +120,9 @@ fn is_foreign_route_into(route: &Route, cidr: IpNetwork) -> bool {
         && cidr.contains(route.dst.network())
 }
 
-/// Routing rules that take the packets for pods to another table, each rule once.
+/// Finds routing rules that divert pod traffic to another table. Each rule is reported once.
 fn diversions(context: &mut Context) -> netlink::Result<Vec<NodeProblem>> {
-    // The check `daemon` reports a missing status.
+    // The `daemon` check reports a missing status.
     let Ok(status) = &context.status else {
         return Ok(Vec::new());
     };
@@ -151,8 +152,8 @@ fn bridge(context: &mut Context, links: &[Link]) -> Vec<NodeProblem> {
         return Vec::new();
     };
     let config = context.config;
-    // For NetworkPolicies, the plugin `bridge` may isolate ports, so that packets between pods pass
-    // netfilter.
+    // To enforce NetworkPolicies, the `bridge` plugin may isolate ports so that packets between
+    // pods go through netfilter.
     let expects_isolation =
         config.network_policy || config.ingress_policy == Some(IngressPolicy::Isolated);
     let command_to_set_up = |link: &Link| format!("ip link set dev {} up", link.name);

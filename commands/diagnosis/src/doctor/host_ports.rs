@@ -1,8 +1,9 @@
-//! NAT rules that compete with the host port of one of our pods.
+//! Finds NAT rules that compete with our pods' host ports.
 //!
-//! Rules of the reference `portmap` capture such a port. A former pod network leaves them behind if
-//! a pod ends without DEL, or if they are in iptables-legacy. Conversely, the *early* ports of
-//! Docker's and podman's containers override the administrator's port forwards.
+//! Rules from the reference `portmap` plugin can capture a host port. A previous pod network leaves
+//! them behind if a pod exits without DEL, or if they are in iptables-legacy. Conversely, the host
+//! ports of Docker and podman containers are *early*: they are translated before the standard DNAT
+//! priority, so they override the administrator's port forwards.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -21,41 +22,42 @@ const PLUGINS_TABLE: Table = Table {
     family: Family::Inet,
     name: "heddle_cni",
 };
-/// The base chain of our host ports.
+/// The base chain for our host ports.
 const OWN_CHAIN: &str = "hostports_prerouting";
-/// The sets of the early IPv4 and IPv6 ports, for all host addresses and for a given one.
+/// The sets that hold the early IPv4 and IPv6 ports. Each family has one set for ports on all host
+/// addresses and one for ports on a specific address.
 const EARLY_SETS: [[&str; 2]; 2] = [
     ["hostport_early4", "hostip_early4"],
     ["hostport_early6", "hostip_early6"],
 ];
 const EARLY_PRIORITY: i32 = Hook::DNAT_PREROUTING.priority() - 1;
-/// How the tables and chains of container runtimes and pod networks begin, in lower case.
+/// Lowercase prefixes of the table and chain names that container runtimes and pod networks use.
 const CONTAINER_RULES: [&str; 7] = [
     "cni-", "cni_", "docker", "heddle", "kube-", "netavark", "nv_",
 ];
-/// The chain of the reference plugin that jumps to one chain for each container.
+/// The reference plugin's chain that jumps to the per-container chains.
 const DNAT_CHAIN: &str = "CNI-HOSTPORT-DNAT";
 
-/// A rule of the reference plugin.
+/// A rule created by the reference plugin.
 struct ReferenceRule {
     rule: NatRule,
-    /// The comment that contains the ID of the rule's container.
+    /// The rule's comment, which contains its container's ID.
     owner: String,
     location: String,
     /// The command that removes the rule.
     removal: String,
 }
 
-/// A mapping for one address of a pod.
+/// A port mapping for one of a pod's addresses.
 struct PodPort {
     mapping: PortMapping,
     pod: IpAddr,
     container_id: String,
 }
 
-/// `None` unless there are host ports.
+/// Returns `None` unless there are host ports.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
-    // The checks `forwarding` and `leases` report these failures.
+    // The `forwarding` and `leases` checks report these errors.
     let own_chain = context.nft.chain(PLUGINS_TABLE, OWN_CHAIN).ok()??;
     let inventory = Inventory::read(&mut context.route, context.config).ok()?;
     let mut ports = Vec::new();
@@ -74,7 +76,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems.unwrap_or_else(|error| vec![NodeProblem::unknown("host ports", error)]))
 }
 
-/// `priority` is that of [`OWN_CHAIN`]. An earlier release may have made all ports early.
+/// `priority` is the priority of [`OWN_CHAIN`]. An older release may have made all ports early.
 fn find_problems(
     context: &mut Context,
     ports: &[PodPort],
@@ -103,7 +105,7 @@ fn find_problems(
     let mut forwards = port_forwards(&mut context.nft, EARLY_PRIORITY, is_for_containers)?;
     forwards.retain(|forward| forward.destination.is_none_or(is_local));
     for forward in &forwards {
-        // One overridden port is enough to name a rule.
+        // Report each rule once, even if several ports override it.
         problems.extend(early.iter().find_map(|port| port.overrides(forward)));
     }
     Ok(problems)
@@ -124,12 +126,12 @@ impl PodPort {
             .is_none_or(|ip| ip.is_ipv4() == self.pod.is_ipv4())
     }
 
-    /// The host address; `None` for all.
+    /// The host address, or `None` for all addresses.
     fn host_ip(&self) -> Option<IpAddr> {
         self.mapping.host_ip.filter(|ip| !ip.is_unspecified())
     }
 
-    /// The set and the key that the port has if it is early.
+    /// The set and key under which this port is stored if it is early.
     fn early_element(&self) -> (&'static str, Key) {
         let [ipv4, ipv6] = EARLY_SETS;
         let [on_all, on_one] = IpFamily::of(self.pod).choose(ipv4, ipv6);
@@ -140,7 +142,7 @@ impl PodPort {
         }
     }
 
-    /// The problem if this early port takes connections that `forward` is meant for.
+    /// Returns a problem if this early port takes connections that are meant for `forward`.
     fn overrides(&self, forward: &PortForward) -> Option<NodeProblem> {
         let has_family = forward
             .family
@@ -207,7 +209,7 @@ fn table(family: IpFamily, name: &'static str) -> Table {
     }
 }
 
-/// The rules in the containers' chains, among all rules of the table `nat`.
+/// Picks the rules in the per-container chains out of `all`, the rules in the `nat` table.
 fn in_iptables(program: &str, all: &[NatRule]) -> Vec<ReferenceRule> {
     let jumps: Vec<&NatRule> = all.iter().filter(|rule| rule.chain == DNAT_CHAIN).collect();
     let jump_to = |chain| jumps.iter().find(|jump| jump.targets.contains(chain));
@@ -243,12 +245,12 @@ fn in_nftables(nft: &mut nft::Handle, family: IpFamily) -> netlink::Result<Vec<R
 }
 
 impl ReferenceRule {
-    /// The comment is the ID in nftables, and ends with the quoted ID in iptables.
+    /// In nftables, the comment is just the container ID. In iptables, it ends with the quoted ID.
     fn is_for(&self, container_id: &str) -> bool {
         self.owner == container_id || self.owner.ends_with(&format!("id: \"{container_id}\""))
     }
 
-    /// The problem if this rule sends the mapping's connections elsewhere than to `pod`.
+    /// Returns a problem if this rule sends the mapping's connections anywhere other than `pod`.
     fn capture(&self, mapping: &PortMapping, pod: IpAddr) -> Option<NodeProblem> {
         let rule = &self.rule;
         let target = rule.translations.first()?;

@@ -8,7 +8,7 @@ use node_api::{Problem, Severity};
 use super::context::Context;
 use super::problem::NodeProblem;
 
-/// A kernel feature that this node uses, with the severity and the effect of its absence.
+/// A kernel feature that this node uses, and what happens if it is missing.
 struct FeatureUse {
     feature: Feature,
     severity: Severity,
@@ -25,7 +25,7 @@ impl FeatureUse {
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let uses = uses(context.config);
     let all: Vec<_> = uses.iter().map(|used| used.feature).collect();
-    // `missing` probes the kernel, and returns `None` without the privileges for that.
+    // `missing` probes the kernel, and returns `None` if we lack the privileges to do so.
     let Some(missing) = features::missing(&all) else {
         let reason = "this needs root with all capabilities";
         return Some(vec![NodeProblem::unknown("kernel features", reason)]);
@@ -46,9 +46,9 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 /// passes if the kernel cannot be probed.
 ///
 /// # Errors
-/// The first missing feature without which no container works.
+/// Returns the first missing feature that containers cannot work without.
 pub fn expect_usable_kernel(config: &Config) -> Result<(), Problem> {
-    // Each feature is probed alone, so that a probe that fails does not hide the other results.
+    // Probe each feature separately, so that one failed probe doesn't hide the other results.
     let is_missing = |used: &FeatureUse| {
         features::missing(&[used.feature]).is_some_and(|missing| !missing.is_empty())
     };
@@ -59,8 +59,8 @@ pub fn expect_usable_kernel(config: &Config) -> Result<(), Problem> {
     }
 }
 
-/// The features without which no container works. Those for NAT count only if the daemon's table
-/// needs them: otherwise just host ports are lost.
+/// The features that containers cannot work without. NAT features only count if the daemon's table
+/// needs them. Otherwise, their absence only breaks host ports.
 fn essential_uses(config: &Config) -> Vec<FeatureUse> {
     let mut uses = uses(config);
     uses.retain(|used| used.severity == Severity::Error);
@@ -73,7 +73,7 @@ fn essential_uses(config: &Config) -> Vec<FeatureUse> {
     uses
 }
 
-/// The features that this configuration uses, in the order of the output.
+/// The features that this configuration uses, in output order.
 fn uses(config: &Config) -> Vec<FeatureUse> {
     let mut uses = Vec::new();
     let mut add = |feature, severity, effect: &str| {

@@ -1,15 +1,16 @@
-//! The rules of kube-proxy in each of its modes and address families.
+//! Finds kube-proxy's rules, for each of its modes and address families.
 
 use netlink::nft::{Family, IpFamily, Table};
 
 use super::context::Context;
 use crate::packet_filter::LegacyProxyTables;
 
-/// The chain of the mode `iptables` with the rules of all Services. The mode `ipvs` has it too.
+/// The chain that holds the rules for all Services in `iptables` mode. It also exists in `ipvs`
+/// mode.
 pub const CHAIN: &str = "KUBE-SERVICES";
 const IPVS_INTERFACE: &str = "kube-ipvs0";
 
-/// The objects in the kernel that belong to one mode of kube-proxy.
+/// The kernel objects that belong to one kube-proxy mode.
 pub struct ProxyObjects {
     pub mode: &'static str,
     /// The address family of the objects; `Inet` for both families.
@@ -18,26 +19,26 @@ pub struct ProxyObjects {
     pub name: String,
     /// The command that removes the objects.
     pub removal: String,
-    /// Whether the chain or table has no content.
+    /// Whether the chain or table is empty.
     pub is_empty: bool,
 }
 
-/// The objects of kube-proxy that exist on this node.
+/// The kube-proxy objects that exist on this node.
 #[derive(Default)]
 pub struct ProxyInventory {
     pub objects: Vec<ProxyObjects>,
-    /// The legacy variants of iptables with a table `nat` that cannot be read.
+    /// The iptables-legacy binaries whose `nat` table could not be read.
     pub unreadable: Vec<String>,
 }
 
-/// Looks for the objects of each mode of kube-proxy, in both address families.
+/// Looks for the objects of every kube-proxy mode, in both address families.
 pub fn find(context: &mut Context) -> netlink::Result<ProxyInventory> {
     let mut found = ProxyInventory::default();
     for ip_family in IpFamily::ALL {
         let family = ip_family.choose(Family::Ipv4, Family::Ipv6);
         let program = ip_family.choose("iptables", "ip6tables");
 
-        // The mode `iptables`, with the nftables backend.
+        // `iptables` mode, with the nftables backend.
         let nat = Table {
             family,
             name: "nat",
@@ -50,7 +51,7 @@ pub fn find(context: &mut Context) -> netlink::Result<ProxyInventory> {
                 .push(iptables_chains(family, &format!("{program}-nft"), is_empty));
         }
 
-        // The mode `nftables`.
+        // `nftables` mode.
         let own_table = Table {
             family,
             name: "kube-proxy",
@@ -67,7 +68,7 @@ pub fn find(context: &mut Context) -> netlink::Result<ProxyInventory> {
             });
         }
 
-        // The mode `iptables`, with the legacy backend.
+        // `iptables` mode, with the legacy backend.
         let legacy = format!("{program}-legacy");
         match LegacyProxyTables::read(ip_family) {
             Ok(tables) => {
@@ -78,7 +79,7 @@ pub fn find(context: &mut Context) -> netlink::Result<ProxyInventory> {
                         .push(iptables_chains(family, &legacy, is_empty));
                 }
             }
-            // The check `services` names the program, with the command that shows the table or the
+            // The `services` check reports this, and suggests a command that shows the table or the
             // error.
             Err(_) => found.unreadable.push(legacy),
         }
@@ -95,8 +96,8 @@ pub fn find(context: &mut Context) -> netlink::Result<ProxyInventory> {
     Ok(found)
 }
 
-/// Describes kube-proxy's chains in the tables of `program`. The command for their removal keeps
-/// the kubelet's chains.
+/// Describes kube-proxy's chains in `program`'s tables. The removal command keeps the kubelet's
+/// chains.
 fn iptables_chains(family: Family, program: &str, is_empty: bool) -> ProxyObjects {
     let filter = "awk '!/KUBE-/ || /KUBE-(FIREWALL|KUBELET|IPTABLES)/'";
     ProxyObjects {

@@ -1,11 +1,11 @@
-//! Address leases without a pod, pods without a lease, and a full range.
+//! Finds leases without a pod, pods without a lease, and an exhausted address range.
 
 use super::context::Context;
 use super::disks;
 use super::problem::NodeProblem;
 use crate::inventory::Inventory;
 
-/// The number of addresses or interfaces that are listed by name.
+/// The maximum number of addresses or interfaces to list by name.
 const LISTED: usize = 5;
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {

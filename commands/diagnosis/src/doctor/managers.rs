@@ -23,8 +23,7 @@ const LINK_FILES: [&str; 3] = [
     "/run/systemd/network",
     "/usr/lib/systemd/network",
 ];
-/// The content of `addr_assign_type` for a MAC address that the kernel has generated
-/// (`NET_ADDR_RANDOM`).
+/// The value of `addr_assign_type` for a kernel-generated MAC address (`NET_ADDR_RANDOM`).
 const RANDOM_ADDRESS: &str = "1";
 
 /// At most one problem for each of the three programs. The check applies to every node, so it never
@@ -70,10 +69,10 @@ fn is_external(link: &Link) -> bool {
     })
 }
 
-/// An error if systemd-networkd manages one of our interfaces; a warning if it removes the routes
-/// of other programs.
+/// Returns an error if systemd-networkd manages one of our interfaces, or a warning if it removes
+/// other programs' routes.
 fn networkd(own_links: &[Link]) -> Option<NodeProblem> {
-    // Each host with systemd has the directory.
+    // The directory exists on every systemd host, so check that it has entries.
     if !fs::read_dir(NETWORKD_LINKS).is_ok_and(|mut links| links.next().is_some()) {
         return None;
     }
@@ -134,7 +133,7 @@ fn udev(context: &Context) -> Option<NodeProblem> {
 }
 
 fn has_generated_mac(device: &str) -> bool {
-    // Everyone may read this file, so an error means that the device does not exist.
+    // This file is world-readable, so an error means that the device does not exist.
     let kind = fs::read_to_string(format!("/sys/class/net/{device}/addr_assign_type"));
     kind.is_ok_and(|kind| kind.trim() == RANDOM_ADDRESS)
 }
@@ -151,7 +150,7 @@ fn has_persistent_mac_policy(link_file: &Path) -> bool {
 /// The name of the first link whose file in a manager's `directory` has a line with this prefix.
 fn managed_interface(links: &[Link], directory: &Path, prefix: &str) -> Option<String> {
     for link in links {
-        // The file is missing if the manager does not run, or has not seen the link.
+        // The file is missing if the manager isn't running or hasn't seen the link.
         let Ok(state) = fs::read_to_string(directory.join(link.index.to_string())) else {
             continue;
         };
@@ -162,11 +161,10 @@ fn managed_interface(links: &[Link], directory: &Path, prefix: &str) -> Option<S
     None
 }
 
-/// Whether a line of the configuration file `main`, or of a file in its drop-in directories,
-/// matches.
+/// Whether any line matches in the configuration file `main` or in one of its drop-in files.
 ///
-/// Most of these paths do not exist, so what cannot be read is skipped. That hides no problem: the
-/// callers warn unless a line matches.
+/// Most of these paths don't exist, so unreadable files are skipped. This cannot hide a problem,
+/// because callers warn unless a line matches.
 fn any_line(main: &str, directories: &[&str], matches: impl Fn(&str) -> bool) -> bool {
     let mut paths = Vec::new();
     for directory in directories {

@@ -1,5 +1,5 @@
-//! Exemptions from NAT in iptables. An exemption only ends its own chain, so the daemon's table
-//! masquerades the packets anyway.
+//! Finds NAT exemptions in iptables that have no effect on pods. An exemption only ends its own
+//! chain, so the daemon's table masquerades the packets anyway.
 
 use foreign_rules::{Exemption, nat_exemptions};
 use ipnetwork::IpNetwork;
@@ -7,8 +7,8 @@ use ipnetwork::IpNetwork;
 use super::context::Context;
 use super::problem::NodeProblem;
 
-/// Warns about each exemption for pods whose destination the daemon masquerades. `None` if the
-/// daemon does not run, or masquerades nothing.
+/// Warns about each exemption for pod traffic that the daemon still masquerades. Returns `None` if
+/// the daemon isn't running or masquerading is off.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = context.daemon_status()?;
     if !context.config.masquerade {

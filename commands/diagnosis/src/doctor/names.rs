@@ -1,4 +1,4 @@
-//! Resolves a name of another node in each running container, and on the host, through the server
+//! Resolves a name from another node in each running container and on the host, using the server
 //! that a program there would ask.
 
 use std::io::{self, ErrorKind};
@@ -23,14 +23,13 @@ use super::context::Context;
 use super::problem::NodeProblem;
 use crate::addresses::unspecified;
 
-/// The number of containers that are listed.
+/// The maximum number of containers to list.
 const LISTED: usize = 5;
-/// The number of containers that are examined at the same time, because a dropped query takes the
-/// whole timeout.
+/// How many containers are examined in parallel. A dropped query takes the whole timeout.
 const BATCH_SIZE: usize = 5;
 const MAX_RESPONSE_LENGTH: usize = 4096;
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The stub resolver of systemd-resolved.
+/// systemd-resolved's stub resolver.
 const STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
 /// `None` unless the daemon runs, this node has containers, and the cluster has an active name.
@@ -43,11 +42,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         Err(error) => return Some(vec![NodeProblem::unknown("names", error)]),
     };
     records.retain(|record| record.state == NameState::Active);
-    // The best tests come first (`false` sorts before `true`): names of other nodes, and among them
-    // those without a dot.
+    // Put the best test candidates first (`false` sorts before `true`): names from other nodes, and
+    // within that group, names without a dot.
     records.sort_by_key(|record| (record.node == status.node, record.name.contains('.')));
     let best_record = records.first()?;
-    // The check `networks` reports a failure.
+    // The `networks` check reports this error.
     let networks: Vec<ListedNetwork> = fetch(config, networks::PATH).unwrap_or_default();
 
     let mut problems = Vec::new();
@@ -68,8 +67,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// The option that Docker's containers need if the driver cannot redirect DNS queries in the network
-/// namespace of the calling thread. `pod_cidrs` are those of this node, if they are known.
+/// Recommends a `--dns` option for Docker's containers if the driver cannot redirect DNS queries in
+/// the calling thread's network namespace. `pod_cidrs` are this node's pod CIDRs, if known.
 pub fn dns_option_advice(pod_cidrs: &[IpNetwork]) -> Option<String> {
     if !forbids_rewriting() {
         return None;
@@ -147,7 +146,8 @@ fn examine_container(
     Some(NodeProblem::warning(subject, cause, remedy))
 }
 
-/// Why the container does not resolve `name`, which is a spelling of `record`; `None` if it does.
+/// Explains why the container cannot resolve `name`, which is one form of `record`'s name. Returns
+/// `None` if it resolves.
 fn failure_in(container: &RunningContainer, name: &str, record: &ListedName) -> Option<String> {
     let family = IpFamily::of(record.address);
     let error = match container
@@ -164,7 +164,7 @@ fn failure_in(container: &RunningContainer, name: &str, record: &ListedName) -> 
     ))
 }
 
-/// The name of a record with the domain of the cluster.
+/// The record's name with the cluster's domain appended.
 fn full_name(config: &Config, record: &ListedName) -> String {
     format!("{}.{}", record.name, config.names_domain)
 }
@@ -189,8 +189,8 @@ fn examine_host(config: &Config, record: &ListedName) -> Option<NodeProblem> {
     ))
 }
 
-/// Sends one query from the network namespace of the calling thread. Succeeds if the server returns
-/// an address of this family.
+/// Sends one query from the calling thread's network namespace. Succeeds if the server returns an
+/// address in `family`.
 fn resolve(server: IpAddr, name: &str, family: IpFamily) -> io::Result<()> {
     let kind = family.choose(RecordType::A, RecordType::AAAA);
     let mut query = Message::query();

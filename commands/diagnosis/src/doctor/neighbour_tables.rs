@@ -1,11 +1,12 @@
-//! Overflows of the kernel's ARP and NDP tables, which all containers of a host share.
+//! Detects overflows of the kernel's ARP and NDP tables, which all containers on a host share.
 
 use std::fs;
 
 use super::context::Context;
 use super::problem::NodeProblem;
 
-/// `None` outside the first network namespace, which alone shows the counters and limits.
+/// Returns `None` outside the initial network namespace, the only one that exposes the counters and
+/// limits.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems = None;
     for (family, table) in [("ipv4", "arp_cache"), ("ipv6", "ndisc_cache")] {
@@ -21,7 +22,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     problems
 }
 
-/// The kernel does not record when the table overflowed, so its present size decides.
+/// The kernel doesn't record when the table overflowed, so the severity depends on its current
+/// size.
 fn examine(family: &str, statistics: &str, limit: u64) -> Option<NodeProblem> {
     let entries = column(statistics, "entries")?.next()?;
     let overflows: u64 = column(statistics, "table_fulls")?.sum();
@@ -49,7 +51,7 @@ fn examine(family: &str, statistics: &str, limit: u64) -> Option<NodeProblem> {
     ))
 }
 
-/// The values of a column, one for each processor.
+/// The values in a column, one per CPU.
 fn column(statistics: &str, name: &str) -> Option<impl Iterator<Item = u64>> {
     let mut lines = statistics.lines();
     let index = lines

@@ -1,5 +1,5 @@
-//! What weakens the isolation of networks: interfaces of other drivers, and a network that is
-//! internal only for some containers.
+//! Finds gaps in network isolation: interfaces from other drivers, and networks that are internal
+//! for only some of their containers.
 
 use cni::networks::DEFAULT;
 use itertools::Itertools;
@@ -11,12 +11,12 @@ use super::containers::{RunningContainer, fetch, running_containers};
 use super::context::Context;
 use super::problem::NodeProblem;
 
-/// The kinds of links that drivers add. A tunnel that the container has created itself passes
-/// through its other interfaces.
+/// The link kinds that drivers add. Tunnels that the container creates itself don't count, because
+/// their traffic goes through its other interfaces.
 const KINDS: [&str; 5] = ["veth", "macvlan", "ipvlan", "vlan", "netkit"];
 
-/// `None` unless the daemon runs, this node has containers, and there is a network beside the
-/// default one.
+/// Returns `None` unless the daemon is running, this node has containers, and there is a network
+/// besides the default one.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let containers = running_containers(context.config)?;
     let is_daemon_running = context.daemon_status().is_some();
@@ -41,8 +41,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// A warning if the container has an interface of another driver, to which the rules of networks do
-/// not apply.
+/// Warns if the container has an interface from another driver, because our network rules don't
+/// apply there.
 fn bypass(config: &Config, container: &RunningContainer) -> Option<NodeProblem> {
     let subject = format!("container {}", container.name);
     match foreign_links(config, container) {
@@ -59,8 +59,8 @@ fn bypass(config: &Config, container: &RunningContainer) -> Option<NodeProblem> 
     }
 }
 
-/// The names of the container's connected interfaces that another driver has added: they have no
-/// address in the cluster.
+/// The names of the container's connected interfaces that another driver added. We recognise them
+/// by their lack of a cluster address.
 fn foreign_links(config: &Config, container: &RunningContainer) -> netlink::Result<Vec<String>> {
     let mut handle = Handle::in_netns(&container.netns)?;
     let mut foreign = Vec::new();

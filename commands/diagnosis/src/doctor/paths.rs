@@ -1,4 +1,4 @@
-//! The paths to the peers, as the daemon's probes measured them.
+//! Checks the paths to the peers, as measured by the daemon's probes.
 //!
 //! If a peer does not respond, this check sends probes over the underlay. The response shows
 //! whether the node, its daemon or the path is at fault.
@@ -20,25 +20,25 @@ use super::problem::NodeProblem;
 use crate::addresses::unspecified;
 use crate::firewall::Blockade;
 
-/// IPv6 needs 1280 bytes, and the headers of the tunnel up to 80.
+/// IPv6 needs 1280 bytes, and the tunnel headers take up to 80.
 const RAISE_MTU: &str = "raise the MTU of that link to 1360 or more, or let it pass fragments";
 /// The time between two probes over the underlay.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of probes for a silent peer. Only an ICMP error shows that its daemon has stopped.
-/// Its kernel sends one in a second, and the probes of this node's daemon compete for it, so the
-/// series lasts for two seconds.
+/// How many probes to send to a silent peer. Only an ICMP error shows that its daemon has stopped.
+/// The peer's kernel sends one such error per second, and our own daemon's probes compete for it,
+/// so we keep probing for two seconds.
 const MAX_PROBES: usize = 40;
-/// The number of unreachable peers that are probed over the underlay, to bound the duration of the
-/// check.
+/// The maximum number of unreachable peers to probe over the underlay. This bounds the check's
+/// duration.
 const MAX_PROBED: usize = 3;
 /// The size of a probe in bytes.
 const PROBE_SIZE: u32 = 64;
-/// The bytes by which an IPv6 header is longer than an IPv4 header.
+/// How much longer an IPv6 header is than an IPv4 header, in bytes.
 const IPV6_EXTRA_HEADER: u32 = 20;
 const MAX_RESPONSE_LENGTH: usize = 1_500;
 const SEE_PEERS: &str = "heddle peers shows the reason";
 
-/// Reports the peers that do not respond or have an unusual path, then those that lose IPv6.
+/// Reports peers that don't respond or have an unusual path, then peers that lose IPv6 packets.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = context.daemon_status()?;
     let own_blockade = context
@@ -96,7 +96,7 @@ fn no_result(status: &Status) -> Option<NodeProblem> {
     })
 }
 
-/// What is unusual about the path to a peer that answers probes.
+/// Reports anything unusual about the path to a peer that answers probes.
 fn established(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> {
     if peer.is_direct_path_filtered {
         return Some(NodeProblem::warning(
@@ -115,7 +115,7 @@ fn established(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> 
     unreachable_endpoint(name, peer).or_else(|| small_mtu(name, peer, status))
 }
 
-/// The problem of a peer whose packets the firewall of this host refuses.
+/// The problem for a peer whose packets this host's firewall refuses.
 fn blocked(context: &Context, name: &str, peer: &Peer, blockade: &Blockade) -> NodeProblem {
     let cause = format!(
         "{}: the {} of this host refuses its packets",
@@ -125,7 +125,8 @@ fn blocked(context: &Context, name: &str, peer: &Peer, blockade: &Blockade) -> N
     NodeProblem::error(name, cause, blockade.commands(context.config).join("; "))
 }
 
-/// Empty on a node that reaches nobody: the others may work, and may have removed this one.
+/// Advice on removing a peer for good. It is empty if this node reaches no peer at all: the others
+/// may be fine, and may have removed this node.
 fn removal_advice(name: &str, config: &Config, status: &Status) -> String {
     let mut peers = status.peers.values();
     if !peers.any(|peer| peer.state == PeerState::Established) {
@@ -144,8 +145,8 @@ fn has_lost_its_routes(peer: &Peer) -> bool {
     peer.state == PeerState::Down && peer.down_since.is_some() && peer.pod_cidrs.is_empty()
 }
 
-/// Explains why a peer is reached through a relay. This is a warning only if the operator can
-/// remove the cause: NAT on both sides, for example, is no fault.
+/// Explains why a peer is reached through a relay. This is only a warning if the operator can fix
+/// the cause. NAT on both sides, for example, is not a fault.
 fn relayed(name: &str, relay: &Relay) -> NodeProblem {
     let text = format!("through {}, because {}", relay.node, relay.reason);
     match relay.cause {
@@ -161,7 +162,7 @@ fn relayed(name: &str, relay: &Relay) -> NodeProblem {
     }
 }
 
-/// A warning if the daemon has switched to another underlay address of the peer.
+/// Warns if the daemon has switched to another of the peer's underlay addresses.
 fn unreachable_endpoint(name: &str, peer: &Peer) -> Option<NodeProblem> {
     let unreachable = peer.unreachable_endpoint?;
     let used = peer.endpoint?;
@@ -172,9 +173,9 @@ fn unreachable_endpoint(name: &str, peer: &Peer) -> Option<NodeProblem> {
     ))
 }
 
-/// For an established peer: an error if packets of the minimum MTU are lost, which the daemon
-/// states in `peer.reason`, or a line without a problem if the path has a lower MTU than the pods,
-/// which learn that MTU from their node.
+/// Checks the path MTU to an established peer. It is an error if even minimum-MTU packets are lost,
+/// which the daemon reports in `peer.reason`. A path MTU below the pods' MTU only gets an `ok`
+/// line, because the pods learn it from their node.
 fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> {
     if let Some(reason) = &peer.reason {
         return Some(NodeProblem::error(
@@ -187,8 +188,7 @@ fn small_mtu(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> {
     let mut expected = status.mtu?;
     let peer_family = peer.endpoint.map(IpFamily::of);
     let preferred_family = status.endpoints.first().copied().map(IpFamily::of);
-    // The MTU of the pods allows for an outer IPv4 header, whereas the tunnel to this peer has an
-    // IPv6 header.
+    // The pods' MTU allows for an outer IPv4 header, but the tunnel to this peer uses IPv6.
     if peer_family == Some(IpFamily::Ipv6) && preferred_family != Some(IpFamily::Ipv6) {
         expected = expected.saturating_sub(IPV6_EXTRA_HEADER);
     }
@@ -211,15 +211,15 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
         let remedy = format!("heddle doctor on {name}");
         return NodeProblem::error(name, format!("{state}: {reason}"), remedy);
     };
-    // The port of the peer's path is suspected only if the peer is not known to be down, and no
-    // relay is in between.
+    // Only suspect the path's UDP port if the peer isn't known to be down and there is no relay in
+    // between.
     let suspects_port = *state == PeerState::Unreachable && peer.relay.is_none();
     let port_remedy = match peer.path.port(config) {
         Some(port) if suspects_port => format!("; open UDP port {port} on the path"),
         _ => String::new(),
     };
-    // With gossip, the state "unreachable" means that the peer's gossip still arrives, so its
-    // daemon runs.
+    // With gossip, "unreachable" means that the peer's gossip still arrives, so its daemon is
+    // running.
     let sends_gossip =
         config.membership == MembershipKind::Gossip && *state == PeerState::Unreachable;
     let uses_wireguard = peer.tunnel.is_some();
@@ -246,8 +246,8 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
                 )
             },
         ),
-        // WireGuard peers may be across the internet, where the port of the probes is usually
-        // closed. So the silence says nothing about a peer whose daemon is known to run.
+        // WireGuard peers may be across the internet, where the probe port is usually closed.
+        // Silence therefore says nothing about a peer whose daemon is known to be running.
         ProbeResponse::None if uses_wireguard && sends_gossip => NodeProblem::error(
             name,
             format!("{state}: {reason}"),
@@ -265,25 +265,25 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
 
 enum ProbeResponse {
     Daemon,
-    /// ICMP port unreachable: the node runs, its daemon does not.
+    /// ICMP port unreachable: the node is up, but its daemon isn't running.
     PortUnreachable,
     None,
 }
 
-/// Probes the underlay address of a peer, and classifies the response.
+/// Probes a peer's underlay address and classifies the response.
 fn probe_underlay(endpoint: IpAddr, port: u16) -> ProbeResponse {
     match send_probes_until_response(endpoint, port) {
         Ok(()) => ProbeResponse::Daemon,
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
             ProbeResponse::PortUnreachable
         }
-        // A timeout, or an error such as "no route to host": in each case, the peer's node is not
-        // reached.
+        // A timeout, or an error such as "no route to host". Either way, we didn't reach the peer's
+        // node.
         Err(_) => ProbeResponse::None,
     }
 }
 
-/// Sends a series of probes, which ends at the first reply or error.
+/// Sends a series of probes, stopping at the first reply or error.
 fn send_probes_until_response(endpoint: IpAddr, port: u16) -> io::Result<()> {
     let any = unspecified(IpFamily::of(endpoint));
     let socket = UdpSocket::bind((any, 0))?;

@@ -1,9 +1,9 @@
 //! Checks that the installed plugins are intact and, on a host with only the plugins, that runtimes
 //! can parse the network configurations.
 //!
-//! A manifest is the list of the files, with their checksums, that `heddle install` has put into a
-//! plugin directory. The essential files are `heddle-cni` and its names with the prefix `heddle-`,
-//! which Heddle's own conflists use.
+//! A manifest lists the files that `heddle install` put into a plugin directory, with their
+//! checksums. The essential files are `heddle-cni` and its `heddle-*` aliases, which Heddle's own
+//! conflists use.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -46,7 +46,8 @@ pub fn check_files(context: &mut Context) -> Option<Vec<NodeProblem>> {
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems = check_files(context).unwrap_or_default();
     let Ok((_, conf_dir)) = installer::installed_plugins() else {
-        // No runtime has the plugins. If there are damaged ones, that is the more precise cause.
+        // No runtime has the plugins. If we found damaged plugins, report that as the more precise
+        // cause.
         if !problems.is_empty() {
             return Some(problems);
         }
@@ -73,11 +74,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// One problem for all damaged files of a directory.
+/// Returns a single problem covering all damaged files in a directory.
 fn damage_in(bin: &Path, remedy: &str) -> Option<NodeProblem> {
     if !installer::is_installed(bin) {
-        // Without a manifest, only running the program shows whether it is intact. Each failure has
-        // the same remedy.
+        // Without a manifest, the only way to tell whether the binary is intact is to run it. All
+        // failures have the same remedy.
         let identified = upkeep::identify(bin);
         if identified.is_ok() {
             return None;
@@ -104,9 +105,9 @@ fn damage_in(bin: &Path, remedy: &str) -> Option<NodeProblem> {
     })
 }
 
-/// An error if a network configuration is no valid JSON.
+/// Returns an error if a network configuration is not valid JSON.
 fn syntax_error(path: &Path) -> Option<NodeProblem> {
-    // A file that this user cannot read has no known syntax error. The runtime reads it as root.
+    // If this user cannot read the file, assume that it is valid. The runtime reads it as root.
     let json = files::read(path).ok()?;
     let error = serde_json::from_slice::<Value>(&json).err()?;
     Some(NodeProblem::error(

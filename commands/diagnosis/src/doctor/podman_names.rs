@@ -1,5 +1,5 @@
-//! podman containers that use both podman's name server and ours. podman lists the servers in any
-//! order, and the first one denies the names of the other.
+//! Finds podman containers that use both podman's name server and ours. podman lists the servers in
+//! arbitrary order, and the first one answers that the other's names don't exist.
 
 use std::fs;
 
@@ -8,8 +8,8 @@ use node_host::runtime;
 use super::context::Context;
 use super::problem::NodeProblem;
 
-/// The configuration of aardvark-dns: a file for each network, with a line for each container that
-/// starts with its id (aardvark-dns, `config.md`).
+/// aardvark-dns's configuration directory. It has one file per network, with one line per container
+/// that starts with the container's id (aardvark-dns, `config.md`).
 const AARDVARK_NETWORKS: &str = "/run/containers/networks/aardvark-dns";
 
 /// `None` unless both servers are in use on this host.

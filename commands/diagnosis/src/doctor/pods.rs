@@ -1,10 +1,10 @@
-//! The interfaces, addresses and routes inside the pods of this node.
+//! Checks the interfaces, addresses and routes inside this node's pods.
 //!
-//! Some pods rearrange their interface on purpose. KubeVirt's bindings `bridge` and `managedTap`
-//! make it a port of a bridge (`pkg/network/setup/netpod`), and Kata's model `macvtap` the parent
-//! of a macvtap (`virtcontainers/network_linux.go`); the virtual machine then has the addresses.
-//! Multus and VPN clients move the default route to a further interface. The other modes leave the
-//! interface as it is.
+//! Some pods rearrange their interface on purpose. KubeVirt's `bridge` and `managedTap` bindings
+//! make it a bridge port (`pkg/network/setup/netpod`), and Kata's `macvtap` model makes it the
+//! parent of a macvtap (`virtcontainers/network_linux.go`). The addresses then belong to the
+//! virtual machine. Multus and VPN clients move the default route to an additional interface. The
+//! other modes leave the interface alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,15 +46,15 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// An address of a pod that reaches the other pods of this node directly, without the gateway.
+/// A pod address that reaches other local pods directly, bypassing the gateway.
 pub struct OnLinkAddress {
     /// `INTERFACE of CONTAINER`.
     pub interface: String,
     pub address: IpAddr,
 }
 
-/// The addresses of pods that have a direct route to the other pods of this node. The addresses of
-/// one interface are adjacent.
+/// Lists the pod addresses that have a direct route to other local pods. Addresses on the same
+/// interface are adjacent in the result.
 pub fn bypassing_gateway(context: &mut Context) -> Vec<OnLinkAddress> {
     let mut found = Vec::new();
     for end in readable_container_ends(context) {
@@ -68,7 +68,7 @@ pub fn bypassing_gateway(context: &mut Context) -> Vec<OnLinkAddress> {
     found
 }
 
-/// The ids of the containers whose interface differs on purpose from the result of ADD.
+/// The ids of the containers that deliberately changed their interface after ADD.
 pub fn rearranged(context: &mut Context) -> BTreeSet<String> {
     readable_container_ends(context)
         .into_iter()
@@ -81,36 +81,34 @@ pub fn rearranged(context: &mut Context) -> BTreeSet<String> {
 struct ContainerEnd {
     /// `INTERFACE of CONTAINER`.
     name: String,
-    /// The id of the container.
     container: String,
-    /// Whether the interface serves a virtual machine, or a further interface has taken its default
-    /// route.
+    /// Whether the interface serves a virtual machine, or another interface has taken over its
+    /// default route.
     is_rearranged: bool,
-    /// The path of the network namespace.
+    /// The network namespace's path.
     netns: String,
     is_up: bool,
     /// The addresses, without IPv6 link-local ones.
     addresses: Vec<IpAddr>,
-    /// The addresses with a route to their subnet that has no gateway.
+    /// The addresses whose subnet is routed without a gateway.
     on_link: Vec<IpAddr>,
-    /// A family of which the interface has an address, but no default route.
+    /// An address family in which the interface has an address but no default route.
     unrouted: Option<IpFamily>,
 }
 
 /// The host end of a pod's veth pair.
 struct HostEnd {
-    /// `INTERFACE of CONTAINER`, with the name of the container end.
+    /// `INTERFACE of CONTAINER`, where `INTERFACE` is the container end's name.
     name: String,
-    /// The id of the container.
     container: String,
-    /// The id by which this node's namespace refers to the container's.
+    /// The id of the container's namespace, as seen from this node's namespace.
     peer_netns_id: Option<i32>,
     /// The interface index of the container end.
     peer_index: Option<u32>,
 }
 
-/// The container ends for other checks. Those checks need not report a failure, because [`check`]
-/// does.
+/// Lists the container ends for use by other checks. Errors are ignored, because [`check`] reports
+/// them.
 fn readable_container_ends(context: &mut Context) -> Vec<ContainerEnd> {
     match host_ends(context) {
         Ok(host_ends) => container_ends(context, &host_ends),
@@ -118,7 +116,7 @@ fn readable_container_ends(context: &mut Context) -> Vec<ContainerEnd> {
     }
 }
 
-/// The host ends of the pods of our network, which their labels identify.
+/// The host ends of the pods on our network, identified by their labels.
 fn host_ends(context: &mut Context) -> netlink::Result<Vec<HostEnd>> {
     let mut host_ends = Vec::new();
     for link in context.route.links()? {
@@ -145,7 +143,7 @@ fn host_ends(context: &mut Context) -> netlink::Result<Vec<HostEnd>> {
 fn container_ends(context: &mut Context, host_ends: &[HostEnd]) -> Vec<ContainerEnd> {
     let mut found = Vec::new();
     for (path, netns) in netlink::netns::all() {
-        // Only a namespace to which a link of this node leads has an id.
+        // A namespace only has an id here if one of this node's links leads to it.
         let Ok(Some(netns_id)) = context.route.netns_id(&netns) else {
             continue;
         };
@@ -158,7 +156,7 @@ fn container_ends(context: &mut Context, host_ends: &[HostEnd]) -> Vec<Container
     found
 }
 
-/// The interfaces in one namespace that are the other end of one of `host_ends`.
+/// The interfaces in one namespace whose veth peer is in `host_ends`.
 fn container_ends_in(
     netns: &Netns,
     netns_id: i32,
@@ -183,7 +181,7 @@ fn container_ends_in(
             .collect();
         let routes = inside.routes(RouteFilter::default())?;
         let unrouted = family_without_default_route(link, &addresses, &routes);
-        // Fallback devices of tunnels, such as sit0, exist in every namespace, but are down.
+        // Fallback tunnel devices such as sit0 exist in every namespace, but they are down.
         let has_further_interface = links
             .iter()
             .any(|other| other.up && other.index != link.index && other.name != "lo");
@@ -206,7 +204,7 @@ fn container_ends_in(
     Ok(container_ends)
 }
 
-/// The first family of which the link has an address, but no default route.
+/// The first address family in which the link has an address but no default route.
 fn family_without_default_route(
     link: &Link,
     addresses: &[IpAddr],
@@ -225,8 +223,8 @@ fn family_without_default_route(
     })
 }
 
-/// Whether a route without a gateway leads to the subnet of an address. A route to the address
-/// alone does not count.
+/// Whether the address's subnet is routed without a gateway. A host route to the address itself
+/// doesn't count.
 fn is_on_link(address: IpAddr, routes: &[Route]) -> bool {
     routes
         .iter()
@@ -234,8 +232,8 @@ fn is_on_link(address: IpAddr, routes: &[Route]) -> bool {
         .any(|route| route.dst.contains(address) && route.dst != address.into())
 }
 
-/// Whether the container end `veth` is a port of a bridge, or the parent of a macvtap. `links` are
-/// those of the pod.
+/// Whether the container end `veth` is a bridge port or the parent of a macvtap. `links` are the
+/// pod's links.
 fn serves_virtual_machine(veth: &Link, links: &[Link]) -> bool {
     links.iter().any(|other| match other.kind.as_deref() {
         Some("bridge") => veth.master == Some(other.index),
@@ -245,7 +243,7 @@ fn serves_virtual_machine(veth: &Link, links: &[Link]) -> bool {
 }
 
 impl ContainerEnd {
-    /// The first fault of the interface. A rearranged interface only has to be up.
+    /// The first problem with this interface, if any. A rearranged interface only has to be up.
     fn problem(&self) -> Option<NodeProblem> {
         let Self { name, netns, .. } = self;
         let cause = if !self.is_up {
@@ -262,7 +260,7 @@ impl ContainerEnd {
     }
 }
 
-/// Addresses that several pods have: each frame reaches only one of them.
+/// Reports addresses that several pods share. Each frame reaches only one of those pods.
 fn shared_addresses(interfaces: &[ContainerEnd]) -> Vec<NodeProblem> {
     let mut owners: BTreeMap<IpAddr, Vec<&str>> = BTreeMap::new();
     for interface in interfaces {

@@ -9,7 +9,7 @@ use node_api::Severity;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeProblem {
     pub severity: Severity,
-    /// The object that is wrong: an interface, a file, a peer.
+    /// The affected object, such as an interface, a file or a peer.
     pub subject: String,
     /// What is wrong with the subject, and the effect on pods.
     pub cause: String,
@@ -55,7 +55,7 @@ impl NodeProblem {
         }
     }
 
-    /// A result without a problem that is worth a line of its own.
+    /// A passing result that deserves its own line in the output.
     pub fn ok(subject: impl Into<String>, state: impl Into<String>) -> Self {
         Self {
             severity: Severity::Ok,
@@ -72,8 +72,8 @@ impl NodeProblem {
         }
     }
 
-    /// The rules of other programs cannot be read. This is an error, because no result then shows
-    /// that packets pass.
+    /// Other programs' firewall rules cannot be read. This is an error, because we then have no
+    /// evidence that packets get through.
     pub fn unreadable_rules(error: &netlink::Error) -> Self {
         Self::error(
             "firewall",
@@ -82,8 +82,8 @@ impl NodeProblem {
         )
     }
 
-    /// An error that `heddle doctor --fix` solves: `key`, a path below `/proc/sys`, should have
-    /// another value.
+    /// An error that `heddle doctor --fix` can repair by setting `key`, a path under `/proc/sys`,
+    /// to `value`.
     pub fn sysctl(key: &str, cause: &str, value: &'static str) -> Self {
         let sysctl = Sysctl {
             key: key.to_owned(),
@@ -102,7 +102,7 @@ impl fmt::Display for NodeProblem {
     }
 }
 
-/// As sysctl(8) expects it: dots as separators, and slashes for the dots in an interface name.
+/// Uses sysctl(8) syntax: dots are separators, and dots in an interface name become slashes.
 impl fmt::Display for Sysctl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = self.key.chars().map(|character| match character {

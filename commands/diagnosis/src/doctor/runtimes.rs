@@ -1,4 +1,4 @@
-//! Docker and podman: their versions, and whether they have the network.
+//! Checks Docker's and podman's versions, and whether they have our network.
 
 use std::path::Path;
 
@@ -10,9 +10,10 @@ use node_api::config::MembershipKind;
 use super::context::{Context, wait_for};
 use super::problem::NodeProblem;
 
-/// The versions of dockerd that panic when a container leaves the network of a plugin (moby 51554).
+/// The dockerd versions that panic when a container leaves a plugin's network (moby 51554).
 const CRASHING_DOCKERS: [&str; 3] = ["29.0.0", "29.0.1", "29.0.2"];
-/// With a package, `heddle install --daemon` would add a second copy of the program.
+/// If this unit exists, Heddle came from a package, and `heddle install --daemon` would add a
+/// second copy of the binary.
 const PACKAGED_UNIT: &str = "/usr/lib/systemd/system/heddle-docker.service";
 const RUN_DRIVER: &str = "run `heddle docker` under this host's service manager";
 const UNUSED: &str = "it does not use Heddle";
@@ -28,7 +29,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     (!problems.is_empty()).then_some(problems)
 }
 
-/// The state of Docker; empty if it does not run.
+/// Docker's state. Empty if Docker isn't running.
 fn docker(context: &Context) -> Vec<NodeProblem> {
     if uses_docker_snap() && context.expects_daemon() {
         // Not an error: the host's containers may all run in podman or Nomad.
@@ -79,7 +80,7 @@ fn crash(engine: &Engine) -> Option<NodeProblem> {
     })
 }
 
-/// Whether Docker has our driver and our network. Only one without the other is a problem.
+/// Reports whether Docker has our driver and our network. Having one without the other is an error.
 fn driver(context: &Context, engine: &Engine) -> NodeProblem {
     let subject = format!("Docker {}", engine.version);
     match (engine.has_driver, engine.has_network) {
@@ -114,7 +115,8 @@ fn driver(context: &Context, engine: &Engine) -> NodeProblem {
     }
 }
 
-/// A runtime without the driver. On a node, it was probably installed after Heddle.
+/// Reports a runtime that lacks the driver. On a node, the runtime was probably installed after
+/// Heddle.
 fn missing_driver(context: &Context, subject: String, command: &str) -> NodeProblem {
     if context.expects_daemon() {
         NodeProblem::warning(subject, "Heddle's driver is not installed", "heddle init")

@@ -1,5 +1,5 @@
-//! The rules without which pods of this node cannot reach a Service: Heddle's with `services`,
-//! otherwise kube-proxy's.
+//! Checks the rules that this node's pods need to reach a Service: Heddle's if `services` is on,
+//! and otherwise kube-proxy's.
 
 use ipnetwork::IpNetwork;
 use netlink::nft::Family;
@@ -15,8 +15,8 @@ use super::{daemon, heartbeats, pods};
 
 const UNREACHABLE: &str = "so Services are unreachable from this node";
 
-/// Checks whatever implements Services on this node, and the heartbeats of load balancers. Applies
-/// only to Kubernetes.
+/// Checks whatever implements Services on this node, and the load balancer heartbeats. Applies only
+/// to Kubernetes.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     if context.config.membership != MembershipKind::Kubernetes {
         return None;
@@ -40,7 +40,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// The state of Heddle's table of Services, which is also printed if there is no problem.
+/// The state of Heddle's Services table. This is printed even if there is no problem.
 fn own_table(context: &Context) -> NodeProblem {
     let subject = format!("table inet {}", SERVICES_TABLE.name);
     let reported = context
@@ -77,12 +77,12 @@ fn invalid_parts(context: &Context) -> Option<NodeProblem> {
     })
 }
 
-/// Reports pods whose replies bypass the rules of Services. A reply that an endpoint sends directly
-/// to a pod on its bridge is translated only with br_netfilter.
+/// Reports pods whose replies bypass the Service rules. If an endpoint replies directly to a pod on
+/// its bridge, the reply is only translated when br_netfilter is on.
 fn bridged_replies(context: &mut Context) -> Option<NodeProblem> {
     let mut affected = pods::bypassing_gateway(context);
     affected.retain(|pod| context.sysctl(bridge_netfilter(pod.address)).as_deref() != Some("1"));
-    // A pod with both families counts once.
+    // Count a dual-stack pod once.
     affected.dedup_by(|one, other| one.interface == other.interface);
     let first = affected.first()?;
     Some(NodeProblem::error(
@@ -95,7 +95,7 @@ fn bridged_replies(context: &mut Context) -> Option<NodeProblem> {
     ))
 }
 
-/// Warnings about the objects of kube-proxy on a node on which Heddle has replaced it.
+/// Warns about leftover kube-proxy objects on a node where Heddle has replaced kube-proxy.
 fn leftovers(found: &ProxyInventory) -> impl Iterator<Item = NodeProblem> {
     let known = found.objects.iter().map(|objects| {
         NodeProblem::warning(
@@ -114,8 +114,7 @@ fn leftovers(found: &ProxyInventory) -> impl Iterator<Item = NodeProblem> {
     known.chain(found.unreadable.iter().map(|program| unreadable(program)))
 }
 
-/// Reports that kube-proxy has no rules on this node. Only IPv4 is required on a node with both
-/// families.
+/// Reports that kube-proxy has no rules on this node. A dual-stack node only needs the IPv4 rules.
 fn missing_rules(context: &Context, found: &ProxyInventory) -> Option<NodeProblem> {
     let is_ipv6_only = context.daemon_status().is_some_and(|status| {
         !status.pod_cidrs.is_empty() && status.pod_cidrs.iter().all(IpNetwork::is_ipv6)
@@ -130,8 +129,8 @@ fn missing_rules(context: &Context, found: &ProxyInventory) -> Option<NodeProble
         .iter()
         .filter(|objects| objects.family != ignored_family)
         .collect();
-    // The rules of any one mode are enough. Without them, a table that cannot be read may still
-    // have the rules.
+    // Rules from any one mode are enough. If we found none, they may still be in a table that we
+    // cannot read.
     if relevant.iter().any(|objects| !objects.is_empty) {
         return None;
     }
@@ -147,7 +146,7 @@ fn missing_rules(context: &Context, found: &ProxyInventory) -> Option<NodeProble
     Some(NodeProblem::error("kube-proxy", cause, remedy))
 }
 
-/// A warning about a legacy variant of iptables, whose table may contain kube-proxy's rules.
+/// Warns about an unreadable iptables-legacy table, which may contain kube-proxy's rules.
 fn unreadable(program: &str) -> NodeProblem {
     NodeProblem::warning(
         program,

@@ -1,8 +1,7 @@
-//! The table of source validation: from whom packets and claims are accepted, and which object
-//! enforces it.
+//! Lists how sources are validated: who we accept packets and claims from, and what enforces that.
 //!
-//! Rules of the kernel are looked up in its current ruleset. The daemon itself validates claims, so
-//! they are enforced while it runs.
+//! Kernel rules are looked up in the current ruleset. The daemon validates claims itself, so that
+//! validation counts as enforced while the daemon is running.
 //!
 //! A claim is what the membership source says about a node, such as its endpoint and its pod CIDRs.
 //! A row is one line of the output: a `NodeProblem`, which has the severity `Ok` if nothing is
@@ -18,14 +17,14 @@ use super::context::Context;
 use super::problem::NodeProblem;
 use crate::pods;
 
-/// What is validated, the chain that enforces it, and the effect without it.
+/// A kernel rule: what it validates, the chain that enforces it, and what happens without it.
 struct KernelRule {
     subject: &'static str,
     table: Table,
     chain: &'static str,
-    /// Returns the setting that switches the rule off, if the configuration does so.
+    /// Returns the name of the setting that disables the rule, if it is disabled.
     disabled_by: fn(&Config) -> Option<&'static str>,
-    /// The effect of the rule's absence.
+    /// What happens if the rule is missing.
     missing: &'static str,
     remedy: &'static str,
 }
@@ -67,7 +66,7 @@ const KERNEL_RULES: [KernelRule; 4] = [
 
 const RESTORED: &str = "heddle status: a running daemon restores the rules within a second";
 
-/// One row for each kind of source, which is also printed if it has no problem.
+/// Returns one row per kind of source. Rows are printed even if there is no problem.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut rows = Vec::new();
     for rule in &KERNEL_RULES {
@@ -81,8 +80,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(rows)
 }
 
-/// The rows for what the membership source says about nodes: who validates it while the daemon
-/// runs.
+/// The rows for the membership source's claims about nodes. Each row says who validates them while
+/// the daemon is running.
 fn claim_rows(context: &Context) -> Vec<NodeProblem> {
     const NODES: &str = "endpoints and CIDRs of nodes";
     const FILE: &str = "the nodes file, which only root can change";
@@ -149,7 +148,7 @@ fn etcd_row(config: &Config) -> NodeProblem {
     NodeProblem::ok(SUBJECT, format!("enforced by etcd, {means}"))
 }
 
-/// The name of the setting that switches a guard off, if the configuration lists the guard there.
+/// If the guard is disabled, returns the name of the setting that disables it.
 fn disabled(config: &Config, guard: Guard) -> Option<&'static str> {
     config
         .disabled_guards
@@ -217,8 +216,8 @@ fn kernel_row(context: &mut Context, rule: &KernelRule) -> NodeProblem {
     }
 }
 
-/// False if the pods cannot be read, so that the missing chain is reported. The check `leases`
-/// reports the error.
+/// Returns false if the pods cannot be read, so that the missing chain is reported. The `leases`
+/// check reports the read error.
 fn has_no_pods(config: &Config) -> bool {
     pods::pods(config).is_ok_and(|pods| pods.is_empty())
 }

@@ -1,4 +1,4 @@
-//! Kernel settings that make the kernel drop pod traffic without an error.
+//! Checks for sysctls that make the kernel silently drop pod traffic.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -14,7 +14,7 @@ use super::context::Context;
 use super::pods;
 use super::problem::NodeProblem;
 
-/// The value of `rp_filter` for the strict filter. 2 is the loose one.
+/// The `rp_filter` value for strict mode. Loose mode is 2.
 const STRICT: u8 = 1;
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
@@ -29,7 +29,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// One problem for each sysctl that keeps an interface of the pods' paths from forwarding.
+/// Returns a problem for each sysctl that disables forwarding on an interface that pod traffic
+/// uses.
 fn forwarding(context: &Context) -> Vec<NodeProblem> {
     let config = context.config;
     let mut interfaces: Vec<&str> = Vec::new();
@@ -70,11 +71,11 @@ fn forwarding(context: &Context) -> Vec<NodeProblem> {
     problems
 }
 
-/// Reports a strict reverse path filter on a VXLAN device. The kernel uses the maximum of the
-/// interface's value and that of `all` (Documentation/networking/ip-sysctl.rst).
+/// Reports a strict reverse path filter on a VXLAN device. The kernel uses the higher of the
+/// interface's value and the `all` value (Documentation/networking/ip-sysctl.rst).
 fn reverse_path_filter(context: &Context) -> Option<NodeProblem> {
     let key = |interface: &str| format!("net/ipv4/conf/{interface}/rp_filter");
-    // A value that is no small number is not the strict filter.
+    // A value that doesn't parse as a small number cannot be strict mode.
     let value = |interface: &str| context.sysctl(&key(interface))?.parse::<u8>().ok();
     let of_all = value("all")?;
     let device = DEVICES
@@ -84,8 +85,8 @@ fn reverse_path_filter(context: &Context) -> Option<NodeProblem> {
     Some(NodeProblem::sysctl(&key(device), cause, "2"))
 }
 
-/// Reports an uplink that accepts router advertisements only while the node does not forward IPv6,
-/// although it does.
+/// Reports an uplink that ignores router advertisements because `accept_ra` is 1 and the node
+/// forwards IPv6.
 fn router_advertisements(context: &mut Context) -> Option<NodeProblem> {
     let uplink = context.route.link(context.uplink.as_ref()?).ok()??;
     // A layer 3 VPN configures its addresses and routes itself.
@@ -100,7 +101,7 @@ fn router_advertisements(context: &mut Context) -> Option<NodeProblem> {
     })
 }
 
-/// `proxy_arp` on the bridge.
+/// Reports if `proxy_arp` is enabled on the bridge.
 fn proxy_arp(context: &Context) -> Option<NodeProblem> {
     let key = format!("net/ipv4/conf/{}/proxy_arp", context.config.bridge);
     (context.sysctl(&key)? == "1").then(|| {
@@ -123,7 +124,7 @@ fn bridge_netfilter(context: &mut Context) -> Option<NodeProblem> {
         family: Family::Ipv4,
         name: "nat",
     };
-    // The check `forwarding` reports if nftables cannot be read.
+    // The `forwarding` check reports if nftables cannot be read.
     let Ok(Some(_chain)) = context.nft.chain(nat, "KUBE-SERVICES") else {
         return None;
     };

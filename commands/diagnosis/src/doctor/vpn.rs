@@ -6,10 +6,10 @@ use overlay_daemon::inspect;
 use super::context::Context;
 use super::problem::NodeProblem;
 
-/// `None` unless the uplink of a host is a VPN, and Heddle may send unencrypted packets.
+/// Returns `None` unless the host's uplink is a VPN and Heddle may send unencrypted packets.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
-    // The check `daemon` reports a missing uplink.
+    // The `daemon` check reports a missing uplink.
     let uplink = inspect::uplink(&mut context.route, config).ok()?;
     if !uplink.is_vpn || config.encryption == Encryption::Required || context.has_kubernetes() {
         return None;
@@ -27,7 +27,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     )])
 }
 
-/// Every outage of the VPN causes some drops, so old ones are not a problem. The check `drops` warns
+/// Every VPN outage causes some drops, so old drops are not a problem. The `drops` check warns
 /// about recent ones.
 fn past_drops(context: &mut Context, interface: &str) -> Vec<NodeProblem> {
     match inspect::vpn_only_drops(&mut context.nft) {

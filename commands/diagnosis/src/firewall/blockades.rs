@@ -1,4 +1,4 @@
-//! Evaluates the rules of other programs for the packets of each [`Opening`].
+//! Evaluates other programs' firewall rules against each [`Opening`].
 //!
 //! Each opening is turned into sample packets. The chains that refuse a sample become
 //! [`Blockade`]s, which collect the refused openings and know the commands that would accept them.
@@ -19,19 +19,20 @@ use super::{Opening, firewalld, openings, vpn};
 use crate::addresses::{first_pod, unspecified};
 use crate::packet_filter::{self, Filter, ForeignChain, Program};
 
-/// A chain of this host that refuses packets of the cluster.
+/// A firewall chain on this host that refuses cluster traffic.
 #[derive(Clone, Debug)]
 pub struct Blockade {
     chain: ForeignChain,
     /// The openings that the chain refuses, each with only the refused ports.
     pub openings: Vec<Opening>,
-    /// False if a rule that cannot be evaluated may accept each of these packets.
+    /// False if a rule that we cannot evaluate might accept these packets.
     pub is_certain: bool,
     /// See [`vpn::vpn_interface`].
     vpn_interface: Option<String>,
 }
 
-/// The chains that refuse what the node needs. `status` supplies the addresses of the peers.
+/// Finds the chains that refuse traffic that the node needs. `status` supplies the peers'
+/// addresses.
 pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Vec<Blockade>> {
     let mut route = Handle::new()?;
     let mut evaluation = Evaluation {
@@ -81,7 +82,7 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
                     evaluation.evaluate_packet(FilterHook::Forward, &packet, &opening)?;
                 }
             }
-            // A firewall that keeps strangers out is no fault.
+            // A firewall that keeps outsiders out is not a fault.
             Opening::Access { from: None, .. } => {}
         }
     }
@@ -95,14 +96,15 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
     Ok(evaluation.found)
 }
 
-/// How a packet for this host arrives. The unspecified address stands for any.
+/// How a packet for this host arrives. An unspecified address acts as a wildcard.
 struct Arrival {
     source: IpAddr,
     destination: IpAddr,
     input: String,
 }
 
-/// A sample for each address family of the uplink, and for each interface with nodes outside a VPN.
+/// Builds sample arrivals for each of the uplink's address families: one on the uplink, and one for
+/// each interface that leads to nodes outside the VPN.
 fn arrivals_from_nodes(
     route: &mut Handle,
     uplink: &Uplink,
@@ -149,8 +151,8 @@ struct Evaluation {
 }
 
 impl Evaluation {
-    /// Records the chains that refuse such a packet to any port of the opening. An
-    /// [`Opening::Forwarding`] has no ports, and is ignored.
+    /// Records the chains that refuse `arrival` on any of the opening's ports. Openings without
+    /// ports, such as [`Opening::Forwarding`], are ignored.
     fn evaluate_ports(&mut self, opening: &Opening, arrival: &Arrival) -> netlink::Result<()> {
         let Opening::Ports {
             protocol,
@@ -161,7 +163,7 @@ impl Evaluation {
             return Ok(());
         };
         for port in ports {
-            // A packet without an output is for the host itself.
+            // A packet without an output interface is addressed to the host itself.
             let packet = FirstPacket {
                 source: arrival.source,
                 destination: arrival.destination,
@@ -205,8 +207,8 @@ impl Evaluation {
         Ok(())
     }
 
-    /// Records that the chains which refuse the packet block `opening`. A chain gets one blockade
-    /// for each refusing rule.
+    /// Records each chain that refuses `packet` as blocking `opening`. A chain gets one blockade
+    /// per refusing rule.
     fn evaluate_packet(
         &mut self,
         hook: FilterHook,
@@ -230,12 +232,12 @@ impl Evaluation {
 }
 
 impl Blockade {
-    /// The base chain, in the terms of its program.
+    /// Describes the base chain the way iptables or nft would name it.
     pub fn chain(&self) -> String {
         self.chain.to_string()
     }
 
-    /// Whether the chain refuses the datagrams by which nodes reach each other.
+    /// Whether the chain refuses the UDP traffic between nodes.
     pub fn separates_nodes(&self) -> bool {
         self.openings.iter().any(|opening| match opening {
             Opening::Ports { protocol, from, .. } => {
@@ -245,20 +247,20 @@ impl Blockade {
         })
     }
 
-    /// Whether the chain refuses the packets that containers of different nodes exchange.
+    /// Whether the chain refuses traffic between containers on different nodes.
     pub fn separates_containers(&self) -> bool {
         self.openings
             .iter()
             .any(|opening| matches!(opening, Opening::Forwarding(_)))
     }
 
-    /// Whether the chain keeps a pod from one of the daemon's ports.
+    /// Whether the chain keeps `pod` from reaching one of the daemon's ports.
     pub fn closes_daemon_to(&self, pod: IpAddr) -> bool {
         self.openings.iter().any(|opening| matches!(opening, Opening::Ports { from: Some(range), .. } if range.contains(pod)))
     }
 
-    /// Whether the cause is the policy of the iptables chain FORWARD, which a running daemon
-    /// overrides for the cluster.
+    /// Whether the cause is the policy of iptables' FORWARD chain, which a running daemon overrides
+    /// for cluster traffic.
     pub fn is_opened_by_daemon(&self, config: &Config) -> bool {
         config.forward_rules && self.chain.is_forward_policy()
     }
@@ -266,7 +268,7 @@ impl Blockade {
     /// The commands that make the firewall accept the packets.
     pub fn commands(&self, config: &Config) -> Vec<String> {
         let mut refused = self.openings.clone();
-        // Elsewhere, accepting all packets to the range would only open the published ports.
+        // In other setups, accepting all packets to the range would only open the published ports.
         let serves_outsiders =
             config.membership == MembershipKind::Kubernetes || config.is_routed();
         if serves_outsiders && config.admitted_networks().is_none() {

@@ -1,4 +1,4 @@
-//! Heddle's entries in firewalld, written as firewalld lists them.
+//! Heddle's firewalld entries, formatted the way firewalld lists them.
 
 use base::{IpFamily, Protocol};
 use ipnetwork::IpNetwork;
@@ -9,15 +9,16 @@ use super::{Opening, openings};
 /// The zone that accepts and forwards all packets of its sources. A zone of our own would need a
 /// reload, which discards the administrator's runtime settings.
 pub const TRUSTED_ZONE: &str = "trusted";
-/// The directory of the permanent configuration of the zones.
+/// The directory that holds the zones' permanent configuration.
 pub const ZONE_FILES: &str = "/etc/firewalld/zones";
-/// The priorities identify our rich rules. They are positive, so the administrator's come first.
+/// These priorities identify our rich rules. They are positive, so the administrator's rules come
+/// first.
 const ACCEPTING: &str = r#"priority="176""#;
 pub(crate) const REJECTING: &str = r#"priority="177""#;
-/// Only a policy lets a network into a zone without opening the host's ports to it.
+/// A policy is the only way to let a network into a zone without opening the host's ports to it.
 const POLICY: &str = "heddle";
 
-/// Whether a rich rule is ours, or a zone's file has one of ours.
+/// Whether `text`, a rich rule or a zone file, contains one of our rules.
 pub fn has_own_rule(text: &str) -> bool {
     text.contains(ACCEPTING) || text.contains(REJECTING)
 }
@@ -27,8 +28,9 @@ pub fn port_rule(from: Option<IpNetwork>, protocol: Protocol, port: u16) -> Stri
     accepting_rule(&from.map(source).unwrap_or_default(), protocol, port)
 }
 
-/// The rich rule that opens a port on this host's addresses in a range. It restricts a port to a
-/// VPN: rich rules cannot match an interface, and the VPN's usually shares its zone with the others.
+/// The rich rule that opens a port on this host's addresses within `to`. This is how we restrict a
+/// port to a VPN: rich rules cannot match an interface, and the VPN interface usually shares its
+/// zone with the other interfaces.
 pub fn port_rule_to(to: IpNetwork, protocol: Protocol, port: u16) -> String {
     accepting_rule(&address_match("destination", to), protocol, port)
 }
@@ -43,9 +45,9 @@ fn accepting_rule(addresses: &str, protocol: Protocol, port: u16) -> String {
     format!(r#"rule {ACCEPTING} {addresses}port port="{port}" protocol="{protocol}" accept"#)
 }
 
-/// The rich rules of the trusted zone, which close the host's ports to the cluster again, except
-/// for the daemon's. The containers in `own_cidrs` keep all ports, as on their runtime's bridge.
-/// In this order, adding the rules interrupts nothing.
+/// The rich rules for the trusted zone. They close the host's ports to the cluster again, except
+/// for the daemon's ports. Containers in `own_cidrs` can still reach all ports, as they could on
+/// their runtime's bridge. Adding the rules in this order interrupts no traffic.
 pub fn trusted_rules(config: &Config, own_cidrs: &[IpNetwork]) -> Vec<String> {
     let mut rules = Vec::new();
     if config.direct_access.is_none() {
@@ -86,7 +88,7 @@ fn address_match(side: &str, range: IpNetwork) -> String {
     format!(r#"family="{family}" {side} address="{range}" "#)
 }
 
-/// The commands for the refused openings.
+/// The commands that make firewalld accept the refused openings.
 pub(super) fn commands(refused: &[Opening], has_trusted_rules: bool) -> Vec<String> {
     let mut options = Vec::new();
     let mut policy_rules = Vec::new();
@@ -117,7 +119,7 @@ pub(super) fn commands(refused: &[Opening], has_trusted_rules: bool) -> Vec<Stri
             Opening::Access { from: None, .. } => {}
         }
     }
-    // firewalld keeps its permanent and its running configuration apart.
+    // firewalld keeps separate permanent and runtime configurations.
     let twice = |option| {
         [
             format!("firewall-cmd {option} --permanent"),
@@ -130,7 +132,7 @@ pub(super) fn commands(refused: &[Opening], has_trusted_rules: bool) -> Vec<Stri
         commands = vec!["heddle init".to_owned()];
     }
     if !policy_rules.is_empty() {
-        // firewall-cmd accepts one kind of change in a call.
+        // firewall-cmd accepts only one kind of change per call.
         let edit = |option: &str| format!("firewall-cmd --permanent --policy={POLICY} {option}");
         commands.extend([
             format!("firewall-cmd --permanent --new-policy={POLICY}"),

@@ -1,4 +1,4 @@
-//! An [`Opening`] in words, and as the rules of each firewall.
+//! Formats an [`Opening`] as text and as rules for each supported firewall.
 
 use std::fmt;
 
@@ -9,9 +9,9 @@ use node_api::names::DOCKER_CHAIN;
 
 use super::Opening;
 
-/// The comment by which `heddle leave` finds our rules in ufw.
+/// The comment that `heddle leave` uses to find our ufw rules.
 pub const UFW_COMMENT: &str = "heddle";
-/// The files with the rules that the command `ufw` has added, for IPv4 and IPv6.
+/// The files where `ufw` stores added rules, for IPv4 and IPv6.
 pub const UFW_RULES: [&str; 2] = ["/etc/ufw/user.rules", "/etc/ufw/user6.rules"];
 
 impl Opening {
@@ -27,8 +27,8 @@ impl Opening {
         }
     }
 
-    /// The `ufw` arguments that open the ports for other nodes on this host's addresses in a range;
-    /// `None` for other openings.
+    /// The `ufw` arguments that open the node-to-node ports on this host's addresses within
+    /// `range`. Returns `None` for other kinds of opening.
     pub fn ufw_rule_to(&self, range: IpNetwork) -> Option<String> {
         let Self::Ports {
             protocol,
@@ -78,7 +78,7 @@ impl Opening {
 
     /// The commands that insert rules into an nftables chain, such as `inet filter input`.
     pub(super) fn nft_commands(&self, chain: &str) -> Vec<String> {
-        // The header is named only in matches on addresses, and an opening with addresses has a
+        // `header` is only used in address matches, and an opening with addresses always has a
         // family.
         let header = self
             .family()
@@ -117,7 +117,7 @@ impl Opening {
     pub(super) fn iptables_commands(&self, program: &str, chain: &str) -> Vec<String> {
         let source =
             |from: &Option<IpNetwork>| from.map(|range| format!("-s {range} ")).unwrap_or_default();
-        // The rules of Docker and of the daemon follow this chain, and still decide.
+        // Docker's and the daemon's rules come after this chain and must still get to decide.
         let target = if chain == DOCKER_CHAIN {
             "RETURN"
         } else {

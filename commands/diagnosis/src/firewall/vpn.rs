@@ -37,8 +37,8 @@ pub fn vpn_interface(
     is_only_path.then_some(interface)
 }
 
-/// The ranges of the VPN on `interface` into which this host's firewall forwards a LAN. Nodes in
-/// that LAN send to this host's VPN address, but their packets arrive on another interface.
+/// The ranges of the VPN on `interface` that this host's firewall lets a LAN reach. Nodes in that
+/// LAN send to this host's VPN address, but their packets arrive on another interface.
 pub fn gateway_ranges(
     route: &mut Handle,
     config: &Config,
@@ -93,7 +93,8 @@ fn is_tailscale_nat_off(nft: &mut nft::Handle) -> netlink::Result<bool> {
     Ok(nft.chain(table, chain)?.is_some() && nft.rule_handles(table, chain)?.is_empty())
 }
 
-/// False for the overlay, and for bridges of containers or guests, which runtimes forward anywhere.
+/// Whether the link leads to other hosts. This excludes the overlay, and container or VM bridges,
+/// whose traffic runtimes forward anywhere.
 fn leads_to_hosts(link: &Link, links: &[Link]) -> bool {
     if link.kind.as_deref() != Some("bridge") {
         return link.name != "lo" && !is_overlay_device(&link.name);
@@ -102,8 +103,8 @@ fn leads_to_hosts(link: &Link, links: &[Link]) -> bool {
     ports.any(|port| !matches!(port.kind.as_deref(), Some("veth" | "tun" | "dummy")))
 }
 
-/// Nodes that are outside the uplink's VPN, such as those in the LAN of a VPN gateway: an address
-/// for each interface that leads to some. Empty if the uplink is not a VPN.
+/// Finds nodes outside the uplink's VPN, such as nodes in a VPN gateway's LAN. Returns one sample
+/// address for each interface that leads to such nodes, or nothing if the uplink is not a VPN.
 pub(super) fn nodes_outside(
     route: &mut Handle,
     uplink: &Uplink,

@@ -1,4 +1,5 @@
-//! The bridge of the pods: to its own address, the gateway, or to another port.
+//! Traces a packet across the pod bridge, either to the bridge's own address (the gateway) or to
+//! another port.
 
 use std::net::IpAddr;
 
@@ -10,17 +11,17 @@ use super::lookup::TraceEnd;
 use super::result::{Hop, ProxyMode};
 use super::tracer::{Step, Tracer};
 
-/// Where the bridge passes a frame.
+/// Where the bridge delivers a frame.
 pub enum BridgeExit {
     /// To the bridge's own address, and thus to the node's routing.
     Gateway,
-    /// To the port of the destination.
+    /// To the destination's port.
     OtherPort,
 }
 
 impl Tracer<'_> {
-    /// From the source's `port` across the bridge. `next` is the next hop in the source's route,
-    /// and `destination` the pod of this node with the address `dst`, if any.
+    /// Follows the packet from the source's `port` across the bridge. `next` is the next hop in the
+    /// source's route, and `destination` is the local pod with the address `dst`, if any.
     pub fn cross_bridge(
         &mut self,
         bridge: &Link,
@@ -54,7 +55,7 @@ impl Tracer<'_> {
             return Step::Continue(BridgeExit::Gateway);
         }
         let is_for_gateway = next != dst;
-        // A Docker container with ports uses the host's address in `docker_gwbridge`.
+        // A Docker container with published ports uses the host's address in `docker_gwbridge`.
         if is_for_gateway && self.read_route(next)?.is_some_and(|route| route.local) {
             self.pass_interface(
                 "node",
@@ -77,8 +78,8 @@ impl Tracer<'_> {
         Step::Continue(BridgeExit::OtherPort)
     }
 
-    /// From the source's `port` to the port of `destination`: netfilter, proxy ARP and isolated
-    /// ports can prevent this.
+    /// Follows the packet from the source's `port` to `destination`'s port. Netfilter, proxy ARP
+    /// and port isolation can each stop it.
     fn forward_between_ports(
         &mut self,
         bridge: &Link,
@@ -121,9 +122,9 @@ impl Tracer<'_> {
         Step::Continue(())
     }
 
-    /// Ends the trace unless br_netfilter is on. This is for a backend `dst` of a Service that is
-    /// on the bridge of the source and has a direct route to it: the response is bridged, and NAT
-    /// translates it back only with br_netfilter.
+    /// Ends the trace unless br_netfilter is on. Call this for a Service backend `dst` that shares
+    /// the source's bridge and has a direct route to the source. Its response is bridged, so NAT
+    /// only translates it back if br_netfilter is on.
     pub fn require_translated_response(
         &mut self,
         bridge: &Link,
@@ -146,9 +147,8 @@ impl Tracer<'_> {
         self.pass(hop)
     }
 
-    /// The value of a sysctl, by its path below `/proc/sys`. `None` if it cannot be read: these
-    /// sysctls are readable for everyone, so its module is not loaded or its interface does not
-    /// exist.
+    /// Reads a sysctl, given its path under `/proc/sys`. These sysctls are world-readable, so
+    /// `None` means that the module is not loaded or the interface doesn't exist.
     pub fn sysctl(&self, key: &str) -> Option<String> {
         Tree::new(&self.config.sysctl_dir).get(key).ok()
     }

@@ -1,4 +1,4 @@
-//! Peers that answer over IPv4, while the daemon's IPv6 probes are lost.
+//! Finds peers that answer over IPv4 but not to the daemon's IPv6 probes.
 //!
 //! A host firewall may drop only the probes and still forward the containers' packets, so a ping
 //! over the same path confirms the loss. Clusters are dual-stack by default, so a path that never
@@ -24,7 +24,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 const ECHO_REQUEST: [u8; 8] = [128, 0, 0, 0, b'h', b'd', 0, 1];
 const ECHO_REPLY_TYPE: u8 = 129;
 
-/// One problem for each such peer.
+/// Returns a problem for each peer that loses IPv6 probes.
 pub fn problems(status: &Status, config: &Config) -> Vec<NodeProblem> {
     let affected = status.peers.iter().filter_map(|(name, peer)| {
         let cause = peer.ipv6_problem.as_ref()?;
@@ -34,7 +34,7 @@ pub fn problems(status: &Status, config: &Config) -> Vec<NodeProblem> {
     let Some(source) = overlay_address(&status.pod_cidrs).filter(|_| !targets.is_empty()) else {
         return Vec::new();
     };
-    // Without CAP_NET_RAW, the daemon's finding stands.
+    // Without CAP_NET_RAW we cannot ping, so trust the daemon's finding.
     let answering = ping(source, &targets).unwrap_or_default();
     let awaited = awaited_servers().unwrap_or_default();
     let problems = affected.map(|(name, peer, cause, address)| {
@@ -51,7 +51,7 @@ pub fn problems(status: &Status, config: &Config) -> Vec<NodeProblem> {
     problems.collect()
 }
 
-/// The IPv6 servers of the TCP connections that have recently gone unanswered.
+/// The IPv6 servers that recently failed to answer a TCP connection.
 fn awaited_servers() -> netlink::Result<BTreeSet<IpAddr>> {
     let mut servers = BTreeSet::new();
     conntrack::Handle::new()?
