@@ -1,4 +1,5 @@
-//! The packets of a pod with an egress address: their source, and their way to its holder.
+//! Traces packets from a pod with an egress address: which source address they get, and how they
+//! reach the node that holds it.
 
 use std::net::IpAddr;
 
@@ -11,12 +12,12 @@ use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer, route_target};
 /// Which route a packet takes out of the node.
 pub enum EgressRoute {
     Ordinary,
-    /// The route to the holder of its egress address, which has been traced.
+    /// The route to the node that holds the egress address. Its hops have already been appended.
     ToHolder,
 }
 
 impl Tracer<'_> {
-    /// Appends the hops for the egress address of the source, if it has one for `dst`.
+    /// Appends the hops for the source's egress address, if one applies to `dst`.
     pub fn pass_egress_address(&mut self, dst: IpAddr) -> Step<EgressRoute> {
         if !self.config.has_egress() {
             return Step::Continue(EgressRoute::Ordinary);

@@ -1,4 +1,5 @@
-//! The ends of a trace that only the daemon knows: DNS names of containers, and nodes.
+//! Resolves the trace sources and destinations that only the daemon knows: container DNS names and
+//! node names.
 
 use std::net::IpAddr;
 
@@ -9,7 +10,8 @@ use super::Error;
 use super::lookup::{self, NODE};
 use crate::directory::Directory;
 
-/// Replaces each end that the kernel and the runtimes of this node do not know by its address.
+/// Resolves the source and destination. An end that this node's kernel and runtimes don't know is
+/// replaced by its address.
 ///
 /// # Errors
 /// If an end is unknown or ambiguous.
@@ -20,7 +22,7 @@ pub async fn resolve(
 ) -> Result<[String; 2], Error> {
     let directory = Directory::read(config).await;
     let is_own_name = status.is_some_and(|status| status.node == from);
-    // A container may have the name of its node.
+    // A container may have the same name as its node.
     let is_node = from == NODE || (is_own_name && directory.addresses(from)?.is_empty());
     let source = if is_node {
         NODE.to_owned()
@@ -31,8 +33,8 @@ pub async fn resolve(
     Ok([source, destination])
 }
 
-/// The destination's address in the family that `traced` does not have; `None` if `to` is an
-/// address itself, or has only one family.
+/// The destination's address in the opposite family from `traced`. Returns `None` if `to` is itself
+/// an address, or has only one family.
 pub async fn in_other_family(config: &Config, to: &str, traced: IpAddr) -> Option<IpAddr> {
     let addresses = match lookup::find(&config.network, to) {
         Ok(end) => end.addresses,
@@ -43,9 +45,8 @@ pub async fn in_other_family(config: &Config, to: &str, traced: IpAddr) -> Optio
         .find(|address| address.is_ipv4() != traced.is_ipv4())
 }
 
-/// Returns `text` if this node knows it, and otherwise the address of the container or node with
-/// this name. The address is IPv6 if `other_end` is an IPv6 address, and otherwise IPv4, as far as
-/// there is a choice.
+/// Returns `text` unchanged if this node knows it. Otherwise returns the address of the container
+/// or node with that name, preferring IPv6 if `other_end` is an IPv6 address and IPv4 if it isn't.
 async fn resolve_end(
     config: &Config,
     status: Option<&Status>,
@@ -80,7 +81,7 @@ async fn resolve_end(
     }
 }
 
-/// The addresses of a node in the underlay.
+/// A node's underlay addresses.
 fn addresses_of_node(status: &Status, name: &str) -> Vec<IpAddr> {
     if name == status.node || name == NODE {
         return status.endpoints.clone();
@@ -89,7 +90,7 @@ fn addresses_of_node(status: &Status, name: &str) -> Vec<IpAddr> {
     peer.and_then(|peer| peer.endpoint).into_iter().collect()
 }
 
-/// How the user finds the name or address of an end that is unknown.
+/// Tells the user how to find the name or address of an unknown source or destination.
 fn remedy(membership: MembershipKind, cause: &lookup::Error) -> String {
     match (membership, cause) {
         (MembershipKind::Kubernetes, lookup::Error::NoLocalPod { namespace, name }) => {

@@ -1,4 +1,4 @@
-//! The guards that drop packets of pods: `connection_limit` and `overlay_ports`.
+//! Traces through the guards that drop packets from pods: `connection_limit` and `overlay_ports`.
 
 use std::net::IpAddr;
 
@@ -12,9 +12,9 @@ use super::result::{Hop, HopKind};
 use super::tracer::{Step, Tracer};
 
 impl Tracer<'_> {
-    /// Ends the trace if a guard drops a new connection from a pod, which the node forwards or
-    /// receives. `dst` is the address after destination NAT. The guards do not apply to the node's
-    /// own packets.
+    /// Ends the trace if a guard drops a pod's new connection as the node forwards or receives it.
+    /// `dst` is the address after destination NAT. The guards do not apply to the node's own
+    /// packets.
     pub fn pass_guards(&mut self, dst: IpAddr) -> Step {
         if self.input.is_none() {
             return Step::Continue(());
@@ -56,8 +56,8 @@ impl Tracer<'_> {
         let rules = nft.rule_handles(TABLE, Guard::OverlayPorts.chain());
         let rules = self.require("node", "nftables", rules)?;
         let is_enabled = !rules.is_empty();
-        // The guard lets the probes of `heddle check` reach the VXLAN device of a peer, whose
-        // daemon echoes them.
+        // The guard lets `heddle check` probes through to a peer's VXLAN device, where the daemon
+        // echoes them.
         let is_vtep = self
             .owner(dst)
             .is_some_and(|(_, peer)| peer.pod_cidrs.iter().any(|cidr| cidr.network() == dst));

@@ -24,15 +24,15 @@ use super::result::{HopKind, HopProblem, LinkId, LinkNetns, Live, Packet, Trace}
 /// The first packets can be lost during address resolution.
 const MAX_PACKETS: u32 = 5;
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a response is awaited after the last packet.
+/// How long to wait for a response after the last packet.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// No service listens on this port, so the destination's kernel responds with an ICMP error
 /// (traceroute(8)).
 const CLOSED_PORT: u16 = 33_434;
-/// More than the headers before a mark: Ethernet, IPv6, UDP and VXLAN twice, ICMPv6.
+/// Enough for the headers that can precede a mark: Ethernet, IPv6, UDP and VXLAN twice, ICMPv6.
 const CAPTURE_LENGTH: usize = 512;
-/// The receive buffer of a capture in bytes, for nodes with much traffic. Packets that do not fit
-/// are not captured.
+/// A capture's receive buffer size in bytes, chosen for busy nodes. Packets that don't fit are not
+/// captured.
 const CAPTURE_BUFFER: usize = 16 << 20;
 /// The payload of a marked packet is this text, followed by a random number.
 const MARK_TEXT: &[u8] = b"heddle trace mark ";
@@ -47,9 +47,9 @@ pub enum Error {
     Send(IpAddr, io::Error),
 }
 
-/// Sends marked packets from `from` to the destination of the trace, or to the traced backend of
-/// its Service. Records for each interface whether they were captured there. They are lost before
-/// the first interface where they were not.
+/// Sends marked packets from `from` to the trace's destination or, for a Service, to the traced
+/// backend. Records for each interface whether the packets were captured there. The loss occurs
+/// before the first interface that didn't see them.
 pub fn live(network: &str, trace: &mut Trace, from: &str, packet: Packet) -> Result<(), Error> {
     let to = destination(trace, packet);
     let source_pod = lookup::source_netns(network, from)?;
@@ -89,7 +89,7 @@ pub fn live(network: &str, trace: &mut Trace, from: &str, packet: Packet) -> Res
 struct MarkSender {
     /// Connected to the destination.
     socket: UdpSocket,
-    /// The namespace of the socket, in which the response must arrive.
+    /// The socket's namespace, where the response must arrive.
     netns: LinkNetns,
     destination: IpAddr,
 }
@@ -106,8 +106,8 @@ struct Observations {
 }
 
 impl MarkSender {
-    /// Sends up to [`MAX_PACKETS`], until the destination has responded and the mark was seen on
-    /// all `expected` links.
+    /// Sends up to [`MAX_PACKETS`] packets, stopping once the destination has responded and the
+    /// mark has been seen on all `expected` links.
     fn send_and_capture(
         &self,
         captures: &[PacketCapture],
@@ -142,8 +142,8 @@ impl MarkSender {
     }
 }
 
-/// Where the marked packets are sent. For a Service, this is the backend to which the hops of the
-/// trace lead.
+/// Where to send the marked packets. For a Service, this is the backend that the trace's hops lead
+/// to.
 fn destination(trace: &Trace, packet: Packet) -> SocketAddr {
     let backends = match &trace.service {
         Some(service) => service.backends.as_slice(),
@@ -160,14 +160,14 @@ fn destination(trace: &Trace, packet: Packet) -> SocketAddr {
 
 /// A payload that no other packet has.
 fn random_mark() -> Vec<u8> {
-    // Without random numbers, 0 is used: the mark then equals only that of another trace at the
-    // same time.
+    // If no random number is available, use 0. The mark can then only collide with a concurrent
+    // trace's mark.
     let number = SysRng.try_next_u64().unwrap_or_default();
     [MARK_TEXT, &number.to_be_bytes()].concat()
 }
 
-/// Records the captures in the hops. If the trace itself found no cause, the first interface
-/// without a capture gets a problem.
+/// Records in each hop whether the mark was captured there. If the trace itself found no cause, the
+/// first interface without a capture is blamed.
 fn record(trace: &mut Trace, seen: &BTreeSet<LinkId>) {
     let mut last_seen = "the sender".to_owned();
     let furthest = trace
@@ -196,7 +196,7 @@ fn record(trace: &mut Trace, seen: &BTreeSet<LinkId>) {
     }
 }
 
-/// A packet socket that receives the packets of all interfaces of a network namespace.
+/// A packet socket that captures on all interfaces in a network namespace.
 struct PacketCapture {
     netns: LinkNetns,
     socket: OwnedFd,
@@ -227,21 +227,21 @@ impl PacketCapture {
     }
 }
 
-/// Waits for packets, at most for `timeout`, and returns those that contain the mark.
+/// Waits up to `timeout` for packets, and returns the ones that contain the mark.
 fn capture(captures: &[PacketCapture], timeout: Duration, mark: &[u8]) -> Vec<MarkedFrame> {
     let mut polled: Vec<PollFd> = captures
         .iter()
         .map(|capture| PollFd::new(capture.socket.as_fd(), PollFlags::POLLIN))
         .collect();
-    // The conversion fails only for a time of several weeks.
+    // The conversion only fails for timeouts of several weeks.
     let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::ZERO);
     // After an error, for example EINTR, the sockets have no packets, and the caller waits again.
     let _ = poll(&mut polled, timeout);
     let mut marked = Vec::new();
     let mut buffer = [0; CAPTURE_LENGTH];
     for capture in captures {
-        // The socket does not block, so the loop ends with EAGAIN. After another error, the next
-        // call reads on.
+        // The socket is non-blocking, so the loop ends with EAGAIN. After any other error, the next
+        // call resumes reading.
         while let Ok((length, from)) = recvfrom::<LinkAddr>(capture.socket.as_raw_fd(), &mut buffer)
         {
             let frame = &buffer[..length];
@@ -267,8 +267,8 @@ fn is_from(frame: &[u8], address: IpAddr) -> bool {
     const ETHERTYPE_OFFSET: usize = 12;
     const ETHERTYPE_IPV4: [u8; 2] = [0x08, 0x00];
     const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
-    // The Ethernet header has 14 bytes. The source address is at byte 12 of the IPv4 header, and at
-    // byte 8 of IPv6's.
+    // The Ethernet header is 14 bytes long. The source address is at offset 12 in the IPv4 header,
+    // and at offset 8 in the IPv6 header.
     const IPV4_SOURCE_OFFSET: usize = 14 + 12;
     const IPV6_SOURCE_OFFSET: usize = 14 + 8;
     let has_at =

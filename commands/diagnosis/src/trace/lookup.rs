@@ -17,7 +17,7 @@ use node_host::runtime;
 use crate::directory::MIN_ID_PREFIX;
 use crate::inventory::owner;
 
-/// The name of the node itself as the source of a trace.
+/// The name that selects the node itself as a trace's source.
 pub const NODE: &str = "node";
 
 #[derive(Debug, thiserror::Error)]
@@ -34,19 +34,19 @@ pub enum Error {
     Ambiguous { name: String, pods: String },
 }
 
-/// The source or destination of a trace: a pod of this node, or any other address.
+/// A trace's source or destination: a local pod, or any other address.
 #[derive(Debug)]
 pub struct TraceEnd {
     /// The text that the user gave.
     pub name: String,
-    /// The network namespace, for a pod of this node.
+    /// The network namespace, if this is a local pod.
     pub netns: Option<Netns>,
-    /// At least one address.
+    /// Never empty.
     pub addresses: Vec<IpAddr>,
 }
 
 impl TraceEnd {
-    /// The end with this address, which need not belong to a pod of this node.
+    /// Creates the end for `address`, which need not belong to a local pod.
     pub fn at(address: IpAddr) -> Self {
         Self {
             name: address.to_string(),
@@ -60,7 +60,7 @@ impl TraceEnd {
         self.netns.is_some()
     }
 
-    /// The first own address that has the family of `dst`.
+    /// This end's first address in the same family as `dst`.
     pub fn address_for(&self, dst: IpAddr) -> Option<IpAddr> {
         self.addresses
             .iter()
@@ -69,9 +69,8 @@ impl TraceEnd {
     }
 }
 
-/// Finds a pod by an address, its name, the path of its network namespace, or a prefix of its
-/// container id, in this order. Any address is accepted, also one that belongs to no pod of this
-/// node.
+/// Finds a pod by address, name, network namespace path, or container id prefix, in that order. Any
+/// address is accepted, even if it doesn't belong to a local pod.
 pub fn find(network: &str, text: &str) -> Result<TraceEnd, Error> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(TraceEnd {
@@ -79,7 +78,8 @@ pub fn find(network: &str, text: &str) -> Result<TraceEnd, Error> {
             ..TraceEnd::at(address)
         });
     }
-    // Before paths, because the working directory may contain a file with the name of a container.
+    // Try names before paths, because the working directory may contain a file named like a
+    // container.
     if let Some(pod) = by_name(network, text)? {
         return Ok(pod);
     }
@@ -157,7 +157,8 @@ fn by_id_prefix(network: &str, prefix: &str) -> Option<TraceEnd> {
     })
 }
 
-/// Finds a pod in the cached ADD results of the runtime. Entries of deleted sandboxes are skipped.
+/// Finds a pod by name in the runtime's cached ADD results. Entries for deleted sandboxes are
+/// skipped.
 fn by_name(network: &str, text: &str) -> Result<Option<TraceEnd>, Error> {
     let cached = runtime::local().attachments(network);
     let mut found: Vec<(PodName, TraceEnd)> = Vec::new();
@@ -186,8 +187,8 @@ fn by_name(network: &str, text: &str) -> Result<Option<TraceEnd>, Error> {
     Ok(found.pop().map(|(_, pod)| pod))
 }
 
-/// The pod of a cached attachment, if it still runs. A namespace that cannot be opened or has no
-/// address is that of a deleted sandbox, whose entry has stayed in the cache.
+/// The pod for a cached attachment, if it is still running. If the namespace cannot be opened or
+/// has no address, the cache entry is left over from a deleted sandbox.
 fn running(network: &str, attachment: &RuntimeConf, name: &str) -> Option<TraceEnd> {
     let netns = match &attachment.netns {
         Some(path) => Netns::open(path).ok()?,
@@ -214,14 +215,13 @@ fn netns_by_lease(network: &str, attachment: &Attachment) -> Option<Netns> {
         .find_map(|lease| netns_with_address(lease.address))
 }
 
-/// The leases of the network, or none if they cannot be read. An error would keep the caller from
-/// trying the text as a DNS name or the name of a node. The check `leases` of `heddle doctor`
-/// reports it.
+/// The network's leases, or none if they cannot be read. An error would keep the caller from trying
+/// the text as a DNS name or node name. The `leases` check in `heddle doctor` reports the error.
 fn readable_leases(network: &str) -> Vec<Lease> {
     leases(network).unwrap_or_default()
 }
 
-/// The network namespace, other than that of the node, that has this address.
+/// Finds the network namespace that has this address, excluding the node's own.
 fn netns_with_address(address: IpAddr) -> Option<Netns> {
     for (_path, netns) in netlink::netns::all() {
         // A namespace that cannot be entered is skipped, since it could not be traced either.

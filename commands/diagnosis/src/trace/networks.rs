@@ -1,6 +1,6 @@
-//! The rules of networks, which the daemon evaluates.
+//! Applies the isolation rules between networks to a trace. The daemon evaluates the rules.
 //!
-//! They are on the node, so they do not apply to a packet that never leaves its pod.
+//! The rules are enforced on the node, so they do not apply to a packet that never leaves its pod.
 
 use std::net::IpAddr;
 
@@ -25,8 +25,8 @@ pub async fn apply_networks(
     packet: Packet,
 ) {
     let Trace { src, dst, .. } = *trace;
-    // The trace begins with the hops inside the source, whose place is "pod". A packet of the node
-    // has none.
+    // The trace starts with the hops inside the source, whose place is "pod". There are none if the
+    // node itself sends the packet.
     let hops_in_pod = trace
         .hops
         .iter()
@@ -37,7 +37,7 @@ pub async fn apply_networks(
             .hops
             .get(hops_in_pod)
             .is_some_and(|hop| hop.place != "pod");
-    // Containers of all networks may query the name server at their gateway.
+    // Containers in any network may query the name server at their gateway.
     let is_to_gateway =
         status.is_some_and(|status| status.pod_cidrs.iter().any(|cidr| gateway(*cidr) == dst));
     let is_dns_query = is_to_gateway && packet.port == Some(DNS_PORT);
@@ -52,10 +52,10 @@ pub async fn apply_networks(
     trace.arrives = false;
 }
 
-/// Whether the kernel may have the rules of networks.
+/// Whether the kernel might have network isolation rules.
 fn may_have_networks() -> bool {
     let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(NETWORKS_TABLE));
-    // If nftables cannot be read, the daemon is asked.
+    // If nftables cannot be read, ask the daemon anyway.
     has_table.unwrap_or(true)
 }
 

@@ -19,7 +19,7 @@ use crate::packet_filter;
 
 /// Where the node's route leads.
 pub enum NextStep {
-    /// The destination is the node itself, or the holder of an egress address has the packet.
+    /// The destination is the node itself, or the packet was handed to an egress address's holder.
     Arrived,
     /// The route leads to the pods of this node.
     LocalPod,
@@ -28,8 +28,8 @@ pub enum NextStep {
 }
 
 impl Tracer<'_> {
-    /// The node's routing decision for a packet, and the forwarding unless the node itself is the
-    /// source `src`.
+    /// Traces the node's routing decision and, unless `src` is the node's own address, its
+    /// forwarding.
     pub fn leave_node(&mut self, src: IpAddr, dst: IpAddr) -> Step<NextStep> {
         let Some(resolved) = self.read_route(dst)? else {
             return self.end_without_route(dst);
@@ -50,8 +50,7 @@ impl Tracer<'_> {
         }
         self.require_main_table(dst)?;
 
-        // `resolved` says where the packet goes. The entry in the table says who has added the
-        // route.
+        // `resolved` says where the packet goes, but only the table entry says who added the route.
         let routes = self.route.routes(RouteFilter {
             table: Some(netlink::route::MAIN_TABLE),
             ..RouteFilter::default()
@@ -59,7 +58,7 @@ impl Tracer<'_> {
         let routes = self.require("node", "routes", routes)?;
         let route = best_route(&routes, dst);
         let Some(dev) = self.link(resolved.dev).cloned() else {
-            // The link was created after the start of the trace.
+            // The link was created after the trace started.
             return Step::Break(());
         };
         let nexthop = route.and_then(|route| route.nexthop_id);
@@ -75,7 +74,7 @@ impl Tracer<'_> {
             self.pass_interface("node", &dev, "leads to the pods of this node")?;
             return Step::Continue(NextStep::LocalPod);
         }
-        // The responses to a pod arrive on the outgoing interface, which therefore has to forward
+        // Responses to a pod arrive on the outgoing interface, so forwarding must be enabled there
         // too.
         if self.input.is_some() {
             self.require_forwarding(dst, &dev.name, "responses")?;
@@ -97,7 +96,8 @@ impl Tracer<'_> {
         self.lose(Hop::new("node", format!("route to {dst}"), ""), problem)
     }
 
-    /// The gateway of a route, which may use the nexthop object with the id `nexthop`.
+    /// Looks up a route's gateway. `nexthop` is the id of the route's nexthop object, if it uses
+    /// one.
     fn read_gateway(
         &mut self,
         resolved: &ResolvedRoute,
@@ -106,17 +106,16 @@ impl Tracer<'_> {
         let Some(id) = nexthop else {
             return Step::Continue(resolved.gw);
         };
-        // The gateway of an IPv4 route can be an IPv6 address. Then only the nexthop object
-        // contains it.
+        // An IPv4 route can have an IPv6 gateway, which then only appears in the nexthop object.
         let nexthops = self.route.nexthops(PROTOCOL);
         let nexthops = self.require("node", "nexthops", nexthops)?;
         let object = nexthops.iter().find(|nexthop| nexthop.id == id);
         Step::Continue(object.map(|nexthop| nexthop.gw))
     }
 
-    /// The hop for the `route` in the main table that sends packets for `dst` to `dev`, without its
-    /// effect. The packet is lost there if it is for another node's pods, but the route is not
-    /// ours.
+    /// Builds the hop for `route`, the main table entry that sends packets for `dst` to `dev`. The
+    /// caller fills in the effect. The hop is marked as lost if the packet is for another node's
+    /// pods but the route is not ours.
     fn route_hop(&self, dst: IpAddr, route: Option<&Route>, dev: &Link) -> Hop {
         let is_ours = route.is_some_and(|route| route.protocol == Some(PROTOCOL));
         let network = match route {
@@ -124,7 +123,7 @@ impl Tracer<'_> {
             None => format!("to {dst}"),
         };
         let hop = Hop::new("node", format!("route {network}"), "").with_ours(is_ours);
-        // Only the route to the pods of another node has to be ours.
+        // Only routes to other nodes' pods have to be ours.
         if is_ours || self.leads_to_local_pods(dev) || !self.is_in_cluster(dst) {
             return hop;
         }
@@ -152,7 +151,7 @@ impl Tracer<'_> {
         link.name == self.config.bridge || has_label
     }
 
-    /// Ends the trace if a routing rule takes a packet for the cluster to another table.
+    /// Ends the trace if a routing rule diverts a packet for the cluster to another table.
     fn require_main_table(&mut self, dst: IpAddr) -> Step {
         if !self.is_in_cluster(dst) {
             return Step::Continue(());
@@ -169,7 +168,7 @@ impl Tracer<'_> {
         ))
     }
 
-    /// The sysctl for forwarding on the input interface, and the filters for forwarded packets.
+    /// Checks that forwarding is enabled on the input interface, then applies the forward filters.
     fn pass_forwarding(&mut self, dst: IpAddr) -> Step {
         if let Some(input) = self.input.clone() {
             self.require_forwarding(dst, &input, "packets")?;
@@ -178,8 +177,8 @@ impl Tracer<'_> {
         self.pass_forward_filters(dst)
     }
 
-    /// Ends the trace unless the node forwards what arrives on `interface` with the family of
-    /// `dst`. `what` names these packets in the message.
+    /// Ends the trace unless forwarding is enabled on `interface` for `dst`'s address family.
+    /// `what` describes the packets in the message.
     fn require_forwarding(&mut self, dst: IpAddr, interface: &str, what: &str) -> Step {
         let Some(key) = disabled_by(&self.config.sysctl_dir, dst, interface) else {
             return Step::Continue(());
@@ -191,7 +190,7 @@ impl Tracer<'_> {
         ))
     }
 
-    /// Passes the guards, and the filters of other programs for forwarded packets.
+    /// Takes a forwarded packet through the guards and other programs' firewall rules.
     pub fn pass_forward_filters(&mut self, dst: IpAddr) -> Step {
         self.pass_guards(dst)?;
         let nft = nft::Handle::new();

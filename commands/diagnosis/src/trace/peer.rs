@@ -25,7 +25,8 @@ use super::underlay::Egress;
 struct QueryResults {
     /// On the path of the traced packet: the overlay, or the underlay for a direct path.
     overlay: QueryResult,
-    /// Beside the tunnel. A direct path has no second query, which counts as a timeout.
+    /// Over the underlay, bypassing the tunnel. A direct path has no second query, so this is then
+    /// a timeout.
     underlay: QueryResult,
 }
 
@@ -53,7 +54,7 @@ impl Tracer<'_> {
         };
         let hop = match (overlay, underlay) {
             (QueryResult::Reply(reply), _) => return self.pass_peer(name, &query, &reply),
-            // Only the query was lost in the overlay, since the daemon's probes pass it.
+            // The daemon's probes get through the overlay, so only our query was lost there.
             (_, QueryResult::Reply(reply)) if !is_unreachable => {
                 return self.pass_peer(name, &query, &reply);
             }
@@ -61,7 +62,7 @@ impl Tracer<'_> {
                 format!("{name} responds on the underlay, but not through the overlay"),
                 check_port,
             ),
-            // The ICMP error or the handshake came through the overlay, so that works.
+            // The ICMP error or the handshake came through the overlay, so the overlay works.
             (QueryResult::NoDaemon, _) | (QueryResult::SilentDaemon, QueryResult::NoDaemon) => {
                 Hop {
                     effect: "unknown: no daemon is running there, but the path to the node works"
@@ -122,8 +123,8 @@ impl Tracer<'_> {
         QueryResults { overlay, underlay }
     }
 
-    /// Appends the hops on the peer `name` in the order of the packet, and checks the route of the
-    /// response.
+    /// Appends the hops on the peer `name` in the order that the packet passes them, and checks the
+    /// return route.
     fn pass_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
         let PathQuery { src, dst, .. } = *query;
         if !reply.ignores_port_probes {
@@ -165,7 +166,7 @@ impl Tracer<'_> {
         self.enter_pod_of_peer(name, query, reply)
     }
 
-    /// The sysctls for forwarding on the peer `name`, and the firewall there.
+    /// Checks the forwarding sysctls and the firewall on the peer `name`.
     fn pass_peer_forwarding(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
         let hop = Hop::new(name, "forwarding", "enabled");
         if !reply.forwards {
@@ -189,7 +190,7 @@ impl Tracer<'_> {
         Step::Continue(())
     }
 
-    /// From the bridge of the peer `name` into the destination pod.
+    /// Follows the packet from the bridge on the peer `name` into the destination pod.
     fn enter_pod_of_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
         let PathQuery { src, dst, .. } = *query;
         if let Some(bridge) = &reply.bridge {
@@ -232,8 +233,8 @@ impl Tracer<'_> {
         self.pass(hop)
     }
 
-    /// Appends the hop for an interface of the peer `name`. The packet is lost if the interface
-    /// passes no frames.
+    /// Appends the hop for an interface on the peer `name`. The packet is lost if the interface
+    /// cannot pass frames.
     fn pass_peer_interface(
         &mut self,
         name: &str,
@@ -259,8 +260,8 @@ impl Tracer<'_> {
     }
 }
 
-/// The addresses of both nodes in the overlay, with the family of `dst`: the network addresses of
-/// their pod CIDRs.
+/// Both nodes' overlay addresses in `dst`'s family. These are the network addresses of their pod
+/// CIDRs.
 fn overlay_addresses(status: &Status, peer: &Peer, dst: IpAddr) -> Option<AddressPair> {
     let node_address = |cidrs: &[IpNetwork]| {
         cidrs

@@ -1,4 +1,5 @@
-//! The interfaces of pods: from the source to the node, and from the node into the destination.
+//! Traces through pod interfaces: from the source pod to the node, and from the node into the
+//! destination pod.
 
 use std::net::IpAddr;
 
@@ -22,8 +23,8 @@ pub struct PodExit {
 }
 
 impl TraceEnd {
-    /// Whether the pod's packets to an address pass the node's routing. False if its route cannot
-    /// be read, so that the caller checks the bridge instead of assuming that all is well.
+    /// Whether the pod's packets to `dst` are routed by the node. Returns false if the pod's route
+    /// cannot be read, so that the caller checks the bridge instead of assuming that all is well.
     pub fn uses_gateway_for(&self, dst: IpAddr) -> bool {
         let Some(netns) = &self.netns else {
             return false;
@@ -40,7 +41,8 @@ struct PodInterface {
 }
 
 impl Tracer<'_> {
-    /// From the pod to the host end of its veth pair. `None` if the packet does not leave the pod.
+    /// Follows the packet from the pod to the host end of its veth pair. Yields `None` if the
+    /// packet doesn't leave the pod.
     pub fn leave_pod(&mut self, pod: &TraceEnd, dst: IpAddr) -> Step<Option<PodExit>> {
         let Some(netns) = &pod.netns else {
             return Step::Continue(None);
@@ -54,7 +56,7 @@ impl Tracer<'_> {
         }
         let link = inside.link_by_index(route.dev);
         let Some(eth) = self.require("pod", "its interface", link)? else {
-            // The interface was deleted after the lookup of the route.
+            // The interface was deleted after the route lookup.
             return Step::Break(());
         };
         let hop = Hop::new(
@@ -69,7 +71,7 @@ impl Tracer<'_> {
 
         let host_link = self.other_end(&eth);
         let eth = with_label_of(eth, host_link.as_ref());
-        // Counters are only additional information, so a hop lacks them if they cannot be read.
+        // Counters are purely informational, so omit them if they cannot be read.
         let counters = inside.counters(eth.index).ok().flatten();
         self.pass_link(
             "pod",
@@ -84,7 +86,8 @@ impl Tracer<'_> {
         };
         self.pass_interface("node", &host_link, "host end of the pod's interface")?;
 
-        // The source that the kernel selects, unless the user has named another address of the pod.
+        // Check the source address that the kernel selects, unless the user specified another of
+        // the pod's addresses.
         let selected = route.src.filter(|source| pod.addresses.contains(source));
         if let Some(source) = selected.or_else(|| pod.address_for(dst)) {
             self.check_source(&eth, &host_link, source, "the packet")?;
@@ -95,7 +98,8 @@ impl Tracer<'_> {
         }))
     }
 
-    /// The route to `dst` in the pod whose handle is `inside`. The trace ends if the pod has none.
+    /// Looks up the route to `dst` using `inside`, a handle in the pod's namespace. Ends the trace
+    /// if there is no route.
     fn require_route_in_pod(&mut self, inside: &mut Handle, dst: IpAddr) -> Step<ResolvedRoute> {
         let hop = Hop::new("pod", format!("route to {dst}"), "");
         let lost = match inside.route_to(dst) {
@@ -112,8 +116,8 @@ impl Tracer<'_> {
         self.end_at(lost)
     }
 
-    /// From the host end of the veth pair into the pod. `pod` is `None` if no pod of this node has
-    /// the address `dst`.
+    /// Follows the packet from the host end of the veth pair into the pod. `pod` is `None` if no
+    /// local pod has the address `dst`.
     pub fn enter_pod(&mut self, pod: Option<TraceEnd>, dst: IpAddr) -> Step {
         let Some(netns) = pod.as_ref().and_then(|pod| pod.netns.as_ref()) else {
             return self.end_at_missing_pod(dst);
@@ -155,8 +159,8 @@ impl Tracer<'_> {
         ))
     }
 
-    /// The host end of the veth pair of a destination on this node. Also `None` if the pod's
-    /// interface cannot be read: [`Self::enter_pod`] reads it again, and reports the error.
+    /// The host end of a local destination's veth pair. Returns `None` if the pod's interface
+    /// cannot be read, in which case [`Self::enter_pod`] reads it again and reports the error.
     pub fn host_link(&self, pod: &TraceEnd) -> Option<Link> {
         let mut inside = Handle::in_netns(pod.netns.as_ref()?).ok()?;
         let addresses = inside.addresses(None).ok()?;
@@ -175,12 +179,12 @@ impl Tracer<'_> {
     /// Appends the hop for an interface of the node. The packet is lost if the interface is down or
     /// has no carrier.
     pub fn pass_interface(&mut self, place: &str, link: &Link, effect: &str) -> Step {
-        // Counters are only additional information, so a hop lacks them if they cannot be read.
+        // Counters are purely informational, so omit them if they cannot be read.
         let counters = self.route.counters(link.index).ok().flatten();
         self.pass_link(place, LinkNetns::Node, link, counters, effect)
     }
 
-    /// As [`Self::pass_interface`], for an interface in any namespace.
+    /// Like [`Self::pass_interface`], but for an interface in any namespace.
     fn pass_link(
         &mut self,
         place: &str,
@@ -204,7 +208,7 @@ impl Tracer<'_> {
                 format!("ip link set dev {name} up"),
             ));
         }
-        // A bridge without a carrier has no port that is up. The hop of the port reports that.
+        // A bridge has no carrier when none of its ports is up. The port's own hop reports that.
         let is_bridge = link.bridge.is_some();
         if !link.carrier && !is_bridge {
             return self.end_at(hop.lost(

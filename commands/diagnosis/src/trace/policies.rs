@@ -1,4 +1,4 @@
-//! The NetworkPolicies of both ends, which the daemons of their nodes evaluate.
+//! Applies both ends' NetworkPolicies to a trace. The daemon on each end's node evaluates them.
 //!
 //! The local daemon answers a [`Question`] for this node, and passes it on to the destination's
 //! node. Each answer in which a policy decides becomes a hop, which is inserted into the finished
@@ -16,8 +16,8 @@ use super::result::{Hop, HopKind, Packet, Trace};
 use super::service::Sender;
 use crate::client;
 
-/// Adds the deciding policies to the trace of a packet that arrives. The trace ends where they
-/// refuse the packet, or cannot be evaluated.
+/// Adds hops for the deciding policies, provided that the packet would otherwise arrive. The trace
+/// is cut off where a policy refuses the packet or cannot be evaluated.
 pub async fn apply_policies(config: &Config, trace: &mut Trace, packet: Packet) {
     if !trace.arrives || trace.src == trace.dst || !may_have_policies(config) {
         return;
@@ -50,20 +50,20 @@ pub async fn apply_policies(config: &Config, trace: &mut Trace, packet: Packet) 
     insert_hops(&mut trace.hops, policy_hops);
 }
 
-/// Whether the node may enforce policies. The daemon can get the setting from its environment,
-/// which a command lacks, so its table counts too.
+/// Whether the node might enforce policies. The daemon may get the setting from its environment,
+/// which this command doesn't share, so we also look for its table.
 fn may_have_policies(config: &Config) -> bool {
     if config.network_policy {
         return true;
     }
     let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(POLICY_TABLE));
-    // If nftables cannot be read, the daemon is asked.
+    // If nftables cannot be read, ask the daemon anyway.
     has_table.unwrap_or(true)
 }
 
-/// Asks `question` for each traced backend of the trace's Service, and records whether the packet
-/// arrives there. Returns the policies' hops for the first backend that is refused, or else for the
-/// first of all.
+/// Asks `question` for each traced backend of the Service, and records whether the packet arrives
+/// there. Returns the policy hops for the first refused backend or, if none is refused, for the
+/// first backend.
 async fn apply_to_backends(
     config: &Config,
     trace: &mut Trace,
@@ -89,8 +89,8 @@ async fn apply_to_backends(
         if index == 0 {
             kept = hops;
         } else if passes(&kept) && !passes(&hops) {
-            // The hops of the trace lead to the first backend, so only those before the choice
-            // apply to this one.
+            // The trace's hops lead to the first backend, so only the hops before the backend
+            // choice apply to this one.
             let common = trace
                 .hops
                 .iter()
@@ -126,8 +126,8 @@ fn passes(hops: &[Hop]) -> bool {
     hops.iter().all(|hop| hop.problem.is_none())
 }
 
-/// The daemon's response: the answer of this node, and the name and answer of the destination's
-/// node, if that is another.
+/// The daemon's response: this node's answer and, if the destination is on another node, that
+/// node's name and answer.
 type Answers = (Answer, Option<(String, Answer)>);
 
 /// Asks the daemon about a connection. Returns a hop for each node on which a policy decides, this
@@ -153,7 +153,7 @@ async fn ask(config: &Config, question: Question, sender: Sender) -> Vec<Hop> {
     hops
 }
 
-/// The hop for the answer of the node `place`; `None` if no policy applies.
+/// Builds the hop for the answer from node `place`. Returns `None` if no policy applies.
 fn hop(place: &str, answer: Answer, Question { server, port, .. }: Question) -> Option<Hop> {
     let hop = |effect| Hop::new(place, "policies", effect).of_heddle();
     let kind = match answer {

@@ -24,8 +24,8 @@ use self::syn::Response;
 use super::lookup::{self, run_in};
 use super::result::{HopKind, Packet, PortResult, PortTest, Protocol, Trace};
 
-/// Tests the port of `packet`, if it has one, and corrects the trace by the result. `from` is the
-/// source of the trace.
+/// Tests `packet`'s port, if it has one, and updates the trace with the result. `from` is the
+/// trace's source.
 pub fn test_port(
     config: &Config,
     status: Option<&Status>,
@@ -49,7 +49,7 @@ pub fn test_port(
     });
 }
 
-/// Why no probe may be sent, if so.
+/// The reason for not sending a probe, if there is one.
 fn reason_to_skip(status: Option<&Status>, trace: &Trace, packet: Packet) -> Option<String> {
     let protocol = match &trace.service {
         Some(service) => service.protocol,
@@ -61,7 +61,8 @@ fn reason_to_skip(status: Option<&Status>, trace: &Trace, packet: Packet) -> Opt
             protocol.keyword().to_uppercase()
         ));
     }
-    // The probe would count as a refused connection, in the flows and in metrics with alerts.
+    // The probe would be counted as a refused connection, both in the flows and in metrics that
+    // trigger alerts.
     if trace.hops.iter().any(|hop| hop.kind == HopKind::Refusal) {
         return Some("Heddle's rules refuse the connection".to_owned());
     }
@@ -88,7 +89,8 @@ fn probe(config: &Config, trace: &mut Trace, from: &str, port: u16) -> io::Resul
         return Ok(Finding::NotTested("the source is a virtual machine".into()));
     }
     let to = SocketAddr::new(trace.dst, port);
-    // The sockets are read first, so that a server that is just starting contradicts no reset.
+    // Read the sockets before probing. Otherwise, a server that is just starting could appear to be
+    // listening even though the probe got a reset.
     let server = LocalServer::find(trace, to);
     let response = source.probe(to)?;
     let finding = Attempt { trace, to, server }.interpret(response);
@@ -98,8 +100,8 @@ fn probe(config: &Config, trace: &mut Trace, from: &str, port: u16) -> io::Resul
     Ok(finding)
 }
 
-/// The probe of a Service reaches only one backend, so this sends one to each of the others too.
-/// These bypass the Service's rules, and therefore do not decide whether the packet arrives.
+/// A probe to a Service reaches only one backend, so this also probes each traced backend directly.
+/// Direct probes bypass the Service's rules, so they don't decide whether the packet arrives.
 fn probe_backends(trace: &mut Trace, source: &Source) {
     // Policies might refuse a direct probe, whose source is not masqueraded.
     let is_comparable = trace.arrives && trace.starts_in_pod() && !trace.is_masqueraded;
@@ -124,7 +126,7 @@ fn probe_backends(trace: &mut Trace, source: &Source) {
     });
 }
 
-/// Corrects the trace by the finding, and returns the result with its detail.
+/// Updates the trace with the finding, and returns the port result and its detail.
 fn apply(trace: &mut Trace, finding: Finding) -> (PortResult, Option<String>) {
     match finding {
         Finding::NotTested(reason) => (PortResult::NotTested, Some(reason)),
@@ -132,7 +134,7 @@ fn apply(trace: &mut Trace, finding: Finding) -> (PortResult, Option<String>) {
             withdraw_problems(trace);
             (PortResult::Answers, None)
         }
-        // The trace already has the cause. A reset then comes from the rule that it names.
+        // The trace already found the cause. Any reset came from the rule that it names.
         Finding::NothingListens(_) | Finding::NoAnswer(_) if !trace.arrives => {
             (PortResult::NoAnswer, None)
         }
@@ -145,8 +147,8 @@ fn apply(trace: &mut Trace, finding: Finding) -> (PortResult, Option<String>) {
     }
 }
 
-/// Turns the predicted losses into remarks, since the port has answered. With several backends, the
-/// answer may be another one's, so they stay.
+/// Downgrades the predicted losses to remarks, since the port answered. If a Service has several
+/// backends, the answer may have come from a different one, so the problems are kept.
 fn withdraw_problems(trace: &mut Trace) {
     if let Some(service) = &mut trace.service {
         let [backend] = &mut service.backends[..] else {
@@ -174,8 +176,8 @@ impl Source {
         run_in(self.netns.as_ref(), || syn::probe(self.address, to))
     }
 
-    /// Whether this is a pod of Kata Containers, whose namespace passes all received packets on to
-    /// a virtual machine. The probe would never see its response.
+    /// Whether this is a Kata Containers pod, whose namespace forwards all received packets to a
+    /// virtual machine. The probe would never see its response.
     fn is_virtual_machine(&self) -> bool {
         let Some(netns) = &self.netns else {
             return false;

@@ -8,11 +8,10 @@ use node_api::names::{OWN_CIDR_METRIC, PROTOCOL};
 
 use super::result::Hop;
 
-/// The hop at which a packet without a usable route is lost, if a route of these types matches. Of
-/// all tables, the route with the longest prefix counts, then the one with the lowest metric.
+/// Builds the hop for a blackhole, unreachable or prohibit route that matches `dst`, if there is
+/// one. All tables are searched. The longest prefix wins, then the lowest metric.
 pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
-    // These routes only refine the cause. After an error, the callers still report that there is no
-    // route.
+    // These routes only refine the cause. On error, callers still report that there is no route.
     let routes = handle.reject_routes().ok()?;
     let matching = routes
         .into_iter()

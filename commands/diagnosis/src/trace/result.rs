@@ -149,7 +149,7 @@ pub struct Hop {
     pub(super) is_doubtful: bool,
 }
 
-/// The hops that `--live`, the policies and the probe have to find in a finished trace.
+/// Identifies the hops that `--live`, the policies and the probe need to find in a finished trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HopKind {
     /// The choice of a Service's backend.
@@ -326,8 +326,7 @@ pub struct Live {
 }
 
 impl Hop {
-    /// A hop at another program's object, which the packet passes. The arguments are the fields of
-    /// the same names.
+    /// Creates a hop that the packet passes. By default, the object is not marked as Heddle's.
     pub(super) fn new(place: &str, object: impl Into<String>, effect: impl Into<String>) -> Self {
         Self {
             place: place.to_owned(),
@@ -349,7 +348,7 @@ impl Hop {
     pub(super) fn link(place: &str, link: &Link, effect: impl Into<String>) -> Self {
         let kind = link.kind.as_deref().unwrap_or("device");
         let alias = link.alias.as_deref();
-        // The alias is `heddle` for a bridge, and begins with `heddle/` for the link of a pod.
+        // A bridge's alias is `heddle`, and a pod link's alias starts with `heddle/`.
         let is_ours = alias.is_some_and(|alias| alias.starts_with("heddle"));
         Self {
             kind: match kind {

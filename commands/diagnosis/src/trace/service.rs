@@ -31,8 +31,8 @@ use super::result::{Hop, ProxyMode, Service};
 use super::tracer::{Step, Tracer};
 use crate::packet_filter::LegacyProxyTables;
 
-/// The ports of Services at an address: a cluster IP, an external address, or one of
-/// `node_addresses` with the node ports.
+/// Lists the Service ports at `address`, which may be a cluster IP, an external address or, for
+/// node ports, one of `node_addresses`.
 pub fn ports_at(
     address: IpAddr,
     client: Client,
@@ -56,8 +56,8 @@ pub fn ports_at(
         if taken.contains(&(port.port, port.protocol.keyword())) {
             continue;
         }
-        // With `externalTrafficPolicy: Local`, clients outside of the cluster get only the
-        // endpoints of this node.
+        // With `externalTrafficPolicy: Local`, clients outside the cluster only get this node's
+        // endpoints.
         let endpoints = if client.origin == ClientOrigin::Outside {
             port.backends.external
         } else {
@@ -82,7 +82,7 @@ impl Tracer<'_> {
         dst: IpAddr,
         sender: Sender,
     ) -> Step<Option<ProxiedService>> {
-        // An address of a pod is that of no Service, so the rules need not be read.
+        // A pod address is never a Service address, so there is no need to read the rules.
         let is_in_own_cidr = self
             .status
             .is_some_and(|status| status.pod_cidrs.iter().any(|cidr| cidr.contains(dst)));
@@ -94,7 +94,7 @@ impl Tracer<'_> {
         }
         let rules = match read_proxy_rules(dst) {
             Ok(rules) => rules,
-            // The destination may be no Service at all, so the trace shows the error and continues.
+            // The destination might not be a Service at all, so show the error and continue.
             Err(error) => {
                 self.pass(Hop::new("node", "kube-proxy", error.to_string()))?;
                 None
@@ -113,8 +113,7 @@ impl Tracer<'_> {
                 Step::Continue(None)
             }
             ProxyMatch::Lost(problem) => {
-                // If our table should have the Service, its absence there is the better
-                // explanation.
+                // If our table should have the Service but doesn't, that is the better explanation.
                 self.require_no_service(dst)?;
                 let effect = format!("kube-proxy, {}", rules.mode.as_str());
                 self.lose(Hop::new("node", format!("Service {dst}"), effect), problem)
@@ -157,9 +156,9 @@ impl Tracer<'_> {
     }
 }
 
-/// kube-proxy's rules for the family of an address; `None` if there are none. If several modes have
-/// left rules, the first with a port is used, in the order iptables, nftables, legacy iptables,
-/// IPVS.
+/// Reads kube-proxy's rules for `dst`'s address family, or returns `None` if there are none. If
+/// several modes have left rules, the first one with a port wins, in this order: iptables,
+/// nftables, legacy iptables, IPVS.
 fn read_proxy_rules(dst: IpAddr) -> netlink::Result<Option<ProxyRules>> {
     let family = IpFamily::of(dst).choose(Family::Ipv4, Family::Ipv6);
     let table = |name| Table { family, name };
@@ -173,7 +172,7 @@ fn read_proxy_rules(dst: IpAddr) -> netlink::Result<Option<ProxyRules>> {
     if nft.has_table(table("kube-proxy"))? {
         found.push(nftables::read(&mut nft, table("kube-proxy"))?);
     }
-    // Everyone may read this file, and it exists only while the module ip_vs is loaded.
+    // This file is world-readable, and only exists while the ip_vs module is loaded.
     let ipvs = fs::read_to_string("/proc/net/ip_vs")
         .ok()
         .and_then(|text| ipvs::parse(&text));
@@ -186,7 +185,7 @@ fn read_proxy_rules(dst: IpAddr) -> netlink::Result<Option<ProxyRules>> {
         }
     }
     found.extend(ipvs);
-    // The mode `ipvs` also has the chain of the mode `iptables`, but without ports.
+    // `ipvs` mode also creates the `iptables` mode's chain, but without ports.
     let first_with_ports = found.iter().position(|rules| !rules.ports.is_empty());
     Ok(found.into_iter().nth(first_with_ports.unwrap_or(0)))
 }
@@ -210,7 +209,7 @@ fn legacy_rules(tables: &LegacyProxyTables) -> Option<ProxyRules> {
     ))
 }
 
-/// Parses a text as `/proc/net/ip_vs`. For tests and for `fuzz/`.
+/// Parses `text` as `/proc/net/ip_vs`. Used by tests and by `fuzz/`.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn parse_ipvs(text: &str) {
     if let Some(rules) = ipvs::parse(text) {
@@ -222,7 +221,7 @@ pub(crate) fn parse_ipvs(text: &str) {
                 protocol: None,
             };
             if let Some(dst) = port.address {
-                // Any result is right, as long as the search does not panic.
+                // Any result is fine, as long as the search doesn't panic.
                 rules.find(dst, packet, Sender::Pod);
             }
         }

@@ -1,4 +1,5 @@
-//! The source check on the bridge port of a pod, which drops frames with a forged source address.
+//! Traces through the source check on a pod's bridge port, which drops frames with a forged source
+//! address.
 
 use std::net::IpAddr;
 

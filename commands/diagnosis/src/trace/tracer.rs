@@ -10,8 +10,8 @@ use node_api::status::Status;
 
 use super::result::{Hop, HopProblem, Packet, Service};
 
-/// The result of a step: `Continue` with the input of the next step, or `Break` if the trace ends.
-/// `?` passes a `Break` on.
+/// The result of a step: `Continue` with the next step's input, or `Break` if the trace ends. `?`
+/// propagates a `Break`.
 pub type Step<T = ()> = ControlFlow<(), T>;
 
 /// The remedy for a missing object that the daemon creates.
@@ -20,18 +20,17 @@ pub const REPAIRED_BY_DAEMON: &str = "heddle status: a running daemon restores i
 /// A trace in progress: its inputs, the packet as it currently is, and the hops so far.
 pub struct Tracer<'a> {
     pub config: &'a Config,
-    /// The status of the daemon, if it runs.
+    /// The daemon's status, if it is running.
     pub status: Option<&'a Status>,
-    /// The Services at the destination, with `services`.
+    /// The Services at the destination, if the `services` setting is on.
     pub names: &'a ServiceNames,
     /// The handle for this node's links, addresses and routes.
     pub route: Handle,
-    /// The links of this node.
     pub links: Vec<Link>,
     pub src: IpAddr,
-    /// The port and the protocol of the packet. A Service replaces them by those of its backend.
+    /// The packet's port and protocol. A Service replaces them with its backend's.
     pub packet: Packet,
-    /// The interface on which the node has received the packet; `None` if the node is the source.
+    /// The interface on which the node received the packet, or `None` if the node is the source.
     pub input: Option<String>,
     pub hops: Vec<Hop>,
     /// The Service at the destination, once its backends have been traced.
@@ -47,7 +46,7 @@ impl Tracer<'_> {
         self.links.iter().find(|link| link.index == index)
     }
 
-    /// The protocol number of the packet.
+    /// The packet's protocol number.
     pub fn protocol(&self) -> u8 {
         self.packet.protocol.unwrap_or_default().number()
     }
@@ -74,15 +73,14 @@ impl Tracer<'_> {
         Step::Break(())
     }
 
-    /// The node's route to an address; `None` if there is none. The trace ends if the kernel cannot
-    /// be asked.
+    /// The node's route to `dst`, or `None` if there is none. Ends the trace if the lookup fails.
     pub fn read_route(&mut self, dst: IpAddr) -> Step<Option<ResolvedRoute>> {
         let route = self.route.route_to(dst);
         self.require("node", "routes", route)
     }
 
-    /// Unwraps what was read from the kernel. If the read failed, the trace ends with the error, at
-    /// a hop for `object`.
+    /// Unwraps the result of a kernel query. If the query failed, ends the trace with a hop for
+    /// `object` that shows the error.
     pub fn require<T>(&mut self, place: &str, object: &str, read: netlink::Result<T>) -> Step<T> {
         match read {
             Ok(value) => Step::Continue(value),

@@ -1,4 +1,4 @@
-//! A WireGuard device: the peer that it selects for a packet.
+//! Traces through a WireGuard device, showing which peer it selects for a packet.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
@@ -65,8 +65,8 @@ fn describe_handshake(peer: &wireguard::Peer) -> String {
     let Some(last_handshake) = peer.last_handshake else {
         return "no handshake yet".to_owned();
     };
-    // With a clock before 1970, the handshake is shown as new. The text does not affect the result
-    // of the trace.
+    // If the clock is before 1970, the handshake is shown as new. This text doesn't affect the
+    // trace's result.
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();

@@ -13,7 +13,7 @@ use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer, route_target};
 /// How a packet leaves the node.
 pub struct Egress {
     pub dst: IpAddr,
-    /// The outgoing interface of the route.
+    /// The route's outgoing interface.
     pub dev: Link,
     pub gateway: Option<IpAddr>,
     /// The id of the nexthop object.
@@ -21,15 +21,16 @@ pub struct Egress {
 }
 
 impl<'a> Tracer<'a> {
-    /// To the destination's node, or to the uplink if the destination is outside of the cluster.
+    /// Follows the packet to the destination's node, or to the uplink if the destination is outside
+    /// the cluster.
     pub fn cross_underlay(&mut self, egress: &Egress, src: IpAddr) -> Step {
         if let Some(id) = egress.nexthop {
             let effect = route_target(egress.gateway, &egress.dev.name);
             let hop = Hop::new("node", format!("nexthop {id}"), effect).of_heddle();
             self.pass(hop.with_kind(HopKind::Delivery))?;
         }
-        // The destination of the packet on the underlay. `DEVICES` are our VXLAN devices, and
-        // `TUNNELS` our WireGuard devices; any other interface sends the packet as it is.
+        // Find the packet's underlay destination. `DEVICES` are our VXLAN devices and `TUNNELS` are
+        // our WireGuard devices. Any other interface sends the packet unchanged.
         let outer = match &*egress.dev.name {
             name if DEVICES.contains(&name) => self.encapsulate(egress)?,
             name if TUNNELS.contains(&name) => self.encrypt(egress)?,
@@ -119,7 +120,7 @@ impl<'a> Tracer<'a> {
             return self.pass(hop);
         };
         let Some(dev) = self.link(route.dev).cloned() else {
-            // The link was created after the start of the trace.
+            // The link was created after the trace started.
             return Step::Break(());
         };
         let via = match route.gw {

@@ -15,11 +15,11 @@ use socket2::{Domain, Socket, Type};
 /// The timeout of each attempt. Twice the expected round trip time is added.
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(120)];
 
-/// A further attempt for a query with a port. Only its reply tells a firewall's reset from a closed
-/// port, so it is worth waiting for a busy node.
+/// The timeout for one extra attempt if the query has a port. Only the reply can distinguish a
+/// firewall's reset from a closed port, so it is worth waiting for a busy node.
 const PORT_TIMEOUT: Duration = Duration::from_millis(850);
 
-/// The time for the response to a TCP handshake. Twice the expected round trip time is added.
+/// The timeout for a TCP handshake. Twice the expected round trip time is added.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug)]
@@ -33,9 +33,9 @@ pub struct AddressPair {
 pub enum QueryResult {
     #[default]
     Timeout,
-    /// The query got no response, but the kernel of the other node responds to a TCP handshake.
+    /// The query got no response, but the peer's kernel responds to a TCP handshake.
     SilentDaemon,
-    /// The kernel of the other node reports that no process listens on the port.
+    /// The peer's kernel reports that no process is listening on the port.
     NoDaemon,
     Reply(PathReply),
 }
@@ -53,15 +53,15 @@ pub fn query<const N: usize>(
     let id = SysRng.try_next_u64().unwrap_or_default();
     let bytes = query.encode(id);
     let mut queries = paths.map(|addresses| QueryOnPath {
-        // The node lacks the local address or a route, so this path has the result of one that
-        // loses the query.
+        // `connect` fails if the node lacks the local address or a route. Treat that like a lost
+        // query.
         socket: addresses.and_then(|addresses| connect(addresses, port).ok()),
         result: QueryResult::Timeout,
     });
     let last_attempt = query.tcp_port.map(|_| PORT_TIMEOUT);
     for timeout in TIMEOUTS.into_iter().chain(last_attempt) {
         for socket in queries.iter().filter_map(QueryOnPath::waiting_socket) {
-            // An error has the same result as a lost packet.
+            // Treat a send error like a lost packet.
             let _ = socket.send(&bytes);
         }
         collect_results(&mut queries, id, Instant::now() + rtt * 2 + timeout);
@@ -69,11 +69,11 @@ pub fn query<const N: usize>(
     queries.map(|query| query.result)
 }
 
-/// Whether the kernel of the other node accepts or refuses a TCP connection to `port`. Either shows
+/// Whether the peer's kernel accepts or refuses a TCP connection to `port`. Either response shows
 /// that the path works.
 ///
-/// A query alone often cannot show this. Without a daemon, the kernel sends one ICMP error in a
-/// second, and the probes of this node's daemon take it. Resets have no such limit.
+/// A query alone often cannot show this. If the peer's daemon is down, its kernel sends only one
+/// ICMP error per second, and our own daemon's probes use that up. TCP resets have no such limit.
 pub fn kernel_responds(addresses: AddressPair, port: u16, rtt: Duration) -> bool {
     match handshake(addresses, port, rtt * 2 + HANDSHAKE_TIMEOUT) {
         Ok(()) => true,
@@ -120,7 +120,7 @@ fn collect_results(queries: &mut [QueryOnPath], id: u64, deadline: Instant) {
         if descriptors.is_empty() {
             return;
         }
-        // The conversion fails only for a time of several weeks.
+        // The conversion only fails for timeouts of several weeks.
         let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO);
         let polled = poll(&mut descriptors, left);
         if polled.is_err() {
@@ -135,7 +135,7 @@ fn collect_results(queries: &mut [QueryOnPath], id: u64, deadline: Instant) {
     }
 }
 
-/// A non-blocking socket that is connected, so that the kernel reports ICMP errors to it.
+/// Opens a non-blocking socket and connects it, so that the kernel reports ICMP errors to it.
 fn connect(addresses: AddressPair, port: u16) -> io::Result<UdpSocket> {
     let socket = UdpSocket::bind((addresses.local, 0))?;
     socket.connect(SocketAddr::new(addresses.remote, port))?;
@@ -143,8 +143,8 @@ fn connect(addresses: AddressPair, port: u16) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Reads one datagram without waiting. Returns [`QueryResult::Timeout`] if it is no reply to the
-/// query `id`.
+/// Reads one datagram without waiting. Returns [`QueryResult::Timeout`] unless it is a reply to
+/// query `id`, or an ICMP error shows that the port is closed.
 fn receive(socket: &UdpSocket, id: u64) -> QueryResult {
     let mut bytes = [0; QUERY_LENGTH];
     match socket.recv(&mut bytes) {
@@ -152,8 +152,8 @@ fn receive(socket: &UdpSocket, id: u64) -> QueryResult {
             PathReply::decode(&bytes[..length], id).map_or(QueryResult::Timeout, QueryResult::Reply)
         }
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => QueryResult::NoDaemon,
-        // Nothing has arrived yet, or an ICMP error says that the node is unreachable, which equals
-        // a lost query.
+        // Either nothing has arrived yet, or an ICMP error says that the node is unreachable, which
+        // we treat as a lost query.
         Err(_) => QueryResult::Timeout,
     }
 }

@@ -15,15 +15,15 @@ const FIND_RULE: &str = "look for a firewall rule with `nft list ruleset` and `i
 /// What a probe has shown.
 pub enum Finding {
     Answers,
-    /// With what is known about the server's sockets.
+    /// The port is closed. The text says what we know about the server's sockets.
     NothingListens(String),
-    /// With the hop that loses the packet.
+    /// The probe was lost at this hop.
     NoAnswer(Box<Hop>),
-    /// With the reason.
+    /// The port was not tested, for this reason.
     NotTested(String),
 }
 
-/// The connection that a probe stands for.
+/// The connection that a probe simulates.
 pub struct Attempt<'a> {
     pub trace: &'a Trace,
     pub to: SocketAddr,
@@ -84,7 +84,7 @@ impl Attempt<'_> {
         }
         let addresses = server.listening_addresses().join(", ");
         Finding::NothingListens(if server.listens() {
-            // Runtimes hold the ports that they publish.
+            // Runtimes keep a listening socket open on each port that they publish.
             "the host forwards the port, probably to a container in which nothing listens".into()
         } else if addresses.is_empty() {
             format!("no socket listens on {}", server.address)

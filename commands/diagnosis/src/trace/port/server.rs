@@ -1,5 +1,5 @@
-//! What this host knows about a server that runs on it: the listening sockets, and the firewall in
-//! its network namespace.
+//! Inspects a server that runs on this host: its listening sockets, and the firewall in its network
+//! namespace.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -52,7 +52,7 @@ impl LocalServer {
         self.netns.is_some()
     }
 
-    /// The place of the server's hops.
+    /// The `place` to use in the server's hops.
     pub fn place(&self) -> &'static str {
         if self.is_pod() { "pod" } else { "node" }
     }
@@ -76,13 +76,13 @@ impl LocalServer {
         self.listens() || self.listening_addresses().any(is_any)
     }
 
-    /// The number of connections that wait for accept(2).
+    /// The number of connections waiting for accept(2).
     pub fn backlog(&self) -> u32 {
         self.listeners.iter().map(|socket| socket.rx_queue).sum()
     }
 
-    /// The chains that refuse the SYN on its way to the socket, the certain ones first. Rules that
-    /// cannot be read only leave the cause unnamed.
+    /// The chains that refuse the SYN on its way to the socket, with definite refusals first. If
+    /// the rules cannot be read, the result is empty and the cause just goes unnamed.
     pub fn refusing_chains(&self, trace: &Trace) -> Vec<ForeignChain> {
         // `FirstPacket` cannot describe the node's packets to itself, which use loopback.
         if !self.is_pod() && !trace.starts_in_pod() {

@@ -1,7 +1,7 @@
-//! The probe of a TCP port: a SYN from a raw socket.
+//! Probes a TCP port by sending a SYN from a raw socket.
 //!
-//! No TCP socket of the source expects the SYN-ACK, so its kernel responds with a reset. The
-//! handshake never completes, and the server's application has nothing to accept.
+//! No TCP socket at the source expects the SYN-ACK, so the source's kernel responds with a reset.
+//! The handshake never completes, and the server's application has nothing to accept.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -19,7 +19,7 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 const ATTEMPTS: u32 = 5;
 /// TCP's initial retransmission timeout (RFC 6298, section 2.1).
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The SYN resembles a real one, because some firewalls drop those without a plausible MSS.
+/// The SYN imitates a real one, because some firewalls drop SYNs without a plausible MSS.
 const WINDOW: u16 = 64_240;
 const OPTIONS: [TcpOptionElement; 2] = [
     TcpOptionElement::MaximumSegmentSize(1220),
@@ -169,8 +169,8 @@ fn raw_socket(to: SocketAddr, protocol: Protocol) -> io::Result<Socket> {
     Socket::new(Domain::for_address(to), kind, Some(protocol))
 }
 
-/// The sender and the IP payload of the next packet, if there is one. `UdpSocket` lends raw sockets
-/// its safe `recv_from`.
+/// Returns the next packet's sender and IP payload, if a packet is waiting. The raw socket is
+/// wrapped in a `UdpSocket` to get a safe `recv_from`.
 fn receive(socket: &UdpSocket) -> Option<(IpAddr, Vec<u8>)> {
     let mut buffer = [0; BUFFER_LENGTH];
     let (length, sender) = socket.recv_from(&mut buffer).ok()?;
@@ -200,8 +200,8 @@ fn syn(from: SocketAddr, to: SocketAddr) -> io::Result<Vec<u8>> {
     Ok(header.to_bytes().to_vec())
 }
 
-/// A classic BPF program that passes the segments from `origin` to the port of `local`. Without it,
-/// the traffic of a busy source would overflow the socket and displace the response.
+/// A classic BPF filter that accepts only segments from `origin` to `local`'s port. Without it, a
+/// busy source's traffic would overflow the socket and crowd out the response.
 fn filter(local: SocketAddr, origin: Origin) -> [SockFilter; 7] {
     // The opcodes and the ancillary field of Documentation/networking/filter.rst.
     const LOAD_WORD: u16 = 0x20;

@@ -1,4 +1,4 @@
-//! Follows the chains of a table from a Service to its endpoints.
+//! Follows a table's chains from a Service to its endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use itertools::Itertools;
 
 use super::rules::Backends;
 
-/// The chains that choose between all endpoints and those of this node, for
+/// Prefixes of the chains that choose between all endpoints and this node's endpoints, for
 /// `externalTrafficPolicy: Local`.
 const EXTERNAL_CHAINS: [&str; 3] = ["KUBE-EXT-", "KUBE-XLB-", "external-"];
 
@@ -38,8 +38,8 @@ impl Chains {
 
     /// The endpoints that can be reached from these chains.
     pub fn backends(&self, chains: &[String]) -> Backends {
-        // In an external chain, the rules with a condition on the source send pods and the node to
-        // all endpoints.
+        // In an external chain, the rules that match on the source send traffic from pods and the
+        // node to all endpoints.
         let is_for_cluster = |rule: &NatRule| {
             let is_in_external_chain = EXTERNAL_CHAINS
                 .iter()
@@ -52,9 +52,9 @@ impl Chains {
         }
     }
 
-    /// The sorted targets of destination NAT in the chains `start` and in all chains to which they
-    /// jump, through the rules that `applies` accepts. The search is iterative, since the number of
-    /// chains is not bounded.
+    /// Collects the sorted DNAT targets in the `start` chains and in every chain that they jump to,
+    /// following only the rules that `applies` accepts. The search is iterative because the number
+    /// of chains is unbounded.
     fn translations(
         &self,
         start: &[String],
@@ -73,7 +73,7 @@ impl Chains {
                 waiting.extend(&rule.targets);
             }
         }
-        // The kernel lists the elements of a map in any order.
+        // The kernel lists map elements in arbitrary order.
         found.into_iter().sorted().dedup().collect()
     }
 }

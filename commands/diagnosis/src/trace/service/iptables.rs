@@ -1,4 +1,4 @@
-//! kube-proxy's rules in its mode `iptables` (kubernetes: `pkg/proxy/iptables/proxier.go`).
+//! Reads kube-proxy's rules in `iptables` mode (kubernetes: `pkg/proxy/iptables/proxier.go`).
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use crate::trace::result::{Protocol, ProxyMode};
 
 const MASQUERADE: &str = "KUBE-MARK-MASQ";
 const NODE_PORTS: &str = "KUBE-NODEPORTS";
-/// In the table `filter`: node ports and external addresses without endpoints.
+/// The `filter` table's chain for node ports and external addresses without endpoints.
 const EXTERNAL_SERVICES: &str = "KUBE-EXTERNAL-SERVICES";
 
-/// Finds the ports of Services in the chains of the tables `nat` and `filter`.
+/// Finds the Service ports in the `nat` and `filter` tables.
 pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> ProxyRules {
     let jumps_to_services = |chain| nat.rules(chain).iter().any(|rule| calls(rule, CHAIN));
     let mut rules = ProxyRules {
@@ -21,9 +21,9 @@ pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> ProxyRules {
         apply_to_node: jumps_to_services("OUTPUT"),
         ..ProxyRules::new(mode, Vec::new())
     };
-    // A jump to the node ports names an address that has them. A rule that marks packets for
-    // masquerading only repeats the port of another rule. Each remaining rule leads a port to its
-    // endpoints.
+    // A jump to the node port chain identifies an address that serves node ports. A rule that marks
+    // packets for masquerading only repeats another rule's port. Every other rule sends a port to
+    // its endpoints.
     for rule in nat.rules(CHAIN).iter().chain(nat.rules(NODE_PORTS)) {
         if calls(rule, NODE_PORTS) {
             rules.node_port_addresses.extend(rule.destination);
@@ -31,7 +31,7 @@ pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> ProxyRules {
             rules.ports.extend(port(rule, nat.backends(&rule.targets)));
         }
     }
-    // Packets to ports without endpoints are rejected in the table `filter`.
+    // Packets to ports without endpoints are rejected in the `filter` table.
     let filter_rules = filter
         .rules(CHAIN)
         .iter()
@@ -41,7 +41,7 @@ pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> ProxyRules {
             rules.ports.extend(port(rule, Backends::default()));
         }
     }
-    // An address that only other rules mention has lost the rule of its port.
+    // If an address only appears in other rules, the rule for its port has gone missing.
     let mut known: BTreeSet<_> = rules.ports.iter().filter_map(|port| port.address).collect();
     known.extend(rules.node_port_addresses.iter().copied());
     rules.incomplete = nat
@@ -49,8 +49,8 @@ pub fn interpret(nat: &Chains, filter: &Chains, mode: ProxyMode) -> ProxyRules {
         .filter_map(|rule| rule.destination)
         .filter(|address| !known.contains(address))
         .collect();
-    // With `--masquerade-all`, the rule that marks the packets to a Service has no condition on
-    // their source.
+    // With `--masquerade-all`, the rule that marks packets to a Service doesn't match on their
+    // source.
     rules.masquerades_all = nat.all_rules().any(|rule| {
         calls(rule, MASQUERADE) && rule.destination.is_some() && !rule.depends_on_source
     });
@@ -62,8 +62,8 @@ fn calls(rule: &NatRule, chain: &str) -> bool {
     rule.targets.iter().any(|target| target == chain)
 }
 
-/// The port of a Service that a rule matches; `None` if it matches no port. The first word of
-/// kube-proxy's comment is the name of the Service.
+/// The Service port that a rule matches, if any. The first word of kube-proxy's comment is the
+/// Service's name.
 fn port(rule: &NatRule, backends: Backends) -> Option<ProxyPort> {
     Some(ProxyPort {
         name: rule.comment.split(' ').next()?.to_owned(),

@@ -39,8 +39,8 @@ pub fn parse(text: &str) -> Option<ProxyRules> {
     (!ports.is_empty()).then(|| ProxyRules::new(ProxyMode::Ipvs, ports))
 }
 
-/// Parses a hexadecimal address and port, `0A600001:01BB` or `[fd00:0000:…:0001]:01BB`. `None` for
-/// any other text, such as the heading of the column.
+/// Parses a hexadecimal address and port, such as `0A600001:01BB` or `[fd00:0000:…:0001]:01BB`.
+/// Returns `None` for anything else, such as a column heading.
 fn address(text: &str) -> Option<SocketAddr> {
     let (host, port) = text.rsplit_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;

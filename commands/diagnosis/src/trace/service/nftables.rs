@@ -1,4 +1,4 @@
-//! kube-proxy's table in its mode `nftables` (kubernetes: `pkg/proxy/nftables/proxier.go`).
+//! Reads kube-proxy's table in `nftables` mode (kubernetes: `pkg/proxy/nftables/proxier.go`).
 
 use foreign_rules::nat_rules;
 use netlink::nft::{Element, Handle, Table, Value};
@@ -7,8 +7,8 @@ use super::chains::Chains;
 use super::rules::{ProxyPort, ProxyRules};
 use crate::trace::result::{Protocol, ProxyMode};
 
-/// Maps from (address, protocol, port), or from (protocol, port), to the chain of a Service. The
-/// last two maps have the ports without endpoints, and reject their packets.
+/// The maps from (address, protocol, port) or (protocol, port) to a Service's chain. The last two
+/// hold the ports without endpoints, and reject their packets.
 const MAPS: [&str; 4] = [
     "service-ips",
     "service-nodeports",
@@ -34,8 +34,8 @@ pub fn read(nft: &mut Handle, table: Table) -> netlink::Result<ProxyRules> {
     })
 }
 
-/// The port that an element of one of the [`MAPS`] stands for. The name of the Service is in the
-/// element's comment or in the name of its chain.
+/// Converts an element of one of the [`MAPS`] to a port. The Service's name comes from the
+/// element's comment, or else from its chain's name.
 fn port(element: Element, chains: &Chains) -> Option<ProxyPort> {
     let (address, protocol, port) = element.key.as_service()?;
     let chain = match element.value {
@@ -51,9 +51,9 @@ fn port(element: Element, chains: &Chains) -> Option<ProxyPort> {
     })
 }
 
-/// `NAMESPACE/NAME:PORT` from the name of a chain, `service-HASH-NAMESPACE/NAME/PROTOCOL/PORT`.
-/// `PORT` is empty for a port without a name. Of a truncated name, the part after the hash is
-/// returned.
+/// Extracts `NAMESPACE/NAME:PORT` from a chain name of the form
+/// `service-HASH-NAMESPACE/NAME/PROTOCOL/PORT`. `PORT` is empty for an unnamed port. If the chain
+/// name was truncated, returns the part after the hash.
 fn service_name(chain: &str) -> String {
     let after_hash = chain.splitn(3, '-').nth(2).unwrap_or(chain);
     let words: Vec<&str> = after_hash.split('/').collect();

@@ -1,4 +1,4 @@
-//! What a port of a Service means for one client, whichever rules implement it.
+//! A Service port as one client sees it, regardless of which rules implement it.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +12,7 @@ pub struct Client {
     pub origin: ClientOrigin,
 }
 
-/// A port of a Service, as it is for one client.
+/// A Service port as seen by one client.
 #[derive(Clone, Debug)]
 pub struct ClientPort {
     /// `NAMESPACE/NAME:PORT`, as far as it is known.
@@ -25,17 +25,17 @@ pub struct ClientPort {
     pub remark: Option<String>,
 }
 
-/// Who on this node sends a traced packet. Rules can apply to one kind of sender only.
+/// Who on this node sends a traced packet. Some rules apply to only one kind of sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sender {
     Pod,
     Node,
 }
 
-/// The Service of a trace, with the way in which its rules treat the client.
+/// The traced Service, and how its rules treat the client.
 pub struct ProxiedService {
     pub service: Service,
-    /// Whether all packets of this client are masqueraded, so that responses return to the node.
+    /// Whether all of this client's packets are masqueraded, so that responses return to the node.
     pub masquerades_all: bool,
     /// How a backend is chosen.
     pub selection: String,

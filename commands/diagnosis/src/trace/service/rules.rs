@@ -9,10 +9,10 @@ use itertools::Itertools;
 use super::port::Sender;
 use crate::trace::result::{HopProblem, Packet, Protocol, ProxyMode};
 
-/// The chain in iptables's tables with the rules of all Services.
+/// The iptables chain that holds the rules for all Services.
 pub const CHAIN: &str = "KUBE-SERVICES";
-/// The minimum prefix lengths of the Service CIDR. An address is taken for that of a Service if
-/// `default/kubernetes` is in the same network of this size.
+/// The assumed prefix lengths of the Service CIDR. An address counts as a Service address if it is
+/// in the same network of this size as `default/kubernetes`.
 const SERVICE_PREFIX_V4: u8 = 16;
 const SERVICE_PREFIX_V6: u8 = 112;
 /// The command that shows kube-proxy's log.
@@ -34,20 +34,21 @@ pub struct ProxyPort {
 /// The endpoints of a port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backends {
-    /// For pods and for this node.
+    /// The endpoints for pods and for this node.
     pub all: Vec<SocketAddr>,
-    /// For other clients. With `externalTrafficPolicy: Local`, only those of this node.
+    /// The endpoints for other clients. With `externalTrafficPolicy: Local`, these are only the
+    /// local endpoints.
     pub external: Vec<SocketAddr>,
 }
 
-/// What kube-proxy's rules of one mode do with the packets to Services.
+/// What the rules of one kube-proxy mode do with packets to Services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyRules {
     pub mode: ProxyMode,
     pub ports: Vec<ProxyPort>,
-    /// The addresses that have the node ports; if empty, all of this node.
+    /// The addresses that serve node ports. If empty, all of this node's addresses do.
     pub node_port_addresses: Vec<IpAddr>,
-    /// Addresses in rules that belong to no port: the rule for the port is missing.
+    /// Addresses that appear in some rule, but whose port rule is missing.
     pub incomplete: BTreeSet<IpAddr>,
     pub apply_to_pods: bool,
     pub apply_to_node: bool,
@@ -57,7 +58,7 @@ pub struct ProxyRules {
 
 /// What the rules do with packets to an address.
 pub enum ProxyMatch<'a> {
-    /// The address belongs to no Service.
+    /// The address doesn't belong to a Service.
     None,
     /// The packet is translated to a backend of this port.
     Port(&'a ProxyPort),
@@ -137,7 +138,7 @@ impl ProxyRules {
         ProxyMatch::Port(port)
     }
 
-    /// The ports of Services at an address. `node_addresses` are those of this node.
+    /// The Service ports at `dst`. `node_addresses` are this node's addresses.
     pub fn into_ports(self, dst: IpAddr, node_addresses: &[IpAddr]) -> Vec<ProxyPort> {
         let has_node_ports = match &self.node_port_addresses[..] {
             [] => node_addresses.contains(&dst),
@@ -150,13 +151,13 @@ impl ProxyRules {
                 None => has_node_ports,
             })
             .sorted_by_key(|port| (port.port, port.protocol.keyword()))
-            // In the mode `iptables`, a node port has a second rule for the loopback addresses.
+            // In `iptables` mode, a node port has a second rule for the loopback addresses.
             .dedup()
             .collect()
     }
 
-    /// Guesses whether `dst` is in the Service CIDR, which the rules do not contain: whether it is
-    /// close to the address of the Service `default/kubernetes`.
+    /// Guesses whether `dst` is in the Service CIDR. The rules don't contain that CIDR, so we check
+    /// whether `dst` is close to the address of the `default/kubernetes` Service.
     fn is_in_service_cidr(&self, dst: IpAddr) -> bool {
         let prefix = if dst.is_ipv4() {
             SERVICE_PREFIX_V4

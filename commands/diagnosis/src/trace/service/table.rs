@@ -13,7 +13,7 @@ use super::port::{Client, ClientPort, ProxiedService, backends};
 use crate::trace::result::{Hop, HopProblem, ProxyMode, Service};
 use crate::trace::tracer::{REPAIRED_BY_DAEMON, Step, Tracer};
 
-/// The number of ports that a message lists.
+/// The maximum number of ports to list in a message.
 const LISTED_PORTS: usize = 10;
 
 /// What our table does with connections to one address.
@@ -25,7 +25,7 @@ pub struct OwnPorts {
     pub refuses_other_ports: bool,
 }
 
-/// The ports of Services that our table has at an address, as they are for `client`; none if there
+/// Lists the Service ports that our table has at `address`, as `client` sees them. Empty if there
 /// is no table.
 pub fn ports_at(
     address: IpAddr,
@@ -111,8 +111,8 @@ impl Tracer<'_> {
             effect: name.clone(),
             ..hop(format!("{address}/{}", frontend.protocol.keyword()))
         };
-        // Only a pod's packet has an input interface. `Cluster` is the origin of the node's own
-        // packets.
+        // Only packets from pods have an input interface. The node's own packets have the origin
+        // `Cluster`.
         let origin = if self.input.is_some() {
             ClientOrigin::LocalPod
         } else {
@@ -124,7 +124,7 @@ impl Tracer<'_> {
             Ok(translation) => translation,
             Err(problem) => return self.lose(hop, problem),
         };
-        // The kernel routes a packet of the node itself before it translates the destination.
+        // The kernel routes the node's own packets before it translates their destination.
         if origin == ClientOrigin::Cluster && self.read_route(dst)?.is_none() {
             let problem = HopProblem {
                 reason: format!("the node has no route to {dst}, so its programs cannot connect"),
@@ -152,10 +152,10 @@ impl Tracer<'_> {
         })
     }
 
-    /// For an address that no rules translate: ends the trace if the daemon knows a Service there,
-    /// or if the address is in the range of the ClusterIPs.
+    /// Call this for an address that no rules translate. Ends the trace if the daemon knows a
+    /// Service there, or if the address is in the ClusterIP range.
     pub(super) fn require_no_service(&mut self, dst: IpAddr) -> Step {
-        // `names` has only the frontends at the destination of the trace.
+        // `names` only contains the frontends at the trace's destination.
         let known = self.names.frontends.iter().map(|(frontend, _)| *frontend);
         if let Some(frontend) = self.wanted_frontend(dst, known) {
             let reason = format!(
@@ -174,16 +174,16 @@ impl Tracer<'_> {
         Step::Continue(())
     }
 
-    /// The first of the `frontends` at `dst` that has the packet's port and protocol. Without a
-    /// port, an address of this node means the node itself, and any other address its first
-    /// frontend.
+    /// The first of the `frontends` at `dst` that matches the packet's port and protocol. If the
+    /// packet has no port, one of this node's addresses means the node itself, and any other
+    /// address means its first frontend.
     fn wanted_frontend(
         &mut self,
         dst: IpAddr,
         mut frontends: impl Iterator<Item = Frontend>,
     ) -> Option<Frontend> {
-        // After an error, `dst` counts as no address of this node. If that finds no frontend,
-        // `leave_node` repeats the lookup.
+        // On error, assume that `dst` is not one of this node's addresses. If we then find no
+        // frontend, `leave_node` repeats the lookup.
         let route = self.route.route_to(dst).unwrap_or_default();
         // IPVS makes ClusterIPs local addresses.
         let is_node = route.is_some_and(|route| route.local) && !self.names.is_in_service_cidr;
@@ -204,13 +204,13 @@ impl Tracer<'_> {
 /// How the table translates a client's connection.
 struct Translation {
     endpoints: Vec<SocketAddr>,
-    /// How one of the endpoints is chosen, in words.
+    /// A description of how an endpoint is chosen.
     selection: String,
     is_masqueraded: bool,
 }
 
-/// Puts the table's treatment of a connection to the Service `name` into words: its translation, or
-/// why it is lost.
+/// Describes how the table treats a connection to the Service `name`: either how it is translated,
+/// or why it is lost.
 fn translation(
     treatment: Treatment,
     name: &str,
