@@ -4,8 +4,8 @@
 //! and addresses, and a [`Runner`] executes `heddle` there: in the daemon's container, or in a
 //! privileged pod.
 //!
-//! `Call::arguments` repeats the user's command and options for `heddle` on a node. It leaves out
-//! the operands, and the options in the list that it is given.
+//! `Call::arguments` rebuilds the user's command and options for `heddle` on a node. It leaves out
+//! positional arguments, and any options that the caller lists.
 
 mod arguments;
 mod files;
@@ -35,11 +35,11 @@ use crate::cluster::{
 };
 
 const RECONNECTION_DELAY: Duration = Duration::from_secs(1);
-/// After an interruption, the flows of this much time before it are shown again: they may not have
-/// been recorded yet.
+/// After an interruption, also replay the flows from this many seconds before it, because they may
+/// not have been recorded yet.
 const OVERLAP_SECONDS: u64 = 5;
 
-/// Whether this program was started by the name of the plugin.
+/// Whether this binary was invoked under the plugin's name.
 pub fn is_called() -> bool {
     let program = env::args_os().next();
     program.is_some_and(|path| Path::new(&path).file_name() == Some(PROGRAM.as_ref()))
@@ -50,7 +50,7 @@ pub fn run() -> ExitCode {
     block_on(execute(call))
 }
 
-/// Connects to the API server and finds the daemons, as far as the command needs them, and runs the
+/// Connects to the API server and finds the daemons, if the command needs them, then runs the
 /// command.
 async fn execute(call: Call) -> Result {
     if let Some(OfPlugin::Version {
@@ -58,7 +58,7 @@ async fn execute(call: Call) -> Result {
         format,
     }) = call.own
     {
-        // `version --client` asks no daemon, and so needs no kubeconfig.
+        // `version --client` doesn't contact any daemon, so it needs no kubeconfig.
         return version::run(None, None, format).await;
     }
     let options = &call.options;
@@ -91,8 +91,8 @@ async fn execute(call: Call) -> Result {
     result
 }
 
-/// Converts an error of the plugin to a failure. Its exit code is never 1, which is a result of the
-/// commands.
+/// Converts a plugin error to a failure. The exit code is never 1, which commands use to report
+/// their result.
 fn failure(error: Error) -> Failure {
     match error {
         Error::InvalidEnd(_)
@@ -108,7 +108,7 @@ struct Session<'a> {
     call: &'a Call,
     daemons: &'a Daemons,
     resolver: Resolver<'a>,
-    /// The namespace of `-n`, or else that of the context.
+    /// The namespace from `-n`, or else the context's namespace.
     namespace: &'a str,
     /// The node that `--node` selects.
     node: Option<String>,
@@ -165,7 +165,8 @@ impl Session<'_> {
         }
     }
 
-    /// Tells a person how to run the commands in remedies: the chart puts no `heddle` on the nodes.
+    /// Tells an interactive user how to run the commands in remedies, since the Helm chart doesn't
+    /// install `heddle` on the nodes.
     fn explain_remedies(&self) {
         let has_remedies = ["doctor", "trace", "check"]
             .iter()
@@ -180,7 +181,7 @@ impl Session<'_> {
         }
     }
 
-    /// The daemon of `--node`, or else any.
+    /// The daemon on the `--node` node, or else any daemon.
     async fn daemon(&self) -> Result<Daemon> {
         let daemon = match &self.node {
             Some(node) => self.daemons.on(node).await,
@@ -189,8 +190,8 @@ impl Session<'_> {
         daemon.map_err(failure)
     }
 
-    /// Returns [`Self::daemon`], and tells the user its node unless `--node` has selected it. For
-    /// results that depend on the node.
+    /// Like [`Self::daemon`], but tells the user which node was chosen, unless `--node` selected
+    /// it. Use this when the result depends on the node.
     async fn daemon_with_notice(&self) -> Result<Daemon> {
         let daemon = self.daemon().await?;
         if self.node.is_none() {
@@ -209,7 +210,7 @@ impl Session<'_> {
         Ok(runner.with_format(self.call.format()))
     }
 
-    /// Runs a command in the container of one daemon, and prints its output.
+    /// Runs a command in one daemon's container, and prints its output.
     async fn run_in_daemon(&self, arguments: Vec<String>, input: Option<Vec<u8>>) -> Result {
         if self.call.is_endless() {
             return self.follow(arguments).await;
@@ -220,12 +221,12 @@ impl Session<'_> {
             .await
     }
 
-    /// Runs a command that has no end, and again whenever its container has ended. The command is
-    /// repeated only if it has ever printed a line: before that, a failure is more likely a mistake
-    /// of the user.
+    /// Runs a never-ending command, and restarts it whenever its container exits. The command is
+    /// only restarted once it has printed a line: a failure before that is more likely the user's
+    /// mistake.
     async fn follow(&self, command: Vec<String>) -> Result {
-        // `heddle remote attached` ends the command when this client has left, which the runtime
-        // would not do.
+        // `heddle remote attached` kills the command when this client disconnects, which the
+        // runtime would not do.
         let mut arguments = Vec::from(["remote", "attached", "--"].map(String::from));
         arguments.extend(command);
         let runner = self.daemon_runner();
@@ -244,8 +245,8 @@ impl Session<'_> {
                 print_error("the daemon's container has ended or is unreachable; trying again");
                 interrupted_at = Some(Instant::now());
             }
-            // Failed attempts after an interruption are not reported: the message above stands for
-            // all of them.
+            // Failed attempts after an interruption are not reported, because the message above
+            // covers them all.
             let Some(interrupted_at) = interrupted_at else {
                 return result;
             };
@@ -259,7 +260,7 @@ impl Session<'_> {
         }
     }
 
-    /// Runs `status`, `doctor`, `events` or `policy` on the node of `--node`, or else on all nodes.
+    /// Runs `status`, `doctor`, `events` or `policy` on the `--node` node, or else on all nodes.
     async fn run_on_each_node(&self) -> Result {
         let call = self.call;
         if call.is_endless() {
@@ -293,15 +294,14 @@ impl Session<'_> {
         runner.gather(jobs.collect(), format).await
     }
 
-    /// Runs `heddle trace` in a privileged pod on the node of `--node`, or else on that of the
-    /// source.
+    /// Runs `heddle trace` in a privileged pod on the `--node` node, or else on the source's node.
     async fn trace(&self) -> Result {
         // clap requires both operands.
         let from = self.call.text("from").unwrap_or_default();
         let to = self.call.text("to").unwrap_or_default();
         let (to, port) = split_port(&to, self.call.port())?;
-        // The word "node" stands for the node itself as the source, whose address the trace finds
-        // there.
+        // The word "node" makes the node itself the source. The trace looks up its address on the
+        // node.
         let source = if from == "node" {
             Host {
                 addresses: Vec::new(),
@@ -341,7 +341,7 @@ impl Session<'_> {
         runner.stream(&daemon, &arguments, None).await
     }
 
-    /// Runs `heddle policy trace` on each node that decides about the connection.
+    /// Runs `heddle policy trace` on each node whose policies apply to the connection.
     async fn policy_trace(&self) -> Result {
         let call = self.call;
         // clap requires both operands, and has a default for the protocol.
@@ -350,8 +350,8 @@ impl Session<'_> {
         let protocol = call.text("proto").unwrap_or_default();
         let source = self.resolver.host(&from).await.map_err(failure)?;
         let found = self.resolver.end(&to).await;
-        // Names of objects can have dots too, so the text counts as a domain name only if it names
-        // no object.
+        // Object names can contain dots too, so only treat the text as a domain name if no object
+        // has that name.
         let is_no_object = matches!(found, Err(Error::UnknownEnd { .. } | Error::InvalidEnd(_)));
         let is_domain_name = is_no_object && to.contains('.') && !to.contains('/');
         if is_domain_name && let Some(node) = &source.node {
@@ -385,7 +385,7 @@ impl Session<'_> {
         Runner::in_daemon(self.daemons).gather(jobs, None).await
     }
 
-    /// Runs `heddle policy trace` to a domain name. Only the `node` of the source knows what the
+    /// Runs `heddle policy trace` to a domain name. Only the source's `node` knows which names the
     /// source has resolved.
     async fn policy_trace_to_domain(&self, node: &str, source: &Host, domain: String) -> Result {
         let daemon = &self.daemons.on(node).await.map_err(failure)?;
@@ -399,7 +399,7 @@ impl Session<'_> {
             .await
     }
 
-    /// Prints the URL of the status page, and serves it until the process ends.
+    /// Prints the status page's URL, and serves the page until the process exits.
     async fn serve_ui(&self, port: u16) -> Result {
         let node = self.daemon_with_notice().await?.node;
         let ui = Ui::open(self.daemons.clone(), node, port).await;

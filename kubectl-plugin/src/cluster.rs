@@ -1,12 +1,12 @@
-//! `kubectl heddle`: runs the commands of `heddle` on nodes, through the API server.
+//! `kubectl heddle`: runs `heddle` commands on nodes, through the API server.
 //!
 //! # Layout
-//! - `api`, `objects`, `error`: requests, and the fields of the objects that are used
-//! - `daemons`: the pods of the DaemonSet
+//! - `api`, `objects`, `error`: API requests, and the object fields that we use
+//! - `daemons`: the DaemonSet's pods
 //! - `ends`: pods, Services and addresses on the command line, with their nodes
-//! - `questions`: the nodes that decide about a connection
+//! - `questions`: the nodes whose policies apply to a connection
 //! - `process`, `channels`: a command in a container, and its WebSocket
-//! - `host_pod`: the privileged pod for commands that enter the network namespaces of pods
+//! - `host_pod`: the privileged pod for commands that enter pods' network namespaces
 //! - `ui`, `tunnel`: the status page on a loopback port
 
 mod api;

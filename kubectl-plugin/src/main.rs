@@ -1,4 +1,4 @@
-//! The kubectl plugin as a program of its own.
+//! The kubectl plugin as a standalone binary.
 
 fn main() -> std::process::ExitCode {
     kubectl_heddle::run()

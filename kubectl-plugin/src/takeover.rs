@@ -1,8 +1,9 @@
-//! What would behave differently if Heddle replaced kube-proxy. It only reads from the API server.
+//! Reports what would behave differently if Heddle replaced kube-proxy. The check only reads from
+//! the API server.
 //!
 //! # Layout
-//! - `kube_proxy`: the settings of kube-proxy; `daemon_set`, `pod_template`: where they are
-//! - `settings`: their comparison with Heddle's keys
+//! - `kube_proxy`: kube-proxy's settings; `daemon_set`, `pod_template`: where to find them
+//! - `settings`: compares them with Heddle's settings
 //! - `objects`: the Services that Heddle would serve differently
 
 mod daemon_set;
@@ -33,8 +34,8 @@ pub struct Report {
     pub unknown: Vec<String>,
 }
 
-/// Compares Heddle, with `config` or else that of its ConfigMap in `namespace`, with `proxy` or
-/// else the cluster's kube-proxy.
+/// Compares Heddle with kube-proxy. Heddle's settings come from `config`, or else from its
+/// ConfigMap in `namespace`. kube-proxy's settings come from `proxy`, or else from the cluster.
 pub async fn check(
     api: &Api,
     namespace: &str,
@@ -68,7 +69,7 @@ pub async fn check(
 }
 
 impl Report {
-    /// Returns the value of a read, or adds its problem to `unknown`.
+    /// Unwraps `result`, or records its problem in `unknown`.
     fn note_failure<T>(&mut self, result: Result<T, Problem>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
@@ -91,6 +92,6 @@ async fn installed_config(api: &Api, namespace: &str) -> Result<Settings, Proble
     let text = map
         .as_ref()
         .and_then(|map| map["data"]["heddle.toml"].as_str());
-    // An empty text has the defaults.
+    // An empty string parses to the defaults.
     toml::from_str(text.unwrap_or("")).map_err(|error| Problem::new(SUBJECT, error.message()))
 }

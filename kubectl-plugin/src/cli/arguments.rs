@@ -1,4 +1,4 @@
-//! The command line of the plugin. Its commands have the options of those of `heddle`.
+//! The plugin's command line. Its commands take the same options as their `heddle` counterparts.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ pub const PROGRAM: &str = "kubectl-heddle";
 
 const HELP_WIDTH: usize = 100;
 
-/// The help for the source and the destination of a trace.
+/// The help text for a trace's source and destination.
 const END: &str =
     "An address, or a pod, Service or workload: [TYPE/][NAMESPACE/]NAME, such as deploy/web";
 
@@ -110,7 +110,7 @@ pub struct Call {
     pub options: Options,
     /// The command and its subcommand.
     pub names: Vec<String>,
-    /// The command, if the plugin carries it out itself.
+    /// The command, if the plugin runs it itself.
     pub own: Option<OfPlugin>,
     matches: ArgMatches,
 }
@@ -120,16 +120,16 @@ impl Call {
         let matches = command().try_get_matches_from(words)?;
         Ok(Self {
             options: Options::from_arg_matches(&matches)?,
-            // clap has validated the command line, so an error only means that the command is one
-            // of a node.
+            // clap has validated the command line, so an error only means that the command runs on
+            // a node.
             own: OfPlugin::from_arg_matches(&matches).ok(),
             names: levels(&matches).map(|(name, _)| name.into()).collect(),
             matches,
         })
     }
 
-    /// The arguments for `heddle` on a node: the command and its given options, without operands
-    /// and without the options with these ids.
+    /// Builds the arguments for `heddle` on a node: the command and the options that the user gave.
+    /// Positional arguments and the options whose ids are in `omitted` are left out.
     pub fn arguments(&self, omitted: &[&str]) -> Vec<String> {
         // This definition lacks the options that only the plugin has, such as `--node`, so they are
         // not passed on.
@@ -171,7 +171,7 @@ impl Call {
         Some(self.values(id).next()?.to_string_lossy().into_owned())
     }
 
-    /// Whether a flag of the innermost command is set; `false` also if the command has no such
+    /// Whether a flag is set on the innermost command. Returns `false` if the command has no such
     /// flag, which clap reports as an error.
     pub fn flag(&self, id: &str) -> bool {
         matches!(self.innermost().try_get_one(id), Ok(Some(&true)))
@@ -182,11 +182,11 @@ impl Call {
         self.innermost().get_one("port").copied()
     }
 
-    /// The output format; `None` if the innermost command has no options for one.
+    /// The output format, or `None` if the innermost command has no format options.
     pub fn format(&self) -> Option<Format> {
         let matches = self.innermost();
-        // clap reports an unknown option as an error. `Format` must not be read from such a
-        // command.
+        // clap reports an unknown option as an error, so check that the command has the format
+        // options before reading `Format`.
         let has_format = matches!(matches.try_get_one::<bool>("json"), Ok(Some(_)));
         if !has_format {
             return None;
@@ -226,12 +226,12 @@ fn command() -> Command {
         .max_term_width(HELP_WIDTH)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        // With equal positions, the help lists the commands by name.
+        // Giving all commands the same position makes the help sort them by name.
         .mut_subcommands(|command| command.display_order(0))
 }
 
-/// Changes what differs from the command on a node: the help for operands that can name objects,
-/// and `doctor --privileged`.
+/// Applies the plugin's differences from the node commands: the help for arguments that can name
+/// Kubernetes objects, and `doctor --privileged`.
 fn adapt(command: Command) -> Command {
     let command =
         command

@@ -1,4 +1,5 @@
-//! `kubectl heddle policy preview`: the user's files exist only on this machine.
+//! `kubectl heddle policy preview`: reads the user's files and sends their contents to the node,
+//! which cannot access them.
 
 use std::path::PathBuf;
 
@@ -11,12 +12,12 @@ use super::arguments::Call;
 /// `heddle policy preview` as a node runs it.
 pub struct RemotePreview {
     pub arguments: Vec<String>,
-    /// The standard input: the objects of the user's files.
+    /// The command's standard input: the objects from the user's files.
     pub input: Vec<u8>,
 }
 
-/// Reads the user's files. The policies to delete become arguments, and the objects to apply the
-/// standard input.
+/// Reads the user's files. Policies to delete are passed as arguments, and objects to apply are
+/// passed on standard input.
 pub fn preview(call: &Call, namespace: &str) -> Result<RemotePreview> {
     let mut arguments = call.arguments(&["filename", "delete", "namespace", "recursive"]);
     arguments.push(format!("--namespace={namespace}"));
@@ -29,13 +30,12 @@ pub fn preview(call: &Call, namespace: &str) -> Result<RemotePreview> {
         arguments.push(format!("--delete-policy={name}"));
     }
     let objects = read_each(&paths("filename"), is_recursive, |bytes| {
-        // The file is validated here, because the node would report a mistake without the name of
-        // the file.
+        // Validate the file here, because the node would report a mistake without the file name.
         manifests::read(bytes, namespace)?;
         manifests::objects(bytes)
     })?;
-    // The input is passed also if it is empty: the node requires a change, and explains that the
-    // files have none.
+    // Pass the input even if it is empty: the node requires a change, and will explain that the
+    // files contain none.
     arguments.push("--filename=-".into());
     let input = objects.iter().flatten().join("\n").into_bytes();
     Ok(RemotePreview { arguments, input })

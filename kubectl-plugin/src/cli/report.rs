@@ -1,4 +1,4 @@
-//! `kubectl heddle report`: saves the archive of a node on this machine.
+//! `kubectl heddle report`: saves a node's report archive on this machine.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -13,8 +13,8 @@ use super::runner::Runner;
 use super::signals::EXIT_INTERRUPTED;
 use crate::cluster::{Daemon, Daemons, Error, Process};
 
-/// Creates the archive in a privileged pod on the node of `daemon`, saves it in `directory`, and
-/// prints its path.
+/// Creates the archive in a privileged pod on `daemon`'s node, saves it in `directory`, and prints
+/// its path.
 pub async fn run(daemons: &Daemons, daemon: &Daemon, directory: &Path) -> Result {
     let runner = Runner::on_host(daemons).await?;
     // This command writes the archive to its standard output. There is no output after a signal.
@@ -28,7 +28,7 @@ pub async fn run(daemons: &Daemons, daemon: &Daemon, directory: &Path) -> Result
             String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         )));
     }
-    // The name comes from the cluster, and must not lead out of `directory`.
+    // The name comes from the cluster, so make sure that it cannot escape `directory`.
     let node = daemon.node.replace(std::path::is_separator, "-");
     let path = directory.join(format!(
         "heddle-report-{node}-{}.tar",

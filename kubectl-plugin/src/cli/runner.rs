@@ -1,8 +1,8 @@
-//! Runs commands in the daemons' containers or in privileged pods, and prints their output. A
-//! node's output is escaped again, because the terminal must not depend on the node for that.
+//! Runs commands in the daemons' containers or in privileged pods, and prints their output. We
+//! escape a node's output again rather than trust the node to keep the terminal safe.
 //!
-//! [`Runner::stream`] prints the output of one node as it arrives; [`Runner::gather`] collects that
-//! of several. Both use [`Runner::run`], which creates and deletes the privileged pod.
+//! [`Runner::stream`] prints one node's output as it arrives, and [`Runner::gather`] collects the
+//! output of several nodes. Both use [`Runner::run`], which creates and deletes the privileged pod.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use crate::cluster::{Daemon, Daemons, Error, HostPod, Output, Process};
 /// The number of commands that run at the same time.
 pub const CONCURRENCY: usize = 16;
 const BUFFER_SIZE: usize = 64 << 10;
-/// A longer line is broken.
+/// Lines longer than this are split.
 const MAX_LINE: u64 = 1 << 20;
 
 /// A command for one node.
@@ -34,7 +34,7 @@ pub struct Job<'a> {
     pub arguments: Vec<String>,
 }
 
-/// Runs commands of `heddle` on nodes.
+/// Runs `heddle` commands on nodes.
 pub struct Runner<'a> {
     daemons: &'a Daemons,
     place: Place,
@@ -66,8 +66,8 @@ impl<'a> Runner<'a> {
     /// A runner for privileged pods. From here on, the first signal only cancels the commands, so
     /// that their pods are deleted.
     pub async fn on_host(daemons: &'a Daemons) -> Result<Self> {
-        // This cleanup may fail: the next run repeats it, and a missing right or an unreachable API
-        // server is reported when the runner's own pod is created or deleted.
+        // Ignore cleanup errors: the next run retries, and missing permissions or an unreachable
+        // API server are reported when this runner creates or deletes its own pod.
         let _ = HostPod::delete_ended(daemons).await;
         let interrupted = signals::catch()?;
         let place = Place::HostPod { interrupted };
@@ -89,8 +89,8 @@ impl<'a> Runner<'a> {
         self.has_printed.take()
     }
 
-    /// The arguments with `--columns` for the width that remains after `indent`, unless the node's
-    /// release rejects that option.
+    /// Appends `--columns` with the terminal width minus `indent`, unless the node's release
+    /// rejects that option.
     async fn with_columns(
         &self,
         daemon: &Daemon,
@@ -106,8 +106,8 @@ impl<'a> Runner<'a> {
                 .daemons
                 .output(daemon, &["version".into(), option.clone()])
                 .await;
-            // If the daemon cannot be asked, the output is only not wrapped; the command itself
-            // reports a lasting failure.
+            // If the daemon cannot be reached, the output just isn't wrapped. If the failure
+            // persists, the command itself reports it.
             if trial.is_ok_and(|output| output.code == 0) {
                 arguments.push(option);
             }
@@ -147,14 +147,15 @@ impl<'a> Runner<'a> {
         match code {
             Ok(Some(code)) => Ok(code.into()),
             Ok(None) => Ok(EXIT_INTERRUPTED.into()),
-            // As after `| head`: the user wants no more output.
+            // The reader wants no more output, as with `| head`.
             Err(Error::Io(_)) if is_reader_gone() => Ok(ExitCode::SUCCESS),
             Err(error) => Err(failure(error)),
         }
     }
 
-    /// Runs all jobs, and returns the highest exit code. Each line begins with its node; with
-    /// `format`, there is instead one document with the JSON output of each node, or null.
+    /// Runs all jobs, and returns the highest exit code. Each output line is prefixed with its
+    /// node. If `format` is set, prints a single document instead, with each node's JSON output or
+    /// null.
     pub async fn gather(&self, jobs: Vec<Job<'_>>, format: Option<Format>) -> Result {
         let results = stream::iter(&jobs).map(|job| async move {
             let indent = line_prefix(&job.daemon.node).len();
@@ -165,8 +166,8 @@ impl<'a> Runner<'a> {
         let mut results = results.buffered(CONCURRENCY);
         let mut code = 0;
         let mut failures = 0;
-        // The first error of printing. It is returned after the loop, because the running jobs must
-        // delete their pods.
+        // The first error from printing. It is only returned after the loop, because the running
+        // jobs must delete their pods.
         let mut printed = Ok(());
         let mut documents = BTreeMap::new();
         while let Some((node, result)) = results.next().await {
@@ -189,8 +190,7 @@ impl<'a> Runner<'a> {
                 printed = printed.and(result);
             }
             if format.is_some() {
-                // A command that has failed prints no document; its message and its exit code tell
-                // why.
+                // A failed command prints no document. Its message and exit code explain why.
                 let document = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
                 documents.insert(node, document);
             } else {
@@ -202,7 +202,7 @@ impl<'a> Runner<'a> {
         }
         printed?;
         if let Some(format) = format {
-            // The format is never text, so no function for that is needed.
+            // The format is never text here, so the text callback is never called.
             format.print(&documents, |_, _| String::new())?;
         }
         if failures > 0 {
@@ -212,8 +212,8 @@ impl<'a> Runner<'a> {
         Ok(code.into())
     }
 
-    /// Starts a command on the node of `daemon`, and passes the process to `finish`. A privileged
-    /// pod is deleted afterwards. Returns `None` after a signal.
+    /// Starts a command on `daemon`'s node, and passes the process to `finish`. If it ran in a
+    /// privileged pod, the pod is deleted afterwards. Returns `None` if interrupted by a signal.
     pub async fn run<T>(
         &self,
         daemon: &Daemon,
@@ -229,7 +229,7 @@ impl<'a> Runner<'a> {
         }
         let mut interrupted = interrupted.clone();
         let pod = HostPod::beside(self.daemons, daemon).await?;
-        // The creation is not cancelled: the deletion could overtake it.
+        // Don't cancel the create request, because the delete request could overtake it.
         let result = match pod.create().await {
             Ok(()) => tokio::select! {
                 result = async { finish(pod.exec(arguments).await?).await } => result.map(Some),
@@ -250,13 +250,13 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// The beginning of each line of a node in the output of several.
+/// The prefix for a node's lines when several nodes' output is combined.
 fn line_prefix(node: &str) -> String {
     format!("[{node}] ")
 }
 
-/// Passes each line of a pipe to `consume`. Stops when nothing reads the program's output any more,
-/// which fails the writer of the pipe.
+/// Passes each line from `pipe` to `consume`. Stops once nobody is reading our stdout, which makes
+/// further writes to `pipe` fail.
 async fn for_each_line(pipe: DuplexStream, consume: impl Fn(&str) -> Result<()>) -> Result<()> {
     let mut reader = BufReader::new(pipe);
     let mut line = Vec::new();
@@ -276,7 +276,7 @@ async fn for_each_line(pipe: DuplexStream, consume: impl Fn(&str) -> Result<()>)
     }
 }
 
-/// Prints a line of a node's standard error. The line already has the name of the program.
+/// Prints a line from a node's standard error. The line already includes the program name.
 fn print_remote_error(prefix: &str, line: &str) -> Result<()> {
     Ok(writeln!(io::stderr(), "{prefix}{}", escape(line))?)
 }

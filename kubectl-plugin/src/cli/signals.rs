@@ -4,11 +4,11 @@ use std::{io, process};
 
 use tokio::sync::watch;
 
-/// The exit code after a signal, as a shell reports SIGINT.
+/// The exit code after a signal. Shells report the same code for SIGINT.
 pub const EXIT_INTERRUPTED: u8 = 130;
 
-/// Catches the signals. The returned value becomes true with the first one; the second one ends the
-/// process.
+/// Installs the signal handlers. The first signal sets the returned value to true, and the second
+/// one exits the process.
 pub fn catch() -> io::Result<watch::Receiver<bool>> {
     #[cfg(unix)]
     let signals = {

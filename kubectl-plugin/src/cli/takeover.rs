@@ -1,4 +1,4 @@
-//! `heddle check-takeover`, also in the plugin for kubectl.
+//! `heddle check-takeover`, which is also available in the kubectl plugin.
 
 use std::path::PathBuf;
 
@@ -25,8 +25,8 @@ pub struct CheckTakeover {
 }
 
 impl CheckTakeover {
-    /// Runs the check for `heddle check-takeover`. `config` is the configuration of this host, if
-    /// it has one.
+    /// Runs the check for `heddle check-takeover`. `config` is this host's configuration, if it has
+    /// one.
     pub async fn run(&self, config: Option<Settings>, kubeconfig: Option<PathBuf>) -> Result {
         let login = Login {
             kubeconfig,
@@ -36,8 +36,8 @@ impl CheckTakeover {
         self.check(&api, None, config).await
     }
 
-    /// Runs the check and prints its report. Without `config`, that of the ConfigMap in `namespace`
-    /// applies. The exit code is 0 if no difference is an error.
+    /// Runs the check and prints its report. If `config` is `None`, the settings are read from the
+    /// ConfigMap in `namespace`. The exit code is 0 if none of the differences is an error.
     pub(super) async fn check(
         &self,
         api: &Api,
@@ -58,7 +58,7 @@ impl CheckTakeover {
         Ok(exit_code(is_acceptable))
     }
 
-    /// Reads the file of `--proxy-config`, if that is given.
+    /// Reads the `--proxy-config` file, if one was given.
     fn read_proxy_config(&self) -> Result<Option<KubeProxy>> {
         let Some(path) = &self.proxy_config else {
             return Ok(None);
@@ -72,8 +72,8 @@ impl CheckTakeover {
     }
 }
 
-/// The report for a terminal of this width: each difference with its remedy, and then what is
-/// unknown.
+/// Formats the report for a terminal `columns` wide: each difference with its remedy, followed by
+/// whatever could not be checked.
 fn text(report: &Report, columns: usize) -> String {
     const LABEL_WIDTH: usize = 9;
     let line = |head: &str, text: &str| wrapped(columns, &format!("{head:LABEL_WIDTH$}"), text);

@@ -16,7 +16,7 @@ use crate::cluster::{Daemon, Daemons, Error};
 #[derive(Serialize)]
 struct Versions {
     plugin: &'static str,
-    /// By node; `None` if the daemon does not respond.
+    /// Each node's daemon version, or `None` if its daemon doesn't respond.
     daemons: BTreeMap<String, Option<String>>,
 }
 
@@ -28,8 +28,8 @@ struct NodeVersions {
     daemon: Option<String>,
 }
 
-/// Prints the version of the plugin. With `daemons`, also that of the daemon on `node`, or of all
-/// daemons.
+/// Prints the plugin's version. If `daemons` is given, also prints the version of the daemon on
+/// `node`, or of all daemons.
 pub async fn run(daemons: Option<&Daemons>, node: Option<&str>, format: Format) -> Result {
     let mut versions = Versions {
         plugin: env!("CARGO_PKG_VERSION"),
@@ -70,7 +70,7 @@ async fn ask(daemons: &Daemons, daemon: &Daemon) -> std::result::Result<Option<S
     Ok(versions.daemon)
 }
 
-/// One line for the plugin, and one for each version of the daemons with its nodes.
+/// Formats one line for the plugin, and one line per daemon version listing the nodes that run it.
 fn text(Versions { plugin, daemons }: &Versions, columns: usize) -> String {
     let nodes_by_version = daemons
         .iter()

@@ -41,7 +41,7 @@ impl Api {
         Self(client)
     }
 
-    /// The namespace of the context.
+    /// The kubeconfig context's namespace.
     pub fn namespace(&self) -> &str {
         &self.0.namespace
     }
@@ -54,8 +54,8 @@ impl Api {
         }
     }
 
-    /// Reads the pages of a list up to the last one, or to the first with an object that is
-    /// `wanted`. Returns all objects of these pages. `selectors` are query parameters.
+    /// Reads a list page by page, stopping early after the first page that contains a `wanted`
+    /// object. Returns all objects from the pages read. `selectors` are query parameters.
     pub(super) async fn list_until<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -97,7 +97,7 @@ impl Api {
         Ok(())
     }
 
-    /// Deletes an object at once, if it exists.
+    /// Deletes an object without a grace period, if it exists.
     pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
         let target = format!("{path}?gracePeriodSeconds=0");
         match self.send(Method::DELETE, &target, Vec::new()).await {
@@ -106,7 +106,7 @@ impl Api {
         }
     }
 
-    /// The response to a request whose headers ask for another protocol.
+    /// Sends a protocol upgrade request and returns the response.
     pub(super) async fn upgrade(&self, request: Builder) -> Result<Response<Incoming>, Error> {
         within_limit(self.exchange(request, Vec::new())).await
     }
@@ -124,7 +124,7 @@ impl Api {
         .await
     }
 
-    /// Sends a request without a time limit. A response with an error status becomes the error.
+    /// Sends a request without a time limit. An error status is returned as an error.
     async fn exchange(&self, request: Builder, body: Vec<u8>) -> Result<Response<Incoming>, Error> {
         let request = request
             .body(Full::from(body))
@@ -154,7 +154,7 @@ pub(super) fn pods_path(namespace: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/pods")
 }
 
-/// Whether `text` can be the name of an object, and thus a part of a path or of a selector.
+/// Whether `text` is a valid object name, and therefore safe to use in a path or selector.
 pub(super) fn is_name(text: &str) -> bool {
     let is_alphanumeric =
         |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();

@@ -1,5 +1,5 @@
-//! The WebSocket of the subresource `exec`. The first byte of each message names a stream: see the
-//! package `remotecommand` of `k8s.io/apimachinery`.
+//! The WebSocket protocol of the `exec` subresource. The first byte of each message identifies a
+//! stream: see the `remotecommand` package in `k8s.io/apimachinery`.
 
 use std::future::pending;
 use std::time::Duration;
@@ -35,18 +35,18 @@ const PING_INTERVAL: Duration = Duration::from_secs(60);
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// The direction to the command.
+/// The WebSocket half that sends to the command.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     sink: SplitSink<Socket, Message>,
     can_close_streams: bool,
 }
 
-/// The direction from the command.
+/// The WebSocket half that receives from the command.
 #[derive(Debug)]
 pub(super) struct Incoming(SplitStream<Socket>);
 
-/// A part of what the command has sent.
+/// A chunk of the command's output.
 pub(super) enum Part {
     Stdout(Bytes),
     Stderr(Bytes),
@@ -54,7 +54,7 @@ pub(super) enum Part {
     Status(Bytes),
 }
 
-/// Opens the WebSocket at a path with its query.
+/// Opens a WebSocket to `target`, a path with a query string.
 pub(super) async fn open(api: &Api, target: &str) -> Result<(Outgoing, Incoming), Error> {
     let key = generate_key();
     let request = Request::get(target)
@@ -99,8 +99,8 @@ pub(super) async fn open(api: &Api, target: &str) -> Result<(Outgoing, Incoming)
 }
 
 impl Outgoing {
-    /// Sends the input and its end, and pings while there is nothing to send. Without `stdin`, the
-    /// command's input stays open.
+    /// Sends the input followed by EOF, and pings while there is nothing to send. If `stdin` is
+    /// `None`, the command's input stays open.
     ///
     /// Returns only if the input cannot be read.
     pub async fn feed(mut self, stdin: Option<&mut (dyn AsyncRead + Send + Unpin)>) -> Error {
@@ -115,7 +115,7 @@ impl Outgoing {
         }
     }
 
-    /// Sends all of `stdin` and then its end. Pings while it waits for input.
+    /// Sends all of `stdin`, followed by EOF. Pings while waiting for input.
     async fn copy(&mut self, stdin: &mut (dyn AsyncRead + Send + Unpin)) -> Result<(), Error> {
         let mut buffer = vec![0; BUFFER_SIZE];
         loop {
@@ -136,15 +136,15 @@ impl Outgoing {
         if self.can_close_streams {
             self.send(Message::binary(vec![CLOSE, STDIN])).await;
         } else {
-            // Version 4 can end the input only together with the connection.
+            // Version 4 can only signal EOF by closing the connection.
             self.send(Message::Close(None)).await;
         }
         Ok(())
     }
 
-    /// Sends a message. After a failure, it never returns, and leaves the report to [`Incoming`]:
-    /// the command may have ended normally, and only that side can tell this from a lost
-    /// connection.
+    /// Sends a message. If that fails, this never returns and leaves the reporting to [`Incoming`]:
+    /// the command may have exited normally, and only the receiving half can distinguish that from
+    /// a lost connection.
     async fn send(&mut self, message: Message) {
         let result = self.sink.send(message).await;
         if result.is_err() {
@@ -154,10 +154,10 @@ impl Outgoing {
 }
 
 impl Incoming {
-    /// The next part that is not empty.
+    /// Returns the next non-empty part.
     pub async fn next(&mut self) -> Result<Part, Error> {
-        // An error of the WebSocket and its end mean the same here, and are both reported below: no
-        // Status has arrived.
+        // A WebSocket error and the end of the stream both mean that no Status arrived, which is
+        // reported below.
         while let Some(Ok(message)) = self.0.next().await {
             let Message::Binary(data) = message else {
                 continue;

@@ -10,10 +10,10 @@ use super::error::Error;
 use super::objects::Pod;
 use super::process::{Output, Process};
 
-/// The namespace in the manifests and in the chart.
+/// The namespace that the manifests and the chart use.
 const NAMESPACE: &str = "heddle";
 const LABEL: (&str, &str) = ("labelSelector", "app.kubernetes.io/name=heddle");
-/// For more nodes, one list of all daemons replaces the requests for each.
+/// Above this many nodes, we list all daemons once instead of looking up each one.
 const MAX_LOOKUPS: usize = 16;
 
 /// The DaemonSet.
@@ -31,16 +31,16 @@ pub struct Daemon {
 }
 
 impl Daemons {
-    /// Finds the DaemonSet in `namespace`. Without one, other namespaces than the usual one are
-    /// searched only if that has no daemons.
+    /// Finds the DaemonSet in `namespace`. If that is `None`, tries the usual namespace first, and
+    /// searches the others only if it has no daemons.
     ///
     /// # Errors
     /// If there is no such DaemonSet, or several.
     pub async fn find(api: Api, namespace: Option<&str>) -> Result<Self, Error> {
         let first = namespace.unwrap_or(NAMESPACE);
         let mut pods = Vec::new();
-        // A text that is no valid name must not become a part of the path. It names no namespace,
-        // so it has no pods.
+        // An invalid name must not end up in the path. No such namespace can exist, so it has no
+        // pods.
         if is_name(first) {
             let path = pods_path(first);
             pods = api.list_until(&path, &[LABEL], is_daemon).await?;
@@ -68,7 +68,7 @@ impl Daemons {
         }
     }
 
-    /// One daemon for each node, sorted by the names of the nodes.
+    /// One daemon per node, sorted by node name.
     pub async fn all(&self) -> Result<Vec<Daemon>, Error> {
         let pods = self.api.list(&self.path(), &[LABEL]).await?;
         Ok(by_node(pods))
@@ -76,8 +76,8 @@ impl Daemons {
 
     pub async fn on(&self, node: &str) -> Result<Daemon, Error> {
         let mut pods = Vec::new();
-        // A text that is no valid name must not become a part of the selector. It names no node, so
-        // it has no pods.
+        // An invalid name must not end up in the selector. No such node can exist, so it has no
+        // pods.
         if is_name(node) {
             let field = format!("spec.nodeName={node}");
             let selectors = [LABEL, ("fieldSelector", &field)];
@@ -90,7 +90,8 @@ impl Daemons {
     /// The daemons of these nodes, and possibly of others.
     ///
     /// # Errors
-    /// If the pods cannot be listed, or one of few nodes has none.
+    /// Fails if the pods cannot be listed. With up to `MAX_LOOKUPS` nodes, also fails if one of
+    /// them has no daemon.
     pub async fn on_each(&self, nodes: BTreeSet<&str>) -> Result<Vec<Daemon>, Error> {
         if nodes.len() > MAX_LOOKUPS {
             return self.all().await;
@@ -98,7 +99,7 @@ impl Daemons {
         try_join_all(nodes.into_iter().map(|node| self.on(node))).await
     }
 
-    /// A daemon for requests that concern the whole cluster, if possible a ready one.
+    /// Picks a daemon for cluster-wide requests, preferring one that is ready.
     pub async fn any(&self) -> Result<Daemon, Error> {
         let path = self.path();
         let pods = self.api.list_until(&path, &[LABEL], is_ready).await?;
@@ -111,7 +112,7 @@ impl Daemons {
     /// Starts `heddle` with these arguments in the daemon's container.
     ///
     /// # Errors
-    /// If the container does not run, or cannot be reached.
+    /// If the container is not running, or cannot be reached.
     pub async fn exec(&self, daemon: &Daemon, arguments: &[String]) -> Result<Process, Error> {
         if !daemon.pod.is_running() {
             return Err(Error::NotRunning {
@@ -123,10 +124,10 @@ impl Daemons {
         Process::start(&self.api, &self.namespace, name, arguments).await
     }
 
-    /// Runs `heddle` with these arguments in the daemon's container, and waits for its end.
+    /// Runs `heddle` with these arguments in the daemon's container, and waits for it to exit.
     ///
     /// # Errors
-    /// If the container does not run or cannot be reached, or the output is too long.
+    /// If the container is not running or cannot be reached, or the output is too long.
     pub async fn output(&self, daemon: &Daemon, arguments: &[String]) -> Result<Output, Error> {
         let process = self.exec(daemon, arguments).await?;
         process.output().await
@@ -139,14 +140,14 @@ impl Daemons {
 }
 
 /// Whether a pod with Heddle's label belongs to the DaemonSet. The label alone is not enough: any
-/// tenant can set it, and the privileged pod gets the image of this pod.
+/// tenant can set it, and our privileged pod runs this pod's image.
 fn is_daemon(pod: &Pod) -> bool {
     let mut owners = pod.metadata.owner_references.iter();
     pod.spec.host_network && owners.any(|owner| owner.kind == "DaemonSet")
 }
 
-/// Whether the pod is ready and not being deleted. The containers of a node that has failed keep
-/// their last state, but the pod's condition `Ready` changes.
+/// Whether the pod is ready and not being deleted. When a node fails, its containers keep their
+/// last state, but the pod's `Ready` condition changes.
 fn is_ready(pod: &Pod) -> bool {
     let mut conditions = pod.status.conditions.iter();
     pod.metadata.deletion_timestamp.is_none()
@@ -158,7 +159,7 @@ fn rank(pod: &Pod) -> (bool, bool) {
     (!is_ready(pod), !pod.is_running())
 }
 
-/// The best daemon of each node, sorted by node. During an update, a node can have two pods.
+/// The best daemon on each node, sorted by node. During an update, a node can have two pods.
 fn by_node(pods: Vec<Pod>) -> Vec<Daemon> {
     let daemons = pods.into_iter().filter(is_daemon).filter_map(|pod| {
         let node = pod.spec.node_name.clone()?;

@@ -39,7 +39,7 @@ pub struct Host {
     pub addresses: Vec<IpAddr>,
     /// `None` outside of the cluster.
     pub node: Option<String>,
-    /// Whether the host is the node itself, or a pod in its network namespace.
+    /// Whether the host is the node itself, or a pod that shares the node's network namespace.
     pub is_node: bool,
 }
 
@@ -51,13 +51,13 @@ pub struct Backend {
     pub ports: Vec<PortMapping>,
 }
 
-/// A port of a Service, and the port of an endpoint to which it leads.
+/// A Service port, and the endpoint port that it maps to.
 #[derive(Clone, Debug)]
 pub struct PortMapping {
     pub protocol: String,
-    /// The port of the Service.
+    /// The Service's port.
     pub port: u16,
-    /// The port of the endpoint.
+    /// The endpoint's port.
     pub target: u16,
 }
 
@@ -83,8 +83,8 @@ enum Kind {
     Either,
 }
 
-/// The fields of a daemon's status that assign addresses to nodes. This needs no right to read the
-/// pods of all namespaces.
+/// The daemon status fields that map addresses to nodes. Using them means that we need no
+/// permission to read pods in all namespaces.
 #[derive(Debug, Deserialize)]
 struct Topology {
     node: String,
@@ -107,7 +107,7 @@ pub struct Resolver<'a> {
 }
 
 impl<'a> Resolver<'a> {
-    /// `namespace` applies to arguments without one.
+    /// `namespace` is the default for arguments that don't specify one.
     pub fn new(daemons: &'a Daemons, namespace: &'a str) -> Self {
         Self {
             daemons,
@@ -116,13 +116,13 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Accepts an address, or `[KIND/][NAMESPACE/]NAME`. Without a kind, a pod precedes a Service
-    /// of the same name.
+    /// Resolves an address or `[KIND/][NAMESPACE/]NAME`. Without a kind, a pod takes precedence
+    /// over a Service of the same name.
     ///
     /// # Errors
     /// If there is no such object, or it cannot be read.
     pub async fn end(&self, text: &str) -> Result<End, Error> {
-        // The forms are tried in turn. `by_name` reports a text that has none of them.
+        // Try each form in turn. `by_name` reports the error if none matches.
         if let Ok(address) = text.parse() {
             return self.by_address(address).await;
         }
@@ -133,8 +133,8 @@ impl<'a> Resolver<'a> {
             Ok(end) => return Ok(end),
             Err(error) => error,
         };
-        // A namespace can have the name of a type. If that reading fails too, the user has more
-        // likely meant the workload.
+        // The prefix could also be a namespace named like a workload type. If that lookup fails
+        // too, the user more likely meant the workload.
         self.by_name(text).await.map_err(|_| workload_error)
     }
 
@@ -200,20 +200,20 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    /// Looks up an argument as [`Resolver::end`] does, but a Service stands for its first endpoint.
+    /// Like [`Resolver::end`], but resolves a Service to its first endpoint.
     ///
     /// # Errors
-    /// Also if the Service has no endpoint.
+    /// As for [`Resolver::end`], or if the Service has no endpoint.
     pub async fn host(&self, text: &str) -> Result<Host, Error> {
         let host = self.end(text).await?.host();
         host.ok_or_else(|| Error::NoAddress(text.to_owned()))
     }
 
-    /// The node with this name, or that of a [`Resolver::host`] if the text has a slash or is an
-    /// address.
+    /// Resolves `text` to a node name. If `text` contains a slash or is an address, it is looked up
+    /// with [`Resolver::host`], and that host's node is returned.
     ///
     /// # Errors
-    /// Also if the host is on no node.
+    /// If the lookup fails, or the host is not on any node.
     pub async fn node(&self, text: &str) -> Result<String, Error> {
         // If there is no such node, `node/NAME` can still be a pod in a namespace called `node`.
         if let Some(name) = text.strip_prefix("node/")
@@ -293,8 +293,8 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Splits `[KIND/][NAMESPACE/]NAME` into kind, namespace and name; `None` if a part is no valid
-/// name. `namespace` is the default.
+/// Splits `[KIND/][NAMESPACE/]NAME` into kind, namespace and name, with `namespace` as the default.
+/// Returns `None` if a part is not a valid name.
 fn parse<'a>(text: &'a str, namespace: &'a str) -> Option<(Kind, &'a str, &'a str)> {
     let (kind, rest) = match text.split_once('/') {
         Some(("po" | "pod" | "pods", rest)) => (Kind::Pod, rest),
@@ -305,8 +305,8 @@ fn parse<'a>(text: &'a str, namespace: &'a str) -> Option<(Kind, &'a str, &'a st
     (is_name(namespace) && is_name(name)).then_some((kind, namespace, name))
 }
 
-/// The pod as a host; `None` if it has no address. A pod that has ended still shows its addresses,
-/// but another one can have them.
+/// Converts a pod to a host, or returns `None` if it has no address. A terminated pod still lists
+/// its addresses, but another pod may have taken them over.
 fn pod_host(pod: Pod) -> Option<Host> {
     let addresses: Vec<IpAddr> = pod
         .status
@@ -328,7 +328,7 @@ fn backends(key: &Key, service: &Service, slices: Vec<ApiSlice>) -> Vec<Backend>
     for slice in slices {
         store.set_slice(slice.metadata.key(), slice.decode().map(Arc::new));
     }
-    // `usable_endpoints` takes an address only for its family.
+    // `usable_endpoints` only looks at the address's family.
     let families: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let mut backends = Vec::new();
     for (slice, endpoint) in families
@@ -357,8 +357,8 @@ fn backends(key: &Key, service: &Service, slices: Vec<ApiSlice>) -> Vec<Backend>
 }
 
 impl Topology {
-    /// The host with this address. Its node is the first one that has the address itself, or in one
-    /// of its pod CIDRs.
+    /// The host with this address. Its node is the first one that either has the address itself or
+    /// has it in a pod CIDR.
     fn host(&self, address: IpAddr) -> Host {
         let contains = |cidrs: &[IpNetwork]| cidrs.iter().any(|cidr| cidr.contains(address));
         let on_node = |name: &str, is_node| Host {

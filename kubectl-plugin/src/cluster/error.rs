@@ -9,10 +9,10 @@ use tower::BoxError;
 
 use super::objects::Status;
 
-/// An error of `kubectl heddle` itself, as opposed to the failure of a remote command.
+/// An error in `kubectl heddle` itself, as opposed to the failure of a remote command.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The message of the API server names user, verb and resource, or the admission rule.
+    /// The API server's message names the user, verb and resource, or the admission rule.
     #[error("{0}: conf/kubernetes/kubectl-roles.yaml grants the required permissions")]
     Forbidden(String),
     #[error("the API server rejects the credentials of the kubeconfig: log in again")]
@@ -50,10 +50,10 @@ pub enum Error {
         /// The state of the pod.
         reason: String,
     },
-    /// The command was not started, or its end is unknown.
+    /// The command did not start, or we don't know how it ended.
     #[error("the command on the node failed: {0}")]
     Process(String),
-    /// A stream or a socket of this machine failed.
+    /// A local stream or socket failed.
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(
@@ -74,9 +74,10 @@ pub enum Error {
 }
 
 impl Error {
-    /// The error of a response that is no success. Its body is a Status, or the text of a proxy.
+    /// Builds the error for an unsuccessful response. The body is either a Status or plain text
+    /// from a proxy.
     pub(super) fn of_response(status: StatusCode, body: &[u8]) -> Self {
-        // A body that is no JSON is used as text below.
+        // If the body is not JSON, it is used as text below.
         let document: Status = serde_json::from_slice(body).unwrap_or_default();
         let message = match document.message {
             Some(message) => message,
@@ -91,7 +92,7 @@ impl Error {
         }
     }
 
-    /// The error of a request that got no complete response.
+    /// Builds the error for a request that did not get a complete response.
     pub(super) fn of_transport(error: impl Into<BoxError>) -> Self {
         Self::Request(error_chain(&*error.into()))
     }

@@ -1,5 +1,5 @@
-//! The privileged pod for commands that enter the network namespaces of pods, which the daemon's
-//! container cannot.
+//! The privileged pod for commands that enter pods' network namespaces, which the daemon's
+//! container cannot do.
 //!
 //! The pod's process, `heddle remote hold`, only waits. The command is `heddle remote host`, which
 //! enters the node's mount namespace.
@@ -18,15 +18,15 @@ use super::error::Error;
 use super::objects::Pod;
 use super::process::{PROGRAM, Process};
 
-/// The label of the pod, and the beginning of its name. The DaemonSet would adopt a pod with the
-/// DaemonSet's own label.
+/// The pod's label and name prefix. It must differ from the DaemonSet's label, or the DaemonSet
+/// would adopt the pod.
 const NAME: &str = "heddle-diagnosis";
-/// kubelet ends the pod after this time, even if a command hangs.
+/// kubelet terminates the pod after this time, even if a command hangs.
 const DEADLINE: Duration = Duration::from_secs(15 * 60);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The variables for the directories that have another path on the node than in the daemon's
-/// container, and their volumes.
+/// Directories whose path on the node differs from their path in the daemon's container, as pairs
+/// of environment variable and volume name.
 const DIRECTORIES: [(&str, &str); 2] =
     [("HEDDLE_CNI_CONF_DIR", "cni-conf"), ("CNI_PATH", "cni-bin")];
 
@@ -38,7 +38,8 @@ pub struct HostPod<'a> {
     template: DaemonPod,
 }
 
-/// The fields of the daemon's pod that the privileged pod takes over. A `Value` is copied as it is.
+/// The fields that the privileged pod inherits from the daemon's pod. `Value` fields are copied
+/// unchanged.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct DaemonPod {
@@ -94,7 +95,7 @@ impl DaemonSpec {
 }
 
 impl<'a> HostPod<'a> {
-    /// Describes a pod on the node of this daemon.
+    /// Prepares a pod for this daemon's node, without creating it.
     pub async fn beside(daemons: &'a Daemons, daemon: &Daemon) -> Result<Self, Error> {
         let path = format!("{}/{}", daemons.path(), daemon.pod.metadata.name);
         let template: Option<DaemonPod> = daemons.api.get(&path).await?;
@@ -108,7 +109,7 @@ impl<'a> HostPod<'a> {
         })
     }
 
-    /// Deletes the pods that killed clients have left and that have ended by themselves.
+    /// Deletes terminated pods that were left behind when a client was killed.
     pub async fn delete_ended(daemons: &Daemons) -> Result<(), Error> {
         let path = daemons.path();
         let label = format!("app.kubernetes.io/name={NAME}");
@@ -123,14 +124,15 @@ impl<'a> HostPod<'a> {
         Ok(())
     }
 
-    /// Creates the pod. It can exist even after an error.
+    /// Creates the pod. The pod may exist even if this returns an error.
     pub async fn create(&self) -> Result<(), Error> {
         let path = self.daemons.path();
         let manifest = manifest(&self.name, &self.template);
         self.daemons.api.create(&path, &manifest).await
     }
 
-    /// Waits until the pod runs, and starts `heddle` with these arguments as on the node itself.
+    /// Waits until the pod is running, then starts `heddle` with these arguments as if it ran
+    /// directly on the node.
     ///
     /// # Errors
     /// If the pod does not start, or cannot be reached.
@@ -146,8 +148,8 @@ impl<'a> HostPod<'a> {
         self.daemons.api.delete(&self.path()).await
     }
 
-    /// Polls the pod until its container runs. Fails if it is deleted, has ended, is stuck, or
-    /// takes longer than [`START_TIMEOUT`].
+    /// Polls the pod until its container is running. Fails if the pod is deleted, terminates, gets
+    /// stuck, or takes longer than [`START_TIMEOUT`].
     async fn wait_until_running(&self) -> Result<(), Error> {
         let deadline = Instant::now() + START_TIMEOUT;
         let reason = loop {
@@ -176,9 +178,9 @@ impl<'a> HostPod<'a> {
     }
 }
 
-/// The privileged pod, with the node, image and configuration of the daemon's pod. It gets no
-/// token, and not the daemon's priority, with which kubelet would evict other pods from a full
-/// node.
+/// Builds the privileged pod's manifest, with the node, image and configuration of the daemon's
+/// pod. It gets no service account token. Nor does it inherit the daemon's priority, which would
+/// make kubelet evict other pods from a full node.
 fn manifest(name: &str, daemon: &DaemonPod) -> Value {
     let DaemonPod { metadata, spec } = daemon;
     let container = spec.container();
@@ -232,7 +234,7 @@ fn manifest(name: &str, daemon: &DaemonPod) -> Value {
     })
 }
 
-/// The daemon's variables, with the paths of the node.
+/// The daemon's environment variables, with paths adjusted for the node.
 fn environment(container: &Container, volumes: &[Value]) -> Vec<Value> {
     let mut overrides = vec![json!({"name": "HEDDLE_SYSCTL_DIR", "value": "/proc/sys"})];
     for (name, volume) in DIRECTORIES {

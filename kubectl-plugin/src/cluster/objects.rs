@@ -1,5 +1,5 @@
-//! The fields of Kubernetes' objects that are used. The complete types of `k8s-openapi` would
-//! enlarge the program.
+//! The Kubernetes object fields that we use. The full `k8s-openapi` types would make the binary
+//! larger.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -140,8 +140,8 @@ impl Pod {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
 
-    /// Why the container does not run: kubelet's rejection of the pod, or else the state of the
-    /// container, or else the pod's phase.
+    /// Why the container is not running: kubelet's reason for rejecting the pod, or else the
+    /// container's state, or else the pod's phase.
     pub fn reason(&self) -> &str {
         let state = self.container().map(|container| &container.state);
         let cause = state.and_then(|state| state.waiting.as_ref().or(state.terminated.as_ref()));

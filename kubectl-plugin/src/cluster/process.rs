@@ -1,4 +1,4 @@
-//! A command of `heddle` in a container, by the subresource `exec`.
+//! Runs a `heddle` command in a container, using the `exec` subresource.
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
@@ -9,7 +9,7 @@ use super::objects::{Pod, Status};
 
 /// The path of `heddle` in the image.
 pub(super) const PROGRAM: &str = "/heddle";
-/// The limit for each stream of a command whose output is kept in memory.
+/// The size limit for each output stream that is buffered in memory.
 const MAX_OUTPUT: u64 = 64 << 20;
 
 type Reader<'a> = &'a mut (dyn AsyncRead + Send + Unpin);
@@ -30,7 +30,7 @@ pub struct Output {
 }
 
 impl Process {
-    /// Starts `heddle` with these arguments in Heddle's container of a pod.
+    /// Starts `heddle` with these arguments in the pod's Heddle container.
     pub(super) async fn start(
         api: &Api,
         namespace: &str,
@@ -48,7 +48,7 @@ impl Process {
         Ok(Self { outgoing, incoming })
     }
 
-    /// Waits for the end of a command that reads no input.
+    /// Waits for a command that reads no input to exit, and collects its output.
     ///
     /// # Errors
     /// If the connection is lost, or the output is too long.
@@ -102,7 +102,7 @@ impl Process {
     }
 }
 
-/// A writer for one stream of the command, with a limit for its length.
+/// A size-limited writer for one of the command's output streams.
 struct Destination<'a> {
     writer: Writer<'a>,
     written: u64,
@@ -129,8 +129,8 @@ impl<'a> Destination<'a> {
     }
 }
 
-/// The exit code in a Status of Kubernetes. A failure without a readable code, such as a missing
-/// program, becomes an error with the message of the Status.
+/// Extracts the exit code from a Kubernetes Status. A failure without a readable code, such as a
+/// missing binary, becomes an error with the Status's message.
 fn exit_code(status: Status) -> Result<u8, Error> {
     if status.status == "Success" {
         return Ok(0);

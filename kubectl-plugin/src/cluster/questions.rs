@@ -9,7 +9,8 @@ use super::ends::{End, Host, PortMapping};
 /// The destination port of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TracedPort {
-    /// `None` for all ports of a Service, or else for protocols without ports.
+    /// `None` means all ports if the destination is a Service, and otherwise protocols without
+    /// ports.
     pub number: Option<u16>,
     /// The name of the protocol, in lower case.
     pub protocol: String,
@@ -18,7 +19,7 @@ pub struct TracedPort {
 /// The arguments of `heddle policy trace` on one node.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Question {
-    /// Whether the node is not that of the source. Questions about egress are sorted first.
+    /// Whether `node` differs from the source's node. This field makes egress questions sort first.
     is_ingress: bool,
     /// The node to ask.
     pub node: String,
@@ -27,8 +28,9 @@ pub struct Question {
     pub port: TracedPort,
 }
 
-/// The questions about a connection, for each common family. The source's node decides about
-/// egress, and the node of the destination, or of each endpoint of a Service, about ingress.
+/// Builds the questions about a connection, for each address family that both ends have. The
+/// source's node decides egress. The destination's node, or each Service endpoint's node, decides
+/// ingress.
 pub fn policy_questions(source: &Host, destination: &End, port: &TracedPort) -> BTreeSet<Question> {
     let mut questions = BTreeSet::new();
     // An end outside of the cluster has no node to ask.
@@ -64,7 +66,7 @@ pub fn policy_questions(source: &Host, destination: &End, port: &TracedPort) -> 
             addresses,
             backends,
         } => {
-            // The answer of the source's node covers the endpoints on that node.
+            // The source node's answer also covers the endpoints on that node.
             for address in addresses {
                 ask(&source.node, *address, port);
             }
@@ -85,7 +87,7 @@ pub fn policy_questions(source: &Host, destination: &End, port: &TracedPort) -> 
     questions
 }
 
-/// The port of the endpoint, if the mapping applies to `port`.
+/// The endpoint's port, if the mapping applies to `port`.
 fn target_port(mapping: &PortMapping, port: &TracedPort) -> Option<TracedPort> {
     let protocol = mapping.protocol.to_lowercase();
     let applies = |number| number == mapping.port && protocol == port.protocol;
@@ -113,7 +115,7 @@ pub fn trace_operands(source: &Host, destination: &End) -> Vec<[String; 2]> {
     addresses.into_iter().filter_map(operands).collect()
 }
 
-/// The first of the addresses that has the family of `other`.
+/// The first address in the same family as `other`.
 fn same_family(addresses: &[IpAddr], other: IpAddr) -> Option<IpAddr> {
     let mut addresses = addresses.iter().copied();
     addresses.find(|address| address.is_ipv4() == other.is_ipv4())

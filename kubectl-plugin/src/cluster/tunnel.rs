@@ -1,4 +1,4 @@
-//! HTTP to the Unix socket of a daemon, through `heddle remote relay` in its container.
+//! HTTP to a daemon's Unix socket, through `heddle remote relay` in its container.
 
 use std::time::Duration;
 
@@ -52,8 +52,8 @@ impl Tunnel {
         let idle = self.idle.lock().pop();
         if let Some(connection) = idle {
             let response = self.send(connection, target).await;
-            // The daemon closes idle connections, so a failure is expected here. Any other cause
-            // fails the new one too.
+            // The daemon closes idle connections, so a failure is expected here. If there is
+            // another cause, the new connection will fail too.
             if response.is_ok() {
                 return response;
             }
@@ -73,7 +73,7 @@ impl Tunnel {
             let (mut requests, mut responses) = split(far);
             let mut errors = sink();
             let relay = process.communicate(Some(&mut requests), &mut responses, &mut errors);
-            // The end of the task closes `far`, so a request on this connection reports the
+            // When this task ends, `far` is closed, so a request on this connection reports the
             // failure.
             let _ = relay.await;
         });
@@ -81,7 +81,7 @@ impl Tunnel {
         connection.map_err(|error| failed(&error))
     }
 
-    /// Sends a request. After a success, the connection returns to the idle ones.
+    /// Sends a request. On success, the connection goes back into the idle pool.
     async fn send(
         &self,
         mut connection: Connection,

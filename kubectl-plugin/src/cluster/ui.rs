@@ -1,8 +1,8 @@
-//! `kubectl heddle ui`: the status page of a node on a loopback port.
+//! `kubectl heddle ui`: serves a node's status page on a loopback port.
 //!
-//! The daemon's socket is for root, but all users of this machine can reach the port, and so can
-//! web pages in a browser. Therefore each path begins with a secret, only GET is passed on, and
-//! foreign values of `Host` (DNS rebinding) and `Origin` are rejected.
+//! The daemon's socket is meant for root, but any user on this machine can reach the port, and so
+//! can web pages in a browser. Every path therefore starts with a secret, only GET requests are
+//! forwarded, and foreign `Host` (DNS rebinding) and `Origin` values are rejected.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -38,7 +38,7 @@ struct Shared {
 }
 
 impl Ui {
-    /// Binds the port, or a free one for 0, and connects to the daemon of a node.
+    /// Binds `port`, or a free port if it is 0, and connects to the daemon on `node`.
     ///
     /// # Errors
     /// If the port is in use, or the daemon does not respond.
@@ -55,13 +55,13 @@ impl Ui {
             .map_err(io::Error::other)?;
         let secret = hex::encode(bytes);
         let tunnel = Tunnel::new(daemons, node);
-        // One request shows a failure at once, instead of in the browser.
+        // Send a request right away, so that a failure shows up here instead of in the browser.
         tunnel.get("/healthz").await?;
         let shared = Arc::new(Shared { secret, tunnel });
         Ok(Self { listener, shared })
     }
 
-    /// The URL of the map.
+    /// The URL of the status page's map view.
     pub fn url(&self) -> io::Result<String> {
         let address = self.listener.local_addr()?;
         Ok(format!("http://{address}/{}/#map", self.shared.secret))
@@ -74,8 +74,8 @@ impl Ui {
     }
 }
 
-/// Passes an acceptable request on to the daemon. The headers of the response keep the secret URL
-/// and the content from leaking.
+/// Forwards an acceptable request to the daemon. The added response headers keep the secret URL and
+/// the content from leaking.
 async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Response {
     let target = match checked_target(&request, &shared.secret) {
         Ok(target) => target.to_owned(),
@@ -86,8 +86,7 @@ async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Respons
         Err(error) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
     };
     let headers = response.headers_mut();
-    // The tunnel has read the whole body, so the daemon's encoding of the transfer no longer
-    // applies.
+    // The tunnel has read the whole body, so the daemon's transfer encoding no longer applies.
     headers.remove(header::TRANSFER_ENCODING);
     for (name, value) in [
         (header::REFERRER_POLICY, "no-referrer"),
@@ -104,7 +103,7 @@ async fn forward(State(shared): State<Arc<Shared>>, request: Request) -> Respons
 fn checked_target<'a>(request: &'a Request, secret: &str) -> Result<&'a str, StatusCode> {
     let value = |name| request.headers().get(name).map(HeaderValue::as_bytes);
     let host = value(header::HOST).unwrap_or_default();
-    // A missing or malformed `Host` is rejected as a foreign one is.
+    // A missing or malformed `Host` is rejected just like a foreign one.
     let is_local =
         Authority::try_from(host).is_ok_and(|authority| HOSTS.contains(&authority.host()));
     let is_own = |origin: &[u8]| origin.strip_prefix(b"http://") == Some(host);
@@ -127,7 +126,7 @@ fn strip_secret<'a>(target: &'a str, secret: &str) -> Option<&'a str> {
     is_valid.then_some(rest)
 }
 
-/// Compares texts of the same length, in a time that does not depend on the first difference.
+/// Compares two strings of equal length in constant time.
 fn is_equal(one: &str, other: &str) -> bool {
     let pairs = one.bytes().zip(other.bytes());
     pairs.fold(0, |difference, (a, b)| difference | (a ^ b)) == 0

@@ -1,5 +1,5 @@
-//! Finds in kube-proxy's DaemonSet where its settings are: in its arguments, or in the file that
-//! `--config` names.
+//! Inspects kube-proxy's DaemonSet to find its settings, which are either in its arguments or in
+//! the file passed to `--config`.
 
 use std::path::Path;
 
@@ -18,8 +18,8 @@ pub(super) enum SettingsSource {
     File(String),
 }
 
-/// Where the DaemonSet's kube-proxy gets its settings. Its container is found by its name, or else
-/// by its command, or else it is the first.
+/// Determines where the DaemonSet's kube-proxy gets its settings. The container is identified by
+/// name, or else by command. Failing that, the first container is used.
 pub(super) fn source(daemon_set: &DaemonSet) -> SettingsSource {
     let pod = &daemon_set.spec.template.spec;
     let containers = &pod.containers;
@@ -36,7 +36,8 @@ pub(super) fn source(daemon_set: &DaemonSet) -> SettingsSource {
         return SettingsSource::Flags(Vec::new());
     };
     let words = words(container);
-    // Of several `--config`, the last one counts. With a file, kube-proxy ignores the other flags.
+    // If `--config` is repeated, the last one wins. With a config file, kube-proxy ignores the
+    // other flags.
     let Some((_, file)) = flags(&words).filter(|(name, _)| *name == "config").last() else {
         return SettingsSource::Flags(words);
     };
@@ -64,8 +65,8 @@ fn runs_kube_proxy(container: &Container) -> bool {
     words.iter().any(|word| Path::new(word).ends_with(PROGRAM))
 }
 
-/// The command line with the values of `$(VARIABLE)`. A shell may start the program, so an argument
-/// can contain several words, and quotes.
+/// Splits the command line into words, expanding `$(VARIABLE)`. kube-proxy may be started by a
+/// shell, so one argument can contain quotes and several words.
 fn words(container: &Container) -> Vec<String> {
     let arguments = [container.command.as_slice(), &container.args].concat();
     let mut line = arguments.join(" ").replace(['"', '\''], "");
@@ -77,10 +78,10 @@ fn words(container: &Container) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// The key of a ConfigMap that the container sees at `path`.
+/// The ConfigMap key that the container sees at `path`.
 fn config_map_at(path: &Path, container: &Container, pod: &PodSpec) -> Option<SettingsSource> {
-    // `strip_prefix` fails for the mounts that do not contain the path. Of the others, the
-    // innermost one counts.
+    // `strip_prefix` fails for mounts that don't contain the path. Of the remaining mounts, the
+    // innermost one wins.
     let containing = container.volume_mounts.iter().filter_map(|mount| {
         let rest = path.strip_prefix(mount.mount_path.as_ref()?).ok()?;
         Some((mount, rest))
@@ -105,7 +106,7 @@ fn config_map_at(path: &Path, container: &Container, pod: &PodSpec) -> Option<Se
     })
 }
 
-/// The key that the volume of a ConfigMap shows at a relative path.
+/// The key that a ConfigMap volume exposes at a relative path.
 fn key_at<'a>(path: &'a Path, map: &'a ConfigMapSource) -> Option<&'a str> {
     let Some(mapped) = &map.items else {
         return path.file_name()?.to_str();

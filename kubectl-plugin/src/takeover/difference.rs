@@ -1,4 +1,4 @@
-//! A line of the result.
+//! One entry in the takeover report.
 
 use base::Severity;
 use serde::Serialize;

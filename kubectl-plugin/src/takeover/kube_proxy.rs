@@ -10,7 +10,7 @@ use super::pod_template::DaemonSet;
 use crate::cluster::{Api, Error};
 
 const SUBJECT: &str = "the configuration of kube-proxy";
-/// The flags with their fields in a `KubeProxyConfiguration`.
+/// kube-proxy's flags, and the `KubeProxyConfiguration` field that each one corresponds to.
 const FLAGS: [(&str, &str); 14] = [
     ("proxy-mode", "mode"),
     ("nodeport-addresses", "nodePortAddresses"),
@@ -64,8 +64,8 @@ impl KubeProxy {
             .ok_or_else(|| invalid("it has no object of the kind KubeProxyConfiguration"))
     }
 
-    /// Reads the settings from where kube-proxy's DaemonSet has them. Without a DaemonSet, reads
-    /// the ConfigMap of kubeadm.
+    /// Reads the settings from wherever kube-proxy's DaemonSet keeps them. If there is no
+    /// DaemonSet, reads kubeadm's ConfigMap.
     pub(super) async fn read(api: &Api) -> Result<Self, Problem> {
         let source = match find_daemon_set(api).await? {
             Some(set) => daemon_set::source(&set),
@@ -93,8 +93,8 @@ impl KubeProxy {
         }
     }
 
-    /// Builds the configuration from a command line. Flags that [`FLAGS`] lacks do not matter for
-    /// the check.
+    /// Builds the configuration from a command line. Flags that aren't in [`FLAGS`] don't matter
+    /// for the check.
     pub(super) fn from_flags(words: &[impl AsRef<str>]) -> Self {
         let mut fields = json!({});
         for (name, value) in daemon_set::flags(words) {
@@ -110,7 +110,8 @@ impl KubeProxy {
         Self(fields)
     }
 
-    /// A field such as `conntrack.min`, written as in a flag. Empty if it has its default.
+    /// Returns a field such as `conntrack.min`, formatted like a flag value. Empty if the field is
+    /// unset.
     pub(super) fn get(&self, path: &str) -> String {
         let field = path.split('.').fold(&self.0, |parent, key| &parent[key]);
         match field {
@@ -138,13 +139,13 @@ async fn find_daemon_set(api: &Api) -> Result<Option<DaemonSet>, Problem> {
         .await;
     match labelled {
         Ok(sets) => Ok(sets.into_iter().next()),
-        // The role of this command has no right to list DaemonSets.
+        // The user's role doesn't allow listing DaemonSets.
         Err(Error::Forbidden(_)) => Ok(None),
         Err(error) => Err(unknown(error)),
     }
 }
 
-/// The problem that the settings of kube-proxy cannot be read.
+/// The problem to report if kube-proxy's settings cannot be read.
 fn unknown(cause: impl Display) -> Problem {
     Problem::new(SUBJECT, cause).with_remedy("pass a KubeProxyConfiguration with --proxy-config")
 }

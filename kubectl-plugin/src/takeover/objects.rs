@@ -1,5 +1,5 @@
-//! Compiles the cluster's Services as a daemon would, and reports what Heddle would not serve as
-//! kube-proxy does.
+//! Compiles the cluster's Services as a daemon would, and reports where Heddle would serve them
+//! differently from kube-proxy.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -44,7 +44,7 @@ struct NodeAddress {
 }
 
 impl Node {
-    /// The IP addresses of the node. A daemon ignores a malformed one too.
+    /// The node's IP addresses. Malformed ones are skipped, as in the daemon.
     fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.status
             .addresses
@@ -64,7 +64,7 @@ impl Objects {
             .list("/apis/networking.k8s.io/v1/servicecidrs", &[])
             .await
         {
-            // ServiceCIDRs exist since Kubernetes 1.33.
+            // ServiceCIDRs were added in Kubernetes 1.33.
             Err(Error::NotFound(_)) => Vec::new(),
             ranges => ranges?,
         };
@@ -109,7 +109,7 @@ impl Objects {
         differences
     }
 
-    /// Compiles all Services as the daemon of the first node would.
+    /// Compiles all Services as the first node's daemon would.
     fn compile(self, config: &Settings) -> Compiler {
         let mut compiler = config.compiler();
         for service in self.services {
@@ -118,7 +118,7 @@ impl Objects {
         for slice in self.slices {
             compiler.set_slice(slice.metadata.key(), slice.into_model().map(Arc::new));
         }
-        // The environment is what the compiler knows of the cluster. `update` applies it, and
+        // The environment is what the compiler knows about the cluster. `update` applies it and
         // compiles the Services.
         let environment = compiler.next_environment_mut();
         environment.api_servers = api_servers(config);
@@ -139,9 +139,9 @@ impl Objects {
     }
 }
 
-/// The value of `external_ip_ranges` that keeps all Services working, separated by commas: the
-/// configured ranges, and each `externalIP` outside of them. Once that setting is present, it has
-/// to contain the `externalIPs` of all Services.
+/// The comma-separated `external_ip_ranges` value that keeps all Services working: the configured
+/// ranges, plus each `externalIP` outside them. Once that setting is present, it has to cover every
+/// Service's `externalIPs`.
 fn required_external_ip_ranges(compiler: &Compiler, config: &Settings) -> String {
     let allowed = config.external_ip_ranges.as_deref().unwrap_or_default();
     let missing = compiler
@@ -157,8 +157,8 @@ fn required_external_ip_ranges(compiler: &Compiler, config: &Settings) -> String
         .join(",")
 }
 
-/// The addresses in the setting `api_servers`. Names are left out: the nodes may resolve them
-/// differently.
+/// The addresses in the `api_servers` setting. Hostnames are skipped, because the nodes may resolve
+/// them differently.
 fn api_servers(config: &Settings) -> BTreeSet<SocketAddr> {
     config
         .api_servers
@@ -167,8 +167,8 @@ fn api_servers(config: &Settings) -> BTreeSet<SocketAddr> {
         .collect()
 }
 
-/// The IP address and port of a URL; `None` if it has a name, or is malformed and so leads to no
-/// API server.
+/// A URL's IP address and port. Returns `None` if the URL has a hostname, or if it is malformed and
+/// so cannot lead to an API server.
 fn socket_address(url: &str) -> Option<SocketAddr> {
     const HTTPS_PORT: u16 = 443;
     let url: Uri = url.parse().ok()?;
@@ -209,8 +209,8 @@ fn control_plane_endpoints(compiler: &Compiler) -> Vec<Difference> {
     differences
 }
 
-/// The addresses of a load balancer for whose family `loadBalancerSourceRanges` has no range.
-/// Heddle accepts no client there, whereas kube-proxy accepts all.
+/// The load balancer addresses whose family has no range in `loadBalancerSourceRanges`. Heddle
+/// accepts no clients at these addresses, whereas kube-proxy accepts all.
 fn closed_addresses(service: &Service) -> impl Iterator<Item = &IpAddr> {
     service.load_balancer_ips.iter().filter(|address| {
         service.source_ranges.as_ref().is_some_and(|ranges| {

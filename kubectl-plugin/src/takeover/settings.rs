@@ -1,4 +1,4 @@
-//! Compares the settings of kube-proxy with Heddle's keys.
+//! Compares kube-proxy's settings with Heddle's.
 
 use std::net::Ipv4Addr;
 
@@ -10,7 +10,7 @@ use services::Settings;
 use super::difference::Difference;
 use super::kube_proxy::KubeProxy;
 
-/// All settings of kube-proxy whose effect Heddle would not have with `config`.
+/// Lists the kube-proxy settings whose effect Heddle would not reproduce with `config`.
 pub(super) fn differences(proxy: &KubeProxy, config: &Settings) -> Vec<Difference> {
     node_ports(proxy, config)
         .into_iter()
@@ -24,7 +24,7 @@ pub(super) fn differences(proxy: &KubeProxy, config: &Settings) -> Vec<Differenc
 fn node_ports(proxy: &KubeProxy, config: &Settings) -> Option<Difference> {
     let written = proxy.get("nodePortAddresses");
     let own = &config.node_port_addresses;
-    // Without the setting, kube-proxy uses all addresses, except in the mode `nftables`.
+    // If the setting is absent, kube-proxy uses all addresses, except in `nftables` mode.
     let proxy_uses_all = written.is_empty() && proxy.get("mode") != "nftables";
     // An operator who has chosen ranges for Heddle does not want all addresses.
     let served = if proxy_uses_all && own.is_empty() {
@@ -32,8 +32,8 @@ fn node_ports(proxy: &KubeProxy, config: &Settings) -> Option<Difference> {
     } else {
         &written
     };
-    // What is no CIDR needs no range: an empty text and `primary` are Heddle's default, and
-    // `without_equivalent` reports the loopback addresses.
+    // Only CIDRs need a matching range. An empty value and `primary` match Heddle's default, and
+    // `without_equivalent` reports loopback addresses.
     let ranges = served
         .split(',')
         .filter_map(|text| text.trim().parse::<IpNetwork>().ok())
@@ -56,11 +56,11 @@ fn node_ports(proxy: &KubeProxy, config: &Settings) -> Option<Difference> {
     ))
 }
 
-/// A difference for each limit or timeout of connection tracking that is set for kube-proxy, and
-/// has another value for Heddle.
+/// Returns a difference for each conntrack limit or timeout that kube-proxy sets to a different
+/// value than Heddle.
 fn conntrack(proxy: &KubeProxy, config: &Settings) -> impl Iterator<Item = Difference> {
     let own = config.conntrack;
-    // The field of kube-proxy, Heddle's key, and Heddle's value.
+    // kube-proxy's field, Heddle's key, and Heddle's value.
     let fields = [
         ("conntrack.maxPerCore", "max_per_core", own.max_per_core),
         ("conntrack.min", "min", own.min),
@@ -94,8 +94,8 @@ fn conntrack(proxy: &KubeProxy, config: &Settings) -> impl Iterator<Item = Diffe
     })
 }
 
-/// Reads a number, or a duration such as `1m30s` as seconds. `None` for an empty text, which stands
-/// for the default; kube-proxy does not start with any other text.
+/// Parses a number, or a duration such as `1m30s` as seconds. Returns `None` for an empty string,
+/// which means the default. kube-proxy would refuse to start with any other value.
 fn number_or_seconds(text: &str) -> Option<i64> {
     if let Ok(number) = text.parse() {
         return Some(number);
@@ -104,9 +104,9 @@ fn number_or_seconds(text: &str) -> Option<i64> {
     Some(duration.as_secs())
 }
 
-/// Whether kube-proxy serves NodePorts at 127.0.0.1, which only its mode `iptables` can.
+/// Whether kube-proxy serves NodePorts at 127.0.0.1, which it can only do in `iptables` mode.
 fn has_localhost_node_ports(proxy: &KubeProxy) -> bool {
-    // Other words, such as `primary`, are no CIDRs and do not include that address.
+    // Other keywords, such as `primary`, are not CIDRs and don't include 127.0.0.1.
     let is_loopback = |text: &str| {
         text == "localhost"
             || text
@@ -119,8 +119,8 @@ fn has_localhost_node_ports(proxy: &KubeProxy) -> bool {
     has_loopback && is_iptables && proxy.get("iptables.localhostNodePorts") != "false"
 }
 
-/// A warning for each setting of kube-proxy that Heddle has no equivalent for. An empty value is
-/// the default.
+/// Warns about each kube-proxy setting that has no equivalent in Heddle. An empty value means the
+/// default.
 fn without_equivalent(proxy: &KubeProxy) -> Vec<Difference> {
     let is_any_of = |field, values: &[&str]| values.contains(&proxy.get(field).as_str());
     let mut warnings = Vec::new();
