@@ -1,5 +1,5 @@
-//! `heddle`: the node daemon and the commands to operate it. Under the name `kubectl-heddle`, it is
-//! a plugin of kubectl.
+//! `heddle`: the node daemon and the commands that operate it. When invoked as `kubectl-heddle`, it
+//! acts as a kubectl plugin.
 
 mod cli;
 #[cfg(test)]

@@ -1,10 +1,10 @@
-//! Gives a container that starts again the addresses that it had.
+//! Gives a restarted container its previous addresses.
 //!
-//! Docker does not tell for which container it requests an address. Its own IPAM gives each network
-//! the lowest free subnet, and each container the lowest free address in it, on which many projects
-//! rely. Here, all networks share one range. So each network gets the lowest free pool, and a pool
-//! is the list of the addresses that its containers have had, of which a container gets the first
-//! free one.
+//! Docker doesn't say which container an address request is for. Its own IPAM gives each network
+//! the lowest free subnet and each container the lowest free address in it, and many projects rely
+//! on that. Our networks all share one range, so we emulate this with pools. A pool lists the
+//! addresses that a network's containers have had. Each network gets the lowest free pool, and each
+//! container the first free address in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,8 +23,7 @@ use super::stored;
 
 /// A request within this time after a release is probably part of a restart.
 const RESTART: Duration = Duration::from_secs(10);
-/// The request of a restart skips the addresses that have been free for this time, such as that of
-/// a finished job.
+/// A restarting container skips addresses that have been free this long, such as a finished job's.
 const LONG_FREE: Duration = Duration::from_secs(60);
 
 /// The addresses of one endpoint, one of each family.
@@ -45,8 +44,8 @@ pub struct Pools {
 struct StoredPools {
     /// The ids of the numbered pools that belong to a network.
     taken: BTreeSet<String>,
-    /// The slots by the id of their pool, in the order of preference. Slots outlast the network,
-    /// for `compose down` and `up`.
+    /// Each pool's slots in order of preference, keyed by pool id. Slots outlive the network, so
+    /// that addresses survive `compose down` and `up`.
     slots: BTreeMap<String, Vec<Slot>>,
 }
 
@@ -63,7 +62,7 @@ impl Pools {
 
     /// Takes the lowest free pool for a new network.
     pub fn take(&mut self) -> PoolId {
-        // A pool's number is written into its id in place of an address, and is no address range.
+        // The pool id holds this number in place of an address; it doesn't denote an address range.
         let mut number = 1;
         while self
             .stored
@@ -87,8 +86,8 @@ impl Pools {
         }
     }
 
-    /// The slot for the next endpoint: the first free one of the pool, but in a restart the first
-    /// one that was released within [`LONG_FREE`]. `None` if the endpoint needs new addresses.
+    /// Picks the pool's first free slot for the next endpoint. During a restart, only slots
+    /// released within [`LONG_FREE`] count. Returns `None` if the endpoint needs new addresses.
     pub fn choose(
         &self,
         pool: PoolId,
@@ -112,8 +111,8 @@ impl Pools {
         chosen.cloned()
     }
 
-    /// Makes the addresses a slot of this pool, and of no other pool. The new slot takes the
-    /// position of the first slot that has one of its addresses, or else the last position.
+    /// Adds `new` to this pool and removes overlapping slots from all pools. It takes the place of
+    /// this pool's first overlapping slot, or goes last if there is none.
     pub fn assign(&mut self, pool: PoolId, new: Slot) {
         let overlaps = |slot: &Slot| slot.iter().any(|address| new.contains(address));
         let own = self.stored.slots.entry(pool.to_string()).or_default();
@@ -137,17 +136,17 @@ impl Pools {
         self.store();
     }
 
-    /// Records when a slot has become free, by which `choose` recognizes a restart. Addresses that
-    /// the user has chosen with `--ip` are no slot, so the caller leaves them out.
+    /// Records when a slot was freed, so that `choose` can recognize a restart. Addresses chosen
+    /// with `--ip` aren't slots, and the caller must not pass them.
     pub fn release(&mut self, slot: Slot, now: Instant) {
         self.released
             .retain(|_, released| now.duration_since(*released) < LONG_FREE);
         self.released.insert(slot, now);
     }
 
-    /// Adds the released slot with this address to `pool` if no pool has the address: a driver
-    /// without the file of the pools has leased it. Such a slot is older than the others, so it
-    /// comes first.
+    /// Adds the released slot containing `address` to `pool`, unless a pool already has the
+    /// address. This covers addresses leased by a driver that had no pool file. They predate the
+    /// other slots, so they go first.
     pub fn adopt(&mut self, pool: PoolId, address: IpAddr) {
         let mut known = self.stored.slots.values().flatten();
         if known.any(|slot| slot.contains(&address)) {
@@ -167,7 +166,7 @@ impl Pools {
         }
     }
 
-    /// Writes the file without fsync: if it is lost, containers only get other addresses.
+    /// Skips fsync: if the file is lost, containers merely get different addresses.
     fn store(&mut self) {
         let written = stored::store(&self.path, &self.stored, Durability::None);
         if let Err(error) = &written

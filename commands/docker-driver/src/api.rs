@@ -29,7 +29,7 @@ use super::protocol::MAX_MESSAGE;
 /// Docker responds only after it has started the containers with a restart policy.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The files of one dockerd, and the connections to it.
+/// A dockerd's file paths, and our connections to it.
 #[derive(Clone, Debug)]
 pub struct Api {
     pub socket: PathBuf,
@@ -46,7 +46,7 @@ struct SystemVersion {
     version: Option<String>,
 }
 
-/// The body of a response that is no success.
+/// The body of an error response.
 #[derive(Debug, Default, Deserialize)]
 struct ErrorResponse {
     message: Option<String>,
@@ -63,10 +63,10 @@ impl Api {
         }
     }
 
-    /// When dockerd has started, according to its PID file; `None` if it does not run. The socket
-    /// is not tried, because a connection would make systemd start dockerd.
+    /// Returns dockerd's start time according to its PID file, or `None` if it isn't running. We
+    /// don't try the socket, because connecting would make systemd start dockerd.
     pub fn start_time(&self) -> Option<SystemTime> {
-        // Without access to the file, which is beside the socket, the API cannot be used either.
+        // The file is next to the socket, so if we can't access it we can't use the API either.
         let started = fs::metadata(&self.pid_file).ok()?.modified().ok()?;
         // A dockerd that systemd has killed leaves its PID file. If systemd isn't our init process,
         // the PID may be from another namespace, and proves nothing.
@@ -108,7 +108,7 @@ impl Api {
         successful(self.request(Method::DELETE, path, None).await?).map(drop)
     }
 
-    /// Limits the time of an exchange, and names the socket in its error.
+    /// Runs an exchange with a timeout, and adds the socket path to any error.
     pub async fn in_time<T>(
         &self,
         exchange: impl Future<Output = io::Result<T>>,
@@ -143,7 +143,8 @@ impl Api {
         Ok((response.status(), response.into_body()))
     }
 
-    /// An idle or a new connection, and whether to keep it: only systemd's socket outlives dockerd.
+    /// Returns an idle or new connection, and whether to keep it alive. That's only necessary with
+    /// systemd's socket, which outlives dockerd.
     async fn connection(&self) -> io::Result<(Connection, bool)> {
         if self.is_stopping() {
             return Err(io::Error::other("dockerd is shutting down"));
@@ -173,7 +174,7 @@ fn is_systemd_init() -> bool {
     fs::read_to_string("/proc/1/comm").is_ok_and(|name| name.trim() == "systemd")
 }
 
-/// The body of a successful response; otherwise the error with Docker's message.
+/// Returns the body of a successful response, or an error with Docker's message.
 fn successful((status, body): (StatusCode, Bytes)) -> Result<Bytes, Error> {
     if status.is_success() {
         return Ok(body);

@@ -1,5 +1,5 @@
-//! The network of the cluster for which an id of Docker stands. Docker passes no name to a driver,
-//! and its API does not answer while it starts containers at boot, so the first answer is stored.
+//! Maps Docker's network ids to cluster networks. Docker doesn't pass network names to drivers, and
+//! its API doesn't respond while it starts containers at boot, so we store the first answer.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use super::{network, stored};
 
 #[derive(Debug)]
 struct Known {
-    /// By Docker's id of a network. Each list has one entry.
+    /// Keyed by Docker's network id. Each value holds exactly one network.
     networks: BTreeMap<String, Networks>,
     has_write_failed: bool,
 }
@@ -41,8 +41,8 @@ impl Catalog {
         Self { api, path, known }
     }
 
-    /// The network of the cluster for Docker's network `id`. The first call for an id asks Docker's
-    /// API, and stores the answer.
+    /// Returns the cluster network for Docker's network `id`. The first call for an id queries
+    /// Docker's API and stores the answer.
     pub async fn get(&self, id: &str) -> Result<Networks, Error> {
         if let Some(networks) = self.known.lock().await.networks.get(id) {
             return Ok(networks.clone());

@@ -1,9 +1,9 @@
 //! Keeps an old dockerd from resolving outside names for an internal container.
 //!
-//! Before version 26, dockerd forwards the queries of such a container to a loopback resolver of
-//! the host, from the host's namespace (CVE-2024-29018). The host stops those that
-//! [`queries`](super::queries) has marked. So this table lets no others reach Docker's resolver:
-//! none by TCP, and none to the resolver's real port.
+//! Before version 26, dockerd forwards an internal container's queries to the host's loopback
+//! resolver, from the host's namespace (CVE-2024-29018). The host intercepts the queries that
+//! [`queries`](super::queries) has marked. This table keeps all others from reaching Docker's
+//! resolver: TCP queries, and queries sent to the resolver's real port.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,24 +41,23 @@ impl Confinement {
         let Some(netns) = container.first().sandbox()? else {
             return Ok(());
         };
-        // The servers of `--dns` are asked from the container, where the rules of its networks
-        // apply.
+        // `--dns` servers are queried from inside the container, where its networks' rules apply.
         let chosen_servers = &container.first().details.dns;
         let may_leak = container.is_internal()
             && !self.is_docker_safe.load(Ordering::Relaxed)
             && chosen_servers.as_ref().is_none_or(Vec::is_empty);
         let mut nft = Handle::in_netns(&netns)?;
         nft.commit_with_retry(TABLE, |nft, transaction| {
-            // The generation is read first, so that a change after `has_table` fails the commit,
-            // which is then repeated.
+            // Read the generation first, so that a change after `has_table` fails the commit and
+            // triggers a retry.
             let generation = nft.generation()?;
             let exists = nft.has_table(TABLE)?;
             if exists && !may_leak {
                 transaction.require_generation(generation);
                 transaction.delete_table();
             }
-            // An existing table stays when the host's resolver changes, because Docker keeps that
-            // of the container's start.
+            // Keep an existing table even if the host's resolver changes: Docker goes on using the
+            // resolver that was configured when the container started.
             if !exists && may_leak && has_loopback_resolver() {
                 transaction.require_generation(generation);
                 fill(transaction);
@@ -79,20 +78,19 @@ fn is_safe(version: &str) -> bool {
     major.is_some_and(|major: u32| major >= FIRST_SAFE_VERSION)
 }
 
-/// Whether the host uses a name server on a loopback address. An unreadable file counts as empty,
-/// which means such a server: the safe assumption.
+/// Whether the host uses a name server on a loopback address. To be safe, an unreadable file is
+/// treated as empty, which implies a loopback server.
 fn has_loopback_resolver() -> bool {
     let servers = parse_servers(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
     servers.iter().any(|server| server.ip().is_loopback())
 }
 
-/// Creates the table. The rules are at the hook `input`, because that hook also sees what a packet
-/// socket sends.
+/// Creates the table. It uses the `input` hook, which also sees traffic sent by packet sockets.
 fn fill(transaction: &mut Transaction) {
     transaction.add_table();
     transaction.add_base_chain(INPUT, Hook::LATE_INPUT);
-    // Only the DNS messages that `queries` has marked for a repetition pass. TCP is rejected, and
-    // other UDP is dropped.
+    // Accept only DNS messages that carry the repeat mark set by `queries`. Reject TCP, and drop
+    // all other UDP.
     for rule in [
         Expr::dns_message_to_be_repeated().then(Expr::accept()),
         Expr::reject_tcp(),

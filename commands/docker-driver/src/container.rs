@@ -7,7 +7,7 @@ use super::endpoint::Endpoint;
 /// A container, which the driver knows only as the endpoints with the same sandbox.
 #[derive(Clone, Debug)]
 pub struct Container {
-    /// Never empty. The additional ones are last.
+    /// Never empty. Additional endpoints come last.
     endpoints: Vec<Endpoint>,
 }
 
@@ -44,15 +44,14 @@ impl Container {
             .all(|endpoint| endpoint.details.networks.are_internal())
     }
 
-    /// Whether the driver's response to Docker's call Join has named no gateway, because the
-    /// container has exposed or published ports. Docker then also connects it to `docker_gwbridge`,
-    /// and publishes the ports there.
+    /// Whether our Join response omitted the gateway because the container has exposed or published
+    /// ports. Docker then also connects it to `docker_gwbridge` and publishes the ports there.
     pub fn leaves_ports_to_docker(&self) -> bool {
         self.first().details.leaves_ports_to_docker
     }
 
-    /// The endpoint to which the published ports lead. The choice stays the same while that
-    /// endpoint exists; `None` if all networks are internal.
+    /// The endpoint that published ports are forwarded to, or `None` if all networks are internal.
+    /// The choice is stable for as long as that endpoint exists.
     pub fn port_target(&self) -> Option<&Endpoint> {
         // `false` sorts first: the endpoint that has the ports keeps them, and otherwise one with
         // IPv6 is preferred.

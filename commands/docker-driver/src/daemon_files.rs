@@ -1,7 +1,7 @@
 //! The files in `run_dir` from which the daemon learns what only Docker knows about containers.
 //!
-//! One file maps the address of each container with `--dns` to these servers. The other lists the
-//! services of Compose that have a writable volume.
+//! One file maps each container's address to its `--dns` servers, if it has any. The other lists
+//! the Compose services that have a writable volume.
 
 use std::fs;
 use std::path::Path;
@@ -13,8 +13,8 @@ use node_host::volumes::{self, ServiceWithVolume};
 use super::endpoint::Endpoint;
 use super::error::Error;
 
-/// Writes the files of the chosen name servers and of the services with volumes. `endpoints` are
-/// all endpoints of this node. A file without content is removed.
+/// Writes both files, or removes those that would be empty. `endpoints` must hold all of this
+/// node's endpoints.
 pub fn write(run_dir: &Path, endpoints: &[&Endpoint]) -> Result<(), Error> {
     let mut chosen = ChosenServers::default();
     let mut services = Vec::new();
@@ -51,7 +51,7 @@ fn service_with_volume(endpoint: &Endpoint) -> Option<ServiceWithVolume> {
     })
 }
 
-/// Gives the file this content, or removes it if `text` is empty.
+/// Writes `text` to the file, or removes the file if `text` is empty.
 fn replace(path: &Path, text: &str) -> Result<(), Error> {
     if text.is_empty() {
         return files::remove(path).map_err(Error::io(format!("write {}", path.display())));

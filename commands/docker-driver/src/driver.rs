@@ -1,16 +1,15 @@
-//! The life of an endpoint. All functions block.
+//! The endpoint lifecycle. All functions block.
 //!
-//! - `leasing`: RequestAddress runs ADD, for all families at the first request. CreateEndpoint
-//!   records Docker's id, the network, and the servers of `--dns`.
-//! - `joining`: Join waits for the rules of the networks, and redirects the DNS queries. When
-//!   Docker has added its interfaces, the driver completes their routes, and unplugs that of
-//!   `docker_gwbridge`.
+//! - `leasing`: the first RequestAddress runs ADD for all address families. CreateEndpoint records
+//!   Docker's id, the network and the `--dns` servers.
+//! - `joining`: Join waits for the networks' rules and redirects DNS queries. Once Docker has added
+//!   its interfaces, the driver completes their routes and unplugs the `docker_gwbridge` interface.
 //! - `describing`: when Docker's API describes the container, the driver sets its names, and passes
 //!   its ports to `portmap`.
 //! - `deleting`: DeleteEndpoint runs DEL, and so does ReleaseAddress without CreateEndpoint.
 //!
-//! Docker repeats a call whose response was lost. The endpoints are read once, so that no call
-//! costs more on a full host.
+//! Docker retries a call if the response is lost. The endpoints are read from disk only once, so
+//! calls don't get slower as the host fills up.
 
 mod deleting;
 mod describing;
@@ -40,9 +39,9 @@ pub struct Driver {
     pub host: Arc<dyn Host>,
     pub started: Instant,
     pub settings: Mutex<DockerSettings>,
-    /// The mutex is also the lock for ADD, so that two endpoints do not choose the same addresses.
+    /// This mutex also serializes ADD, so that two endpoints can't pick the same addresses.
     pub pools: Mutex<Pools>,
-    /// The content of the endpoints' files. Never locked while a plugin runs, or a file is synced.
+    /// In-memory copy of the endpoint files. Never locked while running a plugin or syncing a file.
     endpoints: Mutex<BTreeMap<Attachment, Endpoint>>,
     /// The time of the last call for each new endpoint.
     recent: Mutex<BTreeMap<Attachment, Instant>>,
@@ -50,8 +49,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Reads the endpoints of the previous driver, deletes those without a link, and binds the host
-    /// ports of the others again.
+    /// Loads the previous driver's endpoints, deletes those without a link, and rebinds the host
+    /// ports of the rest.
     pub fn new(config: &Config, host: Arc<dyn Host>) -> Result<Self, Error> {
         let endpoints = host.endpoints().into_iter();
         let endpoints = endpoints.map(|endpoint| (endpoint.conf.attachment.clone(), endpoint));
@@ -66,8 +65,8 @@ impl Driver {
         };
         driver.delete_without_link()?;
         for endpoint in driver.endpoints.lock().values() {
-            // Docker binds the ports that it publishes. For the others, the previous driver's
-            // sockets are closed.
+            // Docker binds the ports that it publishes. The other ports were held by the previous
+            // driver, whose sockets are closed.
             if !endpoint.details.leaves_ports_to_docker {
                 driver.host.hold_ports(endpoint, &endpoint.mappings());
             }
@@ -86,7 +85,7 @@ impl Driver {
             .map_err(|error| Error::io("complete the call")(error.into()))?
     }
 
-    /// Docker's ids of the networks with endpoints, except for `heddle`.
+    /// Docker's ids for the networks that have endpoints, except `heddle`.
     pub fn network_ids(&self) -> BTreeSet<String> {
         let endpoints = self.endpoints.lock();
         endpoints
@@ -111,8 +110,7 @@ impl Driver {
         Container::all(endpoints.values().filter(is_inside)).pop()
     }
 
-    /// Locks the container of an endpoint, and then reads the container. `None` if no container has
-    /// such an endpoint.
+    /// Locks and returns the container that has a matching endpoint, if there is one.
     fn lock_container(
         &self,
         is_meant: impl Fn(&Endpoint) -> bool,

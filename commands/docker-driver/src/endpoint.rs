@@ -1,5 +1,5 @@
-//! The state of an endpoint. It is kept in the cached result of
-//! the attachment, so that DEL and GC of any runtime remove it.
+//! Endpoint state. It's stored with the attachment's cached CNI result, so that any runtime's DEL
+//! or GC removes it.
 
 use std::net::IpAddr;
 use std::ops::Not;
@@ -24,11 +24,11 @@ use super::protocol::PoolId;
 const NAME_ARG: &str = "K8S_POD_NAME";
 /// The argument that requests addresses.
 const ADDRESS_ARG: &str = "IP";
-/// The start of the container id of each endpoint.
+/// Prefix of every endpoint's CNI container id.
 pub const ID_PREFIX: &str = "docker-";
 
-/// The attachment of a container. Its identity is the MAC, the only value that Docker passes with
-/// the requests for both addresses and with CreateEndpoint.
+/// A container's CNI attachment. It's identified by its MAC, the only value that Docker passes in
+/// both address requests and in CreateEndpoint.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     pub conf: RuntimeConf,
@@ -36,11 +36,11 @@ pub struct Endpoint {
     pub details: Details,
 }
 
-/// What Docker's calls have added.
+/// Endpoint details learned from Docker's calls.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Details {
-    /// Docker's id of the endpoint; `None` before CreateEndpoint.
+    /// Docker's endpoint id; `None` before CreateEndpoint.
     pub id: Option<String>,
     /// False if Docker's network lacks `--ipv6`, or is older than the IPv6 CIDR of the node.
     /// [`node_host::runtime::is_configured`] reads it too.
@@ -50,43 +50,43 @@ pub struct Details {
     pub prefers_ipv4: bool,
     /// The path of the container's network namespace; `None` before Join.
     pub sandbox: Option<PathBuf>,
-    /// The servers of `--dns`, or of `dns` in daemon.json. `None` if the driver of 0.1.0 build 3
-    /// has created the endpoint.
+    /// The servers from `--dns`, or from `dns` in daemon.json. `None` for endpoints created by
+    /// 0.1.0 build 3.
     pub dns: Option<Vec<IpAddr>>,
-    /// Whether the addresses are from the pool of a network that a user has created.
+    /// Whether the addresses come from a user-defined network's pool.
     pub is_of_user: bool,
-    /// Docker's id of the user's network, from CreateEndpoint on.
+    /// Docker's id for the user-defined network. Set by CreateEndpoint.
     pub network_id: Option<String>,
-    /// The one network of the cluster for which Docker's network stands.
+    /// The single cluster network that the Docker network maps to.
     pub networks: Networks,
     /// Whether the container had another endpoint when this one joined it.
     pub is_additional: bool,
     /// For an additional endpoint: whether Docker adds its interface.
     pub is_added_by_docker: bool,
-    /// Whether Join has named no gateway, because the container has exposed or published ports.
-    /// Never set by a driver before 0.3.0.
+    /// Whether the Join response omitted the gateway because the container has exposed or published
+    /// ports. Never set by drivers before 0.3.0.
     pub leaves_ports_to_docker: bool,
     /// `None` until the container has started.
     pub description: Option<Description>,
 }
 
-/// What Docker's API has added.
+/// Endpoint details learned from Docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Description {
-    /// Docker's id of the container.
+    /// Docker's container id.
     pub container: String,
     /// The name of the container, its aliases in this network, its hostname, and its healthy name.
     pub names: Vec<String>,
-    /// All networks of the container, also those of other drivers.
+    /// All of the container's networks, including other drivers'.
     pub docker_networks: Vec<String>,
-    /// The service of Compose, if the container has a writable volume.
+    /// The Compose service, if the container has a writable volume.
     pub service_with_volume: Option<String>,
 }
 
 impl Details {
-    /// The details in a cached attachment. Without valid ones, the endpoint counts as one that
-    /// Docker has not created.
+    /// Reads the details from a cached attachment. If they are missing or invalid, the endpoint is
+    /// treated as not yet created by Docker.
     fn stored_in(conf: &RuntimeConf) -> Self {
         let Some(stored) = conf.capability_args.get(DOCKER_DETAILS) else {
             return Self::default();
@@ -169,8 +169,8 @@ impl Endpoint {
         self.details.id.as_deref() == Some(id)
     }
 
-    /// Makes ADD lease these addresses, and any ones of the other families. An empty list withdraws
-    /// the request.
+    /// Asks ADD to lease these addresses; it still picks freely for other families. An empty list
+    /// clears the request.
     pub fn request(&mut self, addresses: &[IpAddr]) {
         self.conf.args.retain(|(key, _)| key != ADDRESS_ARG);
         if !addresses.is_empty() {
@@ -199,20 +199,20 @@ impl Endpoint {
         }
     }
 
-    /// The addresses that Docker configures. ADD leases one of each family of the node, also if
-    /// Docker's network has no IPv6.
+    /// The addresses that Docker configures. ADD leases one for each of the node's families, even
+    /// if the Docker network has no IPv6.
     pub fn ips(&self) -> impl Iterator<Item = &IpConfig> {
         let ips = self.result.ips.iter();
         ips.filter(|ip| ip.address.is_ipv4() || self.details.has_ipv6)
     }
 
-    /// The address of a family that Docker configures.
+    /// The address that Docker configures for `family`, if any.
     pub fn address(&self, family: IpFamily) -> Option<IpAddr> {
         let mut addresses = self.ips().map(|ip| ip.address.ip());
         addresses.find(|address| IpFamily::of(*address) == family)
     }
 
-    /// The host ports that `portmap` leads here.
+    /// The host ports that `portmap` forwards to this endpoint.
     pub fn mappings(&self) -> Vec<PortMapping> {
         PortMapping::all_of(&self.conf)
     }
@@ -236,10 +236,9 @@ impl Endpoint {
             .filter(|gateway| servers.contains(&gateway.to_string()))
     }
 
-    /// Each address of the endpoint with the daemon's DNS server for it, to which the forwarded
-    /// queries are to go. Empty for a container that runs its own name server: that server would
-    /// pass the mark of [`queries`](super::queries) on. Also empty if the container's servers are
-    /// unknown.
+    /// Pairs each of the endpoint's addresses with the daemon's DNS server that should receive its
+    /// forwarded queries. Empty if the container's servers are unknown, or if it runs its own name
+    /// server, which would pass on the mark set by [`queries`](super::queries).
     pub fn name_servers(&self) -> Vec<(IpAddr, IpAddr)> {
         let chosen = self.details.dns.as_ref();
         if chosen.is_none_or(|servers| servers.iter().any(IpAddr::is_loopback)) {
@@ -263,14 +262,14 @@ impl Endpoint {
         }
     }
 
-    /// A name relative to the cluster's domain. `--hostname` often has that domain.
+    /// Strips the cluster's domain from `name`. `--hostname` often includes it.
     pub fn without_domain<'a>(&self, name: &'a str) -> &'a str {
         let mut domains = self.result.dns.search.iter();
         let relative = domains.find_map(|domain| name.strip_suffix(domain)?.strip_suffix('.'));
         relative.unwrap_or(name)
     }
 
-    /// The name of the container end until Docker renames it. The name has 15 bytes, the maximum.
+    /// The container end's name until Docker renames it. It's 15 bytes long, the kernel's limit.
     pub fn link_name(&self) -> String {
         let id = &self.conf.attachment.container_id;
         id.replacen(ID_PREFIX, "dkr", 1)

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use cni::networks::InvalidNetworks;
 use netlink::Mac;
 
-/// Why the driver cannot start, or a call has failed.
+/// Why the driver couldn't start, or a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(
@@ -36,7 +36,7 @@ pub enum Error {
         "the addresses of this network must come from Heddle: add `--ipam-driver heddle`, or in Compose the line `ipam: {{driver: heddle}}` below `driver: heddle`"
     )]
     OtherIpam,
-    /// A new network has this option for its addresses.
+    /// A new network was given this unsupported addressing option.
     #[error(
         "{0} is not possible, because all networks have the addresses of the node's pod CIDR: remove it, or `config` and `options` of `ipam` in Compose"
     )]
@@ -61,7 +61,7 @@ pub enum Error {
         "{0}; `--opt name=NAME`, or `driver_opts: {{name: NAME}}` in Compose, sets a network's name in the cluster"
     )]
     NetworkName(#[from] InvalidNetworks),
-    /// An endpoint in a network of a user has no IPv4 address.
+    /// An endpoint in a user-defined network has no IPv4 address.
     #[error(
         "with Docker, names in other networks than \"heddle\" need IPv4: remove `--ipv4=false`, or add an IPv4 range to \"cluster_cidrs\""
     )]
@@ -90,8 +90,7 @@ pub enum Error {
     InterfaceName,
     #[error("a container can publish at most {0} ports: reduce the ranges of `-p`")]
     TooManyPorts(usize),
-    /// Docker has not prepared the namespace of a container within this number of seconds after
-    /// Join.
+    /// Docker didn't prepare the container's namespace within this many seconds of Join.
     #[error("Docker has not started the container within {0} s")]
     StartTimeout(u64),
 }

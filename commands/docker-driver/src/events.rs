@@ -21,7 +21,7 @@ use super::healthy_name;
 use super::protocol::{MAX_MESSAGE, NAME};
 
 /// `{"event":["connect","disconnect","rename","health_status","pause"]}`, encoded for a URL.
-/// A paused container becomes unhealthy without an event `health_status`.
+/// Pausing makes a container unhealthy without a `health_status` event.
 const FILTERS: &str = "%7B%22event%22:%5B%22connect%22,%22disconnect%22,%22rename%22,%22health_status%22,%22pause%22%5D%7D";
 
 #[derive(Debug)]
@@ -49,8 +49,8 @@ struct Actor {
 }
 
 impl Events {
-    /// Opens the stream. No later event is lost: Docker responds before it subscribes, so the
-    /// request also asks for the events of the current second.
+    /// Opens the stream without losing any later event. Docker responds before it subscribes us, so
+    /// we also ask for the current second's events.
     pub async fn subscribe(api: &Api) -> Result<Self, Error> {
         // A clock before 1970 asks for all stored events, which only repeats work.
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
@@ -102,7 +102,6 @@ impl Events {
 }
 
 impl Event {
-    /// The id of the container.
     pub fn container(&self) -> &str {
         let attributes = &self.actor.attributes;
         match attributes.get("container") {
@@ -117,7 +116,7 @@ impl Event {
         self.action == "connect" && driver.is_some_and(|driver| driver == NAME)
     }
 
-    /// False for a change of health on which no name depends.
+    /// False for health changes that don't affect any name.
     pub fn is_relevant(&self) -> bool {
         let has_label = self.actor.attributes.contains_key(healthy_name::LABEL);
         self.is_of_network() || self.action == "rename" || has_label

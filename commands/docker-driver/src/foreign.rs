@@ -1,4 +1,4 @@
-//! Containers that Docker runs on other networks than the driver's.
+//! Detects Docker containers that don't use the driver's networks.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use tokio::time::timeout;
 
 use super::api::Api;
 
-/// The answer only improves an error message, so a busy dockerd is not awaited.
+/// The answer only improves an error message, so don't wait long for a busy dockerd.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether Docker has a running container with this name, which the caller has not found among
-/// Heddle's. False if that cannot be known.
+/// Whether Docker has a running container with this name; false if we can't tell. Call this after
+/// failing to find the name among Heddle's containers.
 pub async fn is_foreign_container(name: &str) -> bool {
     let api = Api::local();
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);

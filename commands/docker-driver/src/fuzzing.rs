@@ -1,9 +1,9 @@
-//! The parser of Docker's calls must not panic. For the tests of this crate and for `fuzz/`.
+//! Checks that parsing Docker's calls never panics. Used by this crate's tests and by `fuzz/`.
 
 #[cfg(test)]
 mod tests;
 
-/// A call of Docker.
+/// Parses `bytes` as a call from Docker.
 pub fn docker(bytes: &[u8]) {
     crate::protocol::fuzz(bytes);
 }

@@ -1,9 +1,9 @@
-//! The table `inet heddle_gwbridge` of the host, for the containers that have an interface in
-//! Docker's network `docker_gwbridge`.
+//! The host's `inet heddle_gwbridge` table, for containers with an interface on Docker's
+//! `docker_gwbridge` network.
 //!
-//! Docker shows only the ports that its own bridge driver has published. It uses `docker_gwbridge`
-//! for a container whose networks name no gateway (moby's libnetwork/default_gateway.go). That
-//! interface would be a way around networks, guards and flows, so `sandbox` unplugs it:
+//! Docker only lists ports that its own bridge driver published. It uses `docker_gwbridge` for
+//! containers whose networks provide no gateway (moby's libnetwork/default_gateway.go). That
+//! interface would bypass network isolation, guards and flow records, so `sandbox` unplugs it:
 //!
 //! ```text
 //!  client ─────────────────────── portmap, before Docker's NAT ──┐
@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use super::endpoint::Endpoint;
 use super::error::Error;
 
-/// The name of the network, and of its link unless an administrator has created the network.
+/// The network's name. Its link has the same name, unless an administrator created the network.
 pub const GWBRIDGE: &str = "docker_gwbridge";
 const TABLE: Table = Table {
     family: Family::Inet,
@@ -109,9 +109,8 @@ impl Gwbridge {
             .collect()
     }
 
-    /// Replaces the translations that lead to these endpoints, the interfaces of a container.
-    /// `wanted` has pairs of an address in `docker_gwbridge` and its target in the cluster; an
-    /// empty list removes the translations.
+    /// Replaces the translations to a container's `endpoints`. `wanted` pairs each
+    /// `docker_gwbridge` address with its cluster address; an empty list removes the translations.
     pub fn lead(&self, endpoints: &[Endpoint], wanted: &[(IpAddr, IpAddr)]) -> Result<(), Error> {
         let mut content = self.content.lock();
         let mut new = content.translations.clone();
@@ -131,8 +130,7 @@ impl Gwbridge {
         self.replace(&mut Handle::new()?, &content)
     }
 
-    /// Writes the table again if it differs, as after a failed write or the load of a saved
-    /// ruleset.
+    /// Rewrites the table if it has drifted, e.g. after a failed write or a ruleset restore.
     pub fn repair(&self) -> Result<(), Error> {
         let content = self.content.lock();
         if !content.is_needed {
@@ -174,7 +172,7 @@ impl Gwbridge {
         ] {
             transaction.add_base_chain(name, hook);
         }
-        // The guard separates the bridge from the cluster while an interface is not unplugged yet.
+        // The guard isolates the bridge from the cluster until an interface is unplugged.
         let reply = Expr::ct_direction_reply().then(Expr::accept());
         transaction.add_rule(GUARD, reply, None);
         for cidr in &self.cluster_cidrs {
@@ -194,12 +192,12 @@ impl Gwbridge {
             transaction.add_set(unplugged(family), key);
             let is_unplugged = |part| Concatenation::new(family, &[part]).in_set(unplugged(family));
             transaction.add_rule(PROXY, Expr::address_dnat(family, targets(family)), None);
-            // The container would send its reply to the proxy's address through the unplugged
+            // Without masquerading, the container would reply to the proxy through the unplugged
             // interface.
             let from_proxy = is_unplugged(KeyPart::OriginalDestination);
             transaction.add_rule(PROXY_SOURCE, from_proxy.then(Expr::masquerade()), None);
-            // Until `portmap` has a port, Docker's NAT takes its packets. A dropped one leaves no
-            // conntrack entry, so its repetition arrives.
+            // Until `portmap` maps a port, Docker's NAT handles its packets. Dropping them leaves
+            // no conntrack entry, so the client's retransmission gets through.
             let early = is_unplugged(KeyPart::Destination);
             transaction.add_rule(EARLY_CLIENTS, early.then(Expr::drop_packet()), None);
         }
@@ -236,12 +234,12 @@ fn add_translation(transaction: &mut Transaction, address: IpAddr, target: IpAdd
     transaction.add_elements(unplugged(family), &[Key::from(address).into()]);
 }
 
-/// The map of the translations.
+/// Name of the translation map.
 fn targets(family: IpFamily) -> &'static str {
     family.choose("targets4", "targets6")
 }
 
-/// The set of the keys of [`targets`]. Old kernels do not use a map as a set.
+/// Name of the set that mirrors the keys of [`targets`]. Old kernels can't use a map as a set.
 fn unplugged(family: IpFamily) -> &'static str {
     family.choose("unplugged4", "unplugged6")
 }

@@ -1,4 +1,4 @@
-//! The response to each call of Docker. Work that blocks runs in the [`Driver`], on another thread.
+//! Responds to Docker's calls. Blocking work runs in the [`Driver`], on another thread.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use super::protocol::{AddressRequest, Call, MANAGED, NAME, NewEndpoint, PoolId, 
 use super::upkeep::Upkeep;
 use super::{network, options};
 
-/// Docker tries only once to start a container at boot. For this time after the driver's start,
-/// calls wait for a node that is not ready.
+/// Docker tries only once to start a container at boot, so for this long after the driver starts,
+/// calls wait for the node to become ready.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const REWRITE_INTERVAL: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ impl Handler {
         })
     }
 
-    /// Writes each file in `state_dir` again until that succeeds, also while dockerd does not run.
+    /// Retries failed writes to `state_dir` until they succeed, even while dockerd isn't running.
     pub async fn repeat_failed_writes(&self) -> Infallible {
         loop {
             self.catalog.repeat_failed_write().await;
@@ -147,8 +147,8 @@ impl Handler {
         Ok(response)
     }
 
-    /// CreateEndpoint. For a user's network, this first finds the network of the cluster for which
-    /// Docker's id stands.
+    /// Handles CreateEndpoint. For a user-defined network, first maps Docker's network id to the
+    /// cluster network.
     async fn create_endpoint(&self, new: NewEndpoint) -> Result<(), Error> {
         let endpoint = self
             .driver
@@ -197,15 +197,15 @@ impl Handler {
     }
 }
 
-/// The response to RequestPool. The IPv4 request of a user's network takes a numbered pool of
+/// Handles RequestPool. A user-defined network's IPv4 request takes a numbered pool from
 /// [`addresses`](crate::addresses).
 fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> {
     let is_of_user = !request.options.contains_key(MANAGED);
     let cidr = if is_of_user {
         network::pool_of_user(request, &driver.host.node()?.cidrs)?
     } else {
-        // The network `heddle` is created with the node's CIDRs. A request without one is that of
-        // Docker before 28, which wants an IPv4 pool even if the node has none.
+        // The `heddle` network is created with the node's CIDRs. A request without a CIDR comes
+        // from Docker before 28, which wants an IPv4 pool even if the node has none.
         request.pool.ok_or(Error::NeedsIpv4)?
     };
     // IPv6 needs no numbered pool: the request for the IPv4 address leases both addresses.
@@ -244,8 +244,8 @@ fn join_response(endpoint: &Endpoint) -> Value {
         if names_gateway {
             response[IpFamily::of(gateway).choose("Gateway", "GatewayIPv6")] = json!(gateway);
         }
-        // Docker sets the default route for one of the container's networks, and these routes for
-        // each. The type 0 has a next hop.
+        // Docker sets a default route for only one of the container's networks, but static routes
+        // for all of them. `RouteType` 0 means a route with a next hop.
         for route in &endpoint.result.routes {
             let range = route.dst;
             if range.prefix() > 0 && range.is_ipv4() == gateway.is_ipv4() {

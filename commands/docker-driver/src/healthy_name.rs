@@ -1,4 +1,4 @@
-//! The label that gives a container a further name while it is healthy.
+//! The label that gives a container an extra name while it is healthy.
 //!
 //! Its other names never depend on health: the members of a clustered database must find each other
 //! before any of them is healthy (moby/moby#35451).

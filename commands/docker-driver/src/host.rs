@@ -17,8 +17,8 @@ use super::endpoint::Endpoint;
 use super::error::Error;
 use super::queries::Existing;
 
-/// The host on which the driver runs. All functions may block. The calls for one container are made
-/// one at a time, and so are all calls of [`Host::add`].
+/// The host that the driver runs on. All methods may block. Calls for the same container are
+/// serialized, as are all calls to [`Host::add`].
 pub trait Host: Debug + Send + Sync {
     /// The node's ranges and MTU. Fails while the node must not allocate addresses.
     fn node(&self) -> Result<NodeNetwork, Error>;
@@ -29,60 +29,59 @@ pub trait Host: Debug + Send + Sync {
     /// The names of all links in the host's namespace.
     fn links(&self) -> Result<BTreeSet<String>, Error>;
 
-    /// ADD, which sets the endpoint's result. Its interface is then in the host's namespace, where
-    /// Docker takes it.
+    /// Runs ADD and stores the result in the endpoint. The interface is left in the host's
+    /// namespace for Docker to pick up.
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error>;
 
     /// Writes the endpoint's file.
     fn save(&self, endpoint: &Endpoint) -> Result<(), Error>;
 
-    /// DEL, which also ends all that leads to the endpoint.
+    /// Runs DEL, and removes all forwarding to the endpoint.
     fn del(&self, endpoint: &Endpoint) -> Result<(), Error>;
 
     fn passes_check(&self, endpoint: &Endpoint) -> bool;
 
-    /// Stores the networks beside the leases, and waits until the daemon has put the rules for the
-    /// `new` endpoint in force.
+    /// Stores the container's networks next to its leases, and waits until the daemon has applied
+    /// the rules for the `new` endpoint.
     fn admit(&self, container: &Container, new: &Endpoint) -> Result<(), Error>;
 
     /// Waits until a running daemon has withdrawn the rules of the networks that the container has
     /// left.
     fn await_rules(&self, container: &Container);
 
-    /// Leads the container's DNS queries to the daemon. Returns false if the container's namespace
-    /// does not exist.
+    /// Redirects the container's DNS queries to the daemon. Returns false if the container's
+    /// namespace doesn't exist.
     fn redirect_queries(&self, container: &Container, existing: Existing) -> Result<bool, Error>;
 
-    /// Reverts [`Host::redirect_queries`] for a container that has lost this endpoint, its last
-    /// one.
+    /// Reverts [`Host::redirect_queries`] after `endpoint`, the container's last, was deleted.
     fn restore_queries(&self, endpoint: &Endpoint) -> Result<(), Error>;
 
-    /// Lets Docker add the interface of a further endpoint. Returns false if the namespace does not
-    /// exist.
+    /// Moves routes aside so that Docker can add another endpoint's interface. Returns false if the
+    /// namespace doesn't exist.
     fn make_room(&self, container: &Container, new: &Endpoint) -> Result<bool, Error>;
 
-    /// Replaces the default routes that have ended with an interface.
+    /// Replaces default routes that were deleted along with an interface.
     fn move_default_routes(&self, container: &Container) -> Result<(), Error>;
 
-    /// Takes the default routes from another driver's network, or returns them.
+    /// Takes over the default routes from another driver's network, or hands them back.
     fn follow_priority(&self, container: &Container, has_priority: bool) -> Result<(), Error>;
 
     /// Makes the packets from an endpoint's addresses use its interface.
     fn route_replies(&self, container: &Container, endpoint: &Endpoint) -> Result<(), Error>;
 
-    /// Returns the gateway to Docker, in a container that has lost this endpoint, its last one.
+    /// Hands the gateway back to Docker after `endpoint`, the container's last, was deleted.
     fn hand_back(&self, endpoint: &Endpoint) -> Result<(), Error>;
 
     /// Adds the interfaces and routes that Docker does not add. Returns false if Docker has yet to
     /// add one.
     fn add_interfaces(&self, container: &Container) -> Result<bool, Error>;
 
-    /// Closes the way from `docker_gwbridge` into the cluster, before a container gets an interface
-    /// there.
+    /// Blocks traffic from `docker_gwbridge` into the cluster. Call this before a container gets an
+    /// interface there.
     fn guard_gwbridge(&self) -> Result<(), Error>;
 
-    /// Makes the container's interface in `docker_gwbridge` carry nothing. `None` if Docker has yet
-    /// to set a gateway.
+    /// Stops all traffic on the container's `docker_gwbridge` interface. Returns `None` if Docker
+    /// hasn't set a gateway yet.
     fn unplug_gwbridge(
         &self,
         container: &Container,
@@ -99,7 +98,7 @@ pub trait Host: Debug + Send + Sync {
     /// Replaces the host ports that are bound for the endpoint. Returns those that were free.
     fn hold_ports(&self, endpoint: &Endpoint, wanted: &[PortMapping]) -> Vec<PortMapping>;
 
-    /// Whether no program has the host port.
+    /// Whether the host port is unused.
     fn is_free(&self, mapping: &PortMapping) -> bool;
 
     /// Gives the endpoint's addresses these names in the cluster.
@@ -111,12 +110,11 @@ pub trait Host: Debug + Send + Sync {
 
     fn set_docker_version(&self, version: &str);
 
-    /// Tells the name of the link of Docker's network `docker_gwbridge`. Returns whether it has
-    /// changed.
+    /// Sets the link name of the `docker_gwbridge` network. Returns whether it changed.
     fn set_gwbridge_link(&self, name: &str) -> bool;
 
-    /// Restores what is missing in a container, but not its default routes: its program may have
-    /// changed those.
+    /// Restores a container's missing configuration, except for default routes, which the container
+    /// may have changed on purpose.
     fn repair_container(&self, container: &Container) -> Result<(), Error>;
 
     /// Restores what other programs have removed on the host. `containers` are all containers of
@@ -124,7 +122,7 @@ pub trait Host: Debug + Send + Sync {
     fn repair_host(&self, containers: &[Container]) -> Result<(), Error>;
 }
 
-/// How far Docker is with the networks of a container.
+/// How far Docker has got in setting up a container's networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Docker may still add interfaces and set the gateway.
@@ -147,7 +145,7 @@ pub enum Gateway {
 #[derive(Clone, Debug)]
 pub struct NodeNetwork {
     pub cidrs: Vec<IpNetwork>,
-    /// The number of addresses after each gateway that only `--ip` assigns.
+    /// How many addresses after each gateway are reserved for `--ip`.
     pub reserved: u64,
     pub mtu: u64,
 }

@@ -1,4 +1,4 @@
-//! What Docker's API tells about a container, and no call to the driver does.
+//! Container details that are only available from Docker's API, not from its calls to the driver.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +21,7 @@ const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// `True` for a container of `docker compose run`, which inherits its service's labels.
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
-/// The host ports by the container's port, such as `80/tcp`.
+/// Host ports, keyed by container port (e.g. `80/tcp`).
 type PortMap = BTreeMap<String, Option<Vec<HostPort>>>;
 
 #[derive(Debug, Default, Deserialize)]
@@ -81,7 +81,7 @@ struct Connection {
     #[serde(rename = "EndpointID")]
     endpoint: String,
     gw_priority: i64,
-    /// The container's aliases in this network, which include its service of Compose.
+    /// The container's aliases in this network, including its Compose service name.
     #[serde(deserialize_with = "nullable")]
     aliases: Vec<String>,
 }
@@ -111,13 +111,13 @@ impl Inspection {
         api.get(&format!("/containers/{container}/json")).await
     }
 
-    /// Docker's ids of the endpoints, of all drivers.
+    /// The container's endpoint ids, across all drivers.
     pub fn endpoint_ids(&self) -> impl Iterator<Item = &str> {
         let connections = self.network_settings.networks.values();
         connections.map(|connection| connection.endpoint.as_str())
     }
 
-    /// The highest `gw_priority` of the endpoints whose id is meant.
+    /// The highest `gw_priority` among the endpoints whose id matches `is_meant`.
     pub fn priority(&self, is_meant: impl Fn(&str) -> bool) -> Option<i64> {
         let connections = self.network_settings.networks.values();
         connections
@@ -126,8 +126,8 @@ impl Inspection {
             .max()
     }
 
-    /// The container's names for the endpoint with this id of Docker; `None` if the container has
-    /// no such endpoint.
+    /// Describes the endpoint with this Docker id. Returns `None` if the container has no such
+    /// endpoint.
     pub fn description(&self, endpoint: &str) -> Option<Description> {
         let networks = &self.network_settings.networks;
         let connection = networks
@@ -165,8 +165,8 @@ impl Inspection {
         is_one_off && !has_service_name
     }
 
-    /// The name in the container's [`LABEL`], if it has that name at present. An empty value
-    /// switches off the label of an image.
+    /// The name from the container's [`LABEL`], if it currently applies. An empty value overrides a
+    /// label inherited from the image.
     fn healthy_name(&self, permanent: &[String]) -> Option<&String> {
         let labels = &self.config.labels;
         let name = labels.get(LABEL).filter(|name| !name.is_empty())?;
@@ -196,7 +196,7 @@ impl Inspection {
 
 impl Mount {
     /// Whether the mount is a writable directory. A single file or a socket, such as Docker's own,
-    /// is no place for a database.
+    /// is unlikely to hold a database.
     fn can_hold_data(&self) -> bool {
         // A source that cannot be examined counts as a directory, which at worst causes a needless
         // warning.
@@ -226,7 +226,7 @@ fn mapping(container_port: &str, host: &HostPort) -> Option<PortMapping> {
         .unwrap_or((container_port, "tcp"));
     Some(PortMapping {
         host_ip: host.host_ip,
-        // An empty host port or a range leaves the choice to Docker, for which 0 stands.
+        // With an empty host port or a range, Docker picks the port. We represent that as 0.
         host_port: host.host_port.parse().unwrap_or(0),
         container_port: port.parse().ok()?,
         protocol: Protocol::from_keyword(protocol)?,

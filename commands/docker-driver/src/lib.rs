@@ -1,35 +1,36 @@
 //! The network and IPAM driver for Docker, which runs the daemon's conflist for each container.
 //!
-//! Docker moves and configures the interface itself, in a namespace that does not exist when it
-//! calls the driver. So the plugins add a scratch namespace, from which the driver moves the
-//! container end to the host, where Docker takes it.
+//! Docker moves and configures the interface itself, in a namespace that doesn't exist yet when it
+//! calls the driver. The plugins therefore run against a scratch namespace, and the driver moves
+//! the container end from there to the host, where Docker picks it up.
 //!
 //! # Terms
-//! - An *endpoint* is one interface of a container. Those after the first one are *additional*.
+//! - An *endpoint* is one interface of a container. All but the first are *additional*.
 //! - A *sandbox* is a container's network namespace. Its path identifies the container.
-//! - Each of the driver's networks in Docker stands for a *network of the cluster*: a named group
-//!   of containers, on any node, that may reach each other. The driver itself creates the default
-//!   network, `heddle`; all others are *a user's*.
+//! - Each Docker network that uses this driver maps to a *cluster network*: a named group of
+//!   containers, on any node, that may reach each other. The driver creates the default network,
+//!   `heddle`; all others are *user-defined*.
 //! - The containers of an *internal* network may reach only each other. A container is internal if
 //!   all its networks are.
 //! - A network's *pool* lists the addresses that its containers have had. Each entry is a *slot*.
-//! - Docker publishes ports through a further interface, in its network `docker_gwbridge`.
+//! - Docker publishes ports through an extra interface, on its `docker_gwbridge` network.
 //!
 //! # Layout
-//! - `server`, `protocol`, `handler`, `options`: the plugin socket, the calls of Docker, and the
+//! - `server`, `protocol`, `handler`, `options`: the plugin socket, Docker's calls, and our
 //!   responses
 //! - `driver`, `endpoint`, `container`, `locks`: what each call does, and the state that it keeps
-//! - `addresses`, `catalog`, `stored`: the addresses of each network, what its id stands for, and
-//!   their files
-//! - `api`, `events`, `network`, `inspection`, `settings`, `foreign`: what the driver learns from Docker
+//! - `addresses`, `catalog`, `stored`: each network's addresses and cluster name, and their files
+//! - `api`, `events`, `network`, `inspection`, `settings`, `foreign`: what the driver learns from
+//!   Docker
 //! - `upkeep`, `published`: what happens between calls: names, ports, and removal of stale
 //!   endpoints
 //! - `host`, `system`: all access to the kernel, the plugins and the daemon, through the following
 //!   modules
 //! - `sandbox`, `peer_routes`: the interfaces and routes in a container
-//! - `gwbridge`, `ports`: the network in which Docker publishes ports, and the ports that it does
-//!   not hold
-//! - `queries`, `confinement`: how the DNS queries of containers reach the daemon, and nothing else
+//! - `gwbridge`, `ports`: the network on which Docker publishes ports, and the host ports that the
+//!   driver has to bind itself
+//! - `queries`, `confinement`: send containers' DNS queries to the daemon, and keep them from
+//!   leaking
 //! - `daemon_files`: what the daemon learns from the driver
 
 mod addresses;
@@ -111,11 +112,12 @@ pub async fn run(config: &Config) -> Result<(), Error> {
     }
 }
 
-/// Removes the networks from Docker, and what the driver has created on this node. Returns whether
-/// there was a network, which is unknown, and so false, if dockerd does not run.
+/// Removes the driver's networks from Docker, and everything the driver created on this node.
+/// Returns whether any network was removed, which is never the case if dockerd isn't running.
 ///
 /// # Errors
-/// If the driver runs, because it would create the network again, or if containers use the network.
+/// Fails if the driver is running (it would recreate the network), or if containers use the
+/// network.
 pub async fn remove(config: &Config) -> Result<bool, Error> {
     let api = Api::local();
     let mut has_removed = false;
@@ -138,7 +140,7 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
     Ok(has_removed)
 }
 
-/// Waits until the driver has created the network. Returns at once if dockerd does not run.
+/// Waits until the driver has created the network. Returns immediately if dockerd isn't running.
 ///
 /// # Errors
 /// If there is no network after ten seconds.
@@ -168,11 +170,11 @@ pub struct Engine {
     pub has_network: bool,
     /// Whether the driver listens on its socket.
     pub has_driver: bool,
-    /// The ill effects of the existing network `docker_gwbridge`.
+    /// Problems caused by the existing `docker_gwbridge` network.
     pub gwbridge_harms: Vec<String>,
 }
 
-/// Asks dockerd for its version and for the driver's network; `None` if dockerd does not run.
+/// Asks dockerd for its version and the driver's network. Returns `None` if it isn't running.
 pub async fn engine() -> Result<Option<Engine>, Error> {
     let api = Api::local();
     if !api.is_running() {
@@ -188,8 +190,8 @@ pub async fn engine() -> Result<Option<Engine>, Error> {
     }))
 }
 
-/// The names and the namespaces of the running containers that are to resolve the names of the
-/// cluster.
+/// Returns the name and namespace of each running container that should be able to resolve cluster
+/// names.
 pub fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String, Netns)> {
     let endpoints = Endpoint::all(runtime, &list.name).into_iter();
     let endpoints =
@@ -200,7 +202,7 @@ pub fn containers_with_names(runtime: &Runtime, list: &Conflist) -> Vec<(String,
         .collect()
 }
 
-/// `None` if the endpoint's container has not started, has ended, or cannot be entered.
+/// Returns `None` if the endpoint's container hasn't started, has exited, or can't be entered.
 fn name_and_namespace(endpoint: &Endpoint) -> Option<(String, Netns)> {
     let name = endpoint.name()?;
     match endpoint.sandbox() {
@@ -214,8 +216,8 @@ fn name_and_namespace(endpoint: &Endpoint) -> Option<(String, Netns)> {
 
 /// Binds the plugin socket, and takes over the endpoints of the previous driver.
 fn start(config: &Config) -> Result<(UnixListener, Handler), Error> {
-    // The socket comes first, because binding fails if another driver runs, whose scratch namespace
-    // must stay.
+    // Bind the socket first: that fails if another driver is running, before we can remove its
+    // scratch namespace.
     let listener = server::listen()?;
     // Each held port needs two descriptors, and the usual soft limit is 1,024.
     let raised = getrlimit(Resource::RLIMIT_NOFILE)

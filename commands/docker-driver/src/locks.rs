@@ -1,4 +1,4 @@
-//! One lock for each container, so that a slow disk or daemon delays no other one.
+//! Per-container locks, so that a container waiting on the disk or the daemon doesn't delay others.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -17,8 +17,8 @@ use super::error::Error;
 use super::protocol::{MANAGED, NAME, NAME_OPTION, PoolRequest};
 
 pub const LINK_OPTION: &str = "com.docker.network.bridge.name";
-/// The parts of a name that is derived from one of Docker. With the hyphen, they fill a label in
-/// DNS.
+/// Lengths of the two parts of a name derived from a Docker network name. Together with the hyphen,
+/// they fill a DNS label.
 const KEPT_CHARACTERS: usize = 54;
 const DIGEST_DIGITS: usize = 8;
 
@@ -62,8 +62,8 @@ pub struct Member {
 }
 
 impl Network {
-    /// The network of the cluster for which this network of Docker stands. Its name is that of the
-    /// option `name`, or else Docker's name, which is made valid if necessary.
+    /// The cluster network that this Docker network maps to. It's named by the `name` option, or
+    /// else after the Docker network, sanitized if necessary.
     pub fn in_cluster(&self) -> Result<Networks, Error> {
         let access = Access::of_flag(self.internal);
         if let Some(name) = self.options.get(NAME_OPTION) {
@@ -75,16 +75,15 @@ impl Network {
         }
     }
 
-    /// The link of a network of the bridge driver. Unless an option names it, Docker uses the
-    /// beginning of the id.
+    /// The link name of a bridge network. Unless an option sets it, Docker derives it from the id.
     pub fn link_name(&self) -> String {
         let chosen = self.options.get(LINK_OPTION).cloned();
         chosen.unwrap_or_else(|| format!("br-{:.12}", self.id))
     }
 }
 
-/// A valid name for any name of Docker, the same on all hosts. The digest keeps `a.b` and `a-b`
-/// apart.
+/// Turns any Docker name into a valid network name, the same on all hosts. The digest keeps `a.b`
+/// and `a-b` apart.
 fn as_label(name: &str) -> String {
     let valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let kept: String = name
@@ -111,11 +110,11 @@ pub async fn inspect(api: &Api, id_or_name: &str) -> Result<Option<Network>, Err
     api.get(&format!("/networks/{id_or_name}")).await
 }
 
-/// The CIDR that Docker is told for a user's network, given the node's pod CIDRs. Options that
-/// choose other addresses are refused.
+/// Picks the CIDR to report to Docker for a user-defined network, given the node's pod CIDRs.
+/// Rejects options that ask for other addresses.
 ///
-/// Docker asks again without end if a pool that it has not requested overlaps with an IPv4 route or
-/// a name server of the host. The exception is 0.0.0.0/0 (`RequestPool`, moby's
+/// If a pool that Docker didn't request overlaps one of the host's IPv4 routes or name servers,
+/// Docker retries forever. The exception is 0.0.0.0/0 (`RequestPool`, moby's
 /// libnetwork/ipams/remote).
 pub fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetwork, Error> {
     let own = cidrs
@@ -135,16 +134,16 @@ pub fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetw
         Some(pool) => pool,
         // The prefix length 0 is always valid.
         None if own.is_ipv4() => any_ipv4.unwrap_or(own),
-        // The subnet's first address alone overlaps with no server.
+        // Report only the subnet's first address, which doesn't overlap a name server.
         None if contains_name_server(own) => own.network().into(),
         None => own,
     })
 }
 
-/// The first option of the request that asks for other addresses than those of the pod CIDR `own`,
-/// as text for the user.
+/// Returns the first option that asks for addresses other than the pod CIDR `own`, formatted for
+/// the user.
 fn refused_option(request: &PoolRequest, own: IpNetwork) -> Option<String> {
-    // The prefix length 0 is that of 0.0.0.0/0, which the driver itself gives to a user's network.
+    // Allow 0.0.0.0/0, which the driver itself hands out to user-defined networks.
     if let Some(pool) = request.pool
         && pool != own
         && pool.prefix() > 0

@@ -1,5 +1,5 @@
-//! Checks the options of a new network. Options of the bridge driver are accepted where Heddle
-//! behaves as they say.
+//! Validates a new network's options. The bridge driver's options are accepted if they match how
+//! Heddle behaves anyway.
 
 use cni::networks::{Access, Networks};
 
@@ -7,7 +7,7 @@ use super::error::Error;
 use super::protocol::{NAME, NAME_OPTION, NewNetwork};
 
 const PREFIX: &str = "com.docker.network.";
-/// The words of Go's `strconv.ParseBool`.
+/// The spellings that Go's `strconv.ParseBool` accepts.
 pub const TRUE: &[&str] = &["true", "1", "t", "T", "TRUE", "True"];
 const FALSE: &[&str] = &["false", "0", "f", "F", "FALSE", "False"];
 /// Options, without [`PREFIX`], that may have any value: Docker applies them itself, or they only
@@ -19,8 +19,8 @@ const ANY_VALUE: [&str; 5] = [
     "advertise_addr_ms",
     "bridge.name",
 ];
-/// Options, without [`PREFIX`], with the values that make no difference. A message recommends the
-/// first value.
+/// Options, without [`PREFIX`], and the values that match Heddle's behaviour. The error message
+/// suggests the first value.
 const SOME_VALUES: [(&str, &[&str]); 8] = [
     ("bridge.enable_icc", TRUE),
     ("bridge.enable_ip_masquerade", TRUE),
@@ -67,7 +67,7 @@ fn validate_bridge_option(
         return Ok(());
     }
     if name == "driver.mtu" {
-        // Smaller packets than the option allows pass as well. For Docker, 0 is the default.
+        // A larger MTU than ours is fine, since our smaller packets still fit. 0 means the default.
         let own = mtu()?;
         return match value.parse::<u64>() {
             Ok(wanted) if wanted == 0 || wanted >= own => Ok(()),

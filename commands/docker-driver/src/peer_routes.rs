@@ -1,11 +1,11 @@
-//! Makes a container in several networks connect from its address in the server's network, as with
-//! the subnets of Docker's bridges.
+//! Makes a container in several networks connect from its address in the server's network, as it
+//! would with the separate subnets of Docker's bridges.
 //!
-//! The daemon lists the members of these networks in a file. A thread follows the file, and keeps a
+//! The daemon lists the networks' members in a file. A thread watches the file and maintains a
 //! route to each member in the containers.
 //!
-//! All interfaces of a container have addresses of the node's pod CIDR, so only a route to each
-//! single member selects the right one.
+//! All of a container's addresses are in the node's pod CIDR, so selecting the right interface
+//! takes a host route per member.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -40,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct PeerRoutes {
     run_dir: PathBuf,
-    /// By the path of the namespace.
+    /// Keyed by namespace path.
     containers: Arc<Mutex<BTreeMap<PathBuf, FollowedContainer>>>,
 }
 
@@ -161,7 +161,7 @@ fn wait_for_change(inotify: &mut Inotify) {
         let Ok(events) = inotify.read_events(&mut buffer) else {
             return;
         };
-        // An event without a name tells of lost events, or of the end of the directory.
+        // An event without a name means that events were lost or the directory is gone.
         let mut names = events.map(|event| event.name);
         if names.any(|name| name.is_none_or(|name| name == network_members::FILE)) {
             return;
@@ -188,7 +188,7 @@ impl FollowedContainer {
             // Routes are left out while their interface is missing, so an incomplete update is
             // repeated too.
             Ok(is_complete) => is_complete.then_some(hash),
-            // The container may be starting or ending.
+            // The container may be starting or exiting.
             Err(error) => {
                 debug!(%error, "cannot set the routes to the peers of a container");
                 None
@@ -197,17 +197,17 @@ impl FollowedContainer {
     }
 }
 
-/// The routes of a container to the members of its networks. The main table leads through the first
-/// interface, so the members of its network need routes only if the routes of an additional
-/// interface in the default network would hide it.
+/// Computes a container's routes to the members of its networks. The main table uses the first
+/// interface, so members of that interface's network only need routes if an additional interface in
+/// the default network would otherwise capture their traffic.
 fn routes(interfaces: &[RoutedInterface], members: &NetworkMembers) -> multihoming::PeerRoutes {
     let mut routes = multihoming::PeerRoutes::new();
     let default = interfaces
         .iter()
         .find(|interface| interface.is_additional && interface.networks.contains(DEFAULT));
     if let Some(interface) = default {
-        // Docker finds its default route by a lookup of the gateway, and fails to replace it if
-        // that leads through another interface.
+        // Docker finds its default route by looking up the gateway, and fails to replace the route
+        // if the lookup yields another interface.
         for first in interfaces.iter().filter(|other| !other.is_additional) {
             for (_, gateway) in &first.addresses {
                 first.add_route((*gateway).into(), &mut routes);

@@ -1,8 +1,8 @@
-//! Binds host ports. Docker does that itself, except for a container that a driver before 0.3.0 has
-//! started.
+//! Binds host ports for containers started by a driver older than 0.3.0. For all other containers,
+//! Docker binds them.
 //!
-//! `portmap` translates the packets before they reach a socket. Bound sockets make other programs,
-//! Docker among them, get "address in use".
+//! `portmap` translates packets before they reach a socket. We bind only so that other programs,
+//! including Docker, get "address in use".
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,7 +18,7 @@ const ALL_ADDRESSES: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
 
-/// The ports of one container, until this is dropped.
+/// One container's host ports, which stay bound until this is dropped.
 #[derive(Debug, Default)]
 pub struct HeldPorts {
     pub mappings: Vec<PortMapping>,
@@ -38,8 +38,8 @@ impl HeldPorts {
         held
     }
 
-    /// Binds the host port on the mapping's address, or else in both families. After a failure,
-    /// none of these sockets stays.
+    /// Binds the host port on the mapping's address, or in both families if it has none. On
+    /// failure, nothing stays bound.
     fn hold(&mut self, mut mapping: PortMapping) -> io::Result<()> {
         let mut sockets = Vec::new();
         let addresses = match mapping.host_ip {

@@ -1,5 +1,5 @@
-//! The calls of Docker: `docs/remote.md` and `docs/ipam.md` of libnetwork. Fields that the driver
-//! does not use are ignored.
+//! Docker's plugin calls, as specified in libnetwork's `docs/remote.md` and `docs/ipam.md`. Fields
+//! that the driver doesn't use are ignored.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -22,18 +22,17 @@ use super::error::Error;
 pub const NAME: &str = "heddle";
 /// The IPAM option that marks the network which the driver has created.
 pub const MANAGED: &str = "dev.heddle.managed";
-/// The option of a network for its name in the cluster, if that is not its name in Docker.
+/// Network option that sets the cluster-wide name, if it should differ from the name in Docker.
 pub const NAME_OPTION: &str = "name";
-/// The start of the id of a pool that is not [`MANAGED`].
+/// Id prefix for pools that aren't [`MANAGED`].
 const USER_POOL: &str = "user/";
-/// The maximum size of a call, and of a response of Docker's API. A call that publishes all ports
-/// has 8 MB.
+/// Maximum size of a call or an API response. A call that publishes every port is 8 MB.
 pub const MAX_MESSAGE: usize = 16 << 20;
 /// With more published ports, the cached result of an endpoint could exceed the size limit of its
 /// file.
 pub const MAX_PORTS: usize = 8192;
 
-/// A call, by its path.
+/// A call from Docker, identified by its HTTP path.
 #[derive(Debug)]
 pub enum Call {
     Activate,
@@ -102,7 +101,7 @@ pub struct NetworkId {
     pub id: String,
 }
 
-/// The id of a pool. Docker stores the id, so it tells the network `heddle` from the others even if
+/// A pool id. Docker stores it, so it distinguishes the `heddle` network from the others even if
 /// the driver has lost its files.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolId {
@@ -111,8 +110,8 @@ pub struct PoolId {
 }
 
 impl PoolId {
-    /// The IPv4 pool of a user's network. The number takes the place of the address, so that a
-    /// driver of 0.2.0 can read the id.
+    /// The IPv4 pool of a user-defined network. The number is encoded as an address, so that a
+    /// 0.2.0 driver can parse the id.
     pub fn numbered(number: u32) -> Self {
         let address = IpAddr::from(Ipv4Addr::from_bits(number));
         Self {
@@ -267,7 +266,7 @@ pub struct PortBinding {
     pub port: u16,
     #[serde(rename = "HostIP", default, deserialize_with = "optional")]
     pub host_ip: Option<IpAddr>,
-    /// 0 for any port; the first one of a range.
+    /// 0 means any port. For a range, this is the first port.
     pub host_port: u16,
 }
 
@@ -333,6 +332,6 @@ fn parsed<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(
 pub fn fuzz(bytes: &[u8]) {
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     let path = String::from_utf8_lossy(parts.next().unwrap_or_default());
-    // Only a panic is of interest.
+    // We only care about panics.
     let _ = Call::parse(&path, parts.next().unwrap_or_default());
 }

@@ -1,8 +1,8 @@
-//! Selects the ports that `portmap` leads to an endpoint.
+//! Selects the ports that `portmap` forwards to an endpoint.
 //!
-//! Docker publishes a container's ports in the network that has its gateway. That is
-//! `docker_gwbridge` if the container's own networks name none. "Requested" ports are those of
-//! `-p`, and "bound" ports those that Docker has published.
+//! Docker publishes a container's ports on the network that provides its gateway, or on
+//! `docker_gwbridge` if none of the container's networks does. "Requested" ports are those given
+//! with `-p`; "bound" ports are those that Docker actually published.
 
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -19,7 +19,7 @@ use super::settings::DockerSettings;
 const ANY_IPV4: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
 const ANY_IPV6: Option<IpAddr> = Some(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
 
-/// What decides about the ports of a container.
+/// The inputs that decide which of a container's ports are forwarded.
 pub struct PortSelection {
     pub gateway: Gateway,
     /// Whether `gw_priority` prefers our network to those of other drivers.
@@ -28,7 +28,7 @@ pub struct PortSelection {
 }
 
 impl PortSelection {
-    /// The mappings for the endpoint. `is_free` says whether no program of the host has a port.
+    /// Returns the endpoint's mappings. `is_free` reports whether a host port is unused.
     pub fn mappings(
         &self,
         container: &Inspection,
@@ -49,7 +49,7 @@ impl PortSelection {
             Gateway::OtherDriver if bound.is_empty() => {
                 in_each_family(&requested).filter(is_free).collect()
             }
-            // The other driver leads the ports to its own interface.
+            // The other driver forwards the ports to its own interface.
             Gateway::OtherDriver if !self.has_priority => Vec::new(),
             Gateway::OtherDriver | Gateway::Gwbridge if !bound.is_empty() => bound,
             _ => left_for_ipv4(&requested, &bound)
@@ -101,8 +101,8 @@ fn left_for_ipv4(requested: &[PortMapping], bound: &[PortMapping]) -> Vec<PortMa
     fixed.chain(chosen).collect()
 }
 
-/// Leaves to Docker's proxy what NAT cannot do: `::1`, and a family that the endpoint lacks. A port
-/// of all families becomes one mapping.
+/// Drops the mappings that NAT can't handle, leaving them to Docker's proxy: `::1`, and families
+/// that the endpoint lacks. A port published in all families is merged into one mapping.
 fn for_endpoint(mut mappings: Vec<PortMapping>, endpoint: &Endpoint) -> Vec<PortMapping> {
     mappings.retain(|mapping| {
         mapping.host_ip.is_some_and(|ip| {
@@ -120,8 +120,8 @@ fn for_endpoint(mut mappings: Vec<PortMapping>, endpoint: &Endpoint) -> Vec<Port
             published.contains(&(wildcard, ports(mapping)))
         });
         if is_wildcard && is_in_all_families {
-            // A mapping without an address is for all families. `unique_by` then removes that of
-            // the other family.
+            // A mapping without an address covers all families. `unique_by` then removes the other
+            // family's duplicate.
             mapping.host_ip = None;
         }
     }

@@ -1,11 +1,11 @@
-//! Leads the queries that Docker's resolver forwards for a container to the daemon.
+//! Redirects the DNS queries that Docker's resolver forwards for a container to the daemon.
 //!
-//! A driver cannot set the name servers of a container. Docker's resolver answers the names that it
-//! knows, and forwards the other queries: from the container's namespace, or from that of the host,
-//! where nothing tells which container has asked. That depends on Docker's version, on the host's
-//! resolver and on `--dns` (`TransformForIntNS`, moby's libnetwork/internal/resolvconf). In each
-//! case it keeps the flags of the query, so a table in the container's namespace sets a reserved
-//! one:
+//! A driver can't set a container's name servers. Docker's resolver answers the names it knows and
+//! forwards the rest, either from the container's namespace or from the host's, where nothing
+//! identifies the container. Which one it uses depends on Docker's version, the host's resolver and
+//! `--dns` (`TransformForIntNS`, moby's libnetwork/internal/resolvconf). Either way it preserves
+//! the query's flags, so a table in the container's namespace marks queries by setting a reserved
+//! flag:
 //!
 //! ```text
 //!  program ── mark ──► 127.0.0.11 ─┬─ from the container ── this table ────┬─► daemon
@@ -13,10 +13,10 @@
 //!                                      the host's servers, or those of `--dns` ◄─┘
 //! ```
 //!
-//! In other networks than `heddle`, the answer depends on who asks, and Docker forwards nothing for
-//! an internal one. There, a second mark makes the daemon fail the forwarded query. The table turns
-//! Docker's SERVFAIL into a query from the container's own address, and the daemon's answer into
-//! that of Docker's resolver.
+//! In networks other than `heddle`, the answer depends on who is asking, and for internal networks
+//! Docker forwards nothing. In these networks, a second mark makes the daemon fail the forwarded
+//! query. The table then turns Docker's SERVFAIL into a new query from the container's own address,
+//! and rewrites the daemon's answer to come from Docker's resolver.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
@@ -41,15 +41,15 @@ const SOURCE: &str = "source";
 const REPEAT: &str = "repeat";
 const RESPOND: &str = "respond";
 
-/// What happens to a table that the container has.
+/// What to do if the container already has the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
     Keep,
     Replace,
 }
 
-/// Writes the table. `port` is that of the daemon's server. Returns false if the container's
-/// namespace does not exist.
+/// Writes the table. `port` is the daemon's DNS port. Returns false if the container's namespace
+/// doesn't exist.
 pub fn redirect(container: &Container, port: u16, existing: Existing) -> Result<bool, Error> {
     let endpoint = container.first();
     let Some(mut nft) = open(endpoint)? else {
@@ -58,8 +58,8 @@ pub fn redirect(container: &Container, port: u16, existing: Existing) -> Result<
     // There are no servers if names are off, or if the container runs its own name server.
     let servers = endpoint.name_servers();
     nft.commit_with_retry(TABLE, |nft, transaction| {
-        // The generation is read first, so that a change after `has_table` fails the commit, which
-        // is then repeated.
+        // Read the generation first, so that a change after `has_table` fails the commit and
+        // triggers a retry.
         let generation = nft.generation()?;
         let exists = nft.has_table(TABLE)?;
         if servers.is_empty() || (exists && existing == Existing::Keep) {
@@ -75,7 +75,7 @@ pub fn redirect(container: &Container, port: u16, existing: Existing) -> Result<
     Ok(true)
 }
 
-/// Creates the table. `servers` has each address of the container with the daemon's server for it.
+/// Creates the table. `servers` pairs each container address with the daemon's DNS server for it.
 fn fill(
     transaction: &mut Transaction,
     container: &Container,
@@ -115,9 +115,9 @@ fn fill(
     }
 }
 
-/// Adds the chains that turn a SERVFAIL of Docker's resolver into a query from `own` to `server`,
-/// and its response into one of the resolver. Only these queries go to the server's own port, so
-/// that port identifies their responses.
+/// Adds the chains that turn a SERVFAIL from Docker's resolver into a query from `own` to `server`,
+/// and make the response appear to come from the resolver. No other queries go directly to the
+/// server's port, so the port identifies their responses.
 fn repeat_failures(transaction: &mut Transaction, own: Ipv4Addr, server: SocketAddrV4) {
     let from = |address: Ipv4Addr| Expr::source(IpAddr::V4(address).into(), Op::Equal);
     let repeat = from(RESOLVER_V4).then(Expr::repeat_failed_dns_query(own, server));
@@ -141,9 +141,8 @@ pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
     Ok(())
 }
 
-/// The driver of 0.1.0 build 3 has redirected the queries of its containers in the host's
-/// namespace. Deletes that table when they have ended. Only the endpoints of that driver lack
-/// `details.dns`.
+/// Version 0.1.0 build 3 redirected queries with a table in the host's namespace. Deletes that
+/// table once its containers are gone. Their endpoints are the only ones without `details.dns`.
 pub fn remove_former_table(containers: &[Container]) -> Result<(), Error> {
     let mut endpoints = containers.iter().flat_map(Container::endpoints);
     if endpoints.all(|endpoint| endpoint.details.dns.is_some()) {

@@ -1,6 +1,6 @@
 //! The interfaces and routes in a container that the driver sets itself.
 //!
-//! - `side_tables`: routes that are out of the main table for some time
+//! - `side_tables`: routes temporarily moved out of the main table
 //! - `default_routes`: one for each family, which Docker can still replace
 //! - `unplugging`: the interface in `docker_gwbridge`
 
@@ -63,8 +63,9 @@ impl<'a> Sandbox<'a> {
         }))
     }
 
-    /// Parks the routes that overlap the subnets of a new endpoint. Docker would refuse its
-    /// interface (`checkRouteConflict`, moby's libnetwork/osl), and all networks have one subnet.
+    /// Parks the routes that overlap a new endpoint's subnets. All our networks share one subnet,
+    /// so Docker would otherwise refuse the interface (`checkRouteConflict`, moby's
+    /// libnetwork/osl).
     pub fn make_room(&mut self, new: &Endpoint) -> Result<(), Error> {
         let mut routes = self.routes(MAIN_TABLE)?;
         routes.retain(|route| {
@@ -79,8 +80,8 @@ impl<'a> Sandbox<'a> {
             .execute(routes.iter().map(Route::delete).collect())?)
     }
 
-    /// Applies `preferIPv4` to the interfaces that Docker adds: what the plugin has set was lost
-    /// when the link changed its namespace. Returns false if Docker has yet to add an interface.
+    /// Reapplies `preferIPv4` to the interfaces that Docker adds, because the plugin's settings are
+    /// lost when the link changes namespace. Returns false if Docker has yet to add an interface.
     pub fn prefer_ipv4(&mut self) -> Result<bool, Error> {
         let endpoints = self.container.endpoints();
         for endpoint in endpoints.iter().filter(|it| !it.is_deferred()) {
@@ -114,7 +115,7 @@ impl<'a> Sandbox<'a> {
         }
         let mut families = self.families_to_route()?;
         if self.has_new_interface()? {
-            // It may be the container's first one with IPv6.
+            // The new interface may be the container's first with IPv6.
             families.push(IpFamily::Ipv6);
         }
         for endpoint in endpoints.iter().filter(|it| it.details.is_additional) {
@@ -166,7 +167,7 @@ impl<'a> Sandbox<'a> {
 
     /// Moves a deferred interface into the container, unless it is there, and configures it.
     fn add_deferred(&mut self, endpoint: &Endpoint) -> Result<(), Error> {
-        // This name cannot be one that Docker chooses later.
+        // This name can't collide with one that Docker picks later.
         let name = endpoint.link_name();
         if let Some(outside) = self.host.link(&name)? {
             // The link keeps its name, and gets an empty alias.
@@ -176,8 +177,8 @@ impl<'a> Sandbox<'a> {
         let link = self.inside.link(&name)?.ok_or(Error::UnknownEndpoint)?;
         additional_interface(endpoint).configure(&self.netns, &mut self.inside, &link)?;
         self.apply_preference(endpoint, &link);
-        // A timeout is no error: the interface starts to work by itself, and only its first packets
-        // can be lost.
+        // A timeout isn't an error: the interface comes up on its own, and at worst its first
+        // packets are lost.
         self.inside.wait_operational(&name, CARRIER_TIMEOUT)?;
         let port = identity::host_link_name(&endpoint.conf.attachment);
         self.host.wait_forwarding(&port, CARRIER_TIMEOUT)?;
@@ -219,8 +220,8 @@ fn additional_interface(endpoint: &Endpoint) -> AdditionalInterface {
     }
 }
 
-/// Waits for a mount while the container's namespace does not exist, and otherwise briefly. Returns
-/// the time that has passed.
+/// Waits for a new mount if the container's namespace doesn't exist yet, and otherwise sleeps
+/// briefly. Returns the elapsed time.
 ///
 /// Before version 28, Docker creates the namespace after all calls of Join. Docker mounts the
 /// namespace before it adds the interfaces and the resolver, and before the runtime starts the
@@ -231,8 +232,8 @@ pub fn await_progress(container: &Container) -> Result<Duration, Error> {
         thread::sleep(POLL_INTERVAL);
         return Ok(start.elapsed());
     }
-    // The file reports only the mounts after its opening (proc_pid_mounts(5)), so the namespace is
-    // looked for again.
+    // The file only signals mounts made after it was opened (proc_pid_mounts(5)), so check for the
+    // namespace again.
     let mounts = File::open(MOUNTS).map_err(Error::io(format!("open {MOUNTS}")))?;
     if container.first().sandbox()?.is_none() {
         let mut files = [PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)];

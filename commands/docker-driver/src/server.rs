@@ -57,10 +57,10 @@ pub fn remove_socket() -> Result<(), Error> {
         .map_err(Error::io(format!("remove {SOCKET} (this needs root)")))
 }
 
-/// Serves connections of root, and closes all others.
+/// Serves connections from root, and closes all others.
 ///
-/// The loop of `async_util::http_connections` does not fit: it closes idle connections, which
-/// Docker keeps for its next calls.
+/// We can't use `async_util::http_connections`: it closes idle connections, which Docker keeps for
+/// later calls.
 pub async fn serve(listener: UnixListener, handler: Handler) -> Infallible {
     loop {
         let stream = match listener.accept().await {

@@ -1,4 +1,5 @@
-//! The settings of dockerd that keep ports closed. Its API does not tell them.
+//! dockerd settings that restrict published ports. The API doesn't expose them, so we read
+//! dockerd's command line and daemon.json.
 
 use std::fs;
 use std::net::IpAddr;
@@ -18,7 +19,7 @@ pub const BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
 pub struct DockerSettings {
     iptables: Option<bool>,
     ip6tables: Option<bool>,
-    /// The address of a port that names none.
+    /// The host address for ports published without one.
     pub default_binding: Option<IpAddr>,
 }
 
@@ -43,7 +44,7 @@ struct DefaultNetworkOptions {
 }
 
 impl DockerSettings {
-    /// Reads the arguments and the file of the running dockerd. What is missing has its default.
+    /// Reads the running dockerd's command line and config file. Missing settings get defaults.
     pub fn read(api: &Api) -> Self {
         let pid = fs::read_to_string(&api.pid_file).unwrap_or_default();
         let command =
@@ -72,8 +73,8 @@ impl DockerSettings {
         }
     }
 
-    /// Whether ports may be translated. Otherwise they are for Docker's proxy, behind the host's
-    /// firewall.
+    /// Whether ports may be forwarded with NAT. If not, they are left to Docker's proxy, behind the
+    /// host's firewall.
     pub fn allows_nat(&self, family: IpFamily) -> bool {
         family.choose(self.iptables, self.ip6tables.or(self.iptables)) != Some(false)
     }

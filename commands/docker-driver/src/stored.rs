@@ -8,8 +8,8 @@ use node_host::state_file::{self, IfDamaged};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Reads a file. The default value stands for a missing file, and for a damaged one, which is
-/// logged and kept under another name.
+/// Reads a file, or returns the default if it's missing or damaged. A damaged file is logged and
+/// kept under another name.
 pub fn load<T: DeserializeOwned + Default>(path: &Path) -> T {
     state_file::load(path, IfDamaged::SetAside).unwrap_or_default()
 }

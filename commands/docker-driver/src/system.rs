@@ -59,7 +59,7 @@ pub struct System {
 
 impl System {
     pub fn new(config: &Config) -> Result<Self, Error> {
-        // A driver that was killed has left its namespace.
+        // A driver that was killed leaves its namespace behind.
         Netns::remove(Path::new(SCRATCH))?;
         Ok(Self {
             network: config.network.clone(),
@@ -80,7 +80,8 @@ impl System {
         })
     }
 
-    /// Changes a container. Without a namespace, the result is the default.
+    /// Runs `change` on the container's sandbox. Returns the default if the namespace doesn't
+    /// exist.
     fn in_sandbox<'a, T: Default>(
         &'a self,
         container: &'a Container,
@@ -99,10 +100,10 @@ impl System {
         Ok(Conflist::load(&self.conflist)?)
     }
 
-    /// The conflist, also while the node must not allocate addresses: it may be waiting for the
-    /// deletion of its pods.
+    /// Loads the conflist even if it's disabled. A node that must not allocate addresses may be
+    /// waiting for its pods to be deleted.
     fn stored_conflist(&self) -> Result<Conflist, Error> {
-        // If both fail, the error of the usual file is the one that helps.
+        // If both fail, the regular file's error is the more useful one.
         self.conflist()
             .or_else(|error| Conflist::load(&self.disabled_conflist).map_err(|_| error))
     }
@@ -156,7 +157,7 @@ impl Host for System {
         // The empty list removes the translations from `docker_gwbridge` to this endpoint.
         self.gwbridge.lead(std::slice::from_ref(endpoint), &[])?;
         let conf = RuntimeConf {
-            // Without its host end, `bridge` would delete eth0 in the container, which can belong
+            // If the host end is gone, `bridge` would delete the container's eth0, which may belong
             // to another network by now.
             netns: None,
             ..endpoint.conf.clone()
@@ -167,8 +168,8 @@ impl Host for System {
     }
 
     fn passes_check(&self, endpoint: &Endpoint) -> bool {
-        // The cause is of no interest: the result only decides whether `heddle doctor` repeats
-        // CHECK later.
+        // The error doesn't matter: the result only decides whether `heddle doctor` runs CHECK
+        // later.
         let check = |list| self.runtime.check(&list, &endpoint.conf).is_ok();
         self.stored_conflist().is_ok_and(check)
     }
@@ -251,7 +252,7 @@ impl Host for System {
         }
         let mut endpoints = container.endpoints().iter();
         let has_additional = endpoints.any(|endpoint| endpoint.details.is_additional);
-        // Docker alone sets up a container with one interface and a gateway.
+        // With a single interface and a gateway, Docker does all the setup itself.
         if has_additional || container.leaves_ports_to_docker() {
             let is_complete = self.in_sandbox(container, Sandbox::add_interfaces)?;
             if !is_complete {
@@ -296,7 +297,7 @@ impl Host for System {
     }
 
     fn is_free(&self, mapping: &PortMapping) -> bool {
-        // The port is bound, and released at once. `mappings` has it only if that has worked.
+        // Bind the port and release it at once. It's only in `mappings` if binding succeeded.
         !HeldPorts::take(&[*mapping]).mappings.is_empty()
     }
 

@@ -1,9 +1,9 @@
-//! The work that needs Docker's API, and so is done outside of Docker's calls to the driver: the
-//! API does not respond while Docker starts containers at boot.
+//! Background work that needs Docker's API. It can't be done during Docker's calls to the driver,
+//! because the API doesn't respond while Docker starts containers at boot.
 //!
-//! An event makes the driver read one container. A pass keeps the network `heddle` in existence,
-//! deletes the endpoints that Docker has forgotten, and reads the containers whose events may have
-//! been missed.
+//! An event triggers the inspection of one container. A periodic pass recreates the `heddle`
+//! network if it's missing, deletes endpoints that Docker has forgotten, and inspects containers
+//! whose events we may have missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -50,7 +50,7 @@ enum Reading {
     Done,
 }
 
-/// Logs an error once, however often it occurs in a row.
+/// Logs an error only once if it repeats.
 #[derive(Default)]
 struct FailureLog {
     last_error: Option<String>,
@@ -86,8 +86,8 @@ impl Upkeep {
         }
     }
 
-    /// Waits, for at most [`INTERVAL`], until the dockerd with this start time has exited. That
-    /// dockerd has ended its events, and a connection would make systemd start the next one.
+    /// Waits up to [`INTERVAL`] for the dockerd with this start time to exit. It has closed its
+    /// event stream, and connecting again would make systemd restart it.
     async fn await_exit(&self, started: SystemTime) {
         let end = Instant::now() + INTERVAL;
         while self.api.start_time() == Some(started) && Instant::now() < end {
@@ -100,7 +100,7 @@ impl Upkeep {
         self.wake.notify_one();
     }
 
-    /// Handles events and repeats passes. Returns when dockerd ends its events.
+    /// Handles events and runs periodic passes until dockerd closes the event stream.
     async fn follow_dockerd(&self) -> Result<(), Error> {
         let events = Events::subscribe(&self.api).await?;
         let version = self.api.version().await?;
@@ -128,7 +128,7 @@ impl Upkeep {
                 readings.insert(id.to_owned(), Reading::Outdated);
                 continue;
             }
-            // A container that has ended is not read, because dockerd may be exiting.
+            // Don't inspect containers that have exited, because dockerd may be shutting down.
             if event.is_join() || self.driver.has_container(id) {
                 readings.insert(id.to_owned(), Reading::Running);
                 tokio::spawn(self.clone().read_until_current(id.to_owned()));
@@ -170,7 +170,7 @@ impl Upkeep {
         let known = members()
             .map(|(_, member)| member.endpoint.clone())
             .collect();
-        // An error of the collection is returned last, so that the containers are still read.
+        // Defer any error from `collect`, so that the containers still get inspected.
         let collected = self.driver.call(move |driver| driver.collect(&known)).await;
 
         let containers: BTreeSet<&String> = members().map(|(id, _)| id).collect();
@@ -188,8 +188,8 @@ impl Upkeep {
             return Ok(());
         }
         self.readings.lock().insert(id.to_owned(), Reading::Running);
-        // A task completes even if the end of this dockerd cancels the pass. The state would
-        // otherwise stay `Running`.
+        // Spawn a task, which completes even if dockerd's exit cancels this pass. Otherwise the
+        // state would be stuck at `Running`.
         let reading = tokio::spawn(self.clone().read_until_current(id.to_owned()));
         let failed = Error::io("read a container");
         reading.await.map_err(|error| failed(error.into()))
@@ -206,7 +206,7 @@ impl Upkeep {
             Ok(name) => name,
             Err(error) => return warn!(%error, "cannot create the network docker_gwbridge"),
         };
-        // All containers are read again, to be unplugged from another link.
+        // If the link changed, inspect all containers again to unplug them from the new one.
         let is_new = self.driver.host.set_gwbridge_link(&name);
         if is_new {
             self.forget_readings(|_| true);
@@ -221,8 +221,8 @@ impl Upkeep {
             .retain(|id, reading| *reading != Reading::Done || !is_meant(id));
     }
 
-    /// Reads a container until no event has arrived meanwhile. One such task runs for each
-    /// container, so that an older inspection cannot overtake a newer one.
+    /// Inspects a container, and repeats if an event arrived in the meantime. There is at most one
+    /// such task per container, so an older inspection can't overtake a newer one.
     async fn read_until_current(self, id: String) {
         loop {
             let described = self.read(&id).await;

@@ -1,24 +1,24 @@
-//! `heddle install`: installs `heddle-cni` and the names of its plugins where container runtimes
-//! expect them, optionally the daemon, and removes them.
+//! `heddle install`: installs `heddle-cni` under its plugin names where container runtimes expect
+//! them, and optionally the daemon. Also uninstalls both.
 //!
-//! An installation first plans all changes, and ends if there are none. It records the changes in
-//! the manifest, stages every file under a temporary name in its directory, and then renames the
-//! files. Therefore a file that has its final name is complete, and the manifest lists it, even if
-//! the installation is killed.
+//! An installation first plans all changes, and stops if there are none. It records the changes in
+//! the manifest, stages each file under a temporary name in its directory, and then renames them.
+//! So even if the installer is killed, every file with its final name is complete and listed in the
+//! manifest.
 //!
 //! The manifest is the file in a plugin directory that lists what installations have put there.
 //! Each plugin has two names. The prefixed one, such as `heddle-bridge`, is a symbolic link to the
-//! program `heddle-cni`. The standard one, such as `bridge`, is a copy of the program: other
-//! installers write to these names, and `cp` follows links.
+//! `heddle-cni` binary. The standard one, such as `bridge`, is a copy of the binary, because other
+//! installers write to these names and `cp` follows links.
 //!
-//! A plan is the list of steps that give the files their wanted content. A file is unlisted if it
-//! is in place already, but missing in the manifest. A backup is another program's file that
-//! `--replace` has renamed to make room for ours.
+//! A plan is the list of steps needed to give the files their desired content. A file is unlisted
+//! if it's already in place but missing from the manifest. A backup is another program's file that
+//! `--replace` renamed to make room for ours.
 //!
 //! # Layout
 //! - [`Options`], [`Notice`] and [`Error`]: the interface
 //! - `runtimes`: finds the directories of the runtimes on this machine
-//! - `shadowing`: keeps the plugins in use that a runtime finds in other directories
+//! - `shadowing`: avoids shadowing plugins that a runtime finds in other directories
 //! - `drivers`: the network drivers for podman 5 and Docker
 //! - `program`: reads `heddle-cni` and its list of plugins
 //! - `version`: reads and compares the versions of binaries
@@ -26,8 +26,8 @@
 //! - `plan`, `apply`: what has to change, and doing it
 //! - `remove`: `--uninstall`, and the rollback of a failed installation
 //! - `node`: what else `--uninstall` restores on the node
-//! - `manifest`, `files`, `lock`, `signals`: the list of installed files, atomic writes, the lock
-//!   of a directory, and postponed signals
+//! - `manifest`, `files`, `lock`, `signals`: the list of installed files, atomic writes, directory
+//!   locks, and deferred signals
 //! - [`platform`]: Docker's snap, SELinux labels and missing modules
 //! - [`kernel`]: probes for kernel features, also used by `heddle doctor`
 
@@ -72,8 +72,8 @@ const CONFLIST_NAME: &str = "10-heddle.conflist";
 /// The extensions of network configurations (libcni, `ConfFiles`).
 const CONF_EXTENSIONS: [&str; 3] = ["conf", "conflist", "json"];
 
-/// Installs or uninstalls, as the options say. After an error, only a first installation in the
-/// directory that failed is rolled back. Repeating the call completes the work.
+/// Installs or uninstalls according to `options`. On error, only the failing directory is rolled
+/// back, and only if this was the first installation there. Calling again completes the work.
 pub fn run(options: &Options, report: Report) -> Result<()> {
     if options.uninstall {
         return uninstall(options, report);
@@ -97,8 +97,7 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
         Some(dir) => install_daemon(dir, options, report)?,
         None => Outcome::Unchanged,
     };
-    // The drivers have fixed paths, and `--bin-dir` limits the plugins' installation to one
-    // directory.
+    // The drivers have fixed paths, so skip them if `--bin-dir` limits us to one directory.
     if options.bin_dir.is_none() {
         drivers::install(&program, options, report)?;
     }
@@ -113,8 +112,8 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
     Ok(())
 }
 
-/// Updates Heddle's plugins in the usual directories that no detected runtime names, where
-/// `--bin-dir` or an earlier runtime may have put them. Adds no standard name.
+/// Updates Heddle's plugins in well-known directories that no detected runtime uses, where
+/// `--bin-dir` or an earlier runtime may have left them. Doesn't add any standard names.
 pub fn update_leftover_plugins(options: &Options, report: Report) -> Result<()> {
     let program = Program::read(options.from.as_deref())?;
     let mut bins = runtimes::bin_dirs(options)?;
@@ -149,8 +148,7 @@ fn report_missing_features(report: Report) {
     }
 }
 
-/// Installs the files of the daemon. Their manifest is in `dir`, the directory of the daemon's
-/// program.
+/// Installs the daemon's files. Their manifest goes in `dir`, next to the daemon's binary.
 fn install_daemon(dir: &Path, options: &Options, report: Report) -> Result<Outcome> {
     let directories = Directories {
         bin: resolve(dir)?,
@@ -169,7 +167,7 @@ pub fn is_installed(dir: &Path) -> bool {
     dir.join(manifest::NAME).exists()
 }
 
-/// The files of the program, and with `--with-conf` the example configuration.
+/// The plugin files, plus the example configuration with `--with-conf`.
 fn wanted_files<'a>(
     directories: &Directories,
     program: &'a Program,
@@ -182,8 +180,7 @@ fn wanted_files<'a>(
     files
 }
 
-/// Reports a configuration whose name sorts before that of the example, because runtimes use the
-/// first one.
+/// Reports a configuration that sorts before the example, because runtimes use the first one.
 fn report_preceding_conf(conf: &Path, report: Report) {
     // The notice is only a hint, so what cannot be read is left out. With `--dry-run`, the
     // directory may not exist.

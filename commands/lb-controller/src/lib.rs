@@ -1,21 +1,22 @@
-//! `heddle controller`: assigns the addresses of `[load_balancer]` to Services. The controller is a
-//! process of its own, because the right to write the status of Services redirects any address, and
-//! so must not be on every node.
+//! `heddle controller`: assigns the `[load_balancer]` addresses to Services. It's a separate
+//! process because permission to write Service status allows redirecting any address, and so must
+//! not be granted to every node.
 //!
 //! # Terms
 //! - A *plan* is one run of the allocator over all Services. It yields a *decision* for each
-//!   Service that needs other addresses, or an Event about a problem. A *write* is the requests for
-//!   one decision.
+//!   Service that needs different addresses or an Event about a problem. A *write* is the set of
+//!   API requests that carry out one decision.
 //! - A Service's *assigned* addresses are those in its status. The *recorded* ones are in Heddle's
 //!   annotation, which marks them as ours. The *promised* ones are in writes that were sent and may
 //!   still take effect.
-//! - A *holder* is a Service that has an address. Services can share one if their annotation
-//!   `allow-shared-ip` has the same value, the *sharing key*, and their ports and traffic policies
-//!   fit.
-//! - A *blocked* address gets no new holder. *Reserved* addresses belong to Nodes and their pods.
+//! - A *holder* is a Service that has an address. Services can share an address if their
+//!   `allow-shared-ip` annotations have the same value, the *sharing key*, and their ports and
+//!   traffic policies are compatible.
+//! - A *blocked* address can't be given to a new holder. *Reserved* addresses belong to Nodes and
+//!   their pods.
 //!
 //! # Layout
-//! - `lease`: one replica leads
+//! - `lease`: leader election
 //! - `leader`, `writes`: the leader's loop, and its requests
 //! - `allocator`, `problem`, `service`: the decisions, without I/O
 
@@ -44,7 +45,8 @@ use tokio::sync::watch;
 
 use self::lease::Election;
 
-/// Runs until SIGTERM or SIGINT. The Lease is in `namespace`, and the health checks are at `http`.
+/// Runs until SIGTERM or SIGINT. Keeps its Lease in `namespace`, and serves health checks on
+/// `http`.
 ///
 /// # Errors
 /// If there are no pools or no credentials, or if `http` is in use.
@@ -82,7 +84,7 @@ pub async fn run(config: &Config, namespace: &str, http: Option<SocketAddr>) -> 
     Ok(())
 }
 
-/// Takes part in the election for ever, and does the work of the leader during each term.
+/// Competes in the election forever, and runs the leader's loop during each term.
 async fn compete(election: &mut Election<'_>, client: &Client, pools: &LoadBalancer) -> Infallible {
     loop {
         let deadline = election.win().await;

@@ -1,8 +1,8 @@
 //! `heddle provision`: sets up and upgrades hosts through the user's own `ssh`.
 //!
-//! A run keeps one root shell open on each host. It reads every host's [`Facts`], plans from them,
-//! and only then runs `heddle upgrade`, `init` and `join`, one host at a time. It stores nothing:
-//! a repeated run learns from the facts what is left to do.
+//! A run keeps one root shell open on each host. It gathers every host's [`Facts`], builds a plan,
+//! and only then runs `heddle upgrade`, `init` and `join`, one host at a time. It keeps no state: a
+//! rerun works out from the facts what is left to do.
 //!
 //! A *member* is a host that has been admitted to a cluster. The *issuer* is the member that
 //! creates the join tokens.

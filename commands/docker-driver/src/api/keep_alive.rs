@@ -1,24 +1,24 @@
 //! Connections to dockerd that stay open between requests.
 //!
-//! A dockerd that shuts down accepts no connections, but keeps its PID file and its stream of
-//! events until its containers have stopped. A new connection would wait in `docker.socket`, and
-//! make systemd start Docker again. Old versions keep serving the open connections meanwhile.
-//! Current ones close them, which tells us not to connect.
+//! While shutting down, dockerd accepts no connections, but keeps its PID file and event stream
+//! until its containers have stopped. A new connection would queue on `docker.socket` and make
+//! systemd restart Docker. Old versions keep serving open connections during shutdown. Current ones
+//! close them, which is our signal not to connect.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant, SystemTime};
 
 use cli_common::http::Connection;
 
-/// Few enough that each is used long before dockerd's timeout of five minutes.
+/// Small enough that every connection is reused well within dockerd's five-minute timeout.
 const MAX_IDLE: usize = 4;
-/// By default, systemd kills a service after 90 s. A dockerd that still runs after this time has
-/// closed the connection for another reason.
+/// By default, systemd kills a stopping service after 90 s. If dockerd is still running after this
+/// long, it closed the connection for some other reason.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Default)]
 pub struct KeepAlive {
-    /// The start time of the dockerd to which the connections lead.
+    /// Start time of the dockerd that these connections belong to.
     dockerd: Option<SystemTime>,
     idle: VecDeque<Connection>,
     closed_at: Option<Instant>,

@@ -1,4 +1,4 @@
-//! The end of an endpoint, with or without a call of Docker.
+//! Deletes endpoints, either at Docker's request or because they are stale.
 //!
 //! An endpoint is stale if its link is gone, or if Docker has forgotten it.
 
@@ -20,14 +20,14 @@ use crate::queries::Existing;
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Driver {
-    /// DeleteEndpoint. An unknown `id` is no error, because Docker repeats a call whose response
-    /// was lost.
+    /// Handles DeleteEndpoint. An unknown `id` isn't an error, because Docker retries a call if the
+    /// response is lost.
     pub fn delete_endpoint(&self, id: &str) -> Result<(), Error> {
         self.delete(|endpoint| endpoint.has_id(id))
     }
 
-    /// Deletes the endpoints for which Docker's call was missed, given the ids that Docker knows,
-    /// and repairs the others.
+    /// Deletes the endpoints whose DeleteEndpoint call we missed, and repairs the rest. `known`
+    /// holds the endpoint ids that Docker lists.
     pub fn collect(&self, known: &BTreeSet<String>) -> Result<(), Error> {
         // `recent` protects the new endpoints, which Docker's API may not list yet.
         self.recent
@@ -44,19 +44,18 @@ impl Driver {
         self.host.repair_host(&containers)
     }
 
-    /// Whether Docker has forgotten the endpoint. `known` are the ids of the endpoints that Docker
-    /// lists.
+    /// Whether Docker has forgotten the endpoint. `known` holds the endpoint ids that Docker lists.
     fn is_abandoned(&self, endpoint: &Endpoint, known: &BTreeSet<String>) -> bool {
         let is_unknown = match &endpoint.details.id {
             Some(id) => !known.contains(id),
-            // Without an id, CreateEndpoint has not arrived. The previous driver may have just
-            // added the endpoint, which `recent` does not show.
+            // CreateEndpoint hasn't arrived yet. The previous driver may have only just added the
+            // endpoint, in which case it isn't in `recent`.
             None => self.started.elapsed() > CREATION_TIMEOUT,
         };
         is_unknown && !self.recent.lock().contains_key(&endpoint.conf.attachment)
     }
 
-    /// Locks and repairs the container with this namespace, unless it has ended meanwhile.
+    /// Locks and repairs the container with this namespace, if it still exists.
     fn repair_container(&self, sandbox: &Path) {
         let _guard = self.containers.acquire(sandbox);
         let Some(container) = self.container(sandbox) else {
@@ -67,29 +66,29 @@ impl Driver {
         }
     }
 
-    /// Deletes the endpoints whose host end is gone, as after a reboot. Returns their number.
+    /// Deletes endpoints whose host end is gone, e.g. after a reboot, and returns the count.
     pub(super) fn delete_without_link(&self) -> Result<usize, Error> {
         self.delete_stale(|_| false)
     }
 
-    /// Deletes the endpoints without a link, as after a reboot, and the abandoned ones. Returns
-    /// their number.
+    /// Deletes endpoints that are abandoned or have no link (e.g. after a reboot), and returns the
+    /// count.
     fn delete_stale(&self, is_abandoned: impl Fn(&Endpoint) -> bool) -> Result<usize, Error> {
-        // The links are read last, so that they include that of each new endpoint.
+        // Read the links last, so that a newly added endpoint's link can't be missed.
         let mut stale: Vec<Endpoint> = self.endpoints.lock().values().cloned().collect();
         let links = self.host.links()?;
         stale.retain(|endpoint| {
             let has_link = links.contains(&identity::host_link_name(&endpoint.conf.attachment));
-            // Docker moves an interface that it has added back to the host when it disconnects the
-            // container. It leaves a deferred interface where it is, so that one may be unused
-            // although it is in a container.
+            // When Docker disconnects a container, it moves the interface that it added back to the
+            // host. It doesn't move a deferred interface, which may therefore be unused even though
+            // it's still in a container.
             let may_be_unused = endpoint.is_deferred() || links.contains(&endpoint.link_name());
             !has_link || (may_be_unused && is_abandoned(endpoint))
         });
         let mut deleted = 0;
         for endpoint in stale {
             let id = &endpoint.conf.attachment.container_id;
-            // With `--mac-address`, a new endpoint can have the same attachment by now.
+            // With `--mac-address`, a new endpoint may have reused the attachment in the meantime.
             let is_same = |current: &Endpoint| {
                 current.conf.attachment == endpoint.conf.attachment
                     && current.details.id == endpoint.details.id
@@ -109,18 +108,17 @@ impl Driver {
         Ok(deleted)
     }
 
-    /// Runs DEL for the first endpoint for which `is_meant` is true, if there is one, and adapts
-    /// its container.
+    /// Runs DEL for the first endpoint that matches `is_meant`, if any, and updates its container.
     pub(super) fn delete(&self, is_meant: impl Fn(&Endpoint) -> bool) -> Result<(), Error> {
-        // An endpoint that has not joined a container has no lock, and is deleted nonetheless.
+        // An endpoint that hasn't joined a container has no lock, but must still be deleted.
         let _guard = self.lock_container(&is_meant);
         let Some(endpoint) = self.find(is_meant) else {
             return Ok(());
         };
         self.host.del(&endpoint)?;
         self.endpoints.lock().remove(&endpoint.conf.attachment);
-        // The pools give the addresses back to a container that restarts. Addresses of `--ip` are
-        // in no pool.
+        // Release the slot, so that a restarting container gets its addresses back. `--ip`
+        // addresses don't belong to a pool.
         if !endpoint.has_requested_addresses() {
             self.pools
                 .lock()
@@ -135,8 +133,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Adapts the container of a deleted endpoint to its remaining networks. After the last one,
-    /// its DNS queries go to Docker's resolver alone again.
+    /// Reconfigures a deleted endpoint's container for its remaining networks. If none remain, its
+    /// DNS queries are no longer redirected and go only to Docker's resolver.
     fn adapt_container(&self, deleted: &Endpoint) -> Result<(), Error> {
         let sandbox = deleted.details.sandbox.as_deref();
         let Some(container) = sandbox.and_then(|sandbox| self.container(sandbox)) else {

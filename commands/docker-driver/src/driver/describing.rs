@@ -1,8 +1,8 @@
 //! The names and the ports of a running container.
 //!
-//! An endpoint's description is what only Docker's API tells, such as the names. The plugin
-//! `portmap` leads host ports to one endpoint of each container; Docker itself binds them if the
-//! container `leaves_ports_to_docker`.
+//! An endpoint's description holds what is only available from Docker's API, such as the names. The
+//! `portmap` plugin forwards host ports to one endpoint per container. Docker binds the ports
+//! itself if `leaves_ports_to_docker` is set.
 
 use node_host::port_mapping::PortMapping;
 
@@ -17,7 +17,7 @@ use crate::protocol::PortBinding;
 use crate::published::PortSelection;
 
 impl Driver {
-    /// Whether the container with this id of Docker has a described endpoint.
+    /// Whether the container with this Docker id has an endpoint with a description.
     pub fn has_container(&self, id: &str) -> bool {
         let found = self.find(|endpoint| {
             let description = endpoint.details.description.as_ref();
@@ -26,8 +26,8 @@ impl Driver {
         found.is_some()
     }
 
-    /// Gives a container the names and the ports that Docker's API reports. Names and ports that
-    /// are correct are not written again.
+    /// Applies the names and ports that Docker's API reports for a container, skipping any that are
+    /// already correct.
     pub fn describe(&self, inspection: &Inspection) -> Result<(), Error> {
         let is_listed =
             |endpoint: &Endpoint| inspection.endpoint_ids().any(|id| endpoint.has_id(id));
@@ -44,7 +44,7 @@ impl Driver {
                 changed.push((id, description));
             }
         }
-        // A container without its ports still gets its name.
+        // Record the names even if forwarding the ports fails.
         let published = self.lead_ports(&container, inspection);
         for (id, description) in changed {
             self.record(id, description)?;
@@ -52,8 +52,8 @@ impl Driver {
         published
     }
 
-    /// Replaces the ports of an endpoint that Docker takes for the gateway; empty `bindings` remove
-    /// them. Only a container that was started before 0.3.0 has any.
+    /// Replaces the ports of the endpoint that Docker uses as the gateway; empty `bindings` remove
+    /// them. Only containers started before 0.3.0 publish ports this way.
     pub fn publish(&self, id: &str, bindings: &[PortBinding]) -> Result<(), Error> {
         let Some((_guard, container)) = self.lock_container(|endpoint| endpoint.has_id(id)) else {
             return Ok(());
@@ -71,10 +71,10 @@ impl Driver {
         self.set_mappings(endpoint, &held)
     }
 
-    /// Completes the interfaces of the container, and makes `portmap` lead the ports that Docker
-    /// has published to it.
+    /// Finishes setting up the container's interfaces, and has `portmap` forward the ports that
+    /// Docker published.
     fn lead_ports(&self, container: &Container, inspection: &Inspection) -> Result<(), Error> {
-        // There is nothing to lead if the container lacks its first interface, has no ports for
+        // There is nothing to forward if the container lacks its first interface, has no ports for
         // Docker to publish, or is only in internal networks.
         let Some(gateway) = self.complete(container)? else {
             return Ok(());
@@ -128,13 +128,14 @@ impl Driver {
         Ok(())
     }
 
-    /// Stores the description in the endpoint with this id of Docker.
+    /// Stores the description in the endpoint with this Docker id.
     fn record(&self, id: &str, description: Description) -> Result<(), Error> {
         let endpoint = self.find(|endpoint| endpoint.has_id(id));
         let mut endpoint = endpoint.ok_or(Error::UnknownEndpoint)?;
         endpoint.set_description(description);
         if endpoint.details.leaves_ports_to_docker && !endpoint.details.is_additional {
-            // CHECK reads the stored result, and would miss the route via the node's gateway.
+            // CHECK uses the stored result, and would fail on the missing route via the node's
+            // gateway.
             endpoint
                 .result
                 .routes

@@ -1,9 +1,9 @@
-//! Join: connects an endpoint to its container. What needs a namespace that Docker has yet to
-//! create is completed by a thread.
+//! Handles Join, which connects an endpoint to its container. If Docker hasn't created the
+//! namespace yet, a background thread finishes the work.
 //!
-//! A container with ports `leaves_ports_to_docker`, which publishes them through a further
-//! interface in `docker_gwbridge`. That interface would bypass the rules of networks, so the driver
-//! unplugs it: it sets its host end down.
+//! For a container with ports (`leaves_ports_to_docker`), Docker publishes them through an extra
+//! interface on `docker_gwbridge`. That interface would bypass the networks' rules, so the driver
+//! unplugs it by setting its host end down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,12 @@ use crate::host::{Gateway, Phase};
 use crate::protocol::{Join, MAX_PORTS};
 use crate::queries::Existing;
 
-/// How long after Join the driver waits for each step of Docker: the namespace, the first
-/// interface, the gateway.
+/// How long the driver waits for each of Docker's steps after Join: creating the namespace, adding
+/// the first interface and setting the gateway.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Driver {
-    /// Connects the endpoint to its container. Returns when the rules of its networks are in force.
+    /// Connects the endpoint to its container. Returns once its networks' rules are applied.
     pub fn join(self: &Arc<Self>, join: Join) -> Result<Endpoint, Error> {
         if join.options.ports.len() > MAX_PORTS {
             return Err(Error::TooManyPorts(MAX_PORTS));
@@ -37,8 +37,7 @@ impl Driver {
         if container.leaves_ports_to_docker() {
             self.host.guard_gwbridge()?;
         }
-        // The rules for DNS queries depend on the container's networks, so a further network needs
-        // new ones.
+        // The DNS rules depend on the container's networks, so joining another one replaces them.
         let existing = if endpoint.details.is_additional {
             Existing::Replace
         } else {
@@ -52,8 +51,8 @@ impl Driver {
         Ok(endpoint)
     }
 
-    /// Completes the container as soon as Docker has prepared it, which is shortly before its
-    /// program starts.
+    /// Finishes the container's setup as soon as Docker has prepared it, which is shortly before
+    /// the container's process starts.
     pub fn complete_at_start(&self, id: &str) -> Result<(), Error> {
         // The three steps wait, in turn, for the namespace, the first interface and the gateway.
         self.repeat(id, |container| {
@@ -65,9 +64,8 @@ impl Driver {
         })
     }
 
-    /// Completes the container of an endpoint during EndpointOperInfo. From version 28 on, Docker
-    /// makes that call after it has added its interfaces, and the container's program waits for the
-    /// response.
+    /// Finishes the container's setup during EndpointOperInfo. Since version 28, Docker makes that
+    /// call after adding its interfaces, and the container's process doesn't run until we respond.
     pub fn complete_joined(&self, id: &str) -> Result<(), Error> {
         let Some((_guard, container)) = self.lock_container(|endpoint| endpoint.has_id(id)) else {
             return Ok(());
@@ -78,15 +76,15 @@ impl Driver {
     /// Unplugs the container from `docker_gwbridge`, and adds its missing interfaces. Returns where
     /// its gateway is; `None` if Docker has not added the first interface, or has removed it.
     pub(super) fn complete(&self, container: &Container) -> Result<Option<Gateway>, Error> {
-        // The way around the networks is closed even if an interface cannot be added.
+        // Unplug first, so that the bypass is closed even if adding an interface fails.
         let gateway = self.unplug(container, Phase::Joined)?;
         let has_interfaces = self.host.add_interfaces(container)?;
         Ok(if has_interfaces { gateway } else { None })
     }
 
-    /// Leads the container's DNS queries to the daemon. Returns false if its namespace does not
-    /// exist. A failure is only logged: containers work without names, and [`Driver::collect`]
-    /// tries again.
+    /// Redirects the container's DNS queries to the daemon. Returns false if its namespace doesn't
+    /// exist. Failures are only logged: containers work without names, and [`Driver::collect`]
+    /// retries.
     pub(super) fn redirect_queries(&self, container: &Container, existing: Existing) -> bool {
         let redirected = self.host.redirect_queries(container, existing);
         redirected.unwrap_or_else(|error| {
@@ -142,8 +140,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Repeats `attempt` with the locked container of the endpoint `id`, until it returns true or
-    /// the endpoint is deleted.
+    /// Retries `attempt` on the container of endpoint `id` until it returns true or the endpoint is
+    /// deleted. The container is locked during each attempt.
     fn repeat(
         &self,
         id: &str,

@@ -17,8 +17,8 @@ use crate::error::Error;
 use crate::protocol::{NewEndpoint, PoolId};
 
 impl Driver {
-    /// Leases the addresses of the endpoint with this MAC, and returns that of the family of
-    /// `pool`. `wanted` is the address of `--ip` or `--ip6`.
+    /// Leases addresses for the endpoint with this MAC, and returns the one in `pool`'s family.
+    /// `wanted` is the `--ip` or `--ip6` address.
     pub fn request_address(
         &self,
         mac: Mac,
@@ -27,7 +27,7 @@ impl Driver {
     ) -> Result<IpNetwork, Error> {
         let mut leased = self.lease(mac, pool, wanted);
         if let Err(Error::MacInUse(_) | Error::Cni(_)) = leased {
-            // A container that has ended without a call may have the MAC or the address.
+            // The MAC or address may belong to a container that exited without Docker telling us.
             let deleted = self.delete_without_link()?;
             if deleted > 0 {
                 leased = self.lease(mac, pool, wanted);
@@ -44,13 +44,13 @@ impl Driver {
     /// Reverts [`Driver::request_address`] if Docker has not created the endpoint.
     pub fn release_address(&self, pool: PoolId, address: IpAddr) -> Result<(), Error> {
         self.delete(|endpoint| endpoint.details.id.is_none() && endpoint.has_address(address))?;
-        // Only this call tells the pool of an address that was leased before the driver kept pools.
+        // If the address was leased before the driver kept pools, only this call reveals its pool.
         self.pools.lock().adopt(pool, address);
         Ok(())
     }
 
-    /// Stores what CreateEndpoint tells about the endpoint that has the call's MAC. `networks` is
-    /// `None` for Docker's network `heddle`.
+    /// Stores CreateEndpoint's details in the endpoint with the same MAC. `networks` is `None` for
+    /// the `heddle` network.
     pub fn create_endpoint(
         &self,
         new: NewEndpoint,
@@ -66,8 +66,8 @@ impl Driver {
         endpoint.details.id = Some(new.id);
         endpoint.details.network_id = networks.is_some().then_some(new.network_id);
         endpoint.details.networks = networks.unwrap_or_default();
-        // A server that is not a plain address, such as one with an IPv6 zone, is skipped: the
-        // daemon could not ask it.
+        // Skip servers that aren't plain addresses (e.g. with an IPv6 zone): the daemon couldn't
+        // query them.
         let servers = new.options.name_servers.iter();
         endpoint.details.dns = Some(servers.filter_map(|server| server.parse().ok()).collect());
         endpoint.details.has_ipv6 = new.interface.ipv6.is_some();
@@ -78,8 +78,8 @@ impl Driver {
     /// address of each family.
     fn lease(&self, mac: Mac, pool: PoolId, wanted: Option<IpAddr>) -> Result<Endpoint, Error> {
         match (self.find(|endpoint| endpoint.has_mac(mac)), wanted) {
-            // An endpoint gets its id in CreateEndpoint, after its requests. So this one is of
-            // another container.
+            // An endpoint only gets its id in CreateEndpoint, after its address requests, so this
+            // one belongs to another container.
             (Some(other), _) if other.details.id.is_some() => Err(Error::MacInUse(mac)),
             // `--ip6` arrives after the request for IPv4, which has leased both addresses.
             (Some(own), Some(wanted)) if !own.has_address(wanted) => {
@@ -97,7 +97,7 @@ impl Driver {
         }
     }
 
-    /// Adds the endpoint with addresses that the user has chosen. They join no pool.
+    /// Adds the endpoint with user-chosen addresses, which don't become part of a pool.
     fn add_requested(
         &self,
         mut endpoint: Endpoint,
@@ -139,14 +139,14 @@ impl Driver {
         }
         pools.assign(pool, endpoint.leased().collect());
         drop(pools);
-        // Only the request of a user stays in the arguments.
+        // Only addresses that the user requested are kept in the stored arguments.
         endpoint.request(&[]);
         self.save_new(&endpoint)?;
         Ok(endpoint)
     }
 
-    /// Runs ADD. The caller has locked the pools. The endpoint is in memory from here on, so that
-    /// it is deleted if its file cannot be saved.
+    /// Runs ADD; the caller must hold the pools lock. The endpoint is registered in memory right
+    /// away, so that it still gets deleted if saving its file fails.
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error> {
         self.host.add(endpoint)?;
         let attachment = &endpoint.conf.attachment;

@@ -1,8 +1,9 @@
 //! Creates Docker's network `docker_gwbridge` before Docker does.
 //!
-//! Docker's own would ignore the default options, such as a binding to 127.0.0.1. It would give
-//! containers a second private address, at which programs such as Consul give up. And its option
-//! `enable_icc=false` turns on br_netfilter, so that Docker's policy DROP hits the host's bridges.
+//! If Docker created it, the network would ignore the default options, such as binding to
+//! 127.0.0.1. It would give containers a second private address, which programs such as Consul
+//! can't cope with. And its `enable_icc=false` option would turn on br_netfilter, so that Docker's
+//! DROP policy would hit the host's other bridges.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -21,17 +22,18 @@ use crate::protocol::MANAGED;
 use crate::settings::{BINDING_OPTION, DockerSettings};
 
 /// Two reserved ranges (RFC 1112), and as a last resort the range for benchmarks (RFC 2544).
-/// Routers with a "fake IP" proxy map all websites into that one, without any route on the host.
+/// Routers with a "fake IP" proxy map all websites into the latter, with no route on the host to
+/// show it.
 const RANGES: [Ipv4Addr; 3] = [
     Ipv4Addr::new(248, 18, 0, 0),
     Ipv4Addr::new(242, 18, 0, 0),
     Ipv4Addr::new(198, 18, 0, 0),
 ];
-/// Some VPN clients use a whole range, with a route to only a part of it.
+/// Some VPN clients use a whole range but only install a route to part of it.
 const RANGE_PREFIX: u8 = 15;
 /// A bridge has at most 1,023 ports.
 const SUBNET_PREFIX: u8 = 22;
-/// VPN clients split the default route into shorter prefixes.
+/// Ignore shorter prefixes: VPN clients use them to split the default route.
 const MIN_ROUTE_PREFIX: u8 = 8;
 const ICC_OPTION: &str = "com.docker.network.bridge.enable_icc";
 
@@ -76,7 +78,7 @@ pub async fn ensure(api: &Api, cluster_cidrs: &[IpNetwork]) -> Result<String, Er
         "EnableIPv6": false,
         "IPAM": {"Config": Value::from_iter(subnets)},
         "Labels": {MANAGED: "true"},
-        // The names eth0, eth1 and so on stay with the container's own networks.
+        // Leave the names eth0, eth1 and so on to the container's own networks.
         "Options": {LINK_OPTION: GWBRIDGE, "com.docker.network.container_iface_prefix": "gw"},
     });
     api.post("/networks/create", &network).await?;
@@ -100,7 +102,7 @@ pub async fn remove(api: &Api) -> Result<(), Error> {
     Ok(())
 }
 
-/// What an existing network does that a new one of the driver would not.
+/// Lists the problems that an existing network causes and one created by the driver would not.
 pub fn harms(network: &Network, settings: &DockerSettings) -> Vec<String> {
     let mut harms = Vec::new();
     if let Some(binding) = settings.default_binding

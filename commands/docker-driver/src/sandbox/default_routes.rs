@@ -10,8 +10,8 @@
 //! | *fallback* | the node's gateway | [`FALLBACK_METRIC`] | the driver, if Docker has none |
 //!
 //! Docker can choose the node's gateway only if the driver has *named* it in its response to Join.
-//! A *foreign* route is one of Docker's through the interface of another driver. The driver can
-//! *displace* it: it moves to the side table [`DISPLACED`], and a fallback takes over.
+//! A *foreign* route is one that Docker set through another driver's interface. The driver can
+//! *displace* it by moving it to the side table [`DISPLACED`] and adding a fallback instead.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -28,8 +28,8 @@ use crate::error::Error;
 const FALLBACK_METRIC: Option<u32> = Some(1999);
 
 impl Sandbox<'_> {
-    /// The families in which a missing default route is ours to add. In the others, the container
-    /// had a route and has deleted it, as VPN clients do for a kill switch.
+    /// The families for which we should add a missing default route. In the others, the container
+    /// had a route and deleted it, as VPN clients do for a kill switch.
     pub(super) fn families_to_route(&mut self) -> Result<Vec<IpFamily>, Error> {
         if self.is_gwbridge_hidden()? {
             return Ok(Vec::new());
@@ -56,8 +56,8 @@ impl Sandbox<'_> {
         Ok(IpFamily::ALL.into())
     }
 
-    /// Adds a fallback for each of the `wanted` families that has no default route, unless Docker
-    /// sets one. Deletes any fallback beside a route of Docker.
+    /// Adds a fallback for each `wanted` family that has no default route and won't get one from
+    /// Docker. Deletes the fallback wherever Docker has a route.
     pub(super) fn update_fallbacks(&mut self, wanted: &[IpFamily]) -> Result<(), Error> {
         let links = self.inside.links()?;
         for family in IpFamily::ALL {
@@ -78,9 +78,9 @@ impl Sandbox<'_> {
         Ok(())
     }
 
-    /// Restores the default routes that were deleted together with an interface, through a
-    /// remaining one. Docker does not, because it does not know which of our interfaces had them.
-    /// It waits for this call, so it changes no route meanwhile.
+    /// Recreates the default routes that were deleted with an interface, using a remaining one.
+    /// Docker doesn't, because it doesn't know which of our interfaces had them. Docker is blocked
+    /// on this call, so it can't change routes concurrently.
     pub fn move_default_routes(&mut self) -> Result<(), Error> {
         // Docker may have failed to add the interface.
         self.take_back(PARKED)?;
@@ -102,7 +102,7 @@ impl Sandbox<'_> {
     pub fn follow_priority(&mut self, has_priority: bool) -> Result<(), Error> {
         if !has_priority {
             self.restore_displaced()?;
-            // This adds no fallback, and deletes those beside the restored routes.
+            // Adds no fallbacks, and deletes those that the restored routes make redundant.
             return self.update_fallbacks(&[]);
         }
         let mut routes = self.foreign_default_routes()?;
@@ -110,8 +110,8 @@ impl Sandbox<'_> {
         self.displace(&routes)
     }
 
-    /// Replaces default routes by fallbacks. Packets from the addresses of their interfaces keep
-    /// using these interfaces, by the side table.
+    /// Replaces default routes with fallbacks. Packets sent from a displaced interface's addresses
+    /// keep using that interface, via the side table.
     pub(super) fn displace(&mut self, defaults: &[Route]) -> Result<(), Error> {
         for default in defaults {
             let family = IpFamily::of(default.dst.ip());
@@ -155,7 +155,7 @@ impl Sandbox<'_> {
         endpoints.any(|endpoint| endpoint.has_named_gateway() && endpoint.address(family).is_some())
     }
 
-    /// Adds a default route via the node's gateway. The `metric` `None` is the usual one.
+    /// Adds a default route via the node's gateway. A `metric` of `None` means the default metric.
     fn add_own_route(&mut self, family: IpFamily, metric: Option<u32>) -> Result<(), Error> {
         if let Some(route) = self.own_default_route(family)? {
             let route = Route {
@@ -188,8 +188,8 @@ impl Sandbox<'_> {
         }))
     }
 
-    /// The default routes through the interfaces of other drivers. Those through a tunnel or a
-    /// bridge of the container's own program are not among them.
+    /// The default routes through other drivers' interfaces. Excludes routes through tunnels or
+    /// bridges that the container created itself.
     pub(super) fn foreign_default_routes(&mut self) -> Result<Vec<Route>, Error> {
         let foreign = self.foreign_links()?;
         let mut routes = self.default_routes(MAIN_TABLE)?;
@@ -228,14 +228,14 @@ impl Sandbox<'_> {
     }
 }
 
-/// Whether a default route is Docker's: neither a fallback, nor one of the container's own program.
+/// Whether Docker added this default route, as opposed to the driver or the container itself.
 fn is_of_docker(route: &Route, links: &[Link]) -> bool {
     let link = links.iter().find(|link| Some(link.index) == route.dev);
     // A route without a metric has `None`, which is less than any metric.
     route.priority < FALLBACK_METRIC && link.is_some_and(is_from_outside)
 }
 
-/// Whether Docker or the driver has added the interface: it then leads to another namespace.
+/// Whether Docker or the driver added the interface, i.e. its peer is in another namespace.
 fn is_from_outside(link: &Link) -> bool {
     link.peer_netns_id.is_some()
 }

@@ -1,5 +1,5 @@
-//! Routes that leave a container's main table for some time. Rules keep them in use, and the kernel
-//! remembers them through a restart of the driver.
+//! Routes temporarily moved out of a container's main table. Routing rules keep them in use, and
+//! since they live in the kernel, they survive a driver restart.
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
@@ -8,12 +8,12 @@ use netlink::{Request, Route, SourceRule};
 use super::Sandbox;
 use crate::error::Error;
 
-/// The table of the routes to the cluster, while Docker adds a further interface.
+/// Holds the routes to the cluster while Docker adds another interface.
 pub const PARKED: u32 = 1998;
-/// The table of the routes of another driver's interface, whose default route ours has replaced.
+/// Holds the routes of another driver's interface after we replace its default route.
 pub const DISPLACED: u32 = 1997;
-/// The priority of the rules of [`netlink::multihoming`] for single addresses. Existing ones stay
-/// first.
+/// Same priority as the per-address rules of [`netlink::multihoming`]. Existing rules stay ahead of
+/// ours.
 const PRIORITY: u32 = 32_000;
 
 impl Sandbox<'_> {
@@ -65,7 +65,7 @@ impl Sandbox<'_> {
     }
 }
 
-/// A route with a gateway needs the one to its subnet, so those come first.
+/// Subnet routes go first, because routes with a gateway depend on them.
 fn copies(routes: &[Route], table: Option<u32>) -> Vec<Request> {
     let ordered = routes.iter().sorted_by_key(|route| route.gw.is_some());
     ordered

@@ -1,8 +1,8 @@
 //! Takes a container's interface in `docker_gwbridge` out of use (decision 44).
 //!
-//! The interface keeps its name and its address: Docker needs the one for `docker stats`, and the
-//! other to find it after a restore. Our interface *borrows* its gateway, so that the default route
-//! has the usual metric, and Docker can still replace it.
+//! The interface keeps its name, which `docker stats` needs, and its address, by which Docker finds
+//! it after a restore. Our interface *borrows* its gateway, so that the default route has the usual
+//! metric and Docker can still replace it.
 
 use std::net::IpAddr;
 
@@ -33,8 +33,8 @@ struct GwbridgePair {
 impl Sandbox<'_> {
     /// Sets the host end of the interface down, which nothing in the container can revert.
     ///
-    /// Returns where Docker has put the gateway, also if nothing was unplugged; `None` if it has
-    /// yet to set one.
+    /// Returns where Docker put the gateway, even if nothing was unplugged, or `None` if Docker
+    /// hasn't set one yet.
     pub fn unplug(&mut self, phase: Phase, scratch: &Netns) -> Result<Option<Gateway>, Error> {
         let has_foreign_route = !self.foreign_default_routes()?.is_empty();
         let is_displaced = !self.default_routes(DISPLACED)?.is_empty();
@@ -57,7 +57,8 @@ impl Sandbox<'_> {
                 Gateway::Own
             }));
         };
-        // Without an IPv4 address of ours, Docker's proxy has no other way to the container.
+        // If our endpoint has no IPv4 address, this is the only way for Docker's proxy to reach the
+        // container.
         let Some(target) = target.filter(|target| target.address(IpFamily::Ipv4).is_some()) else {
             let isolated = BridgePort {
                 alias: None,
@@ -81,7 +82,7 @@ impl Sandbox<'_> {
             .other_gateway()?
             .is_some_and(|link| link.kind.as_deref() != Some("veth"))
         {
-            // ipvlan in the mode l3 has a default route without a gateway.
+            // ipvlan in l3 mode has a default route without a gateway.
             return Ok(Some(Gateway::OtherDriver));
         }
         // Old versions prefer the gateway of an internal network, which leads nowhere.
@@ -117,7 +118,7 @@ impl Sandbox<'_> {
             .is_some_and(|pair| !pair.inside.up && !pair.port.up))
     }
 
-    /// For a container that has lost the interface with the borrowed gateway.
+    /// Borrows the gateway again after the container has lost the interface that was using it.
     pub(super) fn borrow_gateway_again(&mut self) -> Result<(), Error> {
         match self.gwbridge_pair()? {
             Some(pair) if !pair.inside.up => self.borrow_gateway(&pair),
@@ -161,13 +162,13 @@ impl Sandbox<'_> {
         Ok(self.inside.execute(batch)?)
     }
 
-    /// Sets the interface down, and makes it the last one, for programs that take the first
-    /// address. An index changes only with the namespace.
+    /// Sets the interface down and makes it sort last, for programs that pick the first address. A
+    /// link's index can only be changed by moving it between namespaces.
     fn hide(&mut self, pair: &GwbridgePair, scratch: &Netns) -> Result<(), Error> {
         let GwbridgePair { inside, port, .. } = pair;
         let mut addresses = self.inside.addresses(Some(inside.index))?;
         addresses.retain(|address| address.network.is_ipv4());
-        // The name of the host's end is unique.
+        // Use the host end's name, which is unique.
         self.inside.execute(vec![link::move_to_netns(
             inside.index,
             scratch,
@@ -218,7 +219,7 @@ impl Sandbox<'_> {
         }
     }
 
-    /// Each address of `link`, the interface in `docker_gwbridge`, with the address of `target` in
+    /// Pairs each address of `link`, the `docker_gwbridge` interface, with `target`'s address in
     /// the same family.
     fn translations(
         &mut self,
