@@ -1,9 +1,9 @@
 //! The command line of `heddle`: arguments, commands and exit codes.
 //!
-//! clap parses the arguments into a [`Command`], whose method `run` loads the configuration and
-//! calls the module of that command. Most modules request a document from the daemon's socket or
-//! from the crate `diagnosis`, and print it with [`Format::print`]. Their functions `text` render
-//! it for a terminal that is `columns` wide.
+//! clap parses the arguments into a [`Command`], whose `run` method loads the configuration and
+//! calls that command's module. Most modules request a document from the daemon's socket or the
+//! `diagnosis` crate, and print it with [`Format::print`]. Their `text` functions render it for a
+//! terminal that is `columns` wide.
 //!
 //! The doc comments of the types that derive clap's traits are the help texts.
 
@@ -286,7 +286,7 @@ enum ImportCommand {
 }
 
 impl Cli {
-    /// Parses the command line, or ends the process with the help or a message.
+    /// Parses the command line, or prints the help or an error and exits.
     pub fn from_arguments() -> Self {
         suggestions::parse(env::args_os().collect()).unwrap_or_else(|error| error.exit())
     }
@@ -302,13 +302,12 @@ impl Cli {
 }
 
 impl Settings {
-    /// Reads the configuration file, with the keys that the options override.
+    /// Reads the configuration file and applies the command-line overrides.
     fn load(&self) -> Result<Config> {
         Config::load(&self.config, self, host_addresses).map_err(Failure::configuration)
     }
 
-    /// As [`Self::load`], but without a configuration file it returns the defaults: for commands
-    /// that also work then.
+    /// Like [`Self::load`], but falls back to the defaults if there is no configuration file.
     fn load_optional(&self) -> Result<Config> {
         if self.config.exists() {
             return self.load();
@@ -322,8 +321,8 @@ impl Settings {
 }
 
 impl Command {
-    /// Whether the command needs root to read or change the kernel's state. Without root, it would
-    /// fail with an error of the kernel, or show an incomplete result.
+    /// Whether the command needs root to read or change kernel state. Without root, it would fail
+    /// with a kernel error or show incomplete results.
     fn inspects_kernel(&self) -> bool {
         matches!(
             self,

@@ -24,11 +24,11 @@ pub enum Outcome {
     New,
 }
 
-/// Installs the files for one runtime, or those of the daemon. The first executable file must run
-/// afterwards.
+/// Installs the files for one runtime, or for the daemon, and checks that the first executable
+/// among them runs.
 ///
-/// After an error, a new installation is removed. A previous installation keeps the files that were
-/// not yet updated.
+/// On error, a new installation is removed. An existing one keeps the files that weren't updated
+/// yet.
 pub fn install(
     directories: &Directories,
     files: &[(PathBuf, Content)],
@@ -76,10 +76,10 @@ fn verify_program(files: &[(PathBuf, Content)]) -> Result<()> {
     program_path(files).map_or(Ok(()), program::verify)
 }
 
-/// Whether an installation would change neither a file nor the manifest.
+/// Whether installing would leave both the files and the manifest unchanged.
 fn is_up_to_date(bin: &Path, files: &[(PathBuf, Content)], options: &Options) -> Result<bool> {
     let manifest = Manifest::read(bin)?;
-    // The installation plans again, and reports the skipped files then.
+    // Stay quiet here: the installation plans again and reports the skipped files then.
     let steps = plan(files, &manifest, options.replace, &mut |_notice| ())?;
     Ok(steps.is_empty() && unlisted(files, &manifest)?.is_empty())
 }
@@ -90,7 +90,7 @@ fn complete_manifest(manifest: &mut Manifest, unlisted: Vec<ManifestEntry>) -> R
     }
     manifest.extend(unlisted);
     match manifest.write() {
-        // On a read-only file system, the files belong to the image of the system.
+        // On a read-only file system, the files are part of the OS image.
         Err(error) if error.is_read_only() => Ok(()),
         result => result,
     }
@@ -98,12 +98,13 @@ fn complete_manifest(manifest: &mut Manifest, unlisted: Vec<ManifestEntry>) -> R
 
 /// An installation in progress, with what its rollback needs to know.
 struct Installation {
-    /// Outlasts a rollback, which could otherwise remove the files of the next installation. The
-    /// lock is the first field, so that it is released before a pending signal ends the process.
+    /// Held during the rollback, which could otherwise remove the next installation's files. This
+    /// is the first field so that it's released before a pending signal kills the process.
     lock: Option<DirectoryLock>,
     signals: BlockedSignals,
     created_dirs: Vec<PathBuf>,
-    /// If so, a rollback removes the manifest and the files that it lists.
+    /// Whether this is the first installation, whose rollback removes the manifest and all listed
+    /// files.
     is_first: bool,
 }
 
@@ -117,8 +118,7 @@ impl Installation {
         report: Report,
     ) -> Result<Outcome> {
         let bin = &directories.bin;
-        // Without a change, no lock is taken: the lock file would change the directory's time of
-        // modification.
+        // Don't lock if nothing changes: creating the lock file would update the directory's mtime.
         if !is_up_to_date(bin, files, options)? {
             self.lock = Some(self.take_lock(bin)?);
         }
@@ -152,13 +152,13 @@ impl Installation {
         manifest.extend(steps.iter().map(Step::manifest_entry));
         manifest.extend(unlisted);
         manifest.write()?;
-        // An installation that has lost its manifest still works, so a rollback must not remove it.
+        // An installation that lost its manifest still works, so a rollback must not remove it.
         let has_program = program_path(files).is_some_and(Path::exists);
         self.is_first = outcome == Outcome::New && !has_program;
         files::sync_dir(bin)?;
 
-        // The directory for configurations stays out of the manifest: runtimes watch it, so a
-        // removal must keep it.
+        // Leave the configuration directory out of the manifest: runtimes watch it, so uninstalling
+        // must not remove it.
         if let Some(conf) = &directories.conf {
             files::create_dir(conf, &mut self.created_dirs)?;
         }
@@ -208,7 +208,7 @@ impl Installation {
             // manifest remains, and `--uninstall` can finish it.
             let _ = remove::remove_files(bin, dry_run, &mut |_notice| ());
         }
-        // The lock's file would keep its directory from being removed.
+        // The lock file would keep its directory from being removed.
         self.lock = None;
         files::remove_empty_dirs(self.created_dirs.drain(..));
     }

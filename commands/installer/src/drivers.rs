@@ -18,7 +18,7 @@ use super::runtimes::{Directories, find_in_path, resolve};
 pub const DIR: &str = "/usr/local/libexec/heddle";
 /// The first of podman's default `netavark_plugin_dirs`. podman lists each file in it as a driver.
 const NETAVARK_DIR: &str = "/usr/local/libexec/netavark";
-/// The target of the driver's symbolic link in [`NETAVARK_DIR`]: the program in [`DIR`].
+/// Target of the driver's symlink in [`NETAVARK_DIR`]: the binary in [`DIR`].
 const NETAVARK_TARGET: &str = "../heddle/heddle-cni";
 /// The first major version of podman that does not use CNI.
 const PODMAN_WITHOUT_CNI: u32 = 5;
@@ -26,14 +26,14 @@ const PODMAN_WITHOUT_CNI: u32 = 5;
 const PODMAN_NETWORKS: &str = "/etc/containers/networks";
 /// With this link, systemd starts the driver for Docker whenever it starts the daemon.
 const DOCKER_LINK: &str = "/etc/systemd/system/heddle.service.wants/heddle-docker.service";
-/// The unit of `--daemon`, and that of the packages.
+/// Where `--daemon` and the packages install the unit, respectively.
 const DOCKER_UNITS: [&str; 2] = [
     "/etc/systemd/system/heddle-docker.service",
     "/usr/lib/systemd/system/heddle-docker.service",
 ];
 
-/// Sets up the drivers for the runtimes on this machine. The driver for Docker is a part of
-/// `heddle`, and needs its unit.
+/// Sets up the drivers for the runtimes on this machine. The Docker driver is part of `heddle`, and
+/// only needs its unit enabled.
 pub fn install(program: &Program, options: &Options, report: Report) -> Result<()> {
     let mut directories = Directories {
         bin: resolve(DIR.as_ref())?,
@@ -77,8 +77,8 @@ pub fn has_docker_driver() -> bool {
     Path::new(DOCKER_LINK).is_symlink()
 }
 
-/// The systemd unit of the driver for Docker, if Docker is installed and the unit exists or is
-/// being installed.
+/// The Docker driver's systemd unit, if Docker is installed and the unit exists or is being
+/// installed.
 fn docker_unit(options: &Options) -> Option<&'static str> {
     if !has_docker() {
         return None;
@@ -96,7 +96,7 @@ pub struct Podman {
 }
 
 impl Podman {
-    /// The podman in `PATH`; `None` if there is none that runs.
+    /// Finds podman in `PATH`. Returns `None` if it's missing or doesn't run.
     pub fn find() -> Option<Self> {
         let podman = find_in_path("podman")?;
         // A podman that cannot print its version starts no containers either, so it needs no
@@ -107,8 +107,8 @@ impl Podman {
         Some(Self { version })
     }
 
-    /// Whether this podman needs the driver. Versions before 5 use CNI, as is assumed for a version
-    /// that is no number.
+    /// Whether this podman needs the driver. Versions before 5 use CNI, and we assume the same if
+    /// the version can't be parsed.
     pub fn needs_driver(&self) -> bool {
         let major = self.version.split('.').next().unwrap_or_default();
         major

@@ -17,20 +17,20 @@ pub enum Error {
     },
     #[error("{} does not exist: run `make build`, or specify the binary with --from", .0.display())]
     NoProgram(PathBuf),
-    /// The program to install is another program, or for another architecture.
+    /// The binary to install isn't `heddle-cni`, or was built for another architecture.
     #[error(
         "{} does not run here ({source}): is it heddle-cni, built for {}?",
         .path.display(),
         std::env::consts::ARCH
     )]
     InvalidProgram { path: PathBuf, source: RunError },
-    /// The program runs, but not from the directory in which it was installed.
+    /// The binary runs, but not from the directory it was installed in.
     #[error(
         "{} does not run ({source}): if its file system is mounted with noexec, mount it with exec, or use another directory (see --help)",
         .path.display()
     )]
     NotExecutable { path: PathBuf, source: RunError },
-    /// A file that was not installed has the name of the program.
+    /// A file that we didn't install is in our binary's place.
     #[error("{} was not installed by Heddle: move it away, or use --replace", .0.display())]
     ForeignProgram(PathBuf),
     #[error(
@@ -54,7 +54,7 @@ pub enum Error {
     /// A bridge or a setting of the plugins cannot be removed.
     #[error("{0}: run the removal again as root")]
     Node(#[from] netlink::Error),
-    /// The manifest cannot contain the name of the directory.
+    /// The directory's name can't be represented in the manifest.
     #[error("{0:?}: the path is not valid UTF-8 or contains a line feed: use another directory")]
     InvalidPath(PathBuf),
     #[error(
@@ -62,8 +62,8 @@ pub enum Error {
         .0.display()
     )]
     Locked(PathBuf),
-    /// A signal ended an installation or a removal. Changes may remain: a rollback covers only the
-    /// current directory, and does not restore the files that an update has replaced.
+    /// A signal interrupted the installation or removal. Changes may remain: a rollback covers only
+    /// the current directory, and doesn't restore files that an update replaced.
     #[error("terminated by {0}: run the command again to complete it")]
     Interrupted(&'static str),
 }
@@ -84,7 +84,7 @@ impl Error {
         matches!(self, Self::File { source, .. } if source.kind() == ErrorKind::ReadOnlyFilesystem)
     }
 
-    /// For `map_err`: an error of `action` on a file.
+    /// Builds a `map_err` callback for a failed `action` on `path`.
     pub fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::File {
             action,

@@ -1,4 +1,4 @@
-//! The state of files, and their atomic creation.
+//! Inspects files, and creates them atomically.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -50,8 +50,8 @@ impl FileState {
     }
 }
 
-/// Whether a path is a regular file with these bytes. False if it cannot be read: [`FileState::of`]
-/// tells why.
+/// Whether `path` is a regular file containing `bytes`. False if it can't be read; use
+/// [`FileState::of`] to get the error.
 pub fn has_content(path: &Path, bytes: &[u8]) -> bool {
     let Ok(metadata) = path.symlink_metadata() else {
         return false;
@@ -104,11 +104,10 @@ pub struct StagedFile {
 }
 
 impl StagedFile {
-    /// Stages a regular file, and writes it to disk with its mode.
+    /// Stages a regular file with the given mode, and syncs it to disk.
     pub fn file(path: &Path, bytes: &[u8], mode: u32) -> Result<Self> {
         Self::new(path, |temporary| {
-            // The content may be a secret, so only the owner can open the file until it has its
-            // mode.
+            // The content may be secret, so keep the file private until its final mode is set.
             let mut options = File::options();
             let mut file = options
                 .write(true)
@@ -129,7 +128,7 @@ impl StagedFile {
         Self::new(path, |temporary| fs::hard_link(original, temporary))
     }
 
-    /// Chooses a random temporary name beside `path`, at which `create` creates the file.
+    /// Picks a random temporary name next to `path`, and calls `create` to create the file there.
     fn new(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> Result<Self> {
         let number = SysRng
             .try_next_u64()
@@ -143,8 +142,8 @@ impl StagedFile {
         Ok(staged)
     }
 
-    /// Renames the file to its final name. rename(2) does nothing if both names are hard links to
-    /// the same file; then the drop removes the temporary name.
+    /// Renames the file to its final name. If both names are hard links to the same file, rename(2)
+    /// does nothing, and `drop` removes the temporary name.
     pub fn publish(self) -> Result<()> {
         fs::rename(&self.temporary, &self.path).map_err(Error::file("write", &self.path))
     }
@@ -152,22 +151,21 @@ impl StagedFile {
 
 impl Drop for StagedFile {
     fn drop(&mut self) {
-        // After `publish`, the name is usually gone. A file that remains is found by
-        // `remove_temporary`.
+        // After `publish`, the name is usually gone. `remove_temporary` cleans up any leftovers.
         let _ = fs::remove_file(&self.temporary);
     }
 }
 
-/// Temporary names consist of this prefix and digits. Runtimes do not take them for configurations.
+/// Temporary names are this prefix plus digits, so runtimes don't mistake them for configurations.
 fn temporary_prefix(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default();
     format!(".{}.heddle-", name.to_string_lossy())
 }
 
-/// Removes the temporary files for a path that a killed installation left.
+/// Removes the temporary files that a killed installation left behind for `path`.
 ///
-/// Errors are ignored: such a file only takes space, since no program reads it and each new one has
-/// another name.
+/// Errors are ignored. A leftover only wastes space: nothing reads it, and new temporary files get
+/// different names.
 pub fn remove_temporary(path: &Path) {
     let Some(Ok(siblings)) = path.parent().map(fs::read_dir) else {
         return;
@@ -184,7 +182,7 @@ pub fn remove_temporary(path: &Path) {
     }
 }
 
-/// Writes the names in a directory to disk.
+/// Syncs a directory's entries to disk.
 pub fn sync_dir(dir: &Path) -> Result<()> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(Error::file("write", dir))
@@ -211,8 +209,7 @@ pub fn remove_empty_dirs(dirs: impl IntoIterator<Item = PathBuf>) {
     let mut dirs: Vec<_> = dirs.into_iter().collect();
     dirs.sort();
     for dir in dirs.iter().rev() {
-        // The removal fails for a directory that is in use or gone. An empty one that remains does
-        // no harm.
+        // This fails if the directory is in use or already gone. A leftover empty one is harmless.
         let _ = fs::remove_dir(dir);
     }
 }
@@ -225,7 +222,7 @@ pub fn remove(path: &Path) -> Result<()> {
     }
 }
 
-/// The name of another program's file while ours has its name.
+/// Where another program's file is kept while ours takes its place.
 pub fn backup_path(path: &Path) -> PathBuf {
     let mut backup = path.as_os_str().to_owned();
     backup.push(".before-heddle");

@@ -1,7 +1,7 @@
-//! Prevents simultaneous installations in the same directory, also by containers that mount it.
+//! Prevents concurrent installations in one directory, including from containers that mount it.
 //!
-//! The lock file exists only during an installation. Processes without privileges cannot open it:
-//! flock(2) requires no write access, so they could otherwise block installations.
+//! The lock file exists only during an installation, and unprivileged processes can't open it.
+//! flock(2) doesn't require write access, so they could otherwise block installations.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -46,7 +46,7 @@ impl DirectoryLock {
         }
     }
 
-    /// As [`Self::new`], without waiting.
+    /// Like [`Self::new`], but doesn't wait.
     ///
     /// # Errors
     /// [`Error::Locked`] if another process holds the lock.
@@ -79,8 +79,8 @@ impl DirectoryLock {
                         file: Some(file),
                     }));
                 }
-                // The previous owner has deleted the file since it was opened, so its lock protects
-                // nothing: retry.
+                // The previous owner deleted the file after we opened it, so this lock protects
+                // nothing. Retry.
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => return Err(Error::Locked(path)),
                 // This file system has no locks.
@@ -93,14 +93,14 @@ impl DirectoryLock {
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
         if self.file.is_some() {
-            // A file that remains is unlocked, and the next installation uses it.
+            // A leftover file is harmless: it's unlocked, and the next installation reuses it.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// Whether `path` still names the open `file`. False if the path cannot be examined, as after the
-/// file's deletion.
+/// Whether `path` still refers to the open `file`. False if the path can't be examined, e.g.
+/// because it was deleted.
 fn is_at(file: &File, path: &Path) -> bool {
     match (path.symlink_metadata(), file.metadata()) {
         (Ok(named), Ok(open)) => files::is_same_inode(&named, &open),

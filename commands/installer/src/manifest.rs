@@ -27,7 +27,7 @@ pub enum ManifestEntry {
 }
 
 impl ManifestEntry {
-    /// `None` for a line that has none of the known forms.
+    /// Returns `None` for an unrecognized line.
     fn parse(line: &str) -> Option<Self> {
         let (kind, rest) = line.split_once(' ')?;
         let installed = |fingerprint: fn(String) -> Fingerprint| {
@@ -150,7 +150,7 @@ impl Manifest {
         self.entries.extend(entries);
     }
 
-    /// Replaces the file of the manifest atomically.
+    /// Atomically replaces the manifest file.
     pub fn write(&self) -> Result<()> {
         let lines = self.entries.iter().map(|entry| format!("{entry}\n"));
         let text: String = lines.collect();
@@ -158,8 +158,8 @@ impl Manifest {
     }
 }
 
-/// The paths of the manifest's directory at the time of the installations. The program is always in
-/// that directory, so they are the parents of the program's entries.
+/// The paths that the manifest's directory had at install time. The binary always lives in that
+/// directory, so these are the parents of its entries.
 fn recorded_dirs(entries: &[ManifestEntry]) -> BTreeSet<PathBuf> {
     entries
         .iter()
@@ -175,8 +175,8 @@ fn recorded_dirs(entries: &[ManifestEntry]) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// Replaces the `previous` paths of the directory by its present path `bin` in all entries. They
-/// differ, for example, if a container mounts the directory.
+/// Rewrites all entries from the directory's `previous` paths to its current path, `bin`. The paths
+/// differ if, for example, a container mounts the directory.
 fn relocate(entries: &mut [ManifestEntry], previous: &BTreeSet<PathBuf>, bin: &Path) {
     for path in entries.iter_mut().map(ManifestEntry::path_mut) {
         let is_in_directory = path

@@ -1,6 +1,6 @@
-//! Restores the node for `--uninstall`: removes what plugins keep for the next pod after the last
-//! one is deleted. That is bridges with their addresses, IP forwarding, lock files, and the last
-//! addresses of the example network.
+//! Restores the node for `--uninstall`. After the last pod is deleted, the plugins keep some state
+//! for the next one: bridges and their addresses, IP forwarding, lock files, and the example
+//! network's last assigned addresses. This module removes it.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -13,7 +13,7 @@ use super::error::{Error, Result};
 use super::files;
 use super::notice::{Notice, Report};
 
-/// The alias of bridges that the plugin `bridge` created (`plugins/src/bridge/device.rs`).
+/// Alias of the bridges created by the `bridge` plugin (`plugins/src/bridge/device.rs`).
 const BRIDGE_ALIAS: &str = "heddle";
 /// The aliases of links that belong to a pod start with this.
 const POD_ALIAS_PREFIX: &str = "heddle/";
@@ -43,9 +43,9 @@ const SHARED_DIRS: [&str; 5] = [
 /// # Errors
 /// The first error; the removal can be repeated.
 pub fn restore(dry_run: bool, report: Report) -> Result<bool> {
-    // The lock keeps ADD from using a bridge that is being removed. The removal goes on without it:
-    // the plugins create the file only with the first pod, and a user who may not open it cannot
-    // remove a bridge either.
+    // The lock keeps ADD from using a bridge while we remove it. Carry on if locking fails: the
+    // file only exists once there has been a pod, and a user who can't open it can't remove a
+    // bridge either.
     let _lock = lock_host();
     let mut handle = Handle::new()?;
     let links = handle.links()?;
@@ -99,12 +99,12 @@ fn belongs_to_pod(link: &Link, own_bridges: &[&Link]) -> bool {
     let is_port = own_bridges
         .iter()
         .any(|bridge| link.master == Some(bridge.index));
-    // The daemon's port for multicast is a VXLAN device.
+    // The daemon's multicast port is a VXLAN device, and doesn't count.
     alias.starts_with(POD_ALIAS_PREFIX) || (is_port && link.vxlan.is_none())
 }
 
-/// Removes the plugins' run directory, and the directories of the example network unless it has a
-/// lease. Returns the directories that existed.
+/// Removes the plugins' run directory, and the example network's directories unless it has a lease.
+/// Returns the directories that existed.
 fn remove_state_dirs(dry_run: bool) -> Result<Vec<String>> {
     let mut dirs = vec![RUN_DIR];
     if !has_lease(Path::new(LEASES))? {
@@ -132,7 +132,7 @@ fn enabled_sysctls() -> Result<Vec<String>> {
     }
 }
 
-/// Whether the directory contains a lease, which is a file with the name of its address.
+/// Whether the directory contains a lease, i.e. a file named after an IP address.
 fn has_lease(dir: &Path) -> Result<bool> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,

@@ -23,9 +23,9 @@ pub enum Notice {
     Done(Change),
     /// With `--dry-run`: a change that would have been made.
     Planned(Change),
-    /// The plugin directory, and the configuration directory if requested, have the wanted files.
+    /// The plugin directory, and the configuration directory if requested, are up to date.
     Unchanged(PathBuf, Option<PathBuf>),
-    /// Files of other programs have these names, and `--replace` was not given.
+    /// These files belong to other programs, and `--replace` was not given.
     Skipped(Files),
     /// The file was modified after its installation, so it is not removed, and neither is the
     /// backup.
@@ -34,18 +34,18 @@ pub enum Notice {
         /// The backup of the file that it replaced.
         backup: Option<PathBuf>,
     },
-    /// What the plugins kept on the node was removed, or with `--dry-run` would have been.
+    /// The plugins' state on the node was removed, or would have been with `--dry-run`.
     NodeRestored {
         /// The bridges, settings and directories.
         objects: Vec<String>,
         /// Whether the objects still exist.
         dry_run: bool,
     },
-    /// This number of links belongs to pods, so what the plugins keep on the node was not removed.
+    /// This many links still belong to pods, so the plugins' state was not removed.
     PodsRemain(usize),
     /// There is no manifest in this directory, or in any known one.
     NothingToRemove(Option<PathBuf>),
-    /// Runtimes use this configuration, since its name sorts before that of ours.
+    /// Runtimes use this configuration, because it sorts before ours.
     PrecedingConf(PathBuf),
     /// Kernel features can be probed only as root with all capabilities.
     KernelNotChecked,
@@ -73,7 +73,7 @@ pub enum Action {
     /// The file was renamed to its backup.
     Kept,
     Removed,
-    /// The backup got its original name.
+    /// The backup was moved back to its original name.
     Restored,
 }
 
@@ -85,7 +85,7 @@ pub struct Files {
 }
 
 impl Change {
-    /// One change for each action and directory, in the order of their first files.
+    /// Groups files by action and directory, in order of first appearance.
     pub fn group(files: impl IntoIterator<Item = (Action, PathBuf)>) -> Vec<Self> {
         let mut changes: Vec<Self> = Vec::new();
         for (action, path) in files {

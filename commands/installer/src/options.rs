@@ -5,22 +5,21 @@ use std::path::PathBuf;
 /// What to install, and where.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The program; `None` for `heddle-cni` in the directory of the running program.
+    /// The binary to install. Defaults to the `heddle-cni` next to the running binary.
     pub from: Option<PathBuf>,
-    /// The directory for plugins; `None` for that of each runtime found.
+    /// The plugin directory. Defaults to each detected runtime's own.
     pub bin_dir: Option<PathBuf>,
-    /// The directory for the example configuration; `None` for that of each runtime found.
+    /// The directory for the example configuration. Defaults to each detected runtime's own.
     pub conf_dir: Option<PathBuf>,
     /// Whether to install the example configuration.
     pub with_conf: bool,
-    /// The conflist of the daemon, to which the network of podman 5 refers; `None` for the default.
+    /// The daemon's conflist, which the podman 5 network refers to; `None` for the default.
     pub conflist: Option<PathBuf>,
-    /// The directory of the daemon's program and of the manifest of its files; `None` without the
-    /// daemon.
+    /// The directory for the daemon's binary and manifest; `None` to leave the daemon alone.
     pub daemon_dir: Option<PathBuf>,
-    /// The files of the daemon, with absolute paths.
+    /// The daemon's files, with absolute paths.
     pub daemon_files: Vec<NewFile>,
-    /// Whether to replace files of other programs with the same names.
+    /// Whether to replace other programs' files that have the same names.
     pub replace: bool,
     /// Whether to report the changes without making them.
     pub dry_run: bool,

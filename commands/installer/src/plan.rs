@@ -1,5 +1,5 @@
-//! The changes that an installation has to make. Files of other programs are not changed, except
-//! with `--replace`.
+//! Works out which changes an installation has to make. Other programs' files are left alone unless
+//! `--replace` is given.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::notice::{Action, Change, Notice, Report};
 use super::program::{self, Program};
 
 pub const OWNER_EXECUTE: u32 = 0o100;
-/// The bits of a mode for owner, group and others.
+/// The mode bits for owner, group and others.
 const PERMISSION_BITS: u32 = 0o777;
 
 /// The content of a path after the installation.
@@ -55,8 +55,7 @@ impl<'a> Content<'a> {
         matches!(self, Self::File { mode, .. } if mode & OWNER_EXECUTE != 0)
     }
 
-    /// Whether the file at `path` has the wanted permissions. Only those of executable files
-    /// matter.
+    /// Whether the file at `path` has the right permissions. Only executables are checked.
     fn has_mode(&self, path: &Path) -> bool {
         let wanted = match self {
             Self::File { mode, .. } if self.is_program() => *mode,
@@ -72,8 +71,8 @@ impl<'a> Content<'a> {
     /// may be overwritten.
     fn owns(&self, state: &FileState, path: &Path, manifest: &Manifest) -> bool {
         let is_ours = match self {
-            // Nobody edits the program or its prefixed names, so another content is damage, for
-            // example by a full disk.
+            // Nobody edits the binary or its prefixed names, so different content means damage,
+            // e.g. from a full disk.
             Self::File { .. } => self.is_program() && manifest.lists(path),
             Self::Link(target) => *target == program::NAME && manifest.lists(path),
             // Releases before 0.3.0 installed links, and their manifest may be lost.
@@ -103,7 +102,8 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Whether a file has the one line `#!DIRECTORY/heddle-cni`, as the standard names of 0.3.0 have.
+/// Whether the file is the one-line script `#!DIRECTORY/heddle-cni`, which 0.3.0 installed under
+/// the standard names.
 fn is_launcher(path: &Path) -> bool {
     let launcher = format!("#!{}\n", path.with_file_name(program::NAME).display());
     files::has_content(path, launcher.as_bytes())
@@ -112,7 +112,7 @@ fn is_launcher(path: &Path) -> bool {
 /// One file operation of an installation.
 #[derive(Debug)]
 pub enum Step<'a> {
-    /// Another program's file gets the name of its backup.
+    /// Keep another program's file under its backup name.
     Backup(&'a Path),
     Write(&'a Path, &'a Content<'a>),
 }
@@ -163,8 +163,8 @@ impl Step<'_> {
     }
 }
 
-/// The program and two names for each plugin, in the directory `bin`. `standard` is the content
-/// of the standard names.
+/// The files to install in `bin`: the binary, and two names for each plugin. `standard` is the
+/// content for the standard names.
 pub fn plugin_files<'a>(
     bin: &Path,
     program: &'a Program,
@@ -186,9 +186,9 @@ pub fn changes(steps: &[Step]) -> Vec<Change> {
     Change::group(steps.iter().map(Step::action))
 }
 
-/// The entries that a lost manifest lacks: for the program and its other names that are in place
-/// already, and for their backups. Configurations are left out, since one with the same content may
-/// belong to the operator.
+/// The entries needed to rebuild a lost manifest: the binary and plugin names that are already in
+/// place, and their backups. Configurations are left out, since an identical one may belong to the
+/// operator.
 pub fn unlisted(files: &[(PathBuf, Content)], manifest: &Manifest) -> Result<Vec<ManifestEntry>> {
     let mut entries = Vec::new();
     for (path, content) in files {
@@ -215,7 +215,7 @@ pub fn unlisted(files: &[(PathBuf, Content)], manifest: &Manifest) -> Result<Vec
 /// are skipped and reported.
 ///
 /// # Errors
-/// If another program's file has the name of our program, or the name of a backup is in use.
+/// Fails if another program's file is in our binary's place, or a backup name is taken.
 pub fn plan<'a>(
     files: &'a [(PathBuf, Content<'a>)],
     manifest: &Manifest,
@@ -226,7 +226,7 @@ pub fn plan<'a>(
     let mut skipped = Vec::new();
     for (path, content) in files {
         if content.is_at(path)? {
-            // The program is also replaced if it has lost the right to execute it.
+            // Also replace the binary if its permissions are wrong.
             if !content.has_mode(path) {
                 steps.push(Step::Write(path, content));
             }
@@ -245,8 +245,7 @@ pub fn plan<'a>(
                 continue;
             }
             let backup = files::backup_path(path);
-            // A backup of an earlier installation may be overwritten, but no other file with that
-            // name.
+            // We may overwrite an earlier installation's backup, but no other file with that name.
             if FileState::of(&backup)? != FileState::Absent && !manifest.has_backup(path) {
                 let path = path.clone();
                 return Err(Error::BackupExists { path, backup });

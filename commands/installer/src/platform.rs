@@ -1,4 +1,4 @@
-//! Traits of a distribution that get in Heddle's way, and what to tell the operator about them.
+//! Distribution quirks that get in Heddle's way, and what to tell the operator about them.
 
 use std::fs;
 use std::path::Path;

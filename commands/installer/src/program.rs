@@ -1,4 +1,4 @@
-//! The program that is installed, and its plugins.
+//! The `heddle-cni` binary to install, and its plugins.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -9,28 +9,28 @@ use cni::files::{Limit, read_up_to};
 use super::error::{Error, RunError};
 use super::files::Fingerprint;
 
-/// The name of the program in a plugin directory.
+/// The binary's name in a plugin directory.
 pub const NAME: &str = "heddle-cni";
-/// The start of the names that no other installer uses.
+/// Prefix of the plugin names that no other installer uses.
 pub const PREFIX: &str = "heddle-";
-/// The permissions of the program and of the files with standard names.
+/// Mode of the binary and of its copies under the standard names.
 pub const MODE: u32 = 0o755;
 
 /// `heddle-cni`, as it is to be installed.
 #[derive(Debug)]
 pub struct Program {
-    /// The content of the file, which is read once, so that checksum and installed file agree.
+    /// The file's content. It's read only once, so that the checksum matches what we install.
     pub bytes: Vec<u8>,
     pub plugins: Vec<String>,
 }
 
 impl Program {
-    /// Reads a program and runs it to list its plugins; by default the one in the directory of the
-    /// running program.
+    /// Reads the binary and runs it to list its plugins. `from` defaults to the `heddle-cni` next
+    /// to the running binary.
     pub fn read(from: Option<&Path>) -> Result<Self, Error> {
         let path = from.map_or_else(default_path, Path::to_owned);
-        // A name without a slash would be searched in PATH. A path that cannot be resolved fails
-        // the next check.
+        // A name without a slash would be looked up in PATH. If the path can't be resolved, the
+        // next check fails.
         let path = path.canonicalize().unwrap_or(path);
         if !path.is_file() {
             return Err(Error::NoProgram(path));
@@ -43,10 +43,10 @@ impl Program {
     }
 }
 
-/// Runs an installed program.
+/// Checks that an installed binary runs.
 ///
 /// # Errors
-/// If it does not run, for example because its file system does not allow it.
+/// Fails if it doesn't, e.g. because its file system is mounted with `noexec`.
 pub fn verify(path: &Path) -> Result<(), Error> {
     match run(path, "--version") {
         Ok(_version) => Ok(()),
@@ -57,12 +57,12 @@ pub fn verify(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// A symbolic link to the program in its directory.
+/// A symlink to the binary in the same directory.
 pub fn link() -> Fingerprint {
     Fingerprint::Link(NAME.to_owned())
 }
 
-/// `heddle-cni` in the directory of the running program.
+/// The `heddle-cni` next to the running binary.
 fn default_path() -> PathBuf {
     match env::current_exe() {
         Ok(running) => running.with_file_name(NAME),

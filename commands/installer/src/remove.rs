@@ -10,8 +10,8 @@ use super::manifest::Manifest;
 use super::notice::{Action, Change, Notice, Report};
 use super::signals::BlockedSignals;
 
-/// Removes the files in the manifest of a directory that were not modified since their
-/// installation. Returns `false` if there is no manifest.
+/// Removes the files listed in a directory's manifest, except those modified since installation.
+/// Returns `false` if there is no manifest.
 ///
 /// # Errors
 /// If a file cannot be removed. The manifest remains, so that the removal can be repeated.
@@ -40,7 +40,7 @@ pub fn uninstall(bin: &Path, dry_run: bool, report: Report) -> Result<bool> {
     Ok(true)
 }
 
-/// As `uninstall`, but takes no lock and removes no directory. Returns the directories that the
+/// Like `uninstall`, but takes no lock and removes no directories. Returns the directories that the
 /// installation created, or `None` if there is no manifest.
 pub fn remove_files(bin: &Path, dry_run: bool, report: Report) -> Result<Option<Vec<PathBuf>>> {
     let manifest = Manifest::read(bin)?;
@@ -65,8 +65,8 @@ pub fn remove_files(bin: &Path, dry_run: bool, report: Report) -> Result<Option<
     Ok(Some(manifest.dirs().collect()))
 }
 
-/// Removes the files in the manifest, then the manifest, and appends the changes up to the first
-/// error.
+/// Removes the listed files and then the manifest, appending each change to `changes`. Stops at the
+/// first error.
 fn remove_listed(
     manifest: &Manifest,
     dry_run: bool,
@@ -110,8 +110,7 @@ impl Removal {
         let has_backup = manifest.has_backup(&path) && FileState::of(&backup)? != FileState::Absent;
         let is_modified = exists && !manifest.installed(&state, &path);
         let removal = if has_backup && files::is_same(&path, &backup) {
-            // The installation was killed between the creation of the backup and the replacement of
-            // the file.
+            // The installation was killed after creating the backup but before replacing the file.
             Self::Remove(backup)
         } else if is_modified {
             Self::Keep {

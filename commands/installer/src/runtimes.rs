@@ -14,8 +14,8 @@ use super::program;
 
 pub const DEFAULT_BIN: &str = "/opt/cni/bin";
 const DEFAULT_CONF: &str = "/etc/cni/net.d";
-/// containerd, and the distributions of Kubernetes that contain it. Without a table `cni` in its
-/// configuration, containerd has the default directories. k3s writes that table only while it runs
+/// containerd, and the Kubernetes distributions that bundle it. Without a `cni` table in its
+/// configuration, containerd uses the default directories. k3s writes that table only while it runs
 /// flannel (k3s, `pkg/agent/config/config.go`).
 const CONTAINERD: [ContainerdVariant; 4] = [
     ContainerdVariant {
@@ -40,7 +40,7 @@ const CONTAINERD: [ContainerdVariant; 4] = [
     },
 ];
 const CRIO: &str = "/etc/crio";
-/// The plugin directories of k3s while it runs flannel. An installation there remains when flannel
+/// k3s's plugin directories while it runs flannel. Plugins installed there stay behind when flannel
 /// is disabled.
 const K3S_WITH_FLANNEL: [&str; 2] = [
     "/var/lib/rancher/k3s/data/cni",
@@ -49,8 +49,8 @@ const K3S_WITH_FLANNEL: [&str; 2] = [
 const NOMAD: &str = "/etc/nomad.d";
 /// The default of Nomad's `cni_config_dir`.
 const NOMAD_CONF: &str = "/opt/cni/config";
-/// The default of Nomad's `cni_path`. Earlier versions than [`NOMAD_PATH_SINCE`] search only the
-/// first directory.
+/// The default of Nomad's `cni_path`. Versions before [`NOMAD_PATH_SINCE`] search only the first
+/// directory.
 const NOMAD_PATH: [&str; 2] = [DEFAULT_BIN, "/usr/libexec/cni"];
 const NOMAD_PATH_SINCE: [u32; 3] = [1, 11, 2];
 const MICROK8S: &str = "/var/snap/microk8s/current";
@@ -76,12 +76,12 @@ pub struct Directories {
 /// One way in which containerd is installed.
 struct ContainerdVariant {
     name: &'static str,
-    /// The path whose existence shows that this variant is used.
+    /// This variant is in use if this path exists.
     marker: &'static str,
     config: &'static str,
 }
 
-/// A runtime on this machine, or the reason for the default directories.
+/// A runtime on this machine, or a placeholder that explains why the defaults are used.
 #[derive(Default)]
 struct FoundRuntime {
     reason: &'static str,
@@ -119,8 +119,8 @@ pub fn directories(options: &Options) -> Result<Vec<Directories>> {
     Ok(all)
 }
 
-/// The directories for one runtime. Each is that of the options, or else that of the runtime, or
-/// else the default.
+/// Picks the directories for one runtime. The options take precedence, then the runtime's
+/// configuration, then the defaults.
 fn choose_directories(options: &Options, runtime: FoundRuntime) -> Result<Directories> {
     let reason = if options.bin_dir.is_some() {
         "--bin-dir"
@@ -148,11 +148,10 @@ fn choose_directories(options: &Options, runtime: FoundRuntime) -> Result<Direct
     })
 }
 
-/// The first plugin directory that contains `heddle-cni`, and the directory for configurations that
-/// belongs to it.
+/// The first plugin directory that contains `heddle-cni`, and the matching configuration directory.
 ///
 /// # Errors
-/// If `heddle-cni` is not installed, or as `directories`.
+/// Fails if `heddle-cni` isn't installed, or a runtime's configuration can't be read.
 pub fn installed_plugins() -> Result<(PathBuf, PathBuf)> {
     let options = Options {
         with_conf: true,
@@ -172,10 +171,10 @@ pub fn installed_plugins() -> Result<(PathBuf, PathBuf)> {
     Ok((bin, DEFAULT_CONF.into()))
 }
 
-/// The given plugin directory, or all in which plugins may be installed.
+/// The plugin directory from the options, or else every directory that may hold our plugins.
 ///
 /// # Errors
-/// As [`directories`].
+/// See [`directories`].
 pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
     if let Some(dir) = &options.bin_dir {
         return Ok([resolve(dir)?].into());
@@ -235,8 +234,7 @@ pub fn searched_after(bin: &Path) -> Result<Vec<Vec<PathBuf>>> {
 fn find_runtimes() -> Result<Vec<FoundRuntime>> {
     let mut all = configured_runtimes()?;
     let nomad = nomad()?;
-    // podman has no configuration that is read here, so its directory is used only without another
-    // runtime.
+    // We don't read podman's configuration, so use its directory only if there is no other runtime.
     if all.is_empty() {
         let bin = podman_bin_dir();
         let reason = match bin {
@@ -345,8 +343,7 @@ pub fn resolve(dir: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Resolves the symbolic links in the longest beginning of `path` that exists, and appends the rest
-/// unchanged.
+/// Resolves symlinks in the longest existing prefix of `path`, and appends the rest unchanged.
 fn resolve_existing_part(path: &Path) -> Option<PathBuf> {
     for ancestor in path.ancestors() {
         // An ancestor that does not exist yet cannot be resolved, so its parent is tried.

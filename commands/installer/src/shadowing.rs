@@ -12,8 +12,8 @@ use super::runtimes;
 /// containerd starts no pod without this plugin, whichever network it uses.
 const LOOPBACK: &str = "loopback";
 
-/// Removes such names from `files`, and reports the plugins that stay in use. A name that is
-/// installed already is still updated, because running pods depend on it.
+/// Removes shadowing names from `files`, and reports the other project's plugins that stay in use.
+/// A name that is already installed is still updated, because running pods depend on it.
 pub fn leave_out(bin: &Path, files: &mut Vec<(PathBuf, Content)>, report: Report) -> Result<()> {
     let search_paths = runtimes::searched_after(bin)?;
     let manifest = Manifest::read(bin)?;
@@ -46,7 +46,7 @@ pub fn leave_out(bin: &Path, files: &mut Vec<(PathBuf, Content)>, report: Report
     Ok(())
 }
 
-/// Whether the file exists, and no installation of ours is known to have written it.
+/// Whether the file exists and, as far as we know, wasn't installed by us.
 fn is_foreign(file: &Path) -> bool {
     let is_ours = || -> Result<bool> {
         let manifest = Manifest::read(file.parent().unwrap_or(file))?;

@@ -18,8 +18,8 @@ pub struct BlockedSignals {
 }
 
 impl BlockedSignals {
-    /// Blocks the signals. If that fails, the installation goes on: a signal then terminates the
-    /// process at once, which the manifest makes as harmless as SIGKILL.
+    /// Blocks the signals. If that fails, the installation continues, and a signal kills the
+    /// process immediately. Thanks to the manifest, that is no worse than SIGKILL.
     pub fn new() -> Self {
         Self::try_new().unwrap_or(Self {
             previous_mask: None,

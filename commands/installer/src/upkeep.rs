@@ -12,7 +12,7 @@ use super::options::Options;
 use super::plan::OWNER_EXECUTE;
 use super::{drivers, program, runtimes};
 
-/// What to do about damage on a node of Kubernetes.
+/// What to do about damage on a Kubernetes node.
 pub const REMEDY_ON_KUBERNETES: &str =
     "delete Heddle's pod on this node: the new pod installs the plugins";
 /// What to do about damage on other hosts.
@@ -44,8 +44,7 @@ impl fmt::Display for DamageKind {
 }
 
 impl Damage {
-    /// Whether the damage concerns the program or a prefixed name, which Heddle's own conflists
-    /// use.
+    /// Whether the damage affects the binary or a prefixed name, which Heddle's own conflists use.
     pub fn is_essential(&self) -> bool {
         is_prefixed(&self.path)
     }
@@ -72,8 +71,7 @@ pub fn program_in(bin: &Path) -> PathBuf {
     bin.join(program::NAME)
 }
 
-/// Runs the program of a directory, which shows whether it is `heddle-cni` where there is no
-/// manifest.
+/// Runs a directory's binary to check that it's `heddle-cni`. Useful when there is no manifest.
 ///
 /// # Errors
 /// If it does not run, or is another program.
@@ -82,17 +80,16 @@ pub fn identify(bin: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The damaged files of a directory, the program first. A directory without a manifest has none.
+/// Lists a directory's damaged files, the binary first. Empty if there is no manifest.
 pub fn examine(bin: &Path) -> Result<Vec<Damage>> {
     let manifest = &Manifest::read(bin)?;
     let mut damaged = Vec::new();
-    // The directory of the daemon's program has a manifest too, but no plugins.
+    // The daemon's directory has a manifest too, but no plugins.
     if !manifest.lists(&program_in(bin)) {
         return Ok(damaged);
     }
     for path in manifest.installed_files() {
-        // The manifest also lists files elsewhere, and a configuration, whose name has an
-        // extension.
+        // Skip files in other directories, and the configuration, which has an extension.
         let is_plugin = path.parent() == Some(bin) && path.extension().is_none();
         if is_plugin && let Some(kind) = damage_of(path, manifest)? {
             let path = path.to_owned();
@@ -130,7 +127,7 @@ fn damage_of(path: &Path, manifest: &Manifest) -> Result<Option<DamageKind>> {
     })
 }
 
-/// Whether the name of a file starts with `heddle-`, as only the names of Heddle do.
+/// Whether the file name starts with `heddle-`, a prefix that only Heddle uses.
 fn is_prefixed(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default();
     name.to_string_lossy().starts_with(program::PREFIX)

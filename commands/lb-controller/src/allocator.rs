@@ -1,7 +1,7 @@
 //! Decides the addresses of all Services. The allocator does no I/O and keeps no state: the
 //! Services are the only record.
 //!
-//! 1. In the order of their age, the Services keep the addresses that they have, as far as these
+//! 1. Oldest first, the Services keep their current addresses, provided that these
 //!    are still valid.
 //! 2. In the same order, they reclaim the recorded addresses that are missing from their status.
 //! 3. In the same order, they get the addresses that they still lack. An address that a Service
@@ -66,8 +66,7 @@ pub fn plan<'a>(
     nodes: impl IntoIterator<Item = IpNetwork>,
     services: impl IntoIterator<Item = (&'a Key, &'a Service)>,
 ) -> Vec<Decision> {
-    // The oldest Service comes first, but one whose terms of sharing have changed yields to all
-    // others.
+    // Oldest first, except that a Service whose sharing terms changed yields to all others.
     let services = services
         .into_iter()
         .sorted_by_key(|(key, service)| (service.has_new_terms, &service.created, *key))
@@ -120,15 +119,15 @@ fn requested_addresses(config: &LoadBalancer, request: &Request) -> impl Iterato
 struct Allocator<'a> {
     config: &'a LoadBalancer,
     reserved: &'a Reserved,
-    /// The first choice for a new address, which avoids `external_ips`.
+    /// The preferred source of new addresses, which avoids `external_ips`.
     free: FreeAddresses<'a>,
-    /// The second choice, which includes `external_ips`.
+    /// The fallback source, which includes `external_ips`.
     free_or_external: FreeAddresses<'a>,
     holders: Holders<'a>,
-    /// The addresses that Services request explicitly. No other Service gets one of them by chance.
+    /// Addresses that Services request explicitly. They are never picked automatically for others.
     requested: BTreeSet<IpAddr>,
-    /// The `spec.externalIPs` of all Services. Any user can name any number of addresses there, so
-    /// they are only avoided while a pool has others.
+    /// The `spec.externalIPs` of all Services. Any user can list any number of addresses there, so
+    /// we only avoid them while a pool has others left.
     external_ips: BTreeSet<IpAddr>,
 }
 
@@ -138,15 +137,14 @@ struct Allocation<'a> {
     service: &'a Service,
     /// Whether another controller is responsible.
     is_foreign: bool,
-    /// `None` if the Service is to have no address from the pools.
+    /// `None` if the Service shouldn't get an address from the pools.
     request: Option<&'a Request>,
     addresses: Vec<IpAddr>,
     problem: Option<AllocationProblem>,
 }
 
 impl<'a> Allocator<'a> {
-    /// Step 1: lets a Service keep those of its addresses that are still valid, and blocks the
-    /// others.
+    /// Step 1: keeps a Service's addresses that are still valid, and blocks the rest.
     fn keep_valid_addresses(&mut self, key: &'a Key, service: &'a Service) -> Allocation<'a> {
         let is_served = self.config.serves_class(service.class.as_deref());
         // An address is ours if we have recorded it, or if it is in a pool and the Service has our
@@ -155,8 +153,8 @@ impl<'a> Allocator<'a> {
             let is_recorded = service.recorded_addresses().contains(address);
             is_recorded || (is_served && self.config.pool_of(*address).is_some())
         };
-        // Any other entry in the status, also a host name, is that of another controller. Promised
-        // addresses come from our own writes, so they need no test.
+        // Any other status entry, including a hostname, belongs to another controller. Promised
+        // addresses come from our own writes, so they need no check.
         let is_foreign = service.has_hostname || !service.assigned.iter().all(is_ours);
         let request = if is_served && !is_foreign {
             service.request.as_ref()
@@ -184,9 +182,9 @@ impl<'a> Allocator<'a> {
         allocation
     }
 
-    /// An address that another controller's status denies a Service: one that we had assigned, or
-    /// one that it requests from our pools. A request outside the pools is meant for the other
-    /// controller.
+    /// Finds an address that the Service is missing because another controller wrote its status:
+    /// one that we had assigned, or one that it requests from our pools. A request outside the
+    /// pools is meant for the other controller.
     fn displaced_address(&self, service: &Service) -> Option<IpAddr> {
         let requested = requested_addresses(self.config, service.request.as_ref()?);
         let recorded = service.recorded_addresses().iter().copied();
@@ -195,8 +193,8 @@ impl<'a> Allocator<'a> {
             .find(|address| !service.assigned.contains(address))
     }
 
-    /// Adds a present address of a Service to its allocation, if the Service wants it and may have
-    /// it. Otherwise the address is blocked, because it is still in the Service's status.
+    /// Adds one of a Service's current addresses to its allocation, if the Service still wants it
+    /// and may have it. Otherwise blocks the address, because it's still in the Service's status.
     fn keep_or_block(&mut self, allocation: &mut Allocation<'a>, address: IpAddr) {
         let Some(request) = allocation.request else {
             self.holders.block(address, allocation.key);
@@ -217,15 +215,14 @@ impl<'a> Allocator<'a> {
         }
         self.holders.add(address, allocation.key, request);
         allocation.addresses.push(address);
-        // A Node that reports the address later does not take it away from the Service, which only
-        // gets a warning.
+        // If a Node starts reporting the address, the Service keeps it and only gets a warning.
         if self.reserved.contains(address) {
             allocation.problem = Some(AllocationProblem::ClaimedByNode(address));
         }
     }
 
-    /// Checks that a Service may keep an address: the address is in a pool that the Service may
-    /// use, and its other holders share it.
+    /// Checks that a Service may keep an address: it must be in a pool that the Service may use,
+    /// and any other holders must be able to share it.
     fn check_kept(&self, request: &Request, address: IpAddr) -> Result<(), AllocationProblem> {
         let pool = self
             .config
@@ -240,8 +237,8 @@ impl<'a> Allocator<'a> {
         self.holders.check_sharing(address, request)
     }
 
-    /// Checks that a Service may get an address: as [`Self::check_kept`], and the address is
-    /// neither of a Node nor blocked.
+    /// Checks that a Service may get a new address: it must pass [`Self::check_kept`], and must
+    /// neither belong to a Node nor be blocked.
     fn check_new(&self, request: &Request, address: IpAddr) -> Result<(), AllocationProblem> {
         self.check_kept(request, address)?;
         if self.reserved.contains(address) {
@@ -250,8 +247,8 @@ impl<'a> Allocator<'a> {
         self.holders.check_unblocked(address)
     }
 
-    /// Step 2: returns to a Service the recorded addresses that its status has lost, before a
-    /// waiting Service can take them.
+    /// Step 2: gives a Service back the recorded addresses that are missing from its status, before
+    /// a waiting Service can take them.
     fn reclaim_recorded_addresses(&mut self, allocation: &mut Allocation<'a>) {
         let Some(request) = allocation.request else {
             return;
@@ -267,8 +264,8 @@ impl<'a> Allocator<'a> {
         }
     }
 
-    /// Whether a Service could get a recorded address as a new one. The annotation grants nothing
-    /// more: users can edit it, and it survives in backups and in copies of a manifest.
+    /// Whether the Service would be allowed this recorded address as a new one. The annotation
+    /// grants no extra rights: users can edit it, and it survives in backups and copied manifests.
     fn may_reclaim(&self, request: &Request, allocation: &Allocation, address: IpAddr) -> bool {
         let family = IpFamily::of(address);
         if !allocation.lacks(family) || self.check_new(request, address).is_err() {
@@ -288,8 +285,8 @@ impl<'a> Allocator<'a> {
             .any(|pool| pool.contains(address))
     }
 
-    /// Step 3: gives a Service the addresses that it lacks. After a problem, it has only those that
-    /// it has kept or reclaimed.
+    /// Step 3: gives a Service the addresses it lacks. If that fails, it's left with only those it
+    /// kept or reclaimed.
     fn add_missing_addresses(&mut self, allocation: &mut Allocation<'a>) {
         let Some(request) = allocation.request else {
             return;
@@ -311,8 +308,8 @@ impl<'a> Allocator<'a> {
         });
     }
 
-    /// Adds the requested addresses to `allocation`, and a chosen one for each family that still
-    /// has none. The caller records the Service as their holder.
+    /// Adds the requested addresses to `allocation`, and picks one for each family that still has
+    /// none. The caller records the Service as their holder.
     fn choose_missing(
         &mut self,
         request: &Request,
@@ -336,7 +333,7 @@ impl<'a> Allocator<'a> {
                 }
             }
         }
-        // Only one shortage is reported, and an exhausted pool rather than a missing one.
+        // Report only one shortage, preferring an exhausted pool to a missing one.
         let is_no_pool =
             |problem: &AllocationProblem| matches!(problem, AllocationProblem::NoPool(_));
         let exhaustion = shortages.iter().find(|problem| !is_no_pool(problem));
@@ -347,7 +344,7 @@ impl<'a> Allocator<'a> {
         if !is_satisfied {
             return Err(shortage.clone());
         }
-        // Pools of only one family are no reason to warn a Service that merely prefers both.
+        // Don't warn a Service that merely prefers dual-stack if the pools have only one family.
         if let Some(exhaustion) = exhaustion {
             allocation.problem = Some(exhaustion.clone());
         }
@@ -368,8 +365,8 @@ impl<'a> Allocator<'a> {
         Ok(())
     }
 
-    /// An address that the Service can share, or else a free one. `sibling` is its address of the
-    /// other family.
+    /// Picks an address that the Service can share, or else a free one. `sibling` is the Service's
+    /// address in the other family.
     fn choose(
         &mut self,
         request: &Request,
@@ -377,7 +374,7 @@ impl<'a> Allocator<'a> {
         sibling: Option<IpAddr>,
     ) -> Result<IpAddr, AllocationProblem> {
         let pools = self.usable_pools(request, family, sibling);
-        // An address that fails the check is merely no candidate.
+        // Failing the check isn't an error here; it only rules the address out.
         let is_shareable = |address: &IpAddr| {
             pools.iter().any(|pool| pool.contains(*address))
                 && self.check_new(request, *address).is_ok()
@@ -433,8 +430,8 @@ impl<'a> Allocator<'a> {
         pools
     }
 
-    /// The first address of a pool that no Service holds or requests, and if possible none names in
-    /// `externalIPs`.
+    /// The pool's first address that no Service holds or requests, preferably one that isn't listed
+    /// in any `externalIPs`.
     fn find_free(&mut self, pool: &'a Pool, family: IpFamily) -> Option<IpAddr> {
         let is_taken =
             |address: IpAddr| self.holders.contains(address) || self.requested.contains(&address);
@@ -470,7 +467,7 @@ impl Allocation<'_> {
             was_emptied,
             ..
         } = self.service;
-        // Without our annotation, a Service of another controller has nothing of ours to remove.
+        // If another controller's Service lacks our annotation, there is nothing to clean up.
         let change = if self.is_foreign {
             recorded.is_some().then_some(Change::Disown)
         } else if self.addresses.is_empty() {

@@ -1,8 +1,8 @@
-//! The work of the leader: follows Services and Nodes, plans, and sends the writes.
+//! The leader's loop: watches Services and Nodes, plans, and sends the writes.
 //!
-//! Each write requires the version of the Service for which it was planned. Until the watch shows a
-//! later version, the outcome is open, whatever the answer was, and the addresses count as assigned
-//! ([`Service::promised`]).
+//! Each write is conditional on the Service version it was planned for. Whatever the response, we
+//! treat the outcome as unknown until the watch shows a later version, and count the addresses as
+//! assigned in the meantime ([`Service::promised`]).
 
 mod restore_limit;
 
@@ -30,15 +30,14 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(200);
 /// The pause after a plan, in multiples of its duration, so that most of the time is left for the
 /// watches and the writes.
 const PAUSE_AFTER_PLAN: u32 = 4;
-/// The Event about a lasting problem is repeated after this time, because the API server deletes
-/// Events after an hour.
+/// How often the Event for a persistent problem is repeated. The API server deletes Events after an
+/// hour.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30 * 60);
-/// Without a change, a plan is still made after this time, so that it finds the reminders that are
-/// due.
+/// Plan at least this often even if nothing changes, so that due reminders are sent.
 const MAX_PLAN_INTERVAL: Duration = Duration::from_secs(REMINDER_INTERVAL.as_secs() / 4);
 
-/// Assigns addresses until the future is dropped. Starts with new lists of Services and Nodes,
-/// which contain everything that a previous leader has written.
+/// Assigns addresses until the future is dropped. Starts by listing Services and Nodes afresh, so
+/// that it sees everything a previous leader wrote.
 pub async fn run(client: &Client, config: &LoadBalancer) -> Infallible {
     let mut services = client.subscribe::<ApiService>();
     let mut nodes = client.subscribe::<ApiNode>();
@@ -55,7 +54,7 @@ pub async fn run(client: &Client, config: &LoadBalancer) -> Infallible {
         tokio::select! {
             event = services.next() => leader.apply_service(event),
             event = nodes.next() => leader.apply_node(event),
-            // No task is aborted, and a panic ends the program, so joining does not fail.
+            // Joining can't fail: tasks are never aborted, and a panic ends the process.
             Some(Ok((write, result))) = writes.join_next() => leader.finish(&write, result),
             () = sleep_until(next_plan), if leader.is_synced() => leader.plan(config),
         }
@@ -90,15 +89,15 @@ struct Leader {
     rest_until: Instant,
 }
 
-/// A Service with the state of the writes for it.
+/// A Service and the state of our writes to it.
 struct TrackedService {
     service: Service,
-    /// Whether a change of this version is on its way, or has succeeded.
+    /// Whether a change to this version is in flight or has succeeded.
     is_changing: bool,
-    /// The last problem in an Event, and its time.
+    /// The last problem reported in an Event, and when.
     reported: Option<(AllocationProblem, Instant)>,
     backoff: Backoff,
-    /// After a failed write: the earliest time for the next one.
+    /// The earliest time to retry after a failed write.
     retry_at: Option<Instant>,
     restore_limit: RestoreLimit,
 }
@@ -115,7 +114,7 @@ impl TrackedService {
         }
     }
 
-    /// The earliest time for the write of a decision; `None` if nothing delays it.
+    /// The earliest time at which `decision` may be written; `None` if nothing delays it.
     fn earliest_write(&self, decision: &Decision) -> Option<Instant> {
         match decision.change {
             Some(Change::Restore(_)) => self.retry_at.max(self.restore_limit.next_allowed()),
@@ -165,13 +164,13 @@ impl Leader {
         }
     }
 
-    /// Stores a version of a Service. A new version ends the writes for the old one; only the last
-    /// Event and the rate limit are remembered.
+    /// Stores a version of a Service. A new version resets the write state, except for the last
+    /// Event and the rate limit.
     fn update_service(&mut self, key: Key, mut service: Service) {
         let old = self.services.remove(&key);
-        // With another UID, the Service was deleted and created again.
+        // A different UID means that the Service was deleted and recreated.
         let tracked = match old.filter(|old| old.service.uid == service.uid) {
-            // A new list repeats the versions that are known.
+            // Relisting repeats versions that we already know.
             Some(old) if old.service.version == service.version => old,
             Some(old) => {
                 // A Service that changes how it shares its address must not displace the other
@@ -179,7 +178,8 @@ impl Leader {
                 let have_terms_changed =
                     old.service.has_new_terms || old.service.sharing() != service.sharing();
                 service.has_new_terms = have_terms_changed && !service.assigned.is_empty();
-                // Our own release also removes the annotation, and a change of type has no request.
+                // Rule out our own release, which also removes the annotation, and a change of
+                // Service type, which leaves no request.
                 let had_address = old.service.was_emptied || !old.service.assigned.is_empty();
                 service.was_emptied = had_address
                     && service.assigned.is_empty()
@@ -217,7 +217,7 @@ impl Leader {
         self.plan_by(Instant::now());
     }
 
-    /// Decides the addresses of all Services, and replaces the queue by the writes that are due.
+    /// Decides all Services' addresses, and replaces the queue with the writes that are due.
     fn plan(&mut self, config: &LoadBalancer) {
         let start = Instant::now();
         let services = self
@@ -241,9 +241,9 @@ impl Leader {
         self.rest_until = Instant::now() + start.elapsed() * PAUSE_AFTER_PLAN;
     }
 
-    /// Forgets the changed terms and the reported problem of each Service without a decision: its
-    /// addresses are valid. A conflict with another controller is remembered, or each recurrence
-    /// would cause an Event.
+    /// Clears the changed-terms flag and the reported problem of each Service that got no decision,
+    /// since its addresses are valid. Conflicts with another controller are remembered, or each
+    /// recurrence would cause an Event.
     fn forget_settled(&mut self, decisions: &[Decision]) {
         let unsettled: BTreeSet<&Key> = decisions.iter().map(|decision| &decision.key).collect();
         for (key, tracked) in &mut self.services {
@@ -260,7 +260,7 @@ impl Leader {
     /// is scheduled for that time instead.
     fn schedule(&mut self, mut decision: Decision, now: Instant) -> Option<Write> {
         let tracked = self.services.get(&decision.key)?;
-        // The watch will show the result of that change, which causes the next plan.
+        // The watch will deliver the pending change's result, which triggers the next plan.
         if tracked.is_changing {
             return None;
         }
@@ -314,11 +314,11 @@ impl Leader {
         }
     }
 
-    /// Arranges the repetition of a write that has failed. A success changes nothing until the
-    /// watch shows the new version.
+    /// Schedules a retry if the write failed. Success changes nothing until the watch shows the new
+    /// version.
     fn finish(&mut self, write: &Write, result: Result<(), ApiError>) {
         let Err(error) = result else { return };
-        // The Event may not have been written, whichever version the Service has by now.
+        // The Event may not have been written, regardless of the Service's current version.
         if write.decision.problem.is_some()
             && let Some(tracked) = self.services.get_mut(&write.decision.key)
         {
@@ -331,7 +331,7 @@ impl Leader {
         self.plan_by(Instant::now());
     }
 
-    /// The Service of a write; `None` if it has changed since the write was planned.
+    /// The Service that `write` targets; `None` if it changed since the write was planned.
     fn tracked_for(&mut self, write: &Write) -> Option<&mut TrackedService> {
         let tracked = self.services.get_mut(&write.decision.key);
         tracked.filter(|tracked| tracked.service.version == write.version)

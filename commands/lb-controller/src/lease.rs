@@ -1,5 +1,5 @@
-//! Leader election by a Lease, as in client-go (`tools/leaderelection`). Clocks need not agree: a
-//! candidate measures how long the Lease has been unchanged.
+//! Lease-based leader election, as in client-go (`tools/leaderelection`). Clocks need not agree:
+//! each candidate measures for itself how long the Lease has been unchanged.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use tracing::{error, info, warn};
 
 const LEASES: Kind = Kind::new("/apis/coordination.k8s.io/v1/leases");
 const NAME: &str = "heddle-controller";
-/// A candidate takes over a Lease that is unchanged for this time. This and the next two times are
-/// the defaults of Kubernetes' own controllers.
+/// A candidate takes over a Lease that has been unchanged for this long. This and the next two
+/// durations are the defaults of Kubernetes' own controllers.
 const DURATION_SECONDS: u32 = 15;
 /// The leader gives up this long after its last renewal, and so before a candidate takes over.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
@@ -52,11 +52,11 @@ enum Attempt {
     Won,
     /// Another candidate has the Lease.
     Lost,
-    /// A request has failed, so the holder is unknown.
+    /// A request failed, so the holder is unknown.
     Failed,
 }
 
-/// The part of one candidate in the election.
+/// One candidate's view of the election.
 pub struct Election<'a> {
     client: &'a Client,
     namespace: &'a str,
@@ -83,7 +83,7 @@ impl<'a> Election<'a> {
         }
     }
 
-    /// Returns when this candidate leads, with the time until which it may do so.
+    /// Waits until this candidate is the leader, and returns when its term will end.
     pub async fn win(&mut self) -> Instant {
         loop {
             let deadline = Instant::now() + RENEW_DEADLINE;
@@ -141,8 +141,8 @@ impl<'a> Election<'a> {
         self.replace(&lease.metadata, without_holder).await
     }
 
-    /// Tries to acquire or renew the Lease. A failure is published for `/readyz`, and logged unless
-    /// it is a repetition.
+    /// Tries to acquire or renew the Lease. Failures are published for `/readyz`, and logged unless
+    /// they repeat the previous one.
     async fn attempt(&mut self) -> Attempt {
         let result = self.acquire_or_renew().await;
         let problem = match &result {

@@ -74,7 +74,7 @@ impl AllocationProblem {
         }
     }
 
-    /// Whether another controller causes the problem, and can do so again at any rate.
+    /// Whether the problem is caused by another controller, and so can recur arbitrarily often.
     pub fn is_controller_conflict(&self) -> bool {
         matches!(self, Self::Displaced(_) | Self::Emptied)
     }

@@ -1,4 +1,4 @@
-//! What the allocator knows of a Service and of a Node, read from the API's objects.
+//! The allocator's view of Services and Nodes, extracted from the API objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,10 +11,10 @@ use services::api::{ApiService, Metadata, ServiceSpec};
 
 use super::problem::AllocationProblem;
 
-/// The finalizer of Kubernetes' own controller for load balancers.
+/// The finalizer that Kubernetes' own load balancer controller uses.
 pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// The annotation with the addresses that Heddle has assigned. The annotation distinguishes them,
-/// and the finalizer, from those of other controllers.
+/// The annotation that records the addresses Heddle assigned. It distinguishes our addresses and
+/// finalizer from other controllers'.
 pub const RECORD: &str = "heddle.dev/load-balancer-addresses";
 /// The prefixes of MetalLB's annotations, in the order of their precedence.
 const METALLB_PREFIXES: [&str; 2] = ["metallb.io", "metallb.universe.tf"];
@@ -24,18 +24,18 @@ const MAX_RECORDED_ADDRESSES: usize = 2;
 /// and could otherwise reserve all addresses of the pools.
 const MIN_POD_PREFIX_IPV4: u8 = 16;
 const MIN_POD_PREFIX_IPV6: u8 = 48;
-/// The greatest length of a value in a message, in characters.
+/// Maximum length of a value quoted in a message, in characters.
 const MAX_QUOTED_LENGTH: usize = 100;
 
-/// A Service, as far as it matters for addresses.
+/// The parts of a Service that affect its addresses.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Service {
     pub uid: String,
     pub version: String,
-    /// The time of creation in RFC 3339 and UTC, so that older ones sort first.
+    /// Creation time in RFC 3339 and UTC, so that older Services sort first.
     pub created: String,
     pub class: Option<String>,
-    /// `None` if the Service is no LoadBalancer, or is being deleted.
+    /// `None` if the Service isn't a LoadBalancer, or is being deleted.
     pub request: Option<Request>,
     /// The addresses in the status.
     pub assigned: Vec<IpAddr>,
@@ -46,8 +46,8 @@ pub struct Service {
     /// The addresses of writes that were sent for this version. These writes may have taken effect,
     /// or may still do so.
     pub promised: Vec<IpAddr>,
-    /// Whether the terms of sharing have changed since the addresses were last found valid. The
-    /// Service then yields to the others, whatever its age.
+    /// Whether the sharing terms changed since the addresses were last found valid. If so, the
+    /// Service yields to the others regardless of its age.
     pub has_new_terms: bool,
     /// Whether the leader saw another client empty the status. A Service that was created with a
     /// copy of [`RECORD`] looks the same, but has lost nothing.
@@ -100,8 +100,8 @@ impl Request {
 pub struct Sharing {
     pub key: String,
     pub ports: BTreeSet<SharedPort>,
-    /// The selector, with `externalTrafficPolicy: Local`: only a node with one of those pods can
-    /// hold the address.
+    /// The selector, if `externalTrafficPolicy` is `Local`. Only a node that runs a matching pod
+    /// can then hold the address.
     pub local_selector: Option<BTreeMap<String, String>>,
 }
 
@@ -113,7 +113,7 @@ pub struct SharedPort {
 }
 
 impl Service {
-    /// Converts an object of the API. `None` if the Service has nothing to do with external
+    /// Converts an API object. Returns `None` if the Service has nothing to do with external
     /// addresses.
     pub fn of(object: ApiService) -> Option<Self> {
         let ApiService {
@@ -161,7 +161,7 @@ fn metallb_annotation<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a str>
         .filter(|value| !value.is_empty())
 }
 
-/// What a Service of the type LoadBalancer asks for in its `spec` and its annotations.
+/// What a LoadBalancer Service requests in its `spec` and annotations.
 fn request(spec: &ServiceSpec, metadata: &Metadata) -> Request {
     Request {
         namespace: metadata.namespace.clone(),
@@ -190,8 +190,8 @@ fn sharing_terms(key: &str, spec: &ServiceSpec) -> Sharing {
     }
 }
 
-/// The addresses in the annotation `loadBalancerIPs`, a list with commas, and in
-/// `spec.loadBalancerIP`, without repetitions.
+/// The addresses from the comma-separated `loadBalancerIPs` annotation and from
+/// `spec.loadBalancerIP`, deduplicated.
 fn requested_addresses(
     spec: &ServiceSpec,
     annotation: Option<&str>,
@@ -268,7 +268,7 @@ impl ApiNode {
         let own = parse_addresses(entries.map(|entry| entry.address.as_str()));
         let mut networks: Vec<_> = own.into_iter().map(IpNetwork::from).collect();
         for text in &self.spec.pod_cidrs {
-            // A text that is no CIDR reserves nothing.
+            // An invalid CIDR reserves nothing.
             let Ok(cidr) = text.parse::<IpNetwork>() else {
                 continue;
             };
@@ -282,8 +282,8 @@ impl ApiNode {
     }
 }
 
-/// The IP addresses among the texts. Any other text, such as the empty `ip` of an ingress with a
-/// host name, cannot conflict with an address of a pool, and is skipped.
+/// Parses IP addresses and skips anything else, such as the empty `ip` of an ingress with a
+/// hostname, since it can't conflict with a pool address.
 fn parse_addresses<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
     texts.filter_map(|text| text.parse().ok()).collect()
 }

@@ -21,8 +21,8 @@ pub struct Write {
 }
 
 impl Write {
-    /// Patches the Service, and records Events on it. Fails with a conflict if the Service has
-    /// another version.
+    /// Patches the Service and records Events on it. Fails with a conflict if the Service's version
+    /// has changed.
     pub async fn send(&self, client: &Client) -> Result<(), ApiError> {
         let Decision {
             key,
@@ -63,11 +63,11 @@ impl Write {
         Ok(())
     }
 
-    /// The strategic merge patch for a change. The subresource `status` also accepts metadata, so
-    /// one patch changes addresses, annotation and finalizer atomically, without the right to
-    /// change `spec`.
+    /// Builds the strategic merge patch for a change. The `status` subresource also accepts
+    /// metadata, so one patch updates addresses, annotation and finalizer atomically, without
+    /// needing permission to change `spec`.
     fn patch(&self, change: &Change) -> Value {
-        // In such a patch, `null` removes a field. `Disown` leaves the status to the other
+        // In a merge patch, `null` removes a field. `Disown` leaves the status to the other
         // controller.
         let mut patch =
             json!({"metadata": {"resourceVersion": self.version, "annotations": {RECORD: null}}});

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 /// The ELF machine numbers, with the names that `uname -m` prints.
 const ARCHITECTURES: [(u16, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
-/// The magic number of a little-endian ELF file for 64 bits.
+/// The magic number of a 64-bit little-endian ELF file.
 const ELF_MAGIC: &[u8] = b"\x7fELF\x02\x01";
 const ELF_MACHINE_OFFSET: usize = 18;
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use crate::shell::{Shell, quote};
 use crate::{Binaries, Destination, Facts, Options, report};
 
-/// /tmp and /home are often mounted with noexec.
+/// Not in /tmp or /home, which are often mounted with noexec.
 const UPLOADS: &str = "/usr/local/.heddle-upload";
 const LOCK: &str = "/run/heddle-provision.lock";
 /// Long enough for the last command of an interrupted run to finish.
@@ -65,10 +65,11 @@ impl<'a> Host<'a> {
         &self.shell.destination
     }
 
-    /// Locks the host until the shell exits, which then also removes the uploads.
+    /// Locks the host until the shell exits, at which point the uploads are removed too.
     ///
-    /// The lock names its run and destination, and so reveals two aliases of one host. The boot ID
-    /// would not: LXC containers share it, as clones share the machine ID.
+    /// The lock file names the run and destination, which lets us detect two aliases for one host.
+    /// The boot ID wouldn't work for that, because LXC containers share it, just as clones share
+    /// the machine ID.
     pub fn lock(&mut self, run: &str) -> Result<()> {
         // The previous holder deletes the file, so the lock counts only if the file is still there.
         let attempt = format!(
@@ -99,7 +100,7 @@ impl<'a> Host<'a> {
             thread::sleep(POLL_INTERVAL);
         }
         let name = quote(&self.name().to_string());
-        // A shell that was killed has left its uploads.
+        // A shell that was killed leaves its uploads behind.
         let command = format!(
             "trap 'rm -rf {UPLOADS} {LOCK}' EXIT; trap exit HUP INT PIPE TERM
             echo {run} $$ {name} >{LOCK} && rm -rf {UPLOADS}"
@@ -107,7 +108,7 @@ impl<'a> Host<'a> {
         self.shell.check(&command).map(drop)
     }
 
-    /// Reads the facts with the wanted binaries, which are uploaded unless they are installed.
+    /// Gathers the facts using the desired binaries, uploading them unless they are installed.
     pub fn inspect(&mut self) -> Result<Facts> {
         let Binaries { heddle, plugins } = self.binaries;
         for path in INSTALLED {
@@ -201,7 +202,7 @@ impl<'a> Host<'a> {
 
     pub fn join(&mut self, token: &str) -> Result<()> {
         let join = self.command_with_underlay(&["join", &self.wait_option(), "-"]);
-        // `echo` is built into the shell, so the token is in no process's arguments.
+        // `echo` is a shell builtin, so the token doesn't show up in any process's arguments.
         self.run_and_report(&format!("echo {} | {join}", quote(token)))
     }
 

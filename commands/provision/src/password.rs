@@ -15,7 +15,7 @@ const MAX_LINE: usize = 4096;
 pub fn ask(prompt: &str) -> io::Result<Vec<u8>> {
     let mut terminal = File::options().read(true).write(true).open("/dev/tty")?;
     let original = tcgetattr(&terminal)?;
-    // As a signal, Ctrl-C would end the process with the echo still off. It ends the line instead.
+    // Make Ctrl-C end the line: as a signal, it would kill the process with echo still off.
     let mut hidden = original.clone();
     hidden.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
     hidden.local_modes |= LocalModes::ICANON;

@@ -36,7 +36,7 @@ pub enum Action {
     Join { issuer: usize },
 }
 
-/// Why a run changes nothing.
+/// Why a run refuses to make any changes.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     #[error("{0}: {1}")]
@@ -100,7 +100,7 @@ pub enum Obstacle {
     RangeInUse(String),
 }
 
-/// The steps in their order: upgrades, the creation of the cluster, joins.
+/// Returns the steps in order: upgrades, cluster creation, then joins.
 pub fn plan(hosts: &[Survey], options: &Options) -> Result<Vec<Step>, Refusal> {
     for host in hosts {
         host.blame(check_host(host))?;
@@ -108,7 +108,7 @@ pub fn plan(hosts: &[Survey], options: &Options) -> Result<Vec<Step>, Refusal> {
     expect_one_cluster(hosts)?;
     let (members, others): (Vec<_>, Vec<_>) = (0..hosts.len()).partition(|i| hosts[*i].is_member());
 
-    // A host that failed its check in an earlier run goes first, and so stops this run too.
+    // A host that failed its check in an earlier run goes first, so that it stops this run too.
     let outdated = members.iter().copied().filter(|i| !hosts[*i].is_current());
     let mut steps = outdated
         .sorted_by_key(|i| !hosts[*i].facts.upgrade_unfinished)
@@ -163,7 +163,7 @@ fn check_host(host: &Survey) -> Result<(), Obstacle> {
         return Err(Obstacle::OtherPackage);
     }
     match facts.standing() {
-        // It may have been locked out on purpose.
+        // The host may have been locked out on purpose.
         Some(Standing::Ended) => Err(Obstacle::Removed),
         Some(Standing::Member) if facts.daemon.is_none() => Err(Obstacle::Stopped),
         Some(Standing::Member) if host.is_current() => Ok(()),

@@ -60,7 +60,8 @@ pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
 }
 
 impl<'a> Run<'a> {
-    /// Connects to all hosts before the first upload, so that prompts and typos come at once.
+    /// Connects to all hosts before uploading anything, so that password prompts and mistyped names
+    /// show up right away.
     fn survey(options: &'a Options, binaries: &'a [Binaries]) -> Result<Self> {
         let id = random_word()?;
         let mut hosts = Vec::new();
@@ -108,7 +109,7 @@ impl<'a> Run<'a> {
                 self.hosts[host].join(&token).map_err(stop(host, "join"))?;
             }
         }
-        // `join` gives a duplicate hostname a suffix.
+        // The node name may have changed: `join` adds a suffix to a duplicate hostname.
         self.refresh(host)
     }
 

@@ -1,8 +1,8 @@
 //! A POSIX shell at the other end of `ssh`, driven in lock step: send one command, then wait for a
 //! random marker with its exit code.
 //!
-//! A shell reads ahead, so data that is not meant for it, such as a password or a file, is sent
-//! only after its reader has announced itself. Whatever arrives is untrusted text.
+//! A shell reads ahead, so data that isn't meant for it, such as a password or a file, is only sent
+//! once the intended reader signals that it's ready. All output is untrusted text.
 
 use std::io::{ErrorKind, Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -16,8 +16,8 @@ use rand::rngs::SysRng;
 
 use crate::{Destination, password, report};
 
-/// Nothing here concerns users, keys or host keys, so `ssh` authenticates as it does for the user.
-/// As with `scp`, an alias's own command and port forwardings are ignored.
+/// None of these affect users, keys or host keys, so `ssh` authenticates as usual. As with `scp`,
+/// an alias's remote command and port forwardings are ignored.
 const SSH_OPTIONS: [&str; 5] = [
     "-T",
     "-oRemoteCommand=none",
@@ -25,7 +25,7 @@ const SSH_OPTIONS: [&str; 5] = [
     "-oServerAliveInterval=15",
     "-oConnectTimeout=60",
 ];
-/// After this silence, ssh's messages are shown: one may ask the user to approve the login.
+/// Show ssh's messages after this much silence, since one may ask the user to approve the login.
 const SILENCE: Duration = Duration::from_secs(2);
 const MAX_OUTPUT: usize = 4 << 20;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -97,7 +97,7 @@ impl Shell {
         Ok(shell)
     }
 
-    /// Replaces the shell with one that runs as root, unless it does already.
+    /// Replaces the shell with a root shell, unless it already is one.
     pub fn become_root(&mut self) -> Result<()> {
         if self.check("id -u")?.trim() == "0" {
             return Ok(());
@@ -110,7 +110,7 @@ impl Shell {
         self.send(command.as_bytes())?;
         let mut has_sent_password = false;
         while self.read_marker()?.1 == b':' {
-            // After a wrong password, sudo would take any further line for another attempt.
+            // After a wrong password, sudo would treat any further line as another attempt.
             if has_sent_password {
                 return Err(Failure::new("sudo did not accept the password"));
             }
@@ -198,7 +198,7 @@ impl Shell {
             Err(_) => return Err(self.last_words()),
         }
         if self.output.len() + self.messages.len() > MAX_OUTPUT {
-            // It may have exited already.
+            // ssh may have exited already.
             let _ = self.ssh.kill();
             return Err(Failure::new("the host prints without end"));
         }
@@ -210,7 +210,7 @@ impl Shell {
         report(&self.destination, &String::from_utf8_lossy(&messages));
     }
 
-    /// Why the shell has ended.
+    /// Explains why the shell exited.
     fn last_words(&self) -> Failure {
         let [output, messages] =
             [&self.output, &self.messages].map(|bytes| String::from_utf8_lossy(bytes));
@@ -228,7 +228,7 @@ impl Drop for Shell {
 }
 
 impl Reply {
-    /// The output if the command succeeded. Otherwise, its last line is the failure.
+    /// Returns the output if the command succeeded, and otherwise its last line as the error.
     pub fn into_text(self, host: &Destination) -> Result<String> {
         if self.code == 0 {
             return Ok(self.text);
@@ -247,7 +247,7 @@ fn failure(host: &Destination, text: &str) -> Option<Failure> {
     (!cause.is_empty()).then(|| Failure::new(cause))
 }
 
-/// Makes any text a single word for the shell.
+/// Quotes any text as a single shell word.
 pub fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -17,7 +17,7 @@ pub struct CniDirectories {
 }
 
 impl CniDirectories {
-    /// Replaces the directories for which a value names a path, and keeps the others.
+    /// Overrides each directory whose value names a path, and keeps the others.
     fn override_with(&mut self, bin: Option<&Value>, conf: Option<&Value>) {
         let search_path = paths(bin);
         if !search_path.is_empty() {
@@ -44,9 +44,9 @@ fn paths(value: Option<&Value>) -> Vec<PathBuf> {
         .collect()
 }
 
-/// containerd's `bin_dirs` (before 2.1: `bin_dir`) and `conf_dir`, in its configuration and the
-/// files that this imports. They are in the table `cni` of the plugin for Kubernetes, whose name
-/// depends on the version of the format (containerd, `docs/cri/config.md`).
+/// Reads containerd's `bin_dirs` (`bin_dir` before 2.1) and `conf_dir` from its configuration and
+/// the files it imports. They are in the CRI plugin's `cni` table, and that plugin's name depends
+/// on the format version (containerd, `docs/cri/config.md`).
 pub fn containerd(main: &Path) -> Result<CniDirectories> {
     const PLUGINS: [&str; 3] = [
         "cri",
@@ -95,7 +95,7 @@ pub fn crio(dir: &Path) -> Result<CniDirectories> {
     Ok(found)
 }
 
-/// Nomad's `cni_path`, a list with colons, and `cni_config_dir`, in HCL or JSON. Later files
+/// Reads Nomad's colon-separated `cni_path` and its `cni_config_dir`, from HCL or JSON. Later files
 /// override earlier ones.
 pub fn nomad(dir: &Path) -> Result<CniDirectories> {
     let mut files = matching_files(&dir.join("*.hcl"));
@@ -114,8 +114,8 @@ pub fn nomad(dir: &Path) -> Result<CniDirectories> {
     Ok(found)
 }
 
-/// The string after `KEY =` or `"KEY":`, outside comments. Blocks are ignored, since only the block
-/// `client` has the keys of interest.
+/// Finds the string after `KEY =` or `"KEY":`, outside comments. Block structure is ignored, since
+/// only the `client` block has the keys we need.
 fn nomad_value<'a>(mut text: &'a str, key: &str) -> Option<&'a str> {
     /// The start and the end of each kind of comment.
     const COMMENTS: [(&str, &str); 3] = [("#", "\n"), ("//", "\n"), ("/*", "*/")];
@@ -178,9 +178,9 @@ fn nested_value<'a>(table: &'a Table, path: &[&str]) -> Option<&'a Value> {
 
 /// The files that match a glob pattern, sorted.
 ///
-/// An invalid pattern matches nothing. A directory that cannot be read is skipped, as by Go's
-/// `filepath.Glob`: a user who may not read a runtime's directory then gets the default
-/// directories, which the installation prints.
+/// An invalid pattern matches nothing. Unreadable directories are skipped, as in Go's
+/// `filepath.Glob`, so a user who can't read a runtime's directory gets the default directories,
+/// which the installer prints.
 fn matching_files(pattern: &Path) -> Vec<PathBuf> {
     let Some(Ok(matches)) = pattern.to_str().map(glob::glob) else {
         return Vec::new();

@@ -47,7 +47,7 @@ impl Reserved {
     }
 }
 
-/// The addresses of a pool that have not been passed yet.
+/// The pool's addresses that haven't been skipped yet.
 type Cursor<'a> = Peekable<Box<dyn Iterator<Item = IpAddr> + 'a>>;
 
 /// A cursor for each pool and family. A cursor never moves back, because no address becomes free
@@ -88,8 +88,7 @@ impl<'a> FreeAddresses<'a> {
     }
 }
 
-/// A cursor over the unreserved addresses of one family in a pool. The addresses at a boundary come
-/// last.
+/// A cursor over a pool's unreserved addresses in one family. Boundary addresses come last.
 fn new_cursor<'a>(reserved: &'a Reserved, pool: &'a Pool, family: IpFamily) -> Cursor<'a> {
     let unreserved = move || {
         pool.addresses
@@ -103,9 +102,9 @@ fn new_cursor<'a>(reserved: &'a Reserved, pool: &'a Pool, family: IpFamily) -> C
     ordered.peekable()
 }
 
-/// Whether an address is the network or broadcast address of a /24, or the anycast address of the
-/// routers of a /64 (RFC 4291, section 2.6.1). Such addresses do not work in a segment of that
-/// size, so they are used last.
+/// Whether an address is the network or broadcast address of a /24, or the Subnet-Router anycast
+/// address of a /64 (RFC 4291, section 2.6.1). These don't work in a segment of that size, so they
+/// are used last.
 fn is_at_boundary(address: &IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => matches!(address.octets(), [.., 0 | 255]),

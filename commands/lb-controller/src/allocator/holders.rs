@@ -1,4 +1,4 @@
-//! The Services that have each address, and the conditions for sharing one.
+//! Tracks which Services hold each address, and when they may share one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,14 +9,14 @@ use k8s_client::Key;
 use crate::problem::{AllocationProblem, Obstacle};
 use crate::service::{Request, SharedPort, Sharing};
 
-/// The number of addresses with its sharing key that a Service tries before it takes a free one.
+/// How many addresses with a matching sharing key a Service tries before taking a free one.
 const MAX_CANDIDATES: usize = 16;
 
-/// Which Services have which addresses, as far as the plan has got.
+/// Which Services hold which addresses so far in this plan.
 #[derive(Default)]
 pub struct Holders<'a> {
     holdings: BTreeMap<IpAddr, Holding<'a>>,
-    /// The addresses that a Service gives up, or has from another controller.
+    /// Addresses that a Service is giving up, or got from another controller.
     blocked: BTreeMap<IpAddr, &'a Key>,
     /// The held addresses, by the sharing key of their first holder.
     by_sharing_key: BTreeMap<(&'a str, IpFamily), Vec<IpAddr>>,
@@ -24,9 +24,9 @@ pub struct Holders<'a> {
 
 /// The Services that have one address.
 struct Holding<'a> {
-    /// The Service that got the address first, which messages name.
+    /// The first Service to get the address. Error messages name this one.
     first: &'a Key,
-    /// The terms of the first holder.
+    /// The first holder's sharing terms.
     sharing: Option<&'a Sharing>,
     /// The ports of all holders.
     ports: BTreeSet<&'a SharedPort>,
@@ -61,7 +61,7 @@ impl<'a> Holders<'a> {
         self.holdings.contains_key(&address) || self.blocked.contains_key(&address)
     }
 
-    /// The first addresses whose holders have the sharing key of `request`.
+    /// The first few addresses whose holders have the same sharing key as `request`.
     pub fn with_key_of(
         &self,
         request: &'a Request,
@@ -74,8 +74,7 @@ impl<'a> Holders<'a> {
         group.into_iter().flatten().copied().take(MAX_CANDIDATES)
     }
 
-    /// Checks that an address has no holder, or that its holders can share it with a Service that
-    /// has this request.
+    /// Checks that an address has no holder, or that its holders can share it with `request`.
     pub fn check_sharing(
         &self,
         address: IpAddr,

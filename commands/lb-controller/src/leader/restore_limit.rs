@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The number of writes that are not delayed. k3s' ServiceLB empties the status at each change of
-/// the Service's endpoints, and a rollout should not have to wait.
+/// How many writes go through without delay. k3s's ServiceLB empties the status whenever the
+/// Service's endpoints change, and a rollout shouldn't have to wait.
 pub const BURST: u32 = 30;
 /// The time between two writes after the burst.
 pub const INTERVAL: Duration = Duration::from_secs(1);
