@@ -1,4 +1,4 @@
-//! Requests that the daemon can refuse with a sentence for the operator.
+//! Requests that the daemon may refuse with a message for the operator.
 
 use cli_common::output::{Failure, Result};
 use diagnosis::client;
@@ -7,13 +7,13 @@ use hyper::body::Bytes;
 use node_api::config::Config;
 use serde::de::DeserializeOwned;
 
-/// As [`request`], for a response in JSON.
+/// Like [`request`], but parses the response as JSON.
 pub async fn call<T: DeserializeOwned>(config: &Config, method: Method, path: &str) -> Result<T> {
     let body = request(config, method, path).await?;
     Ok(serde_json::from_slice(&body).map_err(client::Error::from)?)
 }
 
-/// Returns the body of the response. That of a refusal becomes the message of the failure.
+/// Returns the response body. If the daemon refuses, the body becomes the error message.
 pub async fn request(config: &Config, method: Method, path: &str) -> Result<Bytes> {
     let response = client::request(&config.run_dir, method, path).await;
     match response.map_err(Failure::unavailable)? {

@@ -16,14 +16,13 @@ pub async fn run(config: &Config, format: Format) -> Result<ExitCode> {
     Ok(exit_code(sessions.iter().all(is_healthy)))
 }
 
-/// Whether a session is established and, if some routes are missing from it, still announces
-/// others.
+/// Whether a session is established and, if it's missing some routes, still announces others.
 fn is_healthy(session: &BgpSession) -> bool {
     let announces_nothing = session.prefixes.is_empty() && session.missing_routes.is_some();
     session.is_established() && !announces_nothing
 }
 
-/// A row for each session, then the state of BFD and the problems.
+/// Renders a row per session, followed by BFD states and problems.
 pub fn text(sessions: &[BgpSession], columns: usize) -> String {
     if sessions.is_empty() {
         return "no BGP peers are configured: see the settings \"bgp.asn\" and \"bgp.peers\""

@@ -18,7 +18,7 @@ pub async fn run(config: &Config, targets: &[SocketAddr], format: Format) -> Res
     Ok(exit_code(have_all_responded))
 }
 
-/// A line for each connection, and below a failed one its reason and remedy.
+/// Renders a line per connection. Failed ones are followed by the reason and remedy.
 pub fn text(connections: &[Connection], columns: usize) -> String {
     let width = connections
         .iter()

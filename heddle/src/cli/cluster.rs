@@ -10,10 +10,10 @@ use node_api::config::{Config, MembershipKind};
 
 use super::status::{established_of, readiness, request};
 
-/// The number of nodes that are named for each version or value.
+/// How many nodes are named for each version or value.
 const LISTED_NODES: usize = 10;
 
-/// Different versions and settings do not affect the exit code: a rolling change passes through them.
+/// Differing versions and settings don't affect the exit code: they are normal during a rollout.
 pub async fn status(config: &Config, format: Format) -> Result {
     let nodes = nodes(&request(config).await?, config.probe_port).await?;
     format.print(&nodes[..], |nodes, columns| {
@@ -49,8 +49,7 @@ pub fn check_text(connectivity: &Connectivity, columns: usize) -> String {
     for problem in problems {
         let from = problem.from.join(", ");
         let to = problem.to.join(", ");
-        // A problem without senders is about nodes whose paths are unknown, and `to` lists these
-        // nodes.
+        // A problem without senders concerns nodes whose paths are unknown; `to` lists them.
         let ends = if from.is_empty() {
             to
         } else {
@@ -126,7 +125,7 @@ fn difference_text(difference: &Difference, membership: MembershipKind, columns:
     text
 }
 
-/// As in `0.5.0 on n1, n2; 0.6.0 on n3`.
+/// Formats the groups as `0.5.0 on n1, n2; 0.6.0 on n3`.
 fn groups(nodes_by_value: &BTreeMap<&str, Vec<&str>>) -> String {
     nodes_by_value
         .iter()
@@ -152,8 +151,8 @@ fn remarks(node: &Node) -> Vec<String> {
         remarks.push(problem.clone());
     }
     if !summary.unreachable.is_empty() {
-        // A summary names only some of the unreachable peers. Another node could send contradictory
-        // numbers.
+        // A summary names only some of the unreachable peers. Saturate, because another node could
+        // send inconsistent counts.
         let accounted_for = summary
             .established
             .saturating_add(summary.unreachable.len());

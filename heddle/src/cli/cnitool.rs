@@ -24,7 +24,7 @@ pub struct Cnitool {
 }
 
 impl Cnitool {
-    /// Replaces this process by `heddle-cni cnitool`. Returns only if that fails.
+    /// Replaces this process with `heddle-cni cnitool`. Returns only on failure.
     pub fn run(self) -> Result {
         let (bin, conf) = installer::installed_plugins()?;
         #[allow(

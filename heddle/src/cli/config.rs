@@ -85,7 +85,7 @@ fn get(key: &SettingKey, settings: &Settings) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The configuration, also of a host that is in no cluster yet.
+/// Loads the effective configuration, even if the host isn't in a cluster yet.
 fn effective(settings: &Settings) -> Result<Config> {
     let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
     if text.names_cluster() {
@@ -96,8 +96,8 @@ fn effective(settings: &Settings) -> Result<Config> {
         .map_err(Failure::configuration)
 }
 
-/// Checks the files that the configuration names, and returns all warnings. A file that does not
-/// exist yet is only a warning, but it prevents the check of the contents.
+/// Checks the files that the configuration refers to, and returns all warnings. A missing file is
+/// only a warning, but the files' contents are then left unchecked.
 fn check_files(config: &Config) -> Result<Vec<Problem>> {
     let mut warnings = config.warnings.clone();
     match config.missing_file().map_err(Failure::configuration)? {
@@ -139,8 +139,8 @@ pub async fn validate(config: &Config, path: &Path) -> Result<Vec<Problem>> {
     Ok(warnings)
 }
 
-/// Why the daemon that runs with this file would not reload it; `None` if it would, or if no daemon
-/// runs with the file.
+/// Why the daemon using this file would refuse to reload it. `None` if it wouldn't refuse, or if no
+/// daemon uses the file.
 pub async fn reload_refusal(
     config: &Config,
     path: &Path,
@@ -149,8 +149,8 @@ pub async fn reload_refusal(
     Ok(verdict.and_then(|verdict| verdict.refusal))
 }
 
-/// `None` if no daemon runs with the file. The default `run_dir` is tried too, because the daemon
-/// still listens there if that key is what has changed.
+/// Returns `None` if no daemon uses the file. Also tries the default `run_dir`, where the daemon
+/// still listens if `run_dir` itself is the setting that changed.
 async fn reload_verdict(
     config: &Config,
     path: &Path,
@@ -158,7 +158,7 @@ async fn reload_verdict(
     for run_dir in [&config.run_dir, &Config::default().run_dir] {
         let body = match client::request(run_dir, Method::POST, CHECK_RELOAD).await {
             Ok((status, body)) if status.is_success() => body,
-            // No daemon listens there, or it is of a release up to 0.2.0, which lacks the route.
+            // No daemon listens there, or it's 0.2.0 or older and lacks the route.
             Ok(_) | Err(client::Error::Connect { .. }) => continue,
             Err(error) => return Err(error),
         };
@@ -170,7 +170,7 @@ async fn reload_verdict(
     Ok(None)
 }
 
-/// A path that cannot be resolved, such as that of a pipe, is not the daemon's file.
+/// A path that can't be resolved, such as a pipe, is never the daemon's file.
 fn is_daemons_file(path: &Path, verdict: &ReloadVerdict) -> bool {
     path.canonicalize().is_ok_and(|path| path == verdict.file)
 }

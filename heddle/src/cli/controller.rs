@@ -1,5 +1,5 @@
-//! `heddle controller`: its options. The crate `lb-controller`, whose library is named
-//! `controller`, does the work.
+//! `heddle controller`: only the options. The `lb-controller` crate, imported as `controller`, does
+//! the work.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;

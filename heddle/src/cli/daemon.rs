@@ -1,4 +1,4 @@
-//! `heddle daemon`: its start, and its restart after SIGHUP.
+//! `heddle daemon`: starts the daemon, and restarts it on SIGHUP.
 
 use std::env;
 use std::os::unix::process::CommandExt;
@@ -30,11 +30,11 @@ pub async fn run(settings: &Settings) -> Result {
     }
 }
 
-/// Replaces this process by a new daemon with the same process id. Returns only if this fails.
+/// Re-executes the daemon, keeping the process ID. Returns only on failure.
 fn execute_again() -> Failure {
     let program = match env::current_exe() {
         Ok(path) if path.is_file() => path,
-        // The path is invalid if an upgrade has replaced the file. The running program can still be
+        // The path is invalid if an upgrade replaced the file, but the running binary can still be
         // executed.
         _ => PathBuf::from("/proc/self/exe"),
     };

@@ -1,5 +1,4 @@
-//! `heddle docker`: runs the driver of the crate `docker-driver`, or removes its network from
-//! Docker.
+//! `heddle docker`: runs the `docker-driver` crate, or removes its network from Docker.
 
 use std::process::ExitCode;
 

@@ -25,7 +25,7 @@ pub async fn run(config: &Config, file: &Path, options: Doctor) -> Result {
         let status = client::get(&config.run_dir, "/status").await;
         findings = doctor::examine(config, status)?;
     }
-    // The check `daemon` reports one that does not answer.
+    // Ignore errors: the `daemon` check reports a daemon that doesn't respond.
     if let Ok(Some(refusal)) = super::config::reload_refusal(config, file).await {
         findings.push(Finding {
             check: "settings",
@@ -51,8 +51,8 @@ pub fn text(findings: &[Finding], columns: usize) -> String {
     lines(&shown.collect_vec(), columns) + &summary(findings, columns)
 }
 
-/// All findings, then the summary. The problems and notes are last, where a terminal still shows
-/// them.
+/// Renders all findings, then the summary. Problems and notes come last, so that they don't scroll
+/// off the screen.
 pub fn verbose_text(findings: &[Finding], columns: usize) -> String {
     let shown = findings
         .iter()
@@ -60,7 +60,7 @@ pub fn verbose_text(findings: &[Finding], columns: usize) -> String {
     lines(&shown.collect_vec(), columns) + &summary(findings, columns)
 }
 
-/// A line for each finding, and below it its remedy.
+/// Renders a line per finding, followed by its remedy.
 fn lines(findings: &[&Finding], columns: usize) -> String {
     let width = findings
         .iter()

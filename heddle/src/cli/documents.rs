@@ -15,7 +15,7 @@ use super::Cli;
 const KEY_COMMANDS: [&str; 3] = ["get", "set", "unset"];
 
 pub fn completion_script(shell: Shell) -> Vec<u8> {
-    // clap takes only static strings without its feature `string`.
+    // Without its `string` feature, clap only accepts static strings.
     let keys: Vec<&'static str> = SettingKey::all()
         .iter()
         .map(|key| &*key.to_string().leak())
@@ -35,8 +35,8 @@ pub fn completion_script(shell: Shell) -> Vec<u8> {
     script
 }
 
-/// Only completion uses this list. The parser accepts any key, so that an unknown one gets the
-/// configuration's own message.
+/// Adds the keys for completion only. The real parser accepts any key, so that an unknown one gets
+/// the configuration's own error message.
 fn offer_keys(mut config: Command, keys: &[&'static str]) -> Command {
     for name in KEY_COMMANDS {
         config = config.mut_subcommand(name, |command| {

@@ -5,9 +5,9 @@
 //! the daemon until the change is complete.
 //!
 //! The electors vote on which node gets which pod CIDR, and a *grant* is an elector's consent.
-//! After a change of their list, the new electors copy the grants in the *handover*. A list is
-//! *automatic* if the nodes choose it by themselves. Its `number` differs after each change, and
-//! encodes the counts of forced and of ordinary changes, which `count_changes` returns.
+//! When the elector list changes, the new electors copy the grants in a *handover*. A list is
+//! *automatic* if the nodes choose it themselves. Its `number` changes with every update, and
+//! encodes how many forced and ordinary changes there have been; `count_changes` decodes it.
 
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
@@ -37,8 +37,7 @@ reserved. If the lost electors still run elsewhere, both parts can give away the
 and its containers have to be recreated.";
 const FORCE_QUESTION: &str = "--force is only for electors that are lost for good. If they are merely switched off or cut off from this \
 node, two nodes can get the same CIDR. Are the electors lost for good? Type yes to continue:";
-/// The daemon's route that starts a replacement of the gossip key (POST), and shows its progress
-/// (GET).
+/// The daemon's route for starting a gossip key rotation (POST) and reading its progress (GET).
 const ROTATION: &str = "/gossip-key/rotation";
 
 #[derive(Debug, Subcommand)]
@@ -97,10 +96,10 @@ pub enum KeyCommand {
     },
 }
 
-/// What a replacement of the gossip key does about nodes that are down.
+/// How a gossip key rotation treats nodes that are down.
 #[derive(Clone, Copy, Debug)]
 enum DownNodes {
-    /// The replacement needs all nodes.
+    /// The rotation needs all nodes.
     Wait,
     /// The nodes that are down do not get the new key.
     Exclude,
@@ -109,7 +108,7 @@ enum DownNodes {
 }
 
 impl DownNodes {
-    /// The query of the request to [`ROTATION`].
+    /// The query string for [`ROTATION`].
     fn query(self) -> &'static str {
         match self {
             Self::Wait => "",
@@ -177,20 +176,19 @@ async fn change_electors(config: &Config, change: Change) -> Result<ElectorsStat
         Ok(status) => return Ok(status),
         Err(failure) => failure,
     };
-    // If the nodes were choosing electors by themselves at the same time, the change is repeated
-    // once after them.
+    // If the nodes were choosing electors automatically at the same time, wait for them to finish
+    // and retry once.
     match request_status(config).await {
         Ok(after) if was_automatic_change_running(&before, &after) => {
             let settled = wait_for_handover(config).await?;
             propose(config, &path, &settled).await
         }
-        // The failure of the change says more than that of the request for the status.
+        // The original failure is more informative than a failed status request.
         _ => Err(failure),
     }
 }
 
-/// Whether the nodes may have changed the electors by themselves between two requests for the
-/// status.
+/// Whether an automatic elector change may have been running between the two status requests.
 fn was_automatic_change_running(before: &ElectorsStatus, after: &ElectorsStatus) -> bool {
     let has_list_changed = after.number != before.number;
     let was_incomplete =
@@ -198,8 +196,8 @@ fn was_automatic_change_running(before: &ElectorsStatus, after: &ElectorsStatus)
     after.automatic && (has_list_changed || was_incomplete)
 }
 
-/// Asks a person at a terminal to confirm `--force`, and fails without a yes. A script is not
-/// asked.
+/// Asks for confirmation of `--force` on a terminal, and fails unless the answer is yes. Scripts
+/// are not prompted.
 fn confirm_force() -> Result<()> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(());
@@ -219,7 +217,7 @@ pub(super) async fn request_status(config: &Config) -> Result<ElectorsStatus> {
     call(config, Method::GET, "/electors").await
 }
 
-/// Waits until no change of the electors is in progress, and returns the list in force.
+/// Waits until no elector change is in progress, and returns the current list.
 async fn wait_for_handover(config: &Config) -> Result<ElectorsStatus> {
     let started = Instant::now();
     loop {
@@ -236,12 +234,12 @@ async fn wait_for_handover(config: &Config) -> Result<ElectorsStatus> {
     }
 }
 
-/// Requests the change in `path`, and waits for its end. Fails unless the wanted nodes are then the
-/// electors. `before` is the list before the change.
+/// Requests the change in `path` and waits for it to finish. Fails unless the requested nodes end
+/// up as the electors. `before` is the list before the change.
 async fn propose(config: &Config, path: &str, before: &ElectorsStatus) -> Result<ElectorsStatus> {
     let wanted: Vec<SocketAddr> = call(config, Method::POST, path).await?;
     let status = wait_for_handover(config).await?;
-    // The count of forced changes tells whether the electors were really replaced by force.
+    // The forced-change counter shows whether force was actually used.
     let (forced_before, _) = count_changes(before.number);
     let (forced_after, _) = count_changes(status.number);
     if forced_after > forced_before {
@@ -295,8 +293,8 @@ fn text(status: &ElectorsStatus, columns: usize) -> String {
 pub(super) async fn expel(config: &Config, node: &str) -> Result<()> {
     call::<()>(config, Method::POST, &format!("/expel/{node}")).await?;
     print(&format!("{node} is removed from the cluster"))?;
-    // The key is replaced twice: the first rotation may only finish an interrupted one, whose key
-    // the node knows.
+    // Rotate twice: the first rotation may only finish an interrupted one, whose key the node
+    // knows.
     for _ in 0..2 {
         if let Err(failure) = rotate_key(config, DownNodes::Defer).await {
             print_error(&format!(
@@ -308,8 +306,8 @@ pub(super) async fn expel(config: &Config, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the gossip key on all nodes, and waits until they have confirmed it. The daemon keeps
-/// the progress only in memory, so `Idle` after the start means that it has restarted.
+/// Rotates the gossip key, and waits for all nodes to confirm. The daemon keeps the progress only
+/// in memory, so seeing `Idle` after we start means that it restarted.
 async fn rotate_key(config: &Config, down_nodes: DownNodes) -> Result<()> {
     let query = down_nodes.query();
     call::<()>(config, Method::POST, &format!("{ROTATION}{query}")).await?;

@@ -10,17 +10,16 @@ use node_api::socket::events::Event;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The columns of the time and the label before the text of an event.
+/// Width of the time and label that precede an event's text.
 const HEAD_WIDTH: usize = 22;
 
-/// Prints the events. With `follow`, it then prints new ones until nothing reads the output any
-/// more.
+/// Prints the events. With `follow`, keeps printing new ones until the output is closed.
 pub async fn run(config: &Config, follow: bool, format: Format) -> Result {
     let mut events = request(config).await.map_err(Failure::unavailable)?;
     format.print(&events[..], text)?;
     while follow && !is_reader_gone() {
         sleep(POLL_INTERVAL).await;
-        // The daemon does not respond while it is restarted.
+        // The daemon doesn't respond while it's restarting.
         let Ok(current) = request(config).await else {
             continue;
         };
@@ -41,7 +40,7 @@ async fn request(config: &Config) -> std::result::Result<Vec<Event>, client::Err
     client::get(&config.run_dir, "/events").await
 }
 
-/// A line for each event, and below it its remedy. The newest event is the last. Times are in UTC.
+/// Renders a line per event, oldest first, followed by its remedy. Times are in UTC.
 pub fn text(events: &[Event], columns: usize) -> String {
     let mut text = String::new();
     for Event {

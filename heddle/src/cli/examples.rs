@@ -1,4 +1,4 @@
-//! The examples at the end of the help of the commands.
+//! The examples at the end of each command's help.
 
 use clap::Command;
 

@@ -29,7 +29,7 @@ pub async fn run(settings: &Settings, format: Format) -> Result {
         setup::host_settings(text, settings)?
     };
     let daemon = daemon(&config).await;
-    // A Kubernetes node has a state too, but its configuration is in the daemon's pod.
+    // A Kubernetes node has state too, but its configuration is in the daemon's pod.
     if !is_configured && daemon.is_none() {
         setup::expect_no_state(&config, settings)?;
     }
@@ -63,7 +63,7 @@ fn cluster(config: &Config) -> Cluster {
     });
     let configured = config.keys.iter();
     let configured = configured.map(|key| gossip::Key::from_secret(key.reveal().as_bytes()));
-    // A damaged state has no keys, and shows in the standing.
+    // Damaged state yields no keys; the standing reports the damage.
     let keys = configured.chain(inspect::keys_in_force(config).unwrap_or_default());
     let fingerprints = keys.map(|key| format!("{:016x}", key.fingerprint()));
     Cluster {
@@ -106,7 +106,7 @@ fn sha256(path: &Path) -> Option<String> {
     fs::read(path).ok().map(|bytes| provision::sha256(&bytes))
 }
 
-/// The facts that matter to a person. The JSON has all.
+/// Renders the facts that matter to a human reader. The JSON has all of them.
 fn text(facts: &Facts, columns: usize) -> String {
     let cluster = facts.cluster.as_ref().map(|cluster| {
         let cidrs = cluster.cidrs.iter().join(", ");

@@ -1,12 +1,12 @@
-//! Opens what a node needs in ufw and firewalld, in their own terms, and closes it again. Both keep
-//! the rules through a reload and a reboot. Our rules are recognised by a mark in them, so nothing
-//! else is stored, and a rule of the administrator is never changed.
+//! Opens what a node needs in ufw and firewalld, using their native rules, and closes it again.
+//! Both keep the rules across reloads and reboots. We recognise our rules by a mark, so we need no
+//! other state and never change an administrator's rule.
 //!
 //! An *opening* describes packets that the firewall has to accept: those to ports of this host, or
 //! the forwarded ones of a cluster CIDR. The mark is a comment in ufw, and a priority in firewalld.
 //!
-//! A cluster that runs over a VPN opens its ports only there. Ports that we have opened to everybody
-//! stay that way, because a node may depend on it.
+//! A cluster that runs over a VPN opens its ports only on the VPN. Ports that we already opened to
+//! everyone stay open, because a node may depend on them.
 
 mod firewalld;
 mod ufw;
@@ -18,7 +18,7 @@ use node_api::config::Config;
 
 use super::status;
 
-/// Is called with the firewall's name and a description of each new rule.
+/// A callback that gets the firewall's name and a description of each new rule.
 type Report<'a> = &'a dyn Fn(&str, &str) -> Result<()>;
 
 /// Updates our rules in each active firewall, and prints the changes.
@@ -27,7 +27,7 @@ pub async fn open(config: &Config) -> Result<()> {
     open_and_report(config, &print_rule).await
 }
 
-/// As [`open`], but passes the new rules to `report`.
+/// Like [`open`], but passes the new rules to `report`.
 pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> {
     // Only a running daemon knows the node's CIDRs and its peers.
     let status = status::request(config).await.ok();
@@ -43,7 +43,7 @@ pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> 
     firewalld::open(config, &needed, &own_cidrs, vpn.as_deref(), report).map_err(remedy)
 }
 
-/// Whether a change of the configuration needs other rules.
+/// Whether a configuration change requires different rules.
 pub fn needs_update(old: &Config, new: &Config) -> bool {
     if openings(old) != openings(new) {
         return true;
@@ -54,8 +54,8 @@ pub fn needs_update(old: &Config, new: &Config) -> bool {
     };
     let old_vpn = vpn_interface(&mut route, old, None);
     let leaves_vpn = old_vpn.is_some() && old_vpn != vpn_interface(&mut route, new, None);
-    // Only our rules for the old VPN become outdated. Without any, the ports are open already, or
-    // the administrator manages them.
+    // Only our rules for the old VPN become outdated. If we have none, the ports are already open,
+    // or the administrator manages them.
     leaves_vpn && has_vpn_rules().unwrap_or(true)
 }
 

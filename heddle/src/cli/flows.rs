@@ -1,10 +1,10 @@
 //! `heddle flows` and `heddle cluster flows`: the recorded connections, and what is missing from
 //! them.
 //!
-//! A *flow* stands for the recorded connections with the same client, server, port and verdict; its
-//! client and its server are its *ends*. A `Listing` has the flows, the nodes that have not
-//! answered (`missing`), and for each other node a `Coverage`: the period from `since` to `until`
-//! in which the node has recorded, and what it has left out.
+//! A *flow* groups the recorded connections with the same client, server, port and verdict; the
+//! client and server are its *ends*. A `Listing` holds the flows, the nodes that didn't answer
+//! (`missing`), and a `Coverage` for every other node: when it was recording (`since` to `until`),
+//! and what it left out.
 
 mod table;
 
@@ -30,8 +30,8 @@ use self::table::time;
 use super::suggestions::LIST_VERBS;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A connection is in the history within this time, so `--follow` asks for this much of the past
-/// again.
+/// A connection can take this long to appear in the history, so `--follow` overlaps its requests by
+/// this much.
 const RECORDING_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// If a note concerns more nodes than this, it counts them instead of naming them.
 const MAX_NAMED_NODES: usize = 5;
@@ -72,7 +72,7 @@ pub async fn run(options: Flows, config: &Config, route: &str) -> Result {
     options.format.print(&listing, |listing, columns| {
         table_of(&listing.flows, columns) + &footer(listing, columns)
     })?;
-    // Only a filter without names matches an end that is no pod.
+    // Only a filter without names matches an end that isn't a pod.
     let selects_pods = !filter.matches_pod(None);
     if listing.flows.is_empty() && selects_pods {
         warn_about_unknown_names(config, &filter).await;
@@ -93,8 +93,7 @@ async fn request(
     client::get_slowly(&config.run_dir, &path).await
 }
 
-/// Prints the changes since the listing `previous`, again and again, until nothing reads the output
-/// any more.
+/// Keeps printing the changes since `previous` until the output is closed.
 async fn follow(
     config: &Config,
     route: &str,
@@ -104,8 +103,7 @@ async fn follow(
 ) -> Result<()> {
     while !is_reader_gone() {
         sleep(POLL_INTERVAL).await;
-        // Each request begins shortly before the previous answers ended, but not before the period
-        // of the options.
+        // Start shortly before the previous answers ended, but never before the requested period.
         let oldest_report = previous.nodes.iter().map(|node| node.until).min();
         // A time that is out of range sets no limit.
         let since = oldest_report.and_then(|time| time.checked_sub(RECORDING_DELAY).ok());
@@ -113,8 +111,7 @@ async fn follow(
             since: since.max(filter.since),
             ..filter.clone()
         };
-        // The daemon does not respond while it is restarted. The next request covers the missed
-        // time.
+        // The daemon doesn't respond while it's restarting. The next request covers the gap.
         let Ok(current) = request(config, route, &recent).await else {
             continue;
         };
@@ -168,7 +165,7 @@ fn print_no_match(place: &str, filter: &Filter) {
 
 /// Prints the flows that have new connections, and new omissions.
 fn print_changes(previous: &Listing, current: &Listing, format: Format) -> Result<()> {
-    /// Identifies a flow, and changes with each new connection of it.
+    /// A key that identifies a flow, and changes whenever the flow gets a new connection.
     fn state(flow: &Flow) -> impl Eq + Hash {
         let ends = (flow.client.address, flow.server.address);
         (ends, flow.protocol, flow.port, flow.verdict, flow.last)
@@ -198,7 +195,7 @@ fn print_changes(previous: &Listing, current: &Listing, format: Format) -> Resul
 pub fn footer(listing: &Listing, columns: usize) -> String {
     let nodes = &listing.nodes;
     let mut notes = Vec::new();
-    // Only from the latest start on have all nodes recorded.
+    // The records are only complete from when the last node started recording.
     if let Some(since) = nodes.iter().map(|node| node.since).max() {
         notes.push(format!(
             "recorded since {} by {}",
@@ -245,8 +242,8 @@ fn omissions(listing: &Listing) -> Vec<String> {
     notes
 }
 
-/// The note about one counter of omissions, with its sum and the nodes that have any. `None` if no
-/// node has.
+/// Builds the note for one omission counter, with its total and the affected nodes. `None` if the
+/// counter is zero everywhere.
 fn left_out_note(
     nodes: &[Coverage],
     counter: fn(&Coverage) -> u64,

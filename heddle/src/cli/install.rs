@@ -91,7 +91,7 @@ impl Install {
                 print(&format!("removed {removed}"))?;
             }
         }
-        // The installer's advice is for a host that is in a cluster, and belongs on the last line.
+        // The installer's advice only applies to a host in a cluster, and must be printed last.
         let mut step_of_node = None;
         run_installer(&options, |notice| {
             let is_step = matches!(notice, Notice::ConfigureDaemon | Notice::RestartDaemon);
@@ -146,7 +146,7 @@ pub(super) async fn remove_daemon_objects(settings: &Settings) -> Result<Vec<Str
     Ok(removed)
 }
 
-/// Installs what this machine lacks to be a node, and prints only changes and problems. This is for
+/// Installs whatever this machine needs to be a node, printing only changes and problems. Used by
 /// `heddle init` and `heddle join`, which write the configuration themselves.
 pub(super) fn install_node(settings: &Settings, listing: Listing) -> Result<()> {
     let options = Options {
@@ -215,8 +215,7 @@ pub(super) fn run_installer(
     options: &Options,
     mut is_printed: impl FnMut(&Notice) -> bool,
 ) -> Result<()> {
-    // A failure to print must not interrupt the installation, so the first one is returned at the
-    // end.
+    // A failure to print must not interrupt the installation, so return the first one at the end.
     let mut output = Ok(());
     installer::run(options, &mut |notice| {
         if output.is_ok() && is_printed(notice) {
@@ -226,8 +225,8 @@ pub(super) fn run_installer(
     output
 }
 
-/// The path of the daemon's conflist. `None`, which selects the default, if the configuration is
-/// invalid: that must not prevent an installation, which can be an upgrade that makes it valid.
+/// The path of the daemon's conflist, or `None` (the default path) if the configuration is invalid.
+/// That must not block the installation, which may be an upgrade that makes it valid.
 fn conflist(settings: &Settings) -> Option<PathBuf> {
     let config = settings.load_optional().ok()?;
     Some(config.conflist_path())

@@ -1,4 +1,4 @@
-//! The log of the daemon, the controller and Docker's driver.
+//! Logging for the daemon, the controller and the Docker driver.
 
 mod filter;
 

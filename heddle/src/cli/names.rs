@@ -1,4 +1,4 @@
-//! `heddle names`: the names of the containers of all nodes, and changes to those of this node.
+//! `heddle names`: lists the container names on all nodes, and changes this node's.
 
 use std::net::IpAddr;
 use std::process::ExitCode;
@@ -68,7 +68,7 @@ async fn list(config: &Config, format: Format) -> Result<()> {
     format.print(&names[..], text)
 }
 
-/// Restores a name of the container or address `target`, or else adds one.
+/// Gives `target`, a container or address, this name, or restores the name if it was removed.
 async fn add_to(config: &Config, name: &str, target: &str) -> Result<()> {
     let directory = Directory::read(config).await;
     let mut own_records = directory.records(name, target)?;
@@ -93,8 +93,8 @@ async fn remove_from(config: &Config, name: &str, target: &str) -> Result<()> {
     Ok(())
 }
 
-/// The addresses of the records. Without records, `text` itself if it is an address, or else the
-/// addresses of the container that it names.
+/// The records' addresses. If there are no records, resolves `text` as an address or a container
+/// name.
 fn addresses(directory: &Directory, records: &[&ListedName], text: &str) -> Result<Vec<IpAddr>> {
     if !records.is_empty() {
         let addresses = records.iter().map(|record| record.address);
@@ -118,7 +118,7 @@ async fn add(config: &Config, name: &str, address: IpAddr) -> Result<()> {
     print(&format!("added {name} for {address}"))
 }
 
-/// Removes a name from one address, or without an address from all addresses of this node.
+/// Removes a name from `address`, or from all of this node's addresses if it's `None`.
 async fn remove(config: &Config, name: &str, address: Option<IpAddr>) -> Result<()> {
     let selection = NameSelection {
         name: name.to_owned(),

@@ -4,8 +4,8 @@
 //! The list omits the commands that only systemd, Kubernetes or packagers run. clap does not hide
 //! them, so they keep their man pages and their completion.
 
-/// A title, and the commands with a summary that fits a line of 80 columns. `heddle COMMAND --help`
-/// has the full description.
+/// A title, and the commands with summaries that fit in 80 columns. `heddle COMMAND --help` has the
+/// full description.
 type Group = (&'static str, &'static [(&'static str, &'static str)]);
 
 /// The first three groups have the everyday commands, and fit a terminal of 24 lines.
@@ -64,8 +64,8 @@ const GROUPS: [Group; 7] = [
     ]),
 ];
 
-/// The template of the help. The list has no blank line, so programs that read the section
-/// `Commands:` find all commands.
+/// The help template. The list has no blank lines, so that tools that parse the `Commands:` section
+/// find all commands.
 pub fn help_template() -> String {
     let mut list = String::new();
     for (title, commands) in GROUPS {

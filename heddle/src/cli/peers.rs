@@ -21,8 +21,8 @@ pub fn peers(status: &Status, format: Format) -> Result {
     Ok(exit_code(are_all_established))
 }
 
-/// The text of `heddle peers`: the table of the peers, with encryption that of the tunnels, and the
-/// reasons for problems.
+/// Renders `heddle peers`: the peer table, the tunnel table if encryption is on, and the reasons
+/// for any problems.
 pub fn peers_text(status: &Status, columns: usize) -> String {
     let header = [
         "PEER",
@@ -92,8 +92,7 @@ fn tunnel_rows(status: &Status) -> Vec<[String; 5]> {
     std::iter::once(header).chain(peers).collect()
 }
 
-/// The text of `heddle nodes`: a row for this node and for each peer, then since when nodes are
-/// down.
+/// Renders `heddle nodes`: a row for this node and each peer, then when each down node went down.
 pub fn nodes_text(status: &Status, columns: usize) -> String {
     let header = ["NODE", "STATE", "ENDPOINT", "POD CIDRS"].map(str::to_owned);
     let own = [

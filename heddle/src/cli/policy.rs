@@ -1,8 +1,8 @@
 //! `heddle policy`: which NetworkPolicies apply to the pods of this node, and its subcommands.
 //!
-//! The daemon compiles the policies into *chains* of rules. An isolated pod has a first chain for
-//! each direction in which it is isolated, and the verdict `otherwise` of a chain applies if none
-//! of its rules matches.
+//! The daemon compiles the policies into *chains* of rules. A pod has an entry chain for each
+//! direction in which it is isolated. A chain's `otherwise` verdict applies if none of its rules
+//! match.
 
 mod connection;
 mod preview;
@@ -56,8 +56,8 @@ async fn request(config: &Config) -> Result<Description> {
     Ok(serde_json::from_slice(&body)?)
 }
 
-/// Describes which connections a chain allows, by naming its policies and those of the chains that
-/// follow it. Without a chain, all are allowed.
+/// Describes what a chain allows by naming its policies and those of the chains it continues to.
+/// Without a chain, everything is allowed.
 fn describe_chain(rules: &RuleSet, chain: Option<&ChainName>) -> String {
     let Some(chain) = chain.and_then(|name| rules.chains.get(name)) else {
         return "all".to_owned();

@@ -41,7 +41,7 @@ pub fn binary(process: Pid) -> PathBuf {
 }
 
 fn is_in_pod(process: Pid) -> bool {
-    // A process that has just ended has no environment.
+    // A process that just exited has no environment.
     let environment = fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
     let mut variables = environment.split(|byte| *byte == 0);
     variables.any(|variable| variable.starts_with(POD_VARIABLE))

@@ -30,7 +30,7 @@ fn read_binaries(directories: &[PathBuf]) -> Result<Vec<Binaries>> {
         all.push(Binaries::read(&heddle, &plugins)?);
     }
     let heddle = env::current_exe()?;
-    // If there is none, the message names the usual place.
+    // If it isn't found, fall back to the usual path so that the error message names it.
     let plugins = location::plugins(&heddle);
     let plugins = plugins.unwrap_or_else(|_| heddle.with_file_name("heddle-cni"));
     match Binaries::read(&heddle, &plugins) {

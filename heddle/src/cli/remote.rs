@@ -17,11 +17,11 @@ use node_api::config::SOCKET;
 
 use super::{Cli, Settings};
 
-/// The root directory of the container. A running command has a shared lock on it.
+/// The container's root directory. Each running command holds a shared lock on it.
 const LOCK: &str = "/";
 const MAX_IDLE_SECONDS: u32 = 60;
 const COPY_BUFFER_BYTES: usize = 32 * 1024;
-/// The mount namespace of the node. Process 1 is the node's, because the pod shares its PID
+/// The node's mount namespace. PID 1 is the node's init, because the pod shares the node's PID
 /// namespace.
 const HOST_MOUNTS: &str = "/proc/1/ns/mnt";
 
@@ -55,7 +55,7 @@ impl Remote {
             Self::Host { arguments } => run_on_host(&settings.config, arguments).await,
             Self::Attached { arguments } => {
                 base::spawn_thread("stdin", || {
-                    // An error means that the client has left, just as the end of the input does.
+                    // Like EOF, an error means that the client is gone.
                     let _ = copy(io::stdin(), io::sink());
                     process::exit(0)
                 })?;
@@ -72,8 +72,8 @@ fn hold() -> Result {
     let mut idle_seconds = 0;
     while idle_seconds < MAX_IDLE_SECONDS {
         thread::sleep(Duration::from_secs(1));
-        // The lock is released at once. Any failure to get it counts as a running command, so that
-        // none is cut off.
+        // The lock is released immediately. Any failure to get it counts as a running command, so
+        // that we never cut one off.
         let is_idle = File::open(LOCK)?.try_lock().is_ok();
         idle_seconds = if is_idle { idle_seconds + 1 } else { 0 };
     }
@@ -83,7 +83,7 @@ fn hold() -> Result {
 /// Runs a command in the mount namespace of the node, with the container's configuration file. That
 /// file stays reachable through its open descriptor.
 async fn run_on_host(config: &Path, arguments: Vec<String>) -> Result {
-    // The lock lasts until the command ends, and keeps `hold` from ending the pod meanwhile.
+    // Hold the lock until the command finishes, so that `hold` doesn't end the pod.
     let lock = File::open(LOCK)?;
     lock.lock_shared()?;
     let config = File::open(config)
@@ -98,20 +98,19 @@ async fn run_on_host(config: &Path, arguments: Vec<String>) -> Result {
     run(cli).await
 }
 
-/// Enters the mount namespace of the node. setns(2) allows that only while the process has one
-/// thread.
+/// Enters the node's mount namespace. setns(2) only allows this in a single-threaded process.
 fn enter_host_mounts() -> io::Result<()> {
     let namespace = File::open(HOST_MOUNTS)?;
     setns(namespace, CloneFlags::CLONE_NEWNS)?;
     Ok(())
 }
 
-/// Parses the arguments of the inner command, or ends the process with clap's message.
+/// Parses the inner command's arguments, or prints clap's message and exits.
 fn parse(arguments: Vec<String>) -> Cli {
     Cli::parse_from(["heddle".to_owned()].into_iter().chain(arguments))
 }
 
-/// Runs the inner command. Its future is boxed, because this is a recursion of `Command::run`.
+/// Runs the inner command. The future is boxed because this calls `Command::run` recursively.
 async fn run(cli: Cli) -> Result {
     Box::pin(cli.command.run(&cli.settings)).await
 }
@@ -125,18 +124,17 @@ fn relay(path: &Path) -> Result {
     })?;
     let requests = socket.try_clone()?;
     base::spawn_thread("requests", move || {
-        // An error means that the client or the daemon has left, which ends the relay as the end of
-        // the input does.
+        // An error means that the client or the daemon is gone, and ends the relay just like EOF.
         let _ = copy(io::stdin(), &requests);
-        // The shutdown ends the copy of the responses. It fails only if the socket is disconnected
-        // already.
+        // The shutdown also stops the copying of responses. It only fails if the socket is already
+        // disconnected.
         let _ = requests.shutdown(Shutdown::Both);
     })?;
     copy(&socket, io::stdout())?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Copies until the end of the input. Unlike [`io::copy`], this flushes each piece.
+/// Copies until EOF. Unlike [`io::copy`], this flushes after every chunk.
 fn copy(mut from: impl Read, mut to: impl Write) -> io::Result<()> {
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
     loop {

@@ -121,8 +121,8 @@ pub async fn cleanup(settings: &Settings, force: bool) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Stops Docker's driver, which outlives the daemon, once the daemon is stopped and no container is
-/// left. The driver would undo a removal.
+/// Stops the Docker driver if the daemon is stopped and no containers are left. The driver outlives
+/// the daemon, and would undo a removal.
 pub async fn stop_unused_driver(settings: &Settings, config: &Config) {
     if !status::is_daemon_running(config).await && check_cleanup(config).is_ok() {
         systemd::stop_docker_driver(settings);

@@ -32,8 +32,7 @@ pub async fn stream(config: &Config) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Asks the daemons for the content of the archive. A request that fails is passed on with its
-/// error.
+/// Asks the daemons for the archive's content. Failed requests are passed on with their errors.
 async fn request_responses(config: &Config, scope: ReportScope) -> Responses {
     let status = client::get(&config.run_dir, "/status").await;
     let events = client::get(&config.run_dir, "/events").await;

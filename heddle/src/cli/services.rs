@@ -15,11 +15,11 @@ use node_api::status::{
 
 use super::suggestions::LIST_VERBS;
 
-/// The table lists at most this number of frontends of a port, and counts the others.
+/// The table lists at most this many frontends per port, and counts the rest.
 const LISTED_FRONTENDS: usize = 6;
 
-/// Prints the details of a Service if `scope` is `NAMESPACE/NAME`, and otherwise the table. Beside
-/// kube-proxy, the text has only the egress addresses, and there is no document.
+/// Prints one Service's details if `scope` is `NAMESPACE/NAME`, and otherwise the table. If
+/// kube-proxy implements Services, only the egress addresses are shown, and only as text.
 pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Result {
     let egress = egress_services(config, scope.as_deref()).await?;
     let mut services = match services::list(config, scope.clone()).await {
@@ -29,7 +29,7 @@ pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Resu
         }
         listed => listed.map_err(Failure::unavailable)?,
     };
-    // A namespace with such a name takes precedence.
+    // Treat `ls` and `list` as verbs, unless a namespace with that name has Services.
     if services.is_empty()
         && scope
             .as_deref()
@@ -54,7 +54,7 @@ pub async fn run(config: &Config, scope: Option<String>, format: Format) -> Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// The Services in `scope` that have the annotation for an egress address.
+/// The Services in `scope` that have an egress address annotation.
 async fn egress_services(config: &Config, scope: Option<&str>) -> Result<Vec<EgressService>> {
     if !config.has_egress() {
         return Ok(Vec::new());
@@ -186,7 +186,7 @@ fn endpoint_counts(endpoints: &[ListedEndpoint]) -> String {
     counts.join(", ")
 }
 
-/// The addresses of the first frontends, and the number of the others.
+/// Lists the first few frontend addresses, and counts the rest.
 fn frontend_addresses(frontends: &[ListedFrontend]) -> String {
     if frontends.is_empty() {
         return "none".into();

@@ -1,10 +1,10 @@
 //! `heddle init`, `join`, `token` and `leave`: set up a cluster with gossip, and take a node out of
 //! it. `upgrade` and `uninstall` are listed with them, because they also require root.
 //!
-//! `init` and `join` build the configuration in `draft`. `service` then installs the programs,
+//! `init` and `join` build the configuration in `draft`. `service` then installs the binaries,
 //! writes the file and starts the daemon, and `readiness` waits until the node works. `join`
-//! continues in `first_join`, or in `rejoin` on a host that is configured already. Both adjust the
-//! issuer's answer in `admission`. `summary` puts the final output in order.
+//! continues in `first_join`, or in `rejoin` if the host is already configured. Both adjust the
+//! issuer's answer in `admission`. `summary` arranges the final output.
 
 mod admission;
 mod draft;

@@ -20,16 +20,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// More rows would push the verdict off a terminal of 24 lines.
 const MAX_LISTED_PEERS: usize = 10;
 
-/// What the text depends on, besides the status.
+/// Rendering options for the status.
 #[derive(Clone, Copy, Debug)]
 pub struct View {
     pub membership: MembershipKind,
-    /// Whether internals are shown.
     pub is_verbose: bool,
 }
 
-/// Waits as requested until the daemon responds and the node is ready. `--watch` then prints each
-/// change until nothing reads the output any more.
+/// Waits up to `--wait` for the daemon to respond and the node to be ready. With `--watch`, then
+/// prints each change until the output is closed.
 pub async fn run(config: &Config, options: options::Status) -> Result {
     let format = options.format;
     let view = View {
@@ -49,11 +48,11 @@ pub async fn run(config: &Config, options: options::Status) -> Result {
     format.print(&status, text)?;
     while options.watch && !is_reader_gone() {
         sleep(POLL_INTERVAL).await;
-        // The daemon does not respond while it is restarted.
+        // The daemon doesn't respond while it's restarting.
         let Ok(current) = request(config).await else {
             continue;
         };
-        // The table of the peers is left out, because round trip times change with each probe.
+        // Don't compare the peer table, because round-trip times change with every probe.
         if view.summary(&current, UNLIMITED_COLUMNS) != view.summary(&status, UNLIMITED_COLUMNS) {
             format.print(&current, text)?;
             status = current;
@@ -67,7 +66,7 @@ pub async fn request(config: &Config) -> Result<Status> {
     status.map_err(Failure::unavailable)
 }
 
-/// Whether a daemon accepts connections on its socket. One that then fails to respond still runs.
+/// Whether a daemon accepts connections on its socket, even if it then fails to respond.
 pub async fn is_daemon_running(config: &Config) -> bool {
     let response = client::request(&config.run_dir, Method::GET, "/healthz").await;
     !matches!(response, Err(client::Error::Connect { .. }))

@@ -1,5 +1,5 @@
-//! Command lines that follow the habits of other programs: some are accepted, and the others get a
-//! fitting suggestion.
+//! Handles command lines that follow other tools' conventions: some are accepted, and the rest get
+//! a helpful suggestion.
 
 use std::ffi::OsString;
 
@@ -8,7 +8,7 @@ use clap::{CommandFactory, Error, Parser};
 
 use super::Cli;
 
-/// Names that other programs use, and for which the most similar command would be a wrong one.
+/// Command names from other tools, for which clap's closest match would be the wrong command.
 const SYNONYMS: [(&str, &str); 6] = [
     ("remove", "forget"),
     ("rm", "forget"),
@@ -32,7 +32,7 @@ const LISTINGS: [&str; 11] = [
     "policy",
     "ps",
 ];
-/// Many programs need one of these words to print a list.
+/// Many other tools require one of these words to print a list.
 pub const LIST_VERBS: [&str; 2] = ["ls", "list"];
 
 pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, Error> {
@@ -47,7 +47,7 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, Error> {
         arguments.remove(verb);
         return Cli::try_parse_from(arguments);
     }
-    // The synonyms do not apply below a command, as in `heddle token remove`.
+    // Synonyms don't apply to subcommands, as in `heddle token remove`.
     let understood = Cli::command()
         .ignore_errors(true)
         .try_get_matches_from(arguments);
@@ -57,8 +57,8 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, Error> {
     Err(improve(error))
 }
 
-/// Corrects the suggestions in clap's error about an unknown command: a synonym gets the command
-/// that it stands for, and hidden commands are left out.
+/// Fixes the suggestions in clap's unknown-command error: maps a synonym to our command, and drops
+/// hidden commands.
 fn improve(mut error: Error) -> Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else {
         return error;

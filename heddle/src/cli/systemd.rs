@@ -52,8 +52,8 @@ impl Unit {
         Ok(unit)
     }
 
-    /// As [`Self::find`], after any job of the unit has ended. A job outlives the command that
-    /// started it.
+    /// Like [`Self::find`], but first waits for the unit's jobs to finish. A job outlives the
+    /// command that started it.
     pub async fn find_when_idle(name: &str) -> Result<Self> {
         let deadline = Instant::now() + JOB_TIMEOUT;
         loop {

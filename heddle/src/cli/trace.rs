@@ -65,7 +65,7 @@ impl Request<'_> {
             packet,
             ..
         } = *self;
-        // The kernel's table lacks the names of the Services at the destination.
+        // The kernel's table doesn't have Service names, so fetch them separately.
         let names = services::names(config, to).await;
         let mut trace = trace::trace(config, status, &names, [from, to], packet)?;
         trace::apply_networks(config, status, &mut trace, packet).await;
@@ -73,8 +73,7 @@ impl Request<'_> {
         Ok(trace)
     }
 
-    /// Tests the port, and at the same time that of the source and the destination in
-    /// `other_family`.
+    /// Tests the port, and concurrently the same port between the `other_family` ends.
     async fn test_port(&self, trace: &mut Trace, other_family: Option<[String; 2]>) {
         let mut other = None;
         if let Some([from, to]) = &other_family {
@@ -94,7 +93,7 @@ impl Request<'_> {
         trace.other_family = other.map(|(other, _)| Box::new(other));
     }
 
-    /// The ends of a second trace, for a TCP port of a `destination` with both families. `given`
+    /// The ends for a second trace, when testing a TCP port of a dual-stack `destination`. `given`
     /// is the value of `--other-family`.
     async fn other_family(
         &self,
@@ -156,8 +155,8 @@ fn backend_line(backend: &Backend) -> String {
     format!("{mark}    backend  {}: {result}\n", backend.address)
 }
 
-/// The line of a hop, and below it its dropped packets, its problem and the remedy. An X marks a
-/// hop with a problem.
+/// Renders a hop, followed by its dropped packets, problem and remedy. An X marks a hop with a
+/// problem.
 fn hop_lines(number: usize, hop: &Hop, columns: usize) -> String {
     let mark = if hop.problem.is_some() { 'X' } else { ' ' };
     let head = format!("{mark} {number:>2} {:<8} ", hop.place);

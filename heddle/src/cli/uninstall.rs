@@ -159,7 +159,8 @@ async fn expect_no_peers(config: &Config, settings: &Settings) -> Result<()> {
 /// Returns whether there is anything to remove.
 ///
 /// # Errors
-/// If containers use the daemon's network or the plugins alone: only the plugins can delete them.
+/// Fails if containers still use the daemon's network or the standalone plugins, because only the
+/// plugins can detach them.
 fn check_removal(config: &Config, options: &Options) -> Result<bool> {
     check_cleanup(config).map_err(|problem| {
         let problem = problem.with_remedy(
@@ -182,7 +183,7 @@ fn check_removal(config: &Config, options: &Options) -> Result<bool> {
     }
 }
 
-/// What takes a node out of a cluster that it cannot leave by itself.
+/// The manual step that removes a node from a cluster it can't leave by itself.
 fn departure_step(config: &Config) -> Option<String> {
     let node = &config.node_name;
     match config.membership {

@@ -70,7 +70,7 @@ impl Upgrade {
         }
 
         if !is_installed || !runs_this_binary {
-            // A damaged binary has no version, and may be replaced by any.
+            // A damaged binary has no version, so any version may replace it.
             if let Ok(version) = installer::version_of(&installed) {
                 self.refuse_downgrade(&version)?;
             }
@@ -146,7 +146,7 @@ fn not_upgradable() -> Failure {
     })
 }
 
-/// The `heddle-cni` to install. Only a binary that is installed already can do without a new one.
+/// The `heddle-cni` to install. A new one is required unless this binary is already installed.
 fn new_plugins(is_installed: bool) -> Result<PathBuf> {
     let binary = env::current_exe()?;
     let beside = binary.with_file_name("heddle-cni");
@@ -180,7 +180,7 @@ fn have_same_content(one: &Path, other: &Path) -> bool {
     matches!((fs::read(one), fs::read(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// Fails as `heddle config check` does, unless the host is in no cluster.
+/// Runs the checks of `heddle config check`, unless the host isn't in a cluster.
 async fn check_configuration(settings: &Settings) -> Result<()> {
     let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
     if !text.names_cluster() {
@@ -211,7 +211,8 @@ fn restart_daemon(daemon: Option<Pid>, unit: Unit) -> Result<()> {
     print("restarted the daemon")
 }
 
-/// heddle.service restarts the driver too, but does not wait for it, and only when it starts.
+/// Restarts the Docker driver if it runs another binary. heddle.service restarts it too, but only
+/// when the service starts, and without waiting for it.
 fn restart_outdated_driver() -> Result<()> {
     let driver = Unit::find(systemd::DOCKER_DRIVER)?.process;
     if driver.is_some_and(|driver| !is_running_this_binary(driver)) {

@@ -1,5 +1,5 @@
-//! `heddle config set` and `unset`. All checks come before the file is replaced, and the firewall
-//! and the daemon follow the file.
+//! `heddle config set` and `unset`. All checks run before the file is replaced; the firewall and
+//! the daemon are updated afterwards.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -35,7 +35,7 @@ pub struct ChangeOptions {
 }
 
 pub struct Change {
-    /// Each key with its typed value; `None` removes it.
+    /// Each key with its value as entered; `None` removes the key.
     edits: Vec<(SettingKey, Option<String>)>,
     options: ChangeOptions,
 }
@@ -85,7 +85,7 @@ impl Change {
             .map_err(Failure::configuration)?;
         new.check_mistakes().map_err(Failure::configuration)?;
         let warnings = check_files(&new)?;
-        // The change may be the repair of an invalid file.
+        // The old file may be invalid, and this change may be the fix.
         let old = settings.load().ok();
         let current = old.as_ref().unwrap_or(&new);
         let daemon = RunningDaemon::find(settings, current, &text).await?;
@@ -152,7 +152,8 @@ impl Change {
         Ok(text)
     }
 
-    /// Fails if the validation would see a variable or an option instead of a new value.
+    /// Fails if an environment variable or option overrides a changed key, since validation would
+    /// then not see the new value.
     fn expect_no_override(&self, settings: &Settings) -> Result<()> {
         let options = Table::try_from(settings)?;
         for key in self.keys() {
@@ -172,7 +173,7 @@ impl Change {
         Ok(())
     }
 
-    /// Puts the file in force if a daemon runs, and says whether the change is in force.
+    /// Applies the file if a daemon is running, and returns a line that says whether that worked.
     async fn reload(
         &self,
         daemon: Option<RunningDaemon>,
@@ -191,7 +192,7 @@ impl Change {
         }
     }
 
-    /// Says whether the daemon's settings have the new values.
+    /// Returns a line that says whether the daemon's settings have the new values.
     fn compare(&self, new: &Config, in_force: &Table) -> Result<&'static str> {
         let wanted = Table::try_from(new)?;
         if self
@@ -216,7 +217,8 @@ impl Change {
         Ok(())
     }
 
-    /// A valid value may not work on this host, such as a port that another program holds.
+    /// Prints the daemon's warnings about the changed keys. A valid value may still not work on
+    /// this host, e.g. a port that another program holds.
     async fn print_daemon_warnings(&self, new: &Config) {
         let Ok(status) = status::request(new).await else {
             return;
@@ -251,7 +253,7 @@ impl Change {
     }
 }
 
-/// Restores the file, and the firewall's rules if their configuration is given.
+/// Restores the file and, if `firewall_config` is given, the firewall rules.
 async fn undo(old_text: &ConfigText, firewall_config: Option<&Config>) -> Result<()> {
     old_text.write_keeping_permissions()?;
     if let Some(config) = firewall_config
@@ -262,8 +264,8 @@ async fn undo(old_text: &ConfigText, firewall_config: Option<&Config>) -> Result
     Ok(())
 }
 
-/// Whether a stopped daemon of this host will start with the file. Beside the unit's file, another
-/// one may be meant for another host.
+/// Whether this host's stopped daemon will start with `file`. If the unit's file defines a cluster,
+/// any other file may be meant for another host.
 fn is_node_file(file: &Path, config: &Config) -> bool {
     let unit_file = Path::new(UNIT_CONFIG);
     if ConfigText::read(unit_file).is_ok_and(|text| text.names_cluster()) {
@@ -283,7 +285,7 @@ fn read_value() -> Result<String> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Makes concurrent changes take turns. The file itself is replaced, so its directory is locked.
+/// Serializes concurrent changes. Locks the directory, because the file itself gets replaced.
 fn lock(file: &Path) -> Result<File> {
     let target = file.canonicalize().or_else(|_| std::path::absolute(file));
     let locked = target.and_then(|file| {

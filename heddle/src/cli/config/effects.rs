@@ -47,8 +47,8 @@ pub fn of_removal(key: &SettingKey, old: Option<&Config>, new: &Config) -> Optio
     Some(format!("without \"{key}\", {effect}"))
 }
 
-/// An empty `direct_access` admits everybody once routers carry the containers' addresses, so a
-/// change of `routing` or `bgp` can open all ports.
+/// An empty `direct_access` admits everyone once the containers' addresses are routed, so changing
+/// `routing` or `bgp` can open all ports.
 pub fn of_routing(old: &Config, new: &Config) -> Option<String> {
     let is_opened = old.admitted_networks().is_some() && new.admitted_networks().is_none();
     (is_opened && new.direct_access.is_some()).then(|| {

@@ -1,4 +1,4 @@
-//! Asks the running daemon about a new configuration, and puts that in force.
+//! Asks the running daemon to check a new configuration, and applies it.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,13 @@ use crate::cli::systemd::{has_unit, systemctl};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a socket may refuse connections between two daemons. That of a stopped one does so too.
+/// How long the socket may refuse connections during a reload. A stopped daemon's stale socket also
+/// refuses connections.
 const RELOAD_GAP: Duration = Duration::from_secs(2);
-/// After this time, a node that is not ready again gets a warning.
+/// Warn if the node isn't ready again after this long.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The daemon that runs with the file that is being changed.
+/// The daemon that uses the file being changed.
 pub struct RunningDaemon {
     run_dir: PathBuf,
     has_unit: bool,
@@ -33,7 +34,7 @@ pub struct RunningDaemon {
 }
 
 impl RunningDaemon {
-    /// Shows `text` to the daemon; `None` if none runs with the file.
+    /// Asks the daemon to check `text`. Returns `None` if no daemon uses the file.
     pub(in crate::cli) async fn find(
         settings: &Settings,
         old: &Config,
@@ -73,8 +74,8 @@ impl RunningDaemon {
         }
     }
 
-    /// Makes the daemon use the file, which has `text`. Returns the daemon's settings; `None` if
-    /// the operator has to restart it.
+    /// Makes the daemon load the file, which contains `text`. Returns the daemon's settings, or
+    /// `None` if the operator has to restart it.
     pub async fn apply(self, new: &Config, text: &ConfigText) -> Result<Option<Table>> {
         if self.verdict.is_in_force {
             return Ok(Some(self.verdict.settings));
@@ -104,7 +105,8 @@ impl RunningDaemon {
     }
 }
 
-/// As [`ask`], but waits for a daemon that is reloading, as it is when `systemctl reload` returns.
+/// Like [`ask`], but waits out a reload, which is still in progress when `systemctl reload`
+/// returns.
 async fn ask_across_reload(
     run_dir: &Path,
     text: &ConfigText,
@@ -126,7 +128,7 @@ async fn ask_across_reload(
     }
 }
 
-/// `None` if the daemon is of a release before 0.5.0, which lacks the route.
+/// Returns `None` if the daemon is older than 0.5.0 and lacks the route.
 async fn ask(
     run_dir: &Path,
     text: &ConfigText,

@@ -1,7 +1,7 @@
 //! Opens and closes ports in firewalld, over D-Bus (firewalld.dbus(5)). Each change is made in the
 //! running and in the permanent configuration, so that no reload is needed.
 //!
-//! Our rich rules are recognised by their priority. A source of a zone cannot carry such a mark.
+//! We recognise our rich rules by their priority. Zone sources can't carry such a mark.
 
 use std::fs;
 
@@ -26,8 +26,9 @@ const ROOT: &str = "/org/fedoraproject/FirewallD1";
 
 /// Adds the missing rules and sources if firewalld runs.
 ///
-/// Ports are opened by rich rules in the zone of the uplink; with a `vpn` interface, only on its
-/// addresses. Forwarding is allowed by making the range of the cluster a source of the trusted zone.
+/// Ports are opened with rich rules in the uplink's zone, limited to the `vpn` interface's
+/// addresses if there is one. Forwarding is allowed by adding the cluster CIDR as a source of the
+/// trusted zone.
 pub(super) fn open(
     config: &Config,
     needed: &[Opening],
@@ -55,7 +56,8 @@ pub(super) fn open(
                 let rules = port_rules(*protocol, ports, destinations.as_deref());
                 (uplink_zone.as_str(), ZoneItem::RichRule, rules)
             }
-            // The trusted zone has these ports. Access needs a reload, so its commands are printed.
+            // The trusted zone already covers these ports. `Access` needs a reload, so its commands
+            // are only printed.
             Opening::Ports { .. } | Opening::Access { .. } => continue,
         };
         let is_new = firewalld.add(zone, item, &values)?;
@@ -86,8 +88,8 @@ pub(super) fn has_vpn_rules() -> Result<bool> {
     Ok(false)
 }
 
-/// The addresses to which other nodes send. The VPN's ranges stand in for this host's addresses in
-/// them, so that the rules still match after the VPN has assigned new ones.
+/// The addresses that other nodes send to. VPN addresses are widened to the VPN's ranges, so that
+/// the rules still match if the VPN assigns new ones.
 fn vpn_destinations(uplink: &Uplink) -> Vec<IpNetwork> {
     let others = uplink.endpoints.iter().filter(|ip| !uplink.is_in_vpn(**ip));
     let ranges = uplink.vpn_ranges.iter().copied();
@@ -97,7 +99,7 @@ fn vpn_destinations(uplink: &Uplink) -> Vec<IpNetwork> {
         .collect()
 }
 
-/// The rules that open ports to other nodes, on these addresses of the host or on all.
+/// The rules that open ports to other nodes, on `destinations` or else on all addresses.
 fn port_rules(
     protocol: Protocol,
     ports: &[u16],
@@ -113,7 +115,7 @@ fn port_rules(
     rules
 }
 
-/// Adds the [`trusted_rules`], and removes those of an earlier configuration or node CIDR.
+/// Adds the [`trusted_rules`], and removes any left from an earlier configuration or node CIDR.
 fn restrict_trusted_zone(
     firewalld: &mut Firewalld,
     config: &Config,
@@ -142,8 +144,8 @@ fn restrict_trusted_zone(
     Ok(())
 }
 
-/// Removes our rich rules from all zones. If there were any, it also removes the sources. Returns
-/// whether there were any.
+/// Removes our rich rules from all zones and, if there were any, our sources too. Returns whether
+/// there were any.
 pub(super) fn close(needed: &[Opening]) -> Result<bool> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         warn_about_stored_rules();
@@ -157,8 +159,8 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
             }
         }
     }
-    // Only our rules show that Heddle has changed this firewall. Without them, a source is the
-    // administrator's.
+    // Our rules are the only evidence that Heddle changed this firewall. Without them, any source
+    // must be the administrator's.
     if rules.is_empty() {
         return Ok(false);
     }
@@ -186,8 +188,7 @@ fn is_forwarded_range(source: &str, needed: &[Opening]) -> bool {
 /// Warns about each zone file that contains our rules, because a stopped firewalld cannot be asked
 /// to remove them.
 fn warn_about_stored_rules() {
-    // Most hosts have no firewalld. The warning is only a hint, so a file that cannot be read is
-    // left out too.
+    // Most hosts have no firewalld. The warning is only a hint, so skip unreadable files too.
     let Ok(entries) = fs::read_dir(ZONE_FILES) else {
         return;
     };
@@ -206,7 +207,7 @@ fn warn_about_stored_rules() {
     }
 }
 
-/// A zone in one of the two configurations.
+/// A zone in either the running or the permanent configuration.
 #[derive(Clone, Debug)]
 enum Zone {
     /// A zone of the running configuration, by its name.
@@ -298,7 +299,7 @@ impl Firewalld {
             for value in values.iter().filter(|value| !present.contains(value)) {
                 let mut arguments = vec![Argument::String(value)];
                 if item == ZoneItem::RichRule && matches!(zone, Zone::Running(_)) {
-                    // The running configuration also takes a timeout for the rule: 0 is none.
+                    // The running configuration also takes a rule timeout; 0 means none.
                     arguments.push(Argument::Integer(0));
                 }
                 self.call_zone(&zone, &format!("add{}", item.name()), &arguments)?;

@@ -1,4 +1,4 @@
-//! Opens and closes ports in ufw, which has no other interface than its command.
+//! Opens and closes ports in ufw, whose only interface is its command line.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -12,13 +12,12 @@ use node_api::config::Config;
 
 use super::Report;
 
-/// A rule that differs from an existing one only in one of these words, or in its comment, replaces
-/// that one.
+/// ufw replaces an existing rule if a new one differs only in its action or comment.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
-/// Adds the missing rules if ufw is enabled, and deletes ours that forward too much. With a
-/// `vpn` interface, the ports for other nodes are opened only there, and on a gateway also on its
-/// VPN addresses.
+/// If ufw is enabled, adds the missing rules and deletes our forwarding rules that are no longer
+/// needed. With a `vpn` interface, the ports for other nodes are opened only on that interface, and
+/// on a gateway also on its VPN addresses.
 pub(super) fn open(
     config: &Config,
     needed: &[Opening],
@@ -46,14 +45,14 @@ pub(super) fn open(
         wanted.extend(ranges.iter().filter_map(|to| opening.ufw_rule_to(*to)));
     }
     for rule in &wanted {
-        // An existing rule for the same packets is kept whatever its action is, because ours would
-        // replace the administrator's.
+        // Keep an existing rule for the same packets regardless of its action, because adding ours
+        // would replace the administrator's.
         if !existing.contains(&packets_of(rule)) {
             run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
             report("ufw", rule)?;
         }
     }
-    // Ports stay open: the daemon may use them until it has read the configuration.
+    // Leave old ports open: the daemon may use them until it has reloaded its configuration.
     for rule in own_rules(&added) {
         if rule.starts_with("route ") && !wanted.iter().any(|wanted| wanted == rule) {
             delete(rule)?;
@@ -74,7 +73,7 @@ pub(super) fn has_vpn_rules() -> Result<bool> {
         .any(|rule| rule.contains(" in on ")))
 }
 
-/// Deletes our rules, also from a disabled ufw. Returns whether there were any.
+/// Deletes our rules, even if ufw is disabled. Returns whether there were any.
 pub(super) fn close() -> Result<bool> {
     if !is_installed()? {
         return Ok(false);
@@ -103,7 +102,7 @@ fn has_unrestricted_ports(added: &str) -> bool {
 }
 
 fn delete(rule: &str) -> Result<()> {
-    // In ufw's syntax, `delete` follows the word `route` of a rule for forwarded packets.
+    // For forwarding rules, ufw expects `delete` after `route`.
     let deletion = match rule.strip_prefix("route ") {
         Some(rest) => format!("route delete {rest}"),
         None => format!("delete {rule}"),
@@ -129,7 +128,7 @@ fn packets_of(rule: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Whether a file of shell variables sets one to `yes`. A missing file does not.
+/// Whether a shell-style file sets `variable` to `yes`. False if the file is missing.
 fn is_set(file: &str, variable: &str) -> Result<bool> {
     let bytes = match fs::read(file) {
         Ok(bytes) => bytes,
@@ -148,7 +147,7 @@ fn is_enabled() -> Result<bool> {
     Ok(is_set("/etc/ufw/ufw.conf", "ENABLED")? && is_installed()?)
 }
 
-/// Whether ufw's rules and its program exist. A package that was removed without `purge` leaves its
+/// Whether both ufw's rule files and its binary exist. A package removed without `purge` leaves its
 /// files in /etc.
 fn is_installed() -> Result<bool> {
     if installer::find_in_path("ufw").is_none() {
@@ -161,7 +160,7 @@ fn unreadable(file: &str, error: &io::Error) -> Failure {
     Failure::new(format!("cannot read {file} ({error})"))
 }
 
-/// Runs ufw with arguments that are separated by spaces, and returns its output.
+/// Runs ufw with space-separated arguments, and returns its output.
 #[allow(clippy::disallowed_methods, reason = "ufw has no other interface")]
 fn run_ufw(arguments: &str) -> Result<String> {
     let program = installer::find_in_path("ufw").unwrap_or_else(|| "ufw".into());

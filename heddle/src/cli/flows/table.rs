@@ -9,9 +9,9 @@ use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
 use node_api::escape;
 
-/// No name is shortened to fewer characters.
+/// Names are never shortened below this many characters.
 const MIN_NAME: usize = 8;
-/// A shortened name keeps at most this number of its last characters.
+/// A shortened name keeps at most this many trailing characters.
 const MAX_NAME_TAIL: usize = 5;
 /// The spaces between the six columns from LAST to PORT.
 const GAPS_WIDTH: usize = 5 * "  ".len();
@@ -32,7 +32,7 @@ pub fn table_of(flows: &[Flow], columns: usize) -> String {
     lines(Some(HEADER.map(str::to_owned)), flows, columns)
 }
 
-/// The table, optionally with a header. In a terminal it lacks the column FIRST.
+/// Renders the table, optionally with a header. The FIRST column is omitted on a terminal.
 pub fn lines(header: Option<[String; 8]>, flows: &[Flow], columns: usize) -> String {
     let layout = if columns == UNLIMITED_COLUMNS {
         Layout::Wide
@@ -55,8 +55,8 @@ pub fn lines(header: Option<[String; 8]>, flows: &[Flow], columns: usize) -> Str
         port,
         _details,
     ] = column_widths(&rows);
-    // Client and server share the space that the other columns leave; DETAILS can move to the next
-    // line. Each gets half of it, and what the other one does not need.
+    // Client and server share the space left by the other columns; DETAILS can wrap to the next
+    // line. Each gets half, plus whatever the other doesn't need.
     let space = columns.saturating_sub(last + count + verdict + port + GAPS_WIDTH);
     let half = space.div_ceil(2);
     let max_client = (space - server_width.min(half)).max(MIN_NAME);
@@ -68,8 +68,8 @@ pub fn lines(header: Option<[String; 8]>, flows: &[Flow], columns: usize) -> Str
     table(columns, &rows)
 }
 
-/// Cuts a name to `width` by replacing its middle. Its end is kept, because it tells a pod from the
-/// other replicas.
+/// Shortens a name to `width` by eliding its middle. The end is kept because it distinguishes a pod
+/// from the other replicas.
 fn shorten(name: &mut String, width: usize) {
     let length = name.chars().count();
     if length <= width {
@@ -104,7 +104,7 @@ fn row(flow: &Flow, layout: Layout) -> [String; 8] {
     cells.map(|cell| escape(&cell).into_owned())
 }
 
-/// The parts of the column DETAILS.
+/// The parts of the DETAILS column.
 fn details(flow: &Flow, layout: Layout) -> Vec<String> {
     let mut details = Vec::new();
     let reason = flow.reason.to_string();
@@ -114,7 +114,7 @@ fn details(flow: &Flow, layout: Layout) -> Vec<String> {
     if flow.unanswered {
         details.push("unanswered".to_owned());
     }
-    // The column SERVER shows the domain name instead of the address.
+    // The SERVER column shows the domain name, so put the address here.
     if flow.domain().is_some() {
         details.push(format!("at {}", flow.server.address));
     }

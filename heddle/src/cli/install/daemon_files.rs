@@ -22,12 +22,12 @@ const UNITS: [(&str, &str); 2] = [
         include_str!("../../../../conf/heddle-early.service"),
     ),
 ];
-/// The unit of the driver for Docker, which is installed only if Docker is.
+/// The Docker driver's unit, which is installed only if Docker is.
 const DOCKER_UNIT: (&str, &str) = (
     "heddle-docker.service",
     include_str!("../../../../conf/heddle-docker.service"),
 );
-/// The path of the program in the text of the units. The installation replaces it by the real one.
+/// The binary's path in the unit templates, which is replaced with the real one on installation.
 const UNIT_PROGRAM: &str = "/usr/local/bin/heddle";
 const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Bash, "share/bash-completion/completions/heddle"),
@@ -35,8 +35,8 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Zsh, "share/zsh/site-functions/_heddle"),
 ];
 
-/// The running program first, then the other files. An existing configuration is not one of them,
-/// since it belongs to the operator.
+/// Lists the daemon's files, starting with the running binary. An existing configuration is left
+/// out, since it belongs to the operator.
 pub fn daemon_files(prefix: &Path) -> Result<Vec<NewFile>> {
     let program = prefix.join("bin/heddle");
     let bytes = fs::read("/proc/self/exe")

@@ -21,7 +21,7 @@ pub fn is_packaged(binary: &Path) -> bool {
     binary == Path::new(PACKAGED_PROGRAM) && has_package()
 }
 
-/// The `heddle` that `init`, `join` or `install --daemon` has installed, under any prefix. The file
+/// The `heddle` installed by `init`, `join` or `install --daemon`, under any prefix. The file
 /// itself may be missing or damaged.
 pub fn installed_binary() -> Option<PathBuf> {
     let candidates = [
@@ -42,8 +42,8 @@ pub fn prefix(binary: &Path) -> Option<&Path> {
     bin.parent()
 }
 
-/// The `heddle-cni` that belongs to a `heddle`: the package's, the one beside it as in an archive,
-/// or else the installed one.
+/// Finds the `heddle-cni` that belongs to `binary`: the package's, the one next to it (as in an
+/// archive), or else the installed one.
 pub fn plugins(binary: &Path) -> Result<PathBuf> {
     if is_packaged(binary) {
         return Ok(PACKAGED_PLUGINS.into());
@@ -60,7 +60,8 @@ pub fn installed_plugins() -> Result<PathBuf> {
     Ok(bin_dir.join("heddle-cni"))
 }
 
-/// The unit is installed on hosts without systemd too, so it always records the prefix.
+/// Reads the binary's path from the unit. The unit is installed even on hosts without systemd, so
+/// it always records the prefix.
 fn binary_of_unit() -> Option<PathBuf> {
     let unit = fs::read_to_string(Path::new(UNIT_DIRECTORY).join("heddle.service")).ok()?;
     // The operator may have added options.

@@ -6,10 +6,12 @@ use std::path::Path;
 use installer::Options;
 use node_api::config::ConfigText;
 
-/// The address from which `install.sh` downloads. The script sets it for the command that it runs.
+/// The variable holding the URL that `install.sh` downloads from. The script sets it for the
+/// command that it runs.
 pub const RELEASE_URL: &str = "HEDDLE_RELEASE_URL";
 
-/// `None` on a node, and for plugins that were installed for a configuration of the caller.
+/// Suggests the next step on a new host. `None` if the host is already a node, or the plugins were
+/// installed for the caller's own configuration.
 pub fn for_new_host(options: &Options, config: &Path) -> Option<String> {
     // `heddle init` would fail for a file that cannot be read.
     let is_new = ConfigText::read(config).is_ok_and(|text| !text.names_cluster());
@@ -22,7 +24,7 @@ pub fn for_new_host(options: &Options, config: &Path) -> Option<String> {
         None if options.with_conf => {
             return Some("next: start a container in the network \"heddle\"".to_owned());
         }
-        // The script deletes the program that it has downloaded.
+        // The script deletes the binary it downloaded, so we can't suggest running that.
         None if env::var_os(RELEASE_URL).is_some() => {
             return Some(
                 "next: to connect hosts, run install.sh with `init` or `join TOKEN`".to_owned(),
@@ -40,7 +42,8 @@ pub fn for_new_host(options: &Options, config: &Path) -> Option<String> {
     ))
 }
 
-/// For a program that the shell does not find. On RHEL, sudo does not search /usr/local/bin.
+/// A note for when the shell won't find the installed binary. On RHEL, sudo doesn't search
+/// /usr/local/bin.
 pub fn path_note(bin: &Path) -> Option<String> {
     if is_in_path(&bin.join("heddle")) {
         return None;
@@ -51,7 +54,7 @@ pub fn path_note(bin: &Path) -> Option<String> {
     ))
 }
 
-/// The prefix with which this user runs a command as root.
+/// The prefix that this user needs to run a command as root.
 pub fn sudo() -> &'static str {
     if env::var_os("SUDO_USER").is_some() {
         "sudo "
@@ -60,7 +63,7 @@ pub fn sudo() -> &'static str {
     }
 }
 
-/// Whether the name `heddle` leads to `program`, a path without symbolic links.
+/// Whether `heddle` in `PATH` resolves to `program`, which must be a canonical path.
 fn is_in_path(program: &Path) -> bool {
     let found = installer::find_in_path("heddle");
     found.is_some_and(|found| found.canonicalize().is_ok_and(|found| found == program))

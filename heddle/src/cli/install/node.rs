@@ -9,8 +9,8 @@ use installer::Options;
 use super::daemon_files::{CONFIG, daemon_files};
 use super::location::{self, DEFAULT_PREFIX, is_packaged, plugins};
 
-/// The options for `init` and `join`. If this program is from a package, only the plugins are
-/// installed; otherwise also the daemon.
+/// The options for `init` and `join`. A packaged binary installs only the plugins; any other also
+/// installs the daemon.
 pub fn options() -> Result<Options> {
     // The path is unknown only without /proc, and then `daemon_files` fails with a message.
     let program = env::current_exe().unwrap_or_default();
@@ -37,7 +37,7 @@ pub fn options_for(prefix: &Path, plugins: PathBuf) -> Result<Options> {
     })
 }
 
-/// The plugins that belong to the running program if that is installed, and so has none beside it.
+/// If the running binary is an installed one, finds its `heddle-cni`, which won't be next to it.
 pub fn plugins_of_installed_program() -> Option<PathBuf> {
     let program = env::current_exe().ok()?;
     if !is_packaged(&program) && !installer::is_installed(program.parent()?) {

@@ -1,5 +1,5 @@
-//! Parses `HEDDLE_LOG`. `EnvFilter` alone takes any unknown word for a module and turns all other
-//! output off, so a typo would silence the log.
+//! Parses `HEDDLE_LOG`. On its own, `EnvFilter` treats any unknown word as a module name and turns
+//! all other output off, so a typo would silence the log.
 
 use tracing_subscriber::filter::{Directive, LevelFilter};
 
@@ -14,7 +14,8 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// If there are unknown directives, the filter lets the module `reporter` warn about them.
+    /// If there are unknown directives, the filter enables warnings from the `reporter` module so
+    /// that it can report them.
     pub fn parse(value: &str, reporter: &str) -> Self {
         let mut directives = Vec::new();
         let mut unknown = Vec::new();

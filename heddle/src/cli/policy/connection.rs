@@ -1,11 +1,11 @@
 //! `heddle policy trace`: what the policies of this node decide about a connection.
 //!
 //! The command gets the compiled rules from the daemon, turns both ends into addresses, and
-//! evaluates the rules for each pair of addresses. The policies see a connection after the endpoint
-//! of a Service is chosen, so the address of a Service is replaced by each of its endpoints.
+//! evaluates the rules for each pair of addresses. Policies see a connection after a Service
+//! endpoint has been chosen, so a Service address is expanded to its endpoints.
 //!
-//! `description.rules.known` has the addresses of this node's pods. A *lookup* has the domain names
-//! that one pod has resolved to one address, which the rules with `domainNames` match.
+//! `description.rules.known` holds the addresses of this node's pods. A *lookup* holds the domain
+//! names that a pod resolved to one address; `domainNames` rules match against these.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -25,13 +25,12 @@ use policy::{ChainRule, Decision, Direction, Lookup, Lookups, Protocol, domain_n
 
 use super::request;
 
-/// In its mode `ipvs`, kube-proxy adds the addresses of all Services to this interface.
+/// In `ipvs` mode, kube-proxy adds all Service addresses to this interface.
 const IPVS_INTERFACE: &str = "kube-ipvs0";
-/// NodeLocal DNSCache exempts this port of its addresses from NAT. One of them can be the cluster
-/// IP of the DNS Service.
+/// NodeLocal DNSCache exempts this port from NAT on its addresses, which may include the DNS
+/// Service's cluster IP.
 const DNS_PORT: u16 = 53;
-/// Addresses for documentation (RFC 5737, RFC 3849), which stand for any host outside of the
-/// cluster.
+/// Documentation addresses (RFC 5737, RFC 3849) that stand for any host outside the cluster.
 const ANY_HOST_IPV4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 0);
 const ANY_HOST_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0);
 
@@ -82,7 +81,7 @@ pub async fn trace(
             "{from} and {to} have no address of the same family"
         )));
     }
-    // There is no pair if the domain name is not resolved to a usable address. That counts as a
+    // There are no pairs if the domain name didn't resolve to a usable address. That counts as a
     // refusal.
     let mut is_allowed = !pairs.is_empty();
     for (source, destination) in pairs {
@@ -91,8 +90,8 @@ pub async fn trace(
     Ok(exit_code(is_allowed))
 }
 
-/// The name under which the policies know a pod. An address stands for itself, not for both
-/// addresses of its pod.
+/// The name by which the policies know a pod. An address is left as it is, so that it doesn't
+/// expand to both of its pod's addresses.
 fn canonical_name(directory: &Directory, text: &str) -> Result<String> {
     let is_address = text.parse::<IpAddr>().is_ok();
     if is_address {
@@ -106,21 +105,21 @@ async fn request_lookups(config: &Config, source: IpAddr) -> Result<Lookups> {
     let path = format!("/policy/lookups/{source}");
     let response = client::request(&config.run_dir, hyper::Method::GET, &path).await;
     let (status, body) = response.map_err(Failure::unavailable)?;
-    // A daemon of an earlier release lacks the route.
+    // Older daemons lack the route.
     if status == hyper::StatusCode::NOT_FOUND {
         return Ok(Lookups::default());
     }
     Ok(serde_json::from_slice(&body).map_err(client::Error::from)?)
 }
 
-/// What this node knows for the verdicts. Each method that prints verdicts returns whether all of
-/// them allow the connection.
+/// The local state needed to reach verdicts. Each method that prints verdicts returns whether all
+/// of them allow the connection.
 struct Tracer<'a> {
     config: &'a Config,
     description: Description,
     local: LocalAddresses,
     names: ServiceNames,
-    /// The DNS answers that each source has received, by the address of the source.
+    /// The DNS answers that each source received, keyed by source address.
     lookups: BTreeMap<IpAddr, Lookups>,
 }
 
@@ -140,8 +139,7 @@ impl ExplainedVerdict {
 }
 
 impl Tracer<'_> {
-    /// Prints the verdict for a destination, or those for its endpoints if it is the address of a
-    /// Service.
+    /// Prints the verdict for a destination, or for each endpoint if it's a Service address.
     fn trace(
         &self,
         source: IpAddr,
@@ -168,11 +166,11 @@ impl Tracer<'_> {
         Ok(is_allowed)
     }
 
-    /// The ports of Services at `destination` that `port` selects; none if the connection goes to
-    /// no Service.
+    /// The Service ports at `destination` that match `port`. Empty if the connection doesn't go to
+    /// a Service.
     ///
-    /// Without `port`, all ports of a Service are selected, but no node port. Fails if the address
-    /// can only be that of a Service, and there is no such Service or port.
+    /// Without `port`, all of a Service's ports match, but node ports don't. Fails if the address
+    /// can only be a Service's, and there is no such Service or port.
     fn selected_service_ports(
         &self,
         source: IpAddr,
@@ -191,8 +189,8 @@ impl Tracer<'_> {
             None => !is_this_node,
         };
         let (selected, others): (Vec<_>, Vec<_>) = existing.into_iter().partition(is_selected);
-        // A port of this node that is no node port belongs to one of the node's processes, so it is
-        // no mistake.
+        // On this node, any port that isn't a node port belongs to a local process, so it's not an
+        // error.
         if !selected.is_empty() || is_this_node {
             return Ok(selected);
         }
@@ -239,8 +237,7 @@ impl Tracer<'_> {
         };
         let decision = rules.decide_named(*source, any_host, &[name.into()], protocol, port);
         let verdict = explain(&decision);
-        // This lookup has no names. It serves only for its remark, which says why there is no valid
-        // answer.
+        // An empty lookup, used only for its remark on why there is no valid answer.
         let failed_lookup = Lookup {
             is_expired: !expired.is_empty(),
             untrusted_resolver: lookups.untrusted_resolver,
@@ -256,9 +253,9 @@ impl Tracer<'_> {
         Ok(Vec::new())
     }
 
-    /// The ports of Services at an address, with the endpoints that they have for `source`. The
-    /// endpoints depend on where the client is, because of the Service's traffic policies. If the
-    /// Services cannot be read, this prints a warning and returns none.
+    /// The Service ports at `address`, with the endpoints that `source` would reach. Because of
+    /// traffic policies, these depend on where the client is. If the Services can't be read, prints
+    /// a warning and returns nothing.
     fn service_ports(&self, source: IpAddr, address: IpAddr) -> Vec<ClientPort> {
         if self.is_pod(address) {
             return Vec::new();
@@ -285,8 +282,8 @@ impl Tracer<'_> {
         }
     }
 
-    /// Prints the verdict for each endpoint of a port of a Service. A port without endpoints counts
-    /// as refused.
+    /// Prints the verdict for each endpoint of a Service port. A port without endpoints counts as
+    /// refused.
     fn trace_service(&self, source: IpAddr, address: IpAddr, port: &ClientPort) -> Result<bool> {
         let endpoints = &port.endpoints;
         let count = match endpoints.len() {
@@ -314,8 +311,8 @@ impl Tracer<'_> {
         Ok(are_allowed)
     }
 
-    /// Evaluates the rules for one connection. Without `port`, which stands for protocols such as
-    /// ICMP, only the rules for all ports apply.
+    /// Evaluates the rules for one connection. No `port` means a protocol such as ICMP, to which
+    /// only rules for all ports apply.
     fn verdict(
         &self,
         source: IpAddr,
@@ -360,7 +357,7 @@ impl Tracer<'_> {
         }
     }
 
-    /// Says where an endpoint is; for a pod of this node, that is its name.
+    /// Describes where an endpoint is, or names it if it's a pod on this node.
     fn place(&self, address: IpAddr) -> &str {
         if self.local.all.contains(&address) {
             return "this node";
@@ -383,7 +380,7 @@ impl Tracer<'_> {
 /// The addresses on the interfaces of this node.
 #[derive(Default)]
 pub struct LocalAddresses {
-    /// All addresses, except those of Services that kube-proxy has added in its mode `ipvs`.
+    /// All addresses, except the Service addresses that kube-proxy adds in `ipvs` mode.
     pub all: Vec<IpAddr>,
     /// The addresses of NodeLocal DNSCache.
     pub dns_cache: Vec<IpAddr>,
@@ -417,8 +414,7 @@ fn port_name(port: &ClientPort) -> String {
     format!("{}/{}", port.port, port.protocol.keyword())
 }
 
-/// The addresses that an argument stands for: itself if it is an address, or else those of the
-/// local pod with this name.
+/// Resolves an argument, which is either an address or the name of a local pod.
 fn addresses_of(description: &Description, name: &str) -> Result<Vec<IpAddr>> {
     if let Ok(address) = name.parse() {
         return Ok(vec![address]);

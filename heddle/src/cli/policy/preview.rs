@@ -1,6 +1,6 @@
 //! `heddle policy preview`: the recorded connections whose verdict would change.
 //!
-//! Only refusals have the exit code 1, so that a pipeline can tell them from errors.
+//! Only refusals exit with 1, so that a pipeline can distinguish them from errors.
 //!
 //! The *basis* of a preview describes the records that it has used. Its `problems` say why the
 //! result is not valid for the whole cluster, and its `gaps` what the records lack. The
@@ -21,8 +21,8 @@ use crate::cli::flows::table_of;
 
 const STANDARD_INPUT: &str = "-";
 
-/// Evaluates the recorded connections with the proposed policies. An incomplete preview without a
-/// refusal fails.
+/// Evaluates the recorded connections against the proposed policies. Fails if the preview is
+/// incomplete and found no refusal.
 pub async fn preview(options: options::Preview, config: &Config) -> Result {
     let proposal = read_proposal(&options)?;
     let objects = records::objects(config).await?;
@@ -142,8 +142,8 @@ fn text(preview: &Preview, columns: usize) -> String {
     text
 }
 
-/// A table of the flows that would be refused. The flows that would be allowed have a table for
-/// each reason of their present refusal.
+/// Renders a table of the flows that would be refused. Flows that would be allowed get one table
+/// per reason for their current refusal.
 fn changed_flows(preview: &Preview, columns: usize) -> String {
     let mut text = String::new();
     if !preview.refused.is_empty() {

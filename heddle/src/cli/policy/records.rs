@@ -17,8 +17,8 @@ pub async fn surroundings(config: &Config) -> Result<Surroundings> {
     get(config, "/policy/surroundings").await
 }
 
-/// The current pods, and the flows and open connections of all nodes. The coverage of each node is
-/// cut to the period.
+/// Fetches the current pods, and all nodes' flows and open connections. Each node's coverage is
+/// clipped to `period`.
 pub async fn traffic(config: &Config, period: Period) -> Result<(Vec<Arc<Pod>>, Listing)> {
     let filter = Filter {
         open: true,

@@ -35,8 +35,7 @@ pub async fn suggest(options: Suggest, config: &Config) -> Result {
     )?;
     let (pods, mut listing) = traffic;
     if !options.domains {
-        // Without their domain names, the hosts outside of the cluster are allowed by their
-        // addresses.
+        // Drop the domain names, so that external hosts are allowed by address.
         for flow in &mut listing.flows {
             flow.dns = None;
         }
@@ -60,8 +59,8 @@ pub async fn suggest(options: Suggest, config: &Config) -> Result {
         if suggestion.flows > 0 {
             files.push(manifests::write(name, &suggestion)?);
         }
-        // The problems concern the records of the whole cluster, so each namespace has the same
-        // ones.
+        // The problems concern the whole cluster's records, so they are the same for every
+        // namespace.
         problem = suggestion.basis.problems.into_iter().next();
     }
     if files.is_empty() {

@@ -1,5 +1,5 @@
-//! The node name and the encryption with which a host is admitted, at its first join or a later
-//! one.
+//! Adjusts the node name and encryption level that a host is admitted with, on its first join or a
+//! later one.
 
 use std::env;
 
@@ -11,19 +11,20 @@ use crate::cli::Settings;
 
 pub const ENCRYPTION: &str = "encryption";
 
-/// Whether the operator has written no name.
+/// Whether the node name comes from the hostname, because the operator didn't choose one.
 pub fn is_host_name(text: &ConfigText, settings: &Settings) -> bool {
     settings.node_name.is_none()
         && (!text.has_own("node_name") || text.has_generated_name())
         && env::var_os("HEDDLE_NODE_NAME").is_none()
 }
 
-/// Adds a new name to the settings, and says what has become of the node with the wanted one.
+/// Stores the name that the issuer assigned if it differs from the requested one, and tells the
+/// operator if this host was renamed or replaces a node.
 pub fn accept_name(host: &Introduction, admission: &mut Admission) -> Result<()> {
     let wanted = &host.node_name;
     let name = &admission.node_name;
     if name != wanted {
-        // The other host may never have become a node, and then `heddle forget` does not know it.
+        // The other host may never have become a node, in which case `heddle forget` won't know it.
         print(&format!(
             "another host is named {wanted}, or has just tried to join under that name\n\
              this host joins as {name}\n\
@@ -41,7 +42,8 @@ pub fn accept_name(host: &Introduction, admission: &mut Admission) -> Result<()>
     Ok(())
 }
 
-/// Removes a value of `encryption` that is lower than the host's. The issuer may be outdated.
+/// Drops the issuer's `encryption` value if it's weaker than this host's, since the issuer may be
+/// out of date.
 pub fn keep_encryption(own: &Config, admission: &mut Admission) {
     let Some(offered) = admission.settings.get(ENCRYPTION).cloned() else {
         return;

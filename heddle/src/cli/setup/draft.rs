@@ -26,20 +26,20 @@ pub const PREFER_IPV4: &str = "prefer_ipv4";
 /// cannot be parsed.
 const PLACEHOLDER_CIDR: &str = "10.32.0.0/12";
 
-/// A configuration that lacks the keys of the cluster.
+/// A configuration that doesn't have the cluster's settings yet.
 pub struct Draft {
     text: ConfigText,
     /// The name that the daemon will use.
     pub node_name: String,
     /// Whether the operator has said how other nodes reach this host.
     has_chosen_path: bool,
-    /// The underlay addresses, if the host has an uplink without knowing an elector.
+    /// The underlay addresses, if the uplink can be determined without knowing an elector.
     pub endpoints: std::result::Result<Vec<IpAddr>, Problem>,
 }
 
 impl Draft {
-    /// The existing text with a new gossip key and the options of the command line. Fails if the
-    /// host still has the state of a node.
+    /// Starts from the existing text, and adds a new gossip key and the command-line options. Fails
+    /// if the host still has node state.
     pub fn new(mut text: ConfigText, settings: &Settings, start: &Start) -> Result<Self> {
         let local = host_settings(text.clone(), settings)?;
         expect_no_state(&local, settings)?;
@@ -73,15 +73,15 @@ impl Draft {
         ))
     }
 
-    /// The uplink that the host would have with the keys of the cluster in `values`.
+    /// The uplink that the host would use with the cluster settings in `values`.
     pub fn uplink(&self, values: &Table) -> std::result::Result<Uplink, Problem> {
         let mut text = self.text.clone();
         text.set(values)?;
         inspect::uplink(&mut Handle::new()?, &text.parse(host_addresses)?)
     }
 
-    /// Adds the keys of the cluster in `values`, and returns the text with its parsed form. Fails
-    /// if a daemon cannot run with this configuration on this host.
+    /// Adds the cluster settings in `values`, and returns the text and its parsed form. Fails if a
+    /// daemon couldn't run with this configuration on this host.
     pub fn complete(
         mut self,
         values: &Table,
@@ -112,8 +112,7 @@ pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config
     let mut values = Table::try_from(settings)?;
     values.insert("cluster_cidrs".to_owned(), vec![PLACEHOLDER_CIDR].into());
     text.set(&values)?;
-    // The value "none" is valid only with encryption, a setting of the cluster that is not known
-    // yet.
+    // "none" is only valid with encryption, a cluster setting that we don't know yet.
     text.unset(PUBLIC_ADDRESS)?;
     let mut local = text.parse(host_addresses).map_err(Failure::configuration)?;
     // The electors influence the choice of the uplink, but these are only the example's
@@ -147,8 +146,8 @@ pub fn expect_no_state(local: &Config, settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Fails if another program has a port of the daemon. At the next boot the daemon would be first,
-/// and that program would fail.
+/// Fails if another program is using one of the daemon's ports. At the next boot the daemon would
+/// bind it first, and that program would fail.
 pub async fn expect_free_ports(config: &Config) -> std::result::Result<(), Problem> {
     if is_daemon_running(config).await {
         return Ok(());
@@ -156,7 +155,7 @@ pub async fn expect_free_ports(config: &Config) -> std::result::Result<(), Probl
     overlay_daemon::commands::check_ports(config)
 }
 
-/// Sets the key `public_address`. Without an address, a value in the text stays.
+/// Sets `public_address`. If `address` is `None`, any existing value is kept.
 pub fn set_public_address(
     text: &mut ConfigText,
     address: Option<&PublicAddress>,
@@ -168,16 +167,15 @@ pub fn set_public_address(
     text.set(&values)
 }
 
-/// For a host that is a node already: fails if an option differs from its configuration file. This
-/// compares the options that `init` and `join` share. `differing_option` is an option of the
-/// command itself that the caller found to differ.
+/// On a host that is already a node, fails if an option differs from the configuration file. This
+/// checks the options that `init` and `join` share; the caller passes any mismatch among its own
+/// options in `differing_option`.
 pub fn expect_unchanged(
     settings: &Settings,
     start: &Start,
     differing_option: Option<&str>,
 ) -> Result<()> {
-    // The empty table stands for no options, so that `in_file` lacks the values of the command
-    // line.
+    // Pass an empty table, so that `in_file` has no command-line overrides.
     let in_file = Config::load(&settings.config, Table::new(), host_addresses)
         .map_err(Failure::configuration)?;
     let with_options = settings.load()?;

@@ -16,11 +16,11 @@ use super::service::{self, Start};
 use crate::cli::systemd::has_unit;
 use crate::cli::{Settings, firewall};
 
-/// The command waits until the node knows this number of peers, if the cluster has them.
+/// Wait until the node knows this many peers, if the cluster has that many.
 const AWAITED_PEERS: usize = 2;
 
-/// Joins a host that has never been a node. `attempt` is the configuration of an earlier `join`.
-/// Returns false if that attempt goes on.
+/// Joins a host that has never been a node. `attempt` is the configuration from an earlier,
+/// unfinished `join`. Returns false if that attempt is left running.
 pub async fn join_as_new(
     token: &Token,
     text: ConfigText,
@@ -31,7 +31,7 @@ pub async fn join_as_new(
     let is_host_name = is_host_name(&text, settings);
     let has_suffix = text.has_generated_name();
     let mut draft = Draft::new(text, settings, start)?;
-    // An admission spends a use of the token, so what every cluster needs is checked before it.
+    // Admission consumes one use of the token, so first check what every cluster needs.
     let minimal = Config {
         masquerade: false,
         ..Config::default()
@@ -93,7 +93,7 @@ pub async fn join_as_new(
     Ok(true)
 }
 
-/// Tells the operator how the other nodes reach this host, if the command has found that out.
+/// Tells the operator how other nodes reach this host, if that was detected.
 fn reachability_remark(address: &PublicAddress, admission: &Admission) -> Option<&'static str> {
     let is_by_ipv6 = admission.is_by_global_ipv6();
     match address {
@@ -119,8 +119,8 @@ fn close_firewall(config: &Config) {
     }
 }
 
-/// The failure for a host that cannot run with the cluster's configuration. The usual remedy for
-/// `cluster_cidrs` is replaced, since the cluster has chosen its ranges.
+/// Builds the error for a host that can't run with the cluster's configuration. The usual remedy
+/// for `cluster_cidrs` is replaced, since the cluster's ranges are already fixed.
 fn unsuitable(mut problem: Problem) -> Failure {
     if problem.subject == "\"cluster_cidrs\"" {
         problem.remedy = Some(

@@ -28,7 +28,7 @@ use super::token::Limits;
 use crate::cli::Settings;
 use crate::cli::install::Listing;
 
-/// The second bytes of the candidates in 10.0.0.0/8, without the defaults of podman (10.88) and of
+/// Second octets of the candidate ranges in 10.0.0.0/8. Avoids the defaults of podman (10.88) and
 /// Kubernetes (10.96, 10.244).
 const PRIVATE_RANGES: [u8; 11] = [32, 48, 64, 112, 128, 144, 160, 176, 192, 208, 224];
 const PRIVATE_PREFIX: u8 = 12;
@@ -38,10 +38,10 @@ const OTHER_RANGES: [(Ipv4Addr, u8); 2] = [
     (Ipv4Addr::new(100, 96, 0, 0), 12),
     (Ipv4Addr::new(198, 18, 0, 0), 15),
 ];
-/// The second groups of the IPv6 candidates, from fd00:32::/48 to fd00:ff::/48.
+/// Second 16-bit groups of the IPv6 candidates, fd00:32::/48 to fd00:ff::/48.
 const IPV6_RANGES: RangeInclusive<u16> = 0x32..=0xff;
 const IPV6_PREFIX: u8 = 48;
-/// Routes with a shorter prefix count as default routes, also the two halves that VPNs use.
+/// Routes with a shorter prefix count as default routes, including the two halves that VPNs use.
 const MIN_ROUTE_PREFIX: u8 = 8;
 
 #[derive(Debug, Args)]
@@ -92,7 +92,7 @@ impl Init {
         if is_gossip {
             describe_cluster(&config, self.start.listing, &mut summary)?;
         }
-        // No host could use a token of a hidden one.
+        // A hidden host's token would be useless, since nobody can connect to it.
         let is_hidden = config.public_address == Some(PublicAddress::Hidden);
         let can_invite = is_gossip && !is_hidden && !self.no_token;
         // Only a running daemon can create a token.
@@ -117,7 +117,7 @@ impl Init {
         let has_ranges = !self.cidrs.is_empty() || text.has_own("cluster_cidrs");
         let draft = Draft::new(text, settings, &self.start)?;
         let mut electors = draft.endpoints.clone()?;
-        // The first address names this host.
+        // The first address identifies this host.
         electors.truncate(1);
         values.insert("electors".into(), string_array(&electors));
         if !has_ranges {
@@ -143,8 +143,8 @@ impl Init {
         Ok(text)
     }
 
-    /// The keys of a new cluster: the options, and defaults for the keys that `text` lacks or has
-    /// only with the example's value.
+    /// The settings for a new cluster: the options, plus defaults for keys that `text` lacks or
+    /// leaves at the example's value.
     fn cluster_values(&self, text: &ConfigText) -> Table {
         let mut values = Table::new();
         if !self.cidrs.is_empty() {
@@ -213,7 +213,7 @@ fn string_array(values: &[impl ToString]) -> Value {
     values.iter().map(ToString::to_string).collect_vec().into()
 }
 
-/// Adds free ranges to `values`: only one for IPv4 if the uplink's MTU is too small for IPv6.
+/// Adds free ranges to `values`, leaving out IPv6 if the uplink's MTU is too small for it.
 fn choose_ranges(draft: &Draft, values: &mut Table) -> Result<()> {
     let mut ranges = free_ranges()?;
     values.insert("cluster_cidrs".into(), string_array(&ranges));
@@ -229,9 +229,8 @@ fn choose_ranges(draft: &Draft, values: &mut Table) -> Result<()> {
     ))
 }
 
-/// An IPv4 range, and an IPv6 range if the host has IPv6, that overlap no route in any table, and
-/// no address that the host uses. Heddle's own routes, which have the protocol number `PROTOCOL`,
-/// do not count.
+/// Picks an IPv4 range, and an IPv6 range if the host has IPv6, that overlap neither a route in any
+/// table nor an address that the host uses. Heddle's own routes (protocol `PROTOCOL`) are ignored.
 pub fn free_ranges() -> Result<Vec<IpNetwork>> {
     let mut handle = Handle::new()?;
     let routes = handle.routes(RouteFilter::default())?;

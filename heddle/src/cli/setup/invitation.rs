@@ -1,4 +1,4 @@
-//! The end of the output of `heddle init`: the commands with which other hosts join.
+//! The commands for joining other hosts, which `heddle init` prints last.
 
 use std::env;
 use std::path::PathBuf;
@@ -13,19 +13,19 @@ use crate::cli::install::next_step::{RELEASE_URL, sudo};
 /// `repository` in the workspace's `Cargo.toml`. Empty if the project has no public address.
 const REPOSITORY: &str = env!("CARGO_PKG_REPOSITORY");
 
-/// Where a host without Heddle gets the programs.
+/// Where a host without Heddle gets the binaries.
 #[derive(Debug)]
 enum Programs {
-    /// The address of this version's release.
+    /// The URL of this version's release.
     Release(String),
-    /// Another address with the files of a release.
+    /// Another URL that serves the release files.
     Mirror(String),
     /// The files on this host.
     Files { heddle: PathBuf, plugins: PathBuf },
 }
 
 /// What to know before other hosts join: who reaches containers, whether traffic is encrypted, and
-/// the ports that it uses. `vpn` is the configured uplink, if it is that of a VPN.
+/// the ports that it uses. `vpn` is the configured uplink, if that is a VPN interface.
 pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
     let access = match config.admitted_networks().as_deref() {
         None => "any host with a route can reach all container ports".to_owned(),
@@ -42,8 +42,7 @@ pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
         (Encryption::Preferred, _) => "is encrypted if both nodes have encryption on",
         (Encryption::Required, _) => "is encrypted",
     };
-    // Only the openings without `from` are for the hosts of other nodes. The others are for pod
-    // addresses.
+    // Only openings without `from` are for other nodes. The rest are for pod addresses.
     let mut ports = openings(config)
         .into_iter()
         .filter_map(|opening| match opening {
@@ -71,8 +70,8 @@ pub fn invitation(token: &str) -> String {
 }
 
 impl Programs {
-    /// The address from which this host was installed, or else that of the release, or else the
-    /// local files.
+    /// Prefers the URL that this host was installed from, then the release URL, then the local
+    /// files.
     fn find() -> Self {
         let release = (!REPOSITORY.is_empty()).then(|| {
             let repository = REPOSITORY.trim_end_matches('/');
@@ -92,9 +91,8 @@ impl Programs {
         }
     }
 
-    /// The running program, and `heddle-cni` beside it or else in a plugin directory. The paths are
-    /// only advice for the operator, so one that cannot be found is replaced by the most likely
-    /// one.
+    /// The running binary, and the `heddle-cni` next to it or in a plugin directory. The paths are
+    /// only advice for the operator, so we guess any that can't be found.
     fn on_this_host() -> Self {
         let heddle = env::current_exe().unwrap_or_else(|_| "heddle".into());
         let beside = heddle.with_file_name("heddle-cni");
@@ -108,8 +106,8 @@ impl Programs {
 
 /// The invitation. `sudo` is empty or `"sudo "`.
 ///
-/// The token is piped from `echo`, which is a part of the shell, so that no process has it in its
-/// arguments. The script is therefore an argument of `sh`: standard input stays free for the token.
+/// The token is piped from `echo`, a shell builtin, so that it never appears in a process's
+/// arguments. The script is passed to `sh` as an argument to keep stdin free for the token.
 fn text(token: &str, sudo: &str, programs: &Programs) -> String {
     let as_root =
         |command: &str| format!("{COMMAND_INDENT}echo {token} | {sudo}{command} join -\n");

@@ -1,8 +1,8 @@
-//! `heddle join`: a further node of a cluster.
+//! `heddle join`: adds this host to an existing cluster.
 //!
-//! The *issuer* is the node that has created the token. Its answer, the *admission*, has the
-//! settings of the cluster and the number of running nodes. To *dial back*, the issuer sends
-//! datagrams to this host's ports, which shows whether other nodes can open connections to it.
+//! The *issuer* is the node that created the token. Its answer, the *admission*, contains the
+//! cluster's settings and the number of running nodes. To *dial back*, the issuer sends datagrams
+//! to this host's ports, which shows whether other nodes can open connections to it.
 
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::process::ExitCode;
@@ -17,7 +17,7 @@ use super::rejoin;
 use super::service::Start;
 use crate::cli::Settings;
 
-/// The bytes that are read from standard input: more than any token has, with the text around it.
+/// Maximum bytes to read from stdin: enough for any token and the text around it.
 const MAX_INPUT: u64 = 4096;
 
 #[derive(Debug, Args)]
@@ -54,8 +54,8 @@ impl Join {
     }
 }
 
-/// Parses the argument, or for `-` standard input. There the token may have several lines, so lines
-/// are read until they form a token, the input ends, or a person enters an empty line.
+/// Parses the argument, or stdin if it's `-`. A pasted token may span several lines, so we read
+/// until the lines form a token, the input ends, or the user enters an empty line.
 fn read_token(argument: &str) -> Result<Token> {
     if argument != "-" {
         return Ok(argument.parse()?);

@@ -1,5 +1,4 @@
-//! `heddle leave`: the inverse of `heddle init` and `heddle join`, except that the programs stay
-//! installed.
+//! `heddle leave`: undoes `heddle init` and `heddle join`, but leaves the binaries installed.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -18,13 +17,13 @@ use super::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRES
 use super::service;
 use crate::cli::{Settings, api, electors, firewall, removal, status};
 
-/// The time in which the daemon tells its peers.
+/// How long the daemon gets to notify its peers.
 const FAREWELL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A resignation is repeated, because the proposed successors may be leaving too.
 const RESIGNATION_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a node that the others need waits for the next of them to leave, or to take its seat.
-/// A proposal that names it as an elector has expired by then.
+/// How long a node that the others still need waits for one of them to leave or take over as
+/// elector. By then, any proposal that names it as an elector has expired.
 const PATIENCE: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Args)]
@@ -63,8 +62,8 @@ impl Leave {
         if let Err(error) = docker_driver::remove(&config).await {
             print_error(&format!("warning: {error}"));
         }
-        // The cleanup would also close the firewall, but this command prints nothing of what the
-        // cleanup removes.
+        // `clean_node` would close the firewall too, but we don't print what it removes, and want
+        // to report these rules.
         for rules in firewall::close(&config)? {
             print(&format!("removed {rules}"))?;
         }
@@ -107,16 +106,16 @@ fn check_can_leave(config: &Config) -> Result<()> {
     })
 }
 
-/// Lets the daemon tell its peers that this node leaves. Returns whether the cluster needs no
-/// further command to release the node CIDRs, which is so if a peer can be reached or there is
-/// none. If this node is an elector, it first tries to pass that role on.
+/// Has the daemon tell its peers that this node is leaving, after trying to hand over its elector
+/// role if it has one. Returns true if no further command is needed to release the node CIDRs, i.e.
+/// if a peer is reachable or there are none.
 async fn tell_peers(config: &Config) -> Result<bool> {
     if !status::is_daemon_running(config).await {
         return Err(Failure::unavailable(
             "cannot leave: the daemon is not running, so it cannot tell the other nodes: start it, or use --force",
         ));
     }
-    // The peers are read first, so that their states are those from before this node leaves.
+    // Read the peers first, to get their states from before this node leaves.
     let peers = status::request(config).await?.peers;
     retire(config).await?;
     sleep(FAREWELL).await;
@@ -134,7 +133,7 @@ async fn retire(config: &Config) -> Result<()> {
     loop {
         let peers = status::request(config).await?.peers.len();
         let Ok(list) = electors::request_status(config).await else {
-            // Gossip has not started, and the daemon's refusal has the remedy.
+            // Gossip hasn't started. The daemon's refusal will tell the operator what to do.
             return request("/leave").await;
         };
         let is_handover = list.change == ChangeState::Handover;

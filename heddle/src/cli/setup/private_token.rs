@@ -1,5 +1,5 @@
-//! Warns that hosts in other networks cannot use a token that has only private addresses. The
-//! evidence for a cloud is local: no metadata service is asked.
+//! Warns that hosts in other networks can't use a token that has only private addresses. Clouds are
+//! detected from local files, without querying a metadata service.
 
 use std::fs;
 use std::net::IpAddr;
@@ -11,8 +11,8 @@ use crate::cli::install::Listing;
 
 /// What the firmware says about the machine.
 const FIRMWARE: &str = "/sys/class/dmi/id";
-/// The clouds whose servers often have only a private address, each with a file in [`FIRMWARE`] and
-/// a text in it. Azure's tag is the same on all of its machines.
+/// Clouds whose servers often have only a private address, each with a file in [`FIRMWARE`] and the
+/// text to look for in it. Azure's tag is the same on all of its machines.
 const CLOUDS: [(&str, &str, &str); 10] = [
     ("AWS", "sys_vendor", "Amazon EC2"),
     ("AWS", "bios_version", "amazon"),
@@ -31,13 +31,13 @@ const CLOUDS: [(&str, &str, &str); 10] = [
 ];
 /// The cloud that cloud-init has detected.
 const CLOUD_ID: &str = "/run/cloud-init/cloud-id";
-/// The values in [`CLOUD_ID`] on a machine that is in no cloud.
+/// The [`CLOUD_ID`] values that mean the machine isn't in a cloud.
 const LOCAL_IDS: [&str; 8] = [
     "", "none", "unknown", "nocloud", "lxd", "maas", "vmware", "wsl",
 ];
 
-/// The text for a node with these underlay addresses and without `public_address`; `None` if one of
-/// them is public.
+/// The advice for a node that has these underlay addresses and no `public_address`. `None` if any
+/// address is public.
 pub fn advice(endpoints: &[IpAddr], listing: Listing) -> Option<String> {
     let address = endpoints.first()?;
     if !endpoints.iter().all(|ip| is_private(*ip)) {

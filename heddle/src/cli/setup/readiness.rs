@@ -23,20 +23,20 @@ use crate::cli::status;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the command waits for further peers after it has reached the first one.
 const LATE_PEERS: Duration = Duration::from_secs(3);
-/// The number of unreached peers that are named.
+/// How many unreached peers are named.
 const LISTED_PEERS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The first node, which needs no peer.
     First,
-    /// A further node, which has to reach a peer if the cluster has any. The command waits until
-    /// the node knows this number of peers.
+    /// A joining node, which must reach a peer if the cluster has any. The command waits until the
+    /// node knows this many peers.
     Joining(usize),
 }
 
-/// Returns the status, and the summary of it, when the node is set up and, if it joins, reaches a
-/// peer in both directions.
+/// Waits until the node is set up and, if it's joining, reaches a peer in both directions. Returns
+/// the status and its summary.
 pub async fn wait(config: &Config, role: Role, timeout: Duration) -> Result<(Status, Summary)> {
     let status = poll_status(config, role, timeout).await?;
     let blockades = find_blockades(config, Some(&status));
@@ -64,7 +64,7 @@ pub async fn wait(config: &Config, role: Role, timeout: Duration) -> Result<(Sta
     Ok((status, summary))
 }
 
-/// Requests the status until the node works, waiting cannot help, or the time is over. Returns the
+/// Polls the status until the node works, waiting is pointless, or the timeout expires. Returns the
 /// last response.
 async fn poll_status(config: &Config, role: Role, timeout: Duration) -> Result<Status> {
     let mut deadline = Instant::now() + timeout;
@@ -92,8 +92,8 @@ fn is_set_up(status: &Status, role: Role) -> bool {
     status.ready || is_joining_with_small_mtu(status, role)
 }
 
-/// A host whose MTU is too small for its IPv6 range starts no container, and so is never ready. It
-/// can still be an elector, and reach the containers of other hosts.
+/// A host whose MTU is too small for its IPv6 range can't start containers, so it never becomes
+/// ready. It can still be an elector and reach other hosts' containers.
 fn is_joining_with_small_mtu(status: &Status, role: Role) -> bool {
     role != Role::First
         && status.pod_cidrs.iter().any(IpNetwork::is_ipv6)
@@ -107,8 +107,8 @@ fn why_not_ready(config: &Config, status: &Status, role: Role, timeout: Duration
         .first()
         .map_or("run `heddle doctor`", String::as_str);
     let failure = format!("not ready after {} s: {cause}", timeout.as_secs());
-    // The issuer has just answered by TCP, and has passed on its keys. NAT and unreadable gossip
-    // would cause warnings. So a node without peers and warnings receives no gossip at all.
+    // The issuer just answered over TCP and sent its keys, and NAT or unreadable gossip would cause
+    // warnings. So a node with neither peers nor warnings isn't receiving any gossip.
     let is_gossip_lost = matches!(role, Role::Joining(1..))
         && status.underlay.is_some()
         && status.pod_cidrs.is_empty()
@@ -137,7 +137,7 @@ fn why_peers_are_unreached(
             "the containers of {node} reach no other node: {cause}"
         ));
     }
-    // `Joining(0)` expects no peer: the command is repeated on a node that may be alone.
+    // `Joining(0)` expects no peer: the command is being rerun on a node that may be alone.
     if status.peers.is_empty() && role != Role::Joining(0) {
         return Some(format!("{node} knows no other node: run `heddle doctor`"));
     }
@@ -174,7 +174,7 @@ fn own_firewall_cause(
     ))
 }
 
-/// The advice for a peer whose gossip arrives, while its tunnel carries no probes.
+/// Advice for when a peer's gossip arrives but probes through its tunnel don't.
 fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
     let port = peer.path.port(config)?;
     let is_blocked = config.membership == MembershipKind::Gossip
@@ -201,8 +201,7 @@ pub fn find_blockades(config: &Config, status: Option<&Status>) -> Vec<Blockade>
         }
     };
     if status.is_none() {
-        // The daemon has not started yet. It will add its own rules to the chain FORWARD of
-        // iptables.
+        // The daemon hasn't started yet, and will add its own rules to iptables' FORWARD chain.
         found.retain(|blockade| !blockade.is_opened_by_daemon(config));
     }
     found
@@ -276,7 +275,7 @@ fn is_cut_off_by_own_firewall(config: &Config, status: &Status) -> bool {
     if !is_cut_off || !needs_open_ports(config) {
         return false;
     }
-    // If the rules cannot be read, the wait goes on. `find_blockades` reports the error after it.
+    // If the rules can't be read, keep waiting. `find_blockades` reports the error afterwards.
     let Ok(found) = blockades(config, Some(status)) else {
         return false;
     };

@@ -1,5 +1,5 @@
-//! `heddle join` on a host whose configuration names a cluster: a repetition, or the return of a
-//! node that cannot come back by itself.
+//! `heddle join` on a host that is already configured for a cluster: either a rerun, or the repair
+//! of a node that can't come back by itself.
 
 use cli_common::output::{Failure, Result, print, print_error};
 use itertools::Itertools;
@@ -21,7 +21,8 @@ use super::readiness::Role;
 use super::service::{self, Start};
 use crate::cli::Settings;
 
-/// What a member does not take from the issuer. Other electors would count as a change by hand.
+/// Settings that a member doesn't take from the issuer. Different electors would count as a manual
+/// change.
 const OWN_SETTINGS: [&str; 5] = [
     "electors",
     "network",
@@ -30,7 +31,8 @@ const OWN_SETTINGS: [&str; 5] = [
     PREFER_IPV4,
 ];
 
-/// Starts the daemon. Only if the node does not work, it asks the issuer and takes its settings.
+/// Starts the daemon. Only if the node doesn't work does this contact the issuer and adopt its
+/// settings.
 pub async fn run(
     token: &Token,
     text: ConfigText,
@@ -61,7 +63,7 @@ pub async fn run(
     if !may_work {
         return repair.run(text).await.map(drop);
     }
-    // No peer is awaited, because the node may be the only one.
+    // Don't wait for a peer, because this may be the only node.
     let first = start.run(settings, None, Role::Joining(0)).await;
     if first
         .as_ref()
@@ -78,7 +80,8 @@ pub async fn run(
     first.map(drop)
 }
 
-/// Hosts that have missed the same change reach each other, so one reached peer proves nothing.
+/// Requires that no peer is missed: hosts that missed the same change still reach each other, so
+/// reaching one peer proves nothing.
 fn works(status: &Status) -> bool {
     missed_peers(status) == 0
 }
@@ -100,7 +103,7 @@ fn missed_peers(status: &Status) -> usize {
         .count()
 }
 
-/// Leaves only a higher `encryption` in the issuer's settings, and says how to adopt the others.
+/// Discards the issuer's settings except a stronger `encryption`, and prints how to adopt them.
 fn decline_differences(values: &mut Table) {
     for (key, value) in values.iter().filter(|(key, _)| *key != ENCRYPTION) {
         let value = value.to_string().replace('\'', r"'\''");
@@ -165,10 +168,10 @@ impl Repair<'_> {
                 values.keys().join(", ")
             ))?;
         } else {
-            // `heddle init` sets this key on the first node only, and the host now joins as a
-            // further one.
+            // `heddle init` sets this key only on the first node, and this host is now joining as
+            // an ordinary one.
             text.unset(AUTOMATIC_ELECTORS)?;
-            // The first join has decided this for the host.
+            // This was decided for the host when it first joined.
             values.remove(PREFER_IPV4);
             text.set(&Table::try_from(settings)?)?;
             set_public_address(&mut text, start.public_address.as_ref())?;
@@ -191,7 +194,7 @@ impl Repair<'_> {
         Ok(true)
     }
 
-    /// Reduces the issuer's settings to those that a member lacks.
+    /// Keeps only those of the issuer's settings that a member needs to adopt.
     fn keep_differences(&self, values: &mut Table) -> Result<()> {
         let own = Table::try_from(self.config)?;
         values.retain(|key, value| match key {
@@ -202,10 +205,9 @@ impl Repair<'_> {
     }
 }
 
-/// Whether the token is for a cluster with a gossip key that this node has, in its file or in
-/// force.
+/// Whether the token's cluster has one of this node's gossip keys, configured or active.
 fn has_key_of(token: &Token, config: &Config) -> bool {
-    // A damaged state has no keys, and the join replaces it.
+    // Damaged state yields no keys; the join will replace it.
     let in_force = keys_in_force(config).unwrap_or_default();
     // The keys in the file may have been replaced, but they identify the token with which this node
     // joined.

@@ -59,8 +59,7 @@ pub struct Start {
 }
 
 impl Start {
-    /// Opens what the configuration needs in the host's firewall, unless the operator has forbidden
-    /// it.
+    /// Opens what the configuration needs in the host's firewall, unless `--no-firewall` is given.
     pub async fn open_firewall(&self, config: &Config) -> Result<()> {
         if self.no_firewall {
             return Ok(());
@@ -80,7 +79,7 @@ impl Start {
         firewall::open_and_report(config, &summarise).await
     }
 
-    /// As [`Self::launch`], and prints the summary.
+    /// Like [`Self::launch`], but also prints the summary.
     pub async fn run(
         &self,
         settings: &Settings,
@@ -93,8 +92,8 @@ impl Start {
     }
 
     /// Installs what is missing, writes `new_text` as the configuration, opens the firewall, and
-    /// starts the daemon. Returns the status when the node is ready, or `None` if the operator has
-    /// to start the daemon, and what to tell the operator.
+    /// starts the daemon. Returns the ready node's status (`None` if the operator has to start the
+    /// daemon) and the summary for the operator.
     pub async fn launch(
         &self,
         settings: &Settings,
@@ -110,9 +109,9 @@ impl Start {
         }
         let config = settings.load()?;
         if new_text.is_some() {
-            // The first gossip state records how the node has come to its cluster. If the
-            // configuration lists the address of a joined node as an elector, that entry stands for
-            // an earlier node at the address.
+            // The initial gossip state records how the node entered its cluster. If the
+            // configuration lists a joined node's address as an elector, that entry refers to an
+            // earlier node at the same address.
             let arrival = match role {
                 Role::First => Arrival::Configured,
                 Role::Joining(_) => Arrival::Joined,
@@ -139,7 +138,7 @@ impl Start {
             return Ok((None, summary));
         }
         let outcome = readiness::wait(&config, role, Duration::from_secs(self.wait.into())).await;
-        // The node may have got its CIDRs, even if it reaches no peer yet.
+        // The node may have received its CIDRs, even if it reaches no peer yet.
         self.open_firewall(&config).await?;
         let (status, mut summary) = outcome?;
         if has_unit(settings) && installer::has_docker() {
@@ -170,8 +169,8 @@ fn explain_failed_start(failure: Failure) -> Failure {
     ))
 }
 
-/// Warns if Docker is the snap, if its containers resolve the names of the cluster only with an
-/// option, and if unencrypted traffic probably crosses the internet.
+/// Warns if Docker is the snap, if its containers need an extra option to resolve cluster names, or
+/// if unencrypted traffic probably crosses the internet.
 fn warnings(config: &Config, pod_cidrs: &[IpNetwork]) -> Vec<String> {
     let mut warnings = Vec::new();
     if uses_docker_snap() {
@@ -204,7 +203,7 @@ fn manual_start(settings: &Settings, config: &Config) -> Vec<String> {
     steps
 }
 
-/// Names the driver if the host has Docker, and no unit starts the driver.
+/// The step for starting the Docker driver, if the host has Docker and no unit starts it.
 fn manual_driver_start(settings: &Settings) -> Option<String> {
     if !installer::has_docker() || has_unit(settings) {
         return None;
@@ -215,7 +214,7 @@ fn manual_driver_start(settings: &Settings) -> Option<String> {
     ))
 }
 
-/// The option with which another command reads the same configuration, after a space.
+/// The `--config` option, with a leading space, if another command needs it to find this file.
 fn config_option(settings: &Settings) -> String {
     if settings.config == Path::new(UNIT_CONFIG) {
         String::new()
@@ -224,7 +223,7 @@ fn config_option(settings: &Settings) -> String {
     }
 }
 
-/// Stops the daemon for good, also one that systemd has not started, and Docker's driver.
+/// Stops the daemon for good, even if systemd didn't start it, and stops the Docker driver.
 pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     systemd::stop_docker_driver(settings);
     if has_unit(settings) {
@@ -248,8 +247,7 @@ pub async fn stop_daemon(settings: &Settings, config: &Config) -> Result<()> {
     terminate(config).await
 }
 
-/// Sends SIGTERM to the daemon that listens on the socket, if there is one, and waits until it has
-/// ended.
+/// Sends SIGTERM to the daemon listening on the socket, if any, and waits for it to exit.
 pub async fn terminate(config: &Config) -> Result<()> {
     if let Some(process) = diagnosis::client::daemon_process(&config.run_dir).await {
         kill(process, Signal::SIGTERM)?;

@@ -4,11 +4,11 @@
 use cli_common::output::{Result, UNLIMITED_COLUMNS, print, terminal_columns, wrapped};
 use itertools::Itertools;
 
-/// The start of a line that the operator copies, and that is therefore never wrapped.
+/// Marks a line for the operator to copy, which is therefore never wrapped.
 pub const COMMAND_INDENT: &str = "    ";
 
-/// Each entry has one or more lines. Fixed texts are written to fit 80 columns, so that they need
-/// no wrapping in a pipe, where scripts search them.
+/// Each entry has one or more lines. Fixed texts are written to fit 80 columns, because piped
+/// output, which scripts search, isn't wrapped.
 #[derive(Debug, Default)]
 pub struct Summary {
     pub result: Vec<String>,

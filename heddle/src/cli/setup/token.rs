@@ -13,7 +13,7 @@ use overlay_daemon::commands::Token;
 use crate::cli::api;
 
 const DAY: u32 = 86_400;
-/// The units of a time with their seconds, the largest first.
+/// Time units and their lengths in seconds, largest first.
 const UNITS: [(char, u32); 4] = [('d', DAY), ('h', 3600), ('m', 60), ('s', 1)];
 /// The number of hex digits in the id of a token.
 const ID_LENGTH: usize = 8;
@@ -104,7 +104,7 @@ fn parse_seconds(text: &str) -> std::result::Result<u32, InvalidTime> {
     Err(InvalidTime)
 }
 
-/// The id that an argument stands for: the argument is an id or a whole token.
+/// Extracts the id from an argument that is either an id or a whole token.
 fn token_id(text: &str) -> Result<String> {
     if text.len() == ID_LENGTH && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Ok(text.to_ascii_lowercase());
@@ -129,7 +129,7 @@ fn list_text(tokens: &[ListedToken], columns: usize) -> String {
     table(columns, &rows)
 }
 
-/// A time in the largest unit of which it has at least two, rounded down: `3d`, but `36h`.
+/// Formats a duration, rounded down, in the largest unit that gives at least 2: `3d`, but `36h`.
 fn rounded_time(seconds: u64) -> String {
     for (unit, unit_seconds) in UNITS {
         let number = seconds / u64::from(unit_seconds);

@@ -60,7 +60,7 @@ fn delivery(trace: &Trace) -> String {
     }
 }
 
-/// `None` if the packet is lost and no probe has added to that.
+/// Describes the port test. `None` if the packet is lost and the port wasn't tested.
 fn port_clause(trace: &Trace, port: &PortTest) -> Option<String> {
     let clause = outcome(port);
     match (port.result, &port.detail) {
@@ -82,7 +82,7 @@ fn outcome(port: &PortTest) -> String {
     }
 }
 
-/// The trace in the other family and its test, if the result is not the same.
+/// The other family's trace and port test, if its result differs.
 fn differing_family(trace: &Trace) -> Option<(&Trace, &PortTest)> {
     let other = trace.other_family.as_deref()?;
     let port = other.port.as_ref()?;

@@ -18,8 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of lost peers that the message names.
 const LISTED_PEERS: usize = 5;
 
-/// The file exists from the first change of an upgrade until its success. Without it, a repeated
-/// command would take the peers that the upgrade has lost for peers that were down before.
+/// Stored in a file from an upgrade's first change until it succeeds. Otherwise a rerun would
+/// assume that peers lost in the upgrade had been down all along.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Baseline {
     ready: bool,
