@@ -1,22 +1,22 @@
-//! The DNS server for containers, on the gateway addresses and on its own thread.
+//! The DNS server for containers. It listens on the gateway addresses and runs on its own thread.
 //!
-//! - `event_loop`, `host`, `sockets`, `redirect`: port 53 of the gateway addresses leads to the
-//!   server
-//! - `resolved`: the host asks the server for the names of containers
-//! - `store`, `keeper`: the sockets outlive the daemon, so that a restart only delays responses
-//! - `server`, `stream`, `limit`, `counters`: the clients
-//! - `resolver`, `message`, `zone`, `host_files`, `forward`: the response to a query
+//! - `event_loop`, `host`, `sockets`, `redirect`: make the server reachable on port 53 of the
+//!   gateway addresses
+//! - `resolved`: lets the host resolve container names through the server
+//! - `store`, `keeper`: keep the sockets open between daemons, so a restart only delays responses
+//! - `server`, `stream`, `limit`, `counters`: accept, limit and count client queries
+//! - `resolver`, `message`, `zone`, `host_files`, `forward`: produce the response to a query
 //!
 //! # Terms
-//! Those of [`crate::names`], and:
-//! - The *redirection* leads port 53 of the gateway addresses to the server's port.
+//! In addition to the terms of [`crate::names`]:
+//! - The *redirection* is the DNAT from port 53 of the gateway addresses to the server's port.
 //! - Sockets are *stored* with systemd or with a helper process, so that queries wait in them while
 //!   the daemon restarts.
-//! - Heddle's Docker driver *marks* the queries that a container sends to Docker's resolver by a
-//!   reserved bit in their flags, so that they are redirected to this server when Docker forwards
-//!   them, possibly from an address of the host. A second bit, the *repeat mark*, asks for
-//!   SERVFAIL, upon which the query is sent again from the container's own address.
-//! - A *viewer* is the client of a query, which finds only the names in its own networks.
+//! - Heddle's Docker driver *marks* the queries that a container sends to Docker's resolver by
+//!   setting a reserved flag bit. When Docker forwards them, possibly from a host address, the mark
+//!   gets them redirected to this server. A second bit, the *repeat mark*, asks for SERVFAIL, which
+//!   causes the query to be resent from the container's own address.
+//! - A *viewer* is the client of a query. It sees only the names in its own networks.
 //! - An *apex* is the name of a zone itself.
 
 mod counters;
@@ -73,8 +73,7 @@ impl Feature for Dns {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         let state = context.state.clone();
-        // The store is opened even without `names`, so that the sockets of a previous daemon are
-        // closed.
+        // Open the store even if `names` is off, so that a previous daemon's sockets get closed.
         let (mut store, listeners) = SocketStore::open(config.run_dir.clone());
         if !config.names {
             if let Err(error) = withdraw(&config) {
@@ -108,9 +107,9 @@ impl Feature for Dns {
             listeners,
         };
         context.track::<ServerFailure>();
-        // Until the daemon handles SIGTERM, a received query could be lost. So the thread waits for
-        // a task, which runs only after the start of all features. The channel fails only if the
-        // daemon is exiting already.
+        // A query received before the daemon handles SIGTERM could be lost. The thread therefore
+        // waits for a signal from a task, since tasks only run once all features have started. The
+        // channel fails only if the daemon is already exiting.
         let (started, start) = oneshot::channel();
         context.spawn(async move {
             let _ = started.send(());
@@ -144,8 +143,8 @@ impl Feature for Dns {
 
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
         cleanup.record("nftables table inet heddle_dns", withdraw(config));
-        // The connection fails if no keeper runs, as under systemd. A keeper that was missed ends
-        // by itself.
+        // Connecting fails if no keeper is running, e.g. under systemd. If we miss a keeper, it
+        // exits on its own.
         let Ok(keeper) = Keeper::connect(&config.run_dir) else {
             return;
         };
@@ -171,7 +170,7 @@ fn failure_warning(problem: Problem) -> Warning {
     Warning::new(About::PORTS, Severity::Error, text, remedy)
 }
 
-/// Makes no more queries reach the server. Returns whether its table existed.
+/// Stops directing queries to the server. Returns whether its nftables table existed.
 fn withdraw(config: &Config) -> netlink::Result<bool> {
     let existed = redirect::remove(&config.cluster_cidrs)?;
     if existed {

@@ -1,5 +1,5 @@
-//! Fixed egress addresses: the pods that an annotated LoadBalancer Service selects connect to the
-//! outside from its address.
+//! Fixed egress addresses: pods selected by an annotated LoadBalancer Service use the Service's
+//! address as the source of their outbound connections.
 //!
 //! ```text
 //! API server ──▶ watch ──▶ selectors ──▶ policy/ ──▶ selected pods, waiting plugins
@@ -10,11 +10,12 @@
 //!                                        └──▶ report: Events, status
 //! ```
 //!
-//! The egress address is itself the gateway of the other nodes. So ARP or NDP finds its holder, and
-//! the announcements of `load_balancer/` move the traffic. The crate `egress` defines the terms.
+//! Other nodes use the egress address itself as their next hop. ARP or NDP thus finds its holder,
+//! and traffic follows the announcements of `load_balancer/`. The `egress` crate defines the terms.
 //!
-//! The table alone keeps a pod from using another source: it drops each packet that is not about to
-//! get the egress address, or to go to its holder. A missing or overridden route only causes loss.
+//! The nftables table alone is enough to stop a pod from using another source: it drops any packet
+//! that is neither about to get the egress address nor headed for its holder. A missing or
+//! overridden route can only cause packet loss.
 //!
 //! The loop reaches the kernel only through its managed table and the trait in `kernel`.
 
@@ -53,12 +54,11 @@ use crate::nft::{self, KernelTable, ManagedTable};
 
 /// The subject of this feature's warnings.
 const ABOUT: About = About::new("egress");
-/// The subject of its problems.
+/// The subject of this feature's problems.
 const SUBJECT: &str = "egress addresses";
 
 produces!(EgressFeature: EgressReport, watch::AnnotatedServices);
 
-/// The entry point.
 #[derive(Debug)]
 pub struct EgressFeature;
 
@@ -67,7 +67,7 @@ impl Feature for EgressFeature {
         let config = context.config.clone();
         let state = context.state.clone();
         if !config.has_egress() {
-            // The journal would be outdated when the feature is switched on again.
+            // The journal would be stale by the time the feature is enabled again.
             kube::forget(&config, &[state_files::EGRESS_SERVICES]);
             if let Err(error) = remove(&config) {
                 warn!(%error, "cannot remove the rules and routes of egress addresses");
@@ -135,8 +135,8 @@ fn open_event_loop(
     })
 }
 
-/// Deletes the table, the routing rules and the routes, and ends the connections that have depended
-/// on them. Returns whether there were any of these objects.
+/// Deletes the table, routing rules and routes, and ends the connections that depended on them.
+/// Returns whether any of these objects existed.
 fn remove(config: &Config) -> netlink::Result<bool> {
     let mut table = KernelTable::unmonitored(table::TABLE)?;
     let pods = table::installed_pods(&mut table)?;

@@ -1,10 +1,10 @@
-//! What policies and networks share to put compiled rules in force.
+//! Code shared by policies and networks for applying compiled rules.
 //!
-//! - [`compiled`], [`grants`]: the rules and the resolved addresses in a table
+//! - [`compiled`], [`grants`]: write the rules and the resolved addresses to an nftables table
 //! - [`ConnectionEnforcer`]: ends existing connections that new rules refuse
 //! - [`SharedBook`]: the DNS answers on which rules with domain names depend
 //!
-//! The crate `policy` defines the terms of the rules, and `domain_rules` those of the grants.
+//! The `policy` crate defines the terms for rules, and `domain_rules` the terms for grants.
 
 mod book;
 pub mod compiled;

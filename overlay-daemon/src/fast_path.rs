@@ -1,6 +1,6 @@
-//! The fast path: eBPF programs that forward busy connections of pods past the bridge, netfilter
-//! and routing, much as the kernel's flowtable does. `bpf/fast_path.c` describes the programs. When
-//! the daemon ends they have no effect, and all packets take the slow path.
+//! The fast path: eBPF programs that forward busy pod connections past the bridge, netfilter and
+//! routing, much like the kernel's flowtable. `bpf/fast_path.c` describes the programs. Once the
+//! daemon exits they have no effect, and all packets take the slow path.
 //!
 //! # The life of a connection
 //!
@@ -9,10 +9,10 @@
 //! 3. If there is none, the daemon *offloads* the connection: it adds an entry for each direction
 //!    to the *flow table*, which is the eBPF map `ways`.
 //! 4. In that entry, the programs cache the path of one packet: output link, Ethernet header, mark
-//!    and priority. They forward later packets by it, until it expires after a second at most.
-//! 5. Each second, the daemon reads the counters, and corrects the conntrack entry, which has
-//!    missed these packets. A connection that is idle, is closing or has an obstacle returns to the
-//!    slow path.
+//!    and priority. Later packets follow that path until it expires, after a second at most.
+//! 5. Every second, the daemon reads the counters and updates the conntrack entry, which never saw
+//!    these packets. A connection that is idle, is closing or has an obstacle returns to the slow
+//!    path.
 //!
 //! Independently, a busy node can enable the *shortcut*: the programs then add and remove the VXLAN
 //! headers for all connections, so that packets skip the VXLAN devices.
@@ -31,7 +31,7 @@
 //! - `maps`, `shortcut_maps`, `layout`: the data that the daemon shares with them
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
 //! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
-//! - `queues`, `dns_clients`: inputs of those decisions; `throttle`: limits their CPU time
+//! - `queues`, `dns_clients`: inputs to those decisions; `throttle`: limits their CPU time
 //! - `activity`: whether a connection is busy or idle
 //! - `correction`: the changes to conntrack entries
 
@@ -73,7 +73,7 @@ use crate::overlay::{OverlayReport, RouteCache};
 
 produces!(FastPathFeature: Availability, DnsClients, SharedFlowTable, Option<FastPathState>);
 
-/// The entry point. Its outputs are the [`Availability`] and the [`SharedFlowTable`].
+/// Publishes [`Availability`] and [`SharedFlowTable`] for other features.
 #[derive(Debug)]
 pub struct FastPathFeature;
 
@@ -86,10 +86,10 @@ impl Feature for FastPathFeature {
             return Ok(());
         }
         context.spawn(async move {
-            // The verifier needs more CPU time than the rest of the start, so the overlay goes
+            // The verifier needs more CPU time than all the rest of startup, so let the overlay go
             // first.
             let mut report = state.watch::<OverlayReport>();
-            // The state has the sender, so the wait does not fail.
+            // `state` keeps the sender alive, so the wait cannot fail.
             let _ = report.wait_for(|report| report.passes > 0).await;
             let output = state.output();
             let started = spawn_blocking(move || start(&config, &state)).await;
@@ -128,10 +128,10 @@ pub enum Availability {
     Off,
 }
 
-/// The plugins that the runtime executes for a new pod. The writer of the conflist publishes it.
+/// The plugins that the runtime executes for a new pod. Published by the conflist writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PluginChain {
-    /// Some plugins may be of other projects.
+    /// Some plugins may come from other projects.
     #[default]
     Mixed,
     /// All plugins are Heddle's.
@@ -195,9 +195,9 @@ fn start_threads(
     Ok(())
 }
 
-/// Registers a callback that makes the programs forget their cached paths and VXLAN headers. The
-/// overlay calls it before it deletes the FDB entry of a peer, to which these may lead, and with
-/// encryption after it has moved a peer to another device.
+/// Registers a callback that clears the programs' cached paths and VXLAN headers. The overlay calls
+/// it before deleting a peer's FDB entry, since the caches may point to that peer. With encryption,
+/// it also calls it after moving a peer to another device.
 fn clear_caches_with_routes(state: &State, flow_table: SharedFlowTable, peers: PeerCache) {
     let peers = Mutex::new(peers);
     state.shared::<RouteCache>().register(move || {
@@ -216,7 +216,7 @@ fn start_problem(cause: impl std::fmt::Display) -> Problem {
 struct Publisher(watch::Sender<Option<FastPathState>>);
 
 impl Publisher {
-    /// Applies a change, and notifies the readers only if it has made a difference.
+    /// Applies `change`, and notifies readers only if the state actually changed.
     fn update(&self, change: impl FnOnce(&mut FastPathState)) {
         self.0.send_if_modified(|state| {
             let before = state.clone();

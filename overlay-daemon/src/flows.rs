@@ -1,5 +1,5 @@
-//! Flows: records the refused connections of this node, and with `flow_history` the allowed ones.
-//! The crate `flows` has their types.
+//! Flows: records this node's refused connections and, with `flow_history`, its allowed ones. The
+//! types are in the `flows` crate.
 //!
 //! ```text
 //!                  policy/, containers, nodes     service_names
@@ -10,15 +10,15 @@
 //! ```
 //!
 //! - A *sighting* is a number of connections or refused packets with the same addresses, port and
-//!   outcome, as the kernel reports them. With names, it becomes a flow.
+//!   outcome, as the kernel reports them. Adding names turns it into a flow.
 //! - An *answer* is the SYN-ACK with which a server accepts a TCP connection.
-//! - An *explanation* comes from the policy thread: the pods that had the addresses of a sighting,
-//!   and the deciding policies.
-//! - A *tenancy* is the period in which a pod has an address.
+//! - An *explanation* comes from the policy thread. It says which pods had a sighting's addresses
+//!   and which policies decided the verdict.
+//! - A *tenancy* is the period during which a pod holds an address.
 //! - A *gap* is a period without records.
-//! - A *departure* is a node that has left the cluster, so that listings lack its flows.
+//! - A *departure* is a node that has left the cluster, so its flows are missing from listings.
 //! - A *newcomer* is a node that has just joined or changed. The guards drop its packets until they
-//!   know its addresses, and the records leave out these refusals.
+//!   learn its addresses, and these drops are not recorded.
 
 mod cluster;
 mod containers;
@@ -120,8 +120,8 @@ impl Feature for Flows {
     }
 }
 
-/// Creates the records, and with `flow_history` continues those on disk and keeps the file current.
-/// Without it, nothing about connections stays on the disk.
+/// Creates the records. With `flow_history`, loads the saved ones and keeps the file up to date;
+/// otherwise nothing about connections is left on disk.
 fn start_records(context: &mut Context) {
     let records = context.state.shared::<SharedRecords>();
     *records.lock() = FlowRecords::new(&context.config);

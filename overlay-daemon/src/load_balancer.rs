@@ -1,5 +1,5 @@
-//! Announces each address of a load balancer in a pool with `announce = "layer2"` from one node of
-//! its segment, by ARP or NDP.
+//! Announces load balancer addresses by ARP or NDP, for pools with `announce = "layer2"`. Each
+//! address is announced by one node on its segment.
 //!
 //! ```text
 //!        store of the Services ──▶ wanted ──▶ event_loop ──▶ leases: the kernel answers
@@ -17,7 +17,7 @@
 //!   datagram that carries its claims.
 //! - *probe*: an ARP or NDP request. A *witness* is a router or another node that is probed to
 //!   learn whether this node is cut off.
-//! - *term*: the number of takeovers of an address
+//! - *term*: the number of times an address has been taken over
 //! - *rank*: a hash that orders the nodes for an address
 //! - *standing*: how well suited a node is as a holder. A *handicap*, such as a cordon, lowers it.
 
@@ -46,12 +46,12 @@ use crate::core::conditions::Conditions;
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 
-/// The external addresses of Services share their subject with the Services themselves.
+/// Warnings about a Service's external addresses use the same subject as other Service warnings.
 const ABOUT: About = About::new("services");
 
 produces!(LoadBalancerFeature: holders::Holders, Option<lans::Lans>, BalancerReport, wanted::Wanted);
 
-/// The entry point. Its outputs are the [`holders::Holders`] and the [`lans::Lans`].
+/// Publishes [`holders::Holders`] and [`lans::Lans`] for other features.
 #[derive(Debug)]
 pub struct LoadBalancerFeature;
 

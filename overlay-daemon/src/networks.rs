@@ -1,9 +1,9 @@
-//! Isolates the networks of containers from each other. While all containers of the cluster are
-//! only in the default network, the feature has no objects in the kernel.
+//! Isolates container networks from each other. As long as every container in the cluster is only
+//! in the default network, this feature creates no kernel objects.
 //!
-//! `event_loop` gets members and acknowledgements from `names`, and through `routes` the requests
-//! of the plugin, Docker's driver and commands. `compilation` turns the members into rules.
-//! `kernel` writes both tables, and ends refused `connections`:
+//! `event_loop` gets members and acknowledgements from `names`. Requests from the plugin, the
+//! Docker driver and the CLI reach it through `routes`. `compilation` turns the members into rules.
+//! `kernel` ends refused `connections` and writes both tables:
 //!
 //! - `table`: `inet heddle_networks` filters routed packets by their addresses.
 //! - `segment`: `bridge heddle_networks` filters the frames between the ports of the bridge.
@@ -11,12 +11,12 @@
 //! The calls to the real kernel are in `host`.
 //!
 //! # Terms
-//! Those of [`crate::names`], and:
+//! In addition to the terms of [`crate::names`]:
 //! - A node is *unaware* of a local member until it has acknowledged a table with that member's
-//!   networks. The *ledger* records that, and lists the local members in a file for the plugin.
+//!   networks. The *ledger* tracks this, and lists the local members in a file for the plugin.
 //! - The *peer file* tells Docker's driver the addresses in some networks.
 //! - A port of the bridge is *closed* if its container is not in the default network.
-//! - The *known* addresses of a rule set are those of the members of all nodes.
+//! - A rule set's *known* addresses are the addresses of all members, on any node.
 
 mod compilation;
 mod connections;
@@ -48,8 +48,8 @@ use crate::nft::delete_table;
 
 produces!(NetworksFeature: NetworkRequest, RulesProblem);
 
-/// The entry point. After a boot, the rules are in force before any task runs, and so before any
-/// container starts.
+/// After a boot, this feature applies its rules before any task runs, and thus before any container
+/// starts.
 #[derive(Debug)]
 pub struct NetworksFeature;
 
@@ -57,8 +57,8 @@ impl Feature for NetworksFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         context.track::<RulesProblem>();
-        // Without `names`, running containers keep their networks. The ledger's file exists while
-        // there are any.
+        // Even with `names` off, running containers keep their networks. The ledger file exists as
+        // long as there are such containers.
         if config.names || config.run_dir.join(admission::FILE).exists() {
             let host = LinuxHost::new(&context.state);
             let event_loop = EventLoop::new(&config, &context.state, host)?;

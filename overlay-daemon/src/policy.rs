@@ -1,5 +1,5 @@
-//! NetworkPolicy and ClusterNetworkPolicy: watches the policies, namespaces and pods of the API
-//! server, and enforces the policies for the pods of this node.
+//! NetworkPolicy and ClusterNetworkPolicy: watches policies, namespaces and pods on the API server,
+//! and enforces the policies for this node's pods.
 //!
 //! ```text
 //! kube/ ◀──▶ watch ◀── scope ◀──────┐
@@ -18,12 +18,12 @@
 //! - *others*: pods outside Kubernetes
 //! - *static pod*: one that kubelet runs from a file. The API server knows only its *mirror pod*,
 //!   which has the labels, and can be missing at any time.
-//! - *scope*: whether the pods of this node are watched, or those of the whole cluster
+//! - *scope*: whether we watch only this node's pods or all pods in the cluster
 //! - *book*: the DNS answers of the local pods. Its *grants* are the set elements that let a pod
 //!   reach an address which it has resolved.
-//! - *sighting*: a connection as the kernel has reported it
-//! - `policy.json`: the copy of the objects that the release 0.1.0 has kept on disk. It serves
-//!   after an upgrade until the API server has listed them.
+//! - *sighting*: a connection as reported by the kernel
+//! - `policy.json`: the copy of the objects that release 0.1.0 kept on disk. After an upgrade, it
+//!   is used until the API server has listed them.
 
 mod admission;
 mod admitted;
@@ -95,8 +95,8 @@ const ABOUT: About = About::new("policy");
 produces!(Policy: Option<Enforcer>, Option<PolicyState>, notices::PolicyNotices, SharedBook);
 produces!(Policy: selection::SelectedPods, selection::WaitingPod);
 
-/// The length of the notifier's queues in both directions. If one is full, peers learn the
-/// addresses from a repetition or from the API server.
+/// The capacity of the notifier's send and receive queues. If one overflows, peers learn the
+/// addresses from a retransmission or from the API server.
 const MAX_QUEUED_NOTIFICATIONS: usize = 256;
 
 #[derive(Debug)]
@@ -133,7 +133,7 @@ impl Feature for Policy {
         // The process does not wait long for the policy thread, so the held DNS answers are
         // released here.
         context.at_exit(async {
-            // The task fails only after a panic, which has been printed.
+            // The task fails only if it panics, and the panic is already printed.
             let _ = tokio::task::spawn_blocking(nft::HeldPackets::stop).await;
         });
         start_notifier(context, &enforcer, admitted_pods)?;
@@ -190,8 +190,8 @@ impl Feature for Policy {
     }
 }
 
-/// Creates the loop and the learner of DNS answers, with their sockets in the network namespace of
-/// the caller.
+/// Creates the event loop and the DNS answer learner. Their sockets are opened in the caller's
+/// network namespace.
 fn open_event_loop(
     config: &Config,
     state: &State,

@@ -1,4 +1,4 @@
-//! Services without kube-proxy: translates their addresses to those of their endpoints, in one
+//! Services without kube-proxy: translates Service addresses to endpoint addresses in a single
 //! nftables table.
 //!
 //! ```text
@@ -10,20 +10,21 @@
 //! `event_loop` and `health` each have their own thread. The compiler is the crate `services`. The
 //! loop reaches the kernel only through its managed table and the trait in `kernel`.
 //!
-//! For diagnosis, `routes` serves `listing` and `names`, `statistics` has the figures, and
-//! `installed` reads the kernel's table.
+//! For diagnostics, `routes` serves `listing` and `names`, `statistics` keeps the counts, and
+//! `installed` reads the table back from the kernel.
 //!
 //! # Terms
 //! - *frontend*: an address, a protocol and a port at which a Service is served; *contested* if
 //!   several Services claim it. Its *route* has its endpoints, in numbered *slots*.
 //!   [`services::Element`] describes the sets that express a route.
 //! - *serving* endpoint: one that still answers, and may keep its flows
-//! - *affinity*: an element of a map that binds a client of a frontend to an endpoint. Only the
-//!   table's rules add them.
-//! - *stale* flow or affinity: one that leads to an endpoint that its frontend no longer has
+//! - *affinity*: a map element that pins a frontend's client to an endpoint. Only the table's rules
+//!   add these elements.
+//! - *stale* flow or affinity: one that points to an endpoint its frontend no longer has
 //! - *layout*: what the rules depend on, as opposed to the elements of the sets
-//! - *review*: stores the owners of contested frontends, and reports problems to Kubernetes
-//! - `proxy.json`: the inputs as an earlier release has stored them; see [`kube::former_copy`]
+//! - *review*: the step that saves the owners of contested frontends and reports problems to
+//!   Kubernetes
+//! - `proxy.json`: the inputs as saved by an earlier release; see [`kube::former_copy`]
 
 mod conflicts;
 mod conntrack_limits;
@@ -111,8 +112,8 @@ impl Feature for Services {
         context.track::<TableProgress>();
         context.track::<BlockedPorts>();
 
-        // The inputs need a client of the API server, which only a task can create, so the loop's
-        // thread gets them later.
+        // The inputs need an API client, which only a task can create, so they are sent to the
+        // loop's thread later.
         let (inputs_sender, inputs) = oneshot::channel();
         let (notices_sender, notices) = watch::channel(Default::default());
         let conflicts = Conflicts::new(&config, &state, notices_sender);
@@ -126,13 +127,13 @@ impl Feature for Services {
             let task = health_rules::start(&state).map_err(Problem::from)?;
             context.spawn_thread("health-rules", task)?;
         }
-        // The watches run on the thread that the features share.
+        // The watches run on the thread shared by all features.
         context.spawn(async move {
             let client = kube::client(&state, &config).await?;
             let (addresses_sender, host_addresses) = watch::channel(Vec::new());
             tokio::spawn(addresses::run(addresses_sender));
             let inputs = ClusterInputs::new(config, state, &client, host_addresses);
-            // Sending fails only if the thread of the loop has ended, and the daemon with it.
+            // Sending fails only if the loop's thread has exited, which also stops the daemon.
             let _ = inputs_sender.send(inputs);
             match kube::notices::run(client, notices).await {}
         });
@@ -186,8 +187,8 @@ impl Feature for Services {
     }
 }
 
-/// Opens the sockets of the loop, and returns the task of its thread, which begins when it has
-/// received its inputs.
+/// Opens the loop's sockets and returns the task for its thread. The task starts work once it
+/// receives its inputs.
 fn prepare_loop(
     config: &Config,
     state: &State,
@@ -204,20 +205,19 @@ fn prepare_loop(
     Ok(async move {
         match inputs.await {
             Ok(inputs) => service_loop.run(inputs).await,
-            // The sender has failed to create the client, and its error ends the daemon.
+            // The sender failed to create the client, and that error stops the daemon.
             Err(_) => pending().await,
         }
     })
 }
 
-/// Removes the rules of an earlier daemon for the health ports. A failure is logged.
+/// Removes a previous daemon's rules for the health check ports, logging any failure.
 fn remove_health_rules() {
     if let Err(error) = health_rules::remove() {
         warn!(%error, "cannot remove the health check ports from the iptables chain INPUT");
     }
 }
 
-/// The warning for a failing watch.
 fn outdated_warning(problem: Problem) -> Warning {
     let text = format!("changes to Services are not applied: {}", problem.cause);
     let remedy = problem.remedy.as_deref().unwrap_or("check the API server");

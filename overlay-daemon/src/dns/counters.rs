@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What became of a query. The order is that of [`LABELS`].
+/// What became of a query. The variants must be in the same order as [`LABELS`].
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome {
     /// This node knows the name.
     Answered,
     /// The name does not exist.
     Missing,
-    /// Another server has responded.
+    /// The query was forwarded, and another server responded.
     Forwarded,
-    /// No server has responded, or the names of the other nodes are not known yet.
+    /// No server responded, or the other nodes' names are not known yet.
     Failed,
     /// The client is not part of the cluster.
     Refused,

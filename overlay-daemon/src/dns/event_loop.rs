@@ -1,8 +1,8 @@
-//! Makes the sockets and the redirection follow this node's CIDRs.
+//! Keeps the sockets and the redirection in sync with this node's CIDRs.
 //!
-//! For each set of gateway addresses, the loop binds the sockets and starts to serve them. Then it
-//! keeps three things in force until the addresses change: the stored sockets, the table of the
-//! redirection, and the registration with systemd-resolved.
+//! For each set of gateway addresses, the loop binds the sockets and starts serving them. Until the
+//! addresses change, it then maintains three things: the stored sockets, the redirection table and
+//! the registration with systemd-resolved.
 
 #[cfg(test)]
 mod tests;
@@ -34,7 +34,7 @@ use crate::nft::ManagedTable;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Why containers do not reach the server.
+/// Why containers cannot reach the server.
 #[derive(Debug, Default, PartialEq)]
 pub struct ServerFailure(pub Option<Problem>);
 
@@ -44,7 +44,7 @@ pub struct EventLoop<H> {
     pub host: H,
     /// The setting `names_port`.
     pub port: u16,
-    /// All sockets of the server; at first, those of the previous daemon.
+    /// All of the server's sockets. Initially, these are inherited from the previous daemon.
     pub listeners: Vec<Listener>,
 }
 
@@ -57,7 +57,7 @@ impl<H: Host> EventLoop<H> {
             () = guard.requested() => {}
             never = self.follow_cidrs() => match never {},
         }
-        // The sockets stay open for the program that replaces this one in a reload.
+        // Leave the sockets open for the binary that replaces this one in a reload.
         std::mem::forget(self.listeners);
         self.host.finish_queries().await;
         drop(guard);
@@ -67,7 +67,7 @@ impl<H: Host> EventLoop<H> {
     /// Serves the gateway addresses, and starts over whenever they change.
     async fn follow_cidrs(&mut self) -> Infallible {
         let mut membership = self.state.watch::<Membership>();
-        // The gateways of the previous daemon are valid until membership reports others.
+        // Keep using the previous daemon's gateways until membership reports different ones.
         let mut gateways: Vec<IpAddr> = self
             .listeners
             .iter()
@@ -98,8 +98,8 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// The gateways, and the loopback address of a family without one: dockerd sends its queries in
-    /// the family of the host's name server.
+    /// Returns the gateways, plus the loopback address of any family that has no gateway. dockerd
+    /// sends its queries in the family of the host's name server, which may be either.
     fn server_addresses(&self, gateways: &[IpAddr]) -> Vec<IpAddr> {
         let mut servers = gateways.to_vec();
         for loopback in [
@@ -139,7 +139,7 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// Opens one socket. While another process holds its port, waits without the redirection.
+    /// Opens one socket. If another process holds the port, removes the redirection and waits.
     async fn bind_socket(&self, address: SocketAddr, protocol: Protocol) -> Listener {
         let effect = "containers cannot resolve names";
         let binding = Binding {
@@ -153,7 +153,7 @@ impl<H: Host> EventLoop<H> {
         if let Some(listener) = first_attempt {
             return listener;
         }
-        // The other process must not receive the queries. `ports` warns of that process.
+        // The other process must not receive the queries. `ports` reports the conflict.
         let removed = self.host.remove_table();
         self.report(removed.map_err(Problem::from));
         attempts.await
@@ -175,8 +175,8 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// Keeps the table of the redirection in force: writes it again after drift, after a failure,
-    /// and when Docker starts.
+    /// Maintains the redirection table, rewriting it after drift, after a failure, and when Docker
+    /// starts.
     async fn maintain_table(&self, servers: &[IpAddr]) -> Infallible {
         let drift = Arc::new(Notify::new());
         let mut table = self.open_table(&drift).await;
@@ -193,8 +193,8 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// Tries to open the table until that succeeds. `drift` is notified when another program has
-    /// changed the table.
+    /// Opens the table, retrying until it succeeds. `drift` is notified when another program
+    /// changes the table.
     async fn open_table(&self, drift: &Arc<Notify>) -> H::Table {
         loop {
             let drift = Arc::clone(drift);
@@ -206,8 +206,8 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// Writes the table unless the kernel has it, and then ends the connections that would bypass
-    /// the new table.
+    /// Writes the table unless the kernel's copy already matches, then ends the connections that
+    /// would bypass the new table.
     fn write_table(
         &self,
         table: &mut H::Table,
@@ -229,8 +229,8 @@ impl<H: Host> EventLoop<H> {
         Ok(())
     }
 
-    /// Publishes the result of the last step as the [`ServerFailure`]. Logs a problem unless it is
-    /// the published one.
+    /// Publishes the result of the last step as the [`ServerFailure`], and logs the problem if it
+    /// is new.
     fn report(&self, result: Result<(), Problem>) {
         let output = self.state.output::<ServerFailure>();
         if let Err(problem) = &result
@@ -258,6 +258,6 @@ async fn wait_for_other_gateways(
     if let Ok(membership) = membership.wait_for(has_other_gateways).await {
         return gateways_of(&membership);
     }
-    // The output ends only with the daemon.
+    // The channel closes only when the daemon exits.
     pending().await
 }

@@ -22,17 +22,16 @@ use tracing::debug;
 use super::message::Query;
 use super::stream;
 
-/// The time after which the next server is asked too.
+/// How long to wait for a server before also asking the next one.
 const FAILOVER_DELAY: Duration = Duration::from_secs(1);
-/// The time for all servers together. It is less than the 5 s for which glibc and musl wait.
+/// The overall timeout for all servers. Shorter than the 5 s that glibc and musl wait.
 const TIMEOUT: Duration = Duration::from_secs(4);
-/// The minimum size of the buffer for a response, because some servers exceed the size that the
-/// client has stated.
+/// The minimum response buffer size. Some servers exceed the size that the client advertised.
 const MIN_BUFFER: u16 = 4096;
 /// The number of sockets that are kept for reuse, for each address family.
 const MAX_IDLE_SOCKETS: usize = 64;
 
-/// The response of a server, with the client's id.
+/// An upstream server's response, with the client's id restored.
 struct Response {
     code: ResponseCode,
     bytes: Vec<u8>,
@@ -48,8 +47,8 @@ impl Response {
     }
 }
 
-/// Asks other servers. Disconnected UDP sockets are reused, because opening, registering and
-/// closing one takes four system calls.
+/// Forwards queries to upstream servers. UDP sockets are disconnected and reused, because opening,
+/// registering and closing one takes four system calls.
 #[derive(Debug, Default)]
 pub struct Forwarder {
     idle_ipv4: Mutex<Vec<UdpSocket>>,
@@ -57,9 +56,9 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Sends the query with the id `id` to the servers in their order: to the next one when an
-    /// attempt has failed, or after [`FAILOVER_DELAY`]. Returns the first usable response, or else
-    /// the last error response, if there is any.
+    /// Sends the query with `id` to each server in turn, moving on when an attempt fails or after
+    /// [`FAILOVER_DELAY`]. Returns the first usable response, or else the last error response, if
+    /// any.
     pub async fn forward(
         &self,
         query: &Query,
@@ -89,7 +88,7 @@ impl Forwarder {
                     Some(Ok(response)) if response.is_server_error() => error_response = Some(response.bytes),
                     Some(Ok(response)) => return Some(response.bytes),
                     Some(Err(error)) => debug!(%error, "cannot forward a DNS query to a server"),
-                    // All attempts have ended.
+                    // All attempts have finished.
                     None => return error_response,
                 },
                 () = &mut timer => if wake_at == deadline {
@@ -99,7 +98,7 @@ impl Forwarder {
         }
     }
 
-    /// Asks one server, by the protocol that the client has used.
+    /// Asks one server, over the same protocol that the client used.
     async fn ask(&self, query: &Query, id: [u8; 2], server: SocketAddr) -> io::Result<Response> {
         match query.protocol {
             Protocol::Udp => self.ask_by_udp(query, id, server).await,
@@ -125,8 +124,8 @@ impl Forwarder {
         SockRef::from(&socket).connect(&server.into())?;
         SockRef::from(&socket).send(&query.with_id(id))?;
         let mut response = vec![0; query.max_udp_size().max(MIN_BUFFER).into()];
-        // `adopt` checks that a datagram responds to this query, and restores the client's id in
-        // it. Other datagrams are ignored.
+        // `adopt` checks that a datagram answers this query, and restores the client's id. Other
+        // datagrams are ignored.
         let code = loop {
             let length = socket.recv(&mut response).await?;
             if let Some(code) = query.adopt(id, &mut response[..length]) {
@@ -141,8 +140,8 @@ impl Forwarder {
         })
     }
 
-    /// Adds a socket that was connected to `server` to the idle ones, or closes it if there are
-    /// enough.
+    /// Returns a socket that was connected to `server` to the idle pool, or closes it if the pool
+    /// is full.
     fn keep_for_reuse(&self, socket: UdpSocket, server: SocketAddr) {
         let mut idle = self.idle_sockets(server);
         if idle.len() >= MAX_IDLE_SOCKETS {

@@ -14,8 +14,8 @@ use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::names::directory::Directory;
 use crate::names::scope::Viewer;
 
-/// Takes the bytes for a query, for the response of a server, and for the host's files. Each
-/// response of ours is a valid message that the client can receive.
+/// Parses the bytes as a query, as an upstream response and as the host's files. Asserts that every
+/// response we produce is a valid message that the client can receive.
 pub fn dns(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     assert!(!parse_servers(&text).is_empty());
@@ -35,8 +35,8 @@ pub fn dns(bytes: &[u8]) {
     );
 }
 
-/// Answers a query from the zone or from `hosts`, and checks the response as that of another
-/// server, also cut off.
+/// Answers a query from the zone or from `hosts`, then treats the answer as an upstream response,
+/// both whole and truncated.
 fn respond(query: &Query, bytes: &[u8], hosts: &Hosts) -> Vec<u8> {
     let zone = zone();
     let lookup = match zone.look_up(query, &Viewer::Host) {
@@ -59,7 +59,7 @@ fn respond(query: &Query, bytes: &[u8], hosts: &Hosts) -> Vec<u8> {
 
 /// A complete zone in which `web` is 10.32.0.2, and `many.prod` has the next 100 addresses.
 pub(super) fn zone() -> Zone {
-    // Both texts are valid.
+    // Both CIDRs are valid.
     let cidrs: Vec<_> = ["10.32.0.0/16", "fd32::/48"]
         .iter()
         .filter_map(|text| text.parse().ok())

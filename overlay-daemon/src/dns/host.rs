@@ -1,5 +1,5 @@
-//! What the event loop does to the host: sockets, the table, and other processes. Unit tests
-//! replace it by a fake.
+//! The event loop's interface to the host: sockets, the nftables table and other processes. Unit
+//! tests replace it with a fake.
 
 use std::convert::Infallible;
 use std::io;
@@ -23,7 +23,7 @@ use crate::system::link_events::LinkEvents;
 
 /// dockerd and the driver each create this directory when they start.
 const DOCKER_DIRECTORY: &str = "/run/docker";
-/// The longest time between two looks for [`DOCKER_DIRECTORY`].
+/// The maximum interval between checks for [`DOCKER_DIRECTORY`].
 const DOCKER_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 pub trait Host {
@@ -34,7 +34,7 @@ pub trait Host {
 
     fn bind(&self, address: SocketAddr, protocol: Protocol) -> io::Result<Listener>;
 
-    /// Answers the queries of a socket, by a task in `tasks`.
+    /// Spawns a task in `tasks` that answers the socket's queries.
     fn serve(&self, listener: &Listener, tasks: &mut JoinSet<()>) -> io::Result<()>;
 
     /// Waits until all received queries have a response.
@@ -46,11 +46,10 @@ pub trait Host {
     /// Keeps the server registered with systemd-resolved.
     fn keep_registered(&self, gateways: &[IpAddr]) -> impl Future<Output = Infallible> + Send;
 
-    /// Opens the table of the redirection. `on_drift` is called when another program has changed
-    /// the table.
+    /// Opens the redirection table. `on_drift` is called when another program changes it.
     fn manage_table(&self, on_drift: impl Fn() + Send + 'static) -> netlink::Result<Self::Table>;
 
-    /// Deletes the table of the redirection, if it exists.
+    /// Deletes the redirection table, if it exists.
     fn remove_table(&self) -> netlink::Result<()>;
 
     /// See [`redirect::delete_stale_connections`].
@@ -127,7 +126,7 @@ impl Host for LinuxHost {
     }
 
     async fn wait_for_docker(&self) {
-        // Docker creates a link at its start, and for each container.
+        // Docker creates a link at startup and for each container.
         let mut links = LinkEvents::subscribe();
         while self.detect_docker() == Docker::Absent {
             links.wait(DOCKER_POLL_INTERVAL).await;

@@ -1,7 +1,8 @@
 //! How the host resolves names: `/etc/resolv.conf` and `/etc/hosts`.
 //!
-//! A query compares the files' metadata, as glibc does. Unlike inotify, this needs no special cases
-//! for renames, symbolic links and bind mounts, and does not wake an idle daemon.
+//! Like glibc, we detect changes by checking the files' metadata when a query arrives. Unlike
+//! inotify, this needs no special cases for renames, symlinks and bind mounts, and does not wake an
+//! idle daemon.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -17,14 +18,14 @@ use tracing::debug;
 
 use crate::system::file_version::FileVersion;
 
-/// The minimum time between two looks at a file's metadata.
+/// The minimum interval between checks of a file's metadata.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The rest of a larger file is ignored.
+/// Anything beyond this size is ignored.
 const MAX_FILE_SIZE: u64 = 1 << 20;
 /// `MAXNS` of resolv.conf(5).
 pub const MAX_SERVERS: usize = 3;
 
-/// The parsed content of a file. A missing file is empty.
+/// The parsed content of a file. A missing file is treated as empty.
 #[derive(Debug)]
 pub struct FollowedFile<T> {
     path: PathBuf,
@@ -49,7 +50,7 @@ impl<T> FollowedFile<T> {
         }
     }
 
-    /// Makes a change apply to the next query.
+    /// Checks the file on every read, so that a change applies to the very next query.
     pub fn without_delay(self) -> Self {
         Self {
             interval: Duration::ZERO,
@@ -57,14 +58,13 @@ impl<T> FollowedFile<T> {
         }
     }
 
-    /// Returns the content. If the interval has passed and the file has changed, reads it again
-    /// first.
+    /// Returns the content, first reloading it if the interval has passed and the file has changed.
     pub fn read(&mut self) -> Arc<T> {
         let now = Instant::now();
         if now >= self.next_check {
             self.next_check = now + self.interval;
             if let Err(error) = self.refresh() {
-                // The last content stays in force, and the next check tries again.
+                // Keep the last content. The next check tries again.
                 debug!(%error, path = ?self.path, "cannot read a file for DNS");
             }
         }
@@ -103,17 +103,17 @@ impl<T> FollowedFile<T> {
     }
 }
 
-/// The entries of hosts(5) that mean the same in a container.
+/// The hosts(5) entries that are also valid inside a container.
 #[derive(Debug, Default)]
 pub struct Hosts {
-    /// The addresses of each name, which is in lower case.
+    /// The addresses for each lowercased name.
     pub addresses: HashMap<String, Vec<IpAddr>>,
     /// The first name of each address.
     pub names: HashMap<IpAddr, String>,
 }
 
 impl Hosts {
-    /// Skips the lines that do not begin with an address, and invalid names.
+    /// Skips invalid names and lines that do not begin with an address.
     pub fn parse(text: &str) -> Self {
         let mut hosts = Self::default();
         for line in text.lines() {
@@ -143,7 +143,7 @@ impl Hosts {
     }
 }
 
-/// Whether the address does not depend on the host or link of its user.
+/// Whether the address means the same on every host and link.
 fn is_global(address: &IpAddr) -> bool {
     let address = address.to_canonical();
     let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());

@@ -1,9 +1,9 @@
 //! Without systemd, the process `heddle keep-sockets` holds the sockets from one daemon to the
 //! next.
 //!
-//! The keeper inherits the sockets, and as its stdin a Unix socket that listens in `run_dir`. Its
-//! client is the daemon, which sends requests of one byte. Each daemon takes the sockets of the
-//! previous keeper, starts its own, and dismisses the previous one.
+//! The keeper inherits the sockets. Its stdin is a Unix socket listening in `run_dir`, on which the
+//! daemon sends one-byte requests. Each daemon takes the sockets from the previous keeper, starts
+//! its own keeper, and then dismisses the previous one.
 
 use std::fs;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write};
@@ -24,9 +24,10 @@ use crate::system::poll::wait_readable;
 
 /// The request for the sockets. The response is one byte, with the sockets attached.
 const HAND_OVER: u8 = b's';
-/// The request to end: the keeper closes the sockets, responds with its process id, and exits.
+/// The request to exit: the keeper closes the sockets, responds with its PID, and exits.
 const DISMISS: u8 = b'q';
-/// How long a keeper runs without a daemon. Clients have long given up their queries by then.
+/// How long a keeper runs without a daemon. By then, clients have long since given up on their
+/// queries.
 const LIFETIME: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// UDP and TCP for both address families.
@@ -40,7 +41,7 @@ const MAX_SOCKETS: usize = 4;
 pub fn keep_sockets() -> io::Result<()> {
     let listeners = sockets::take_inherited();
     let control = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // This call fails if stdin is no Unix socket.
+    // Fails if stdin is not a Unix socket.
     control.local_addr()?;
     let mut daemon: Option<UnixStream> = None;
     let mut deadline = Instant::now() + LIFETIME;
@@ -49,8 +50,8 @@ pub fn keep_sockets() -> io::Result<()> {
             Some(daemon) => wait_readable([control.as_fd(), daemon.as_fd()], None),
             None => wait_readable([control.as_fd()], Some(deadline)),
         }
-        // Usually no connection is waiting. A daemon that is not accepted logs that it cannot take
-        // over the sockets.
+        // Usually no connection is waiting. If accepting a daemon fails, that daemon logs that it
+        // cannot take over the sockets.
         if let Ok(new_daemon) = accept_daemon(&control) {
             daemon = Some(new_daemon);
         }
@@ -70,7 +71,7 @@ pub fn keep_sockets() -> io::Result<()> {
                 return client.write_all(&process::id().to_ne_bytes());
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            // The daemon has ended, or speaks another protocol. The keeper waits for the next one.
+            // The daemon exited or speaks another protocol. Wait for the next one.
             Ok(_) | Err(_) => {
                 daemon = None;
                 deadline = Instant::now() + LIFETIME;
@@ -79,7 +80,7 @@ pub fn keep_sockets() -> io::Result<()> {
     }
 }
 
-/// Accepts a waiting connection, if it comes from root or from the user of this process.
+/// Accepts a waiting connection if it comes from root or from our own user.
 fn accept_daemon(control: &UnixListener) -> io::Result<UnixStream> {
     const ROOT: u32 = 0;
     let (client, _) = control.accept()?;
@@ -117,7 +118,7 @@ fn send_sockets(daemon: &UnixStream, listeners: &[Listener]) -> nix::Result<()> 
 pub(super) struct Keeper(UnixStream);
 
 impl Keeper {
-    /// Starts a keeper, which inherits all sockets of the server, and connects to it.
+    /// Starts a keeper, which inherits all of the server's sockets, and connects to it.
     pub fn start(run_dir: &Path) -> io::Result<Self> {
         Self::remove_socket(run_dir);
         let control = UnixListener::bind(path(run_dir))?;
@@ -148,7 +149,7 @@ impl Keeper {
         Ok(Self(connection))
     }
 
-    /// Removes the file of the control socket, so that no daemon finds the keeper.
+    /// Removes the control socket's file, so that no daemon finds the keeper.
     pub fn remove_socket(run_dir: &Path) {
         if let Err(error) = fs::remove_file(path(run_dir))
             && error.kind() != ErrorKind::NotFound
@@ -157,9 +158,9 @@ impl Keeper {
         }
     }
 
-    /// Copies the keeper's sockets into this process, for [`sockets::take_inherited`]. The kernel
-    /// adds them to the open descriptors of the process, where that function finds them, so the
-    /// message itself is not read.
+    /// Copies the keeper's sockets into this process. The kernel adds them to our open descriptors,
+    /// where [`sockets::take_inherited`] finds them, so there is no need to parse the control
+    /// message.
     pub fn receive_sockets(&mut self) -> io::Result<()> {
         self.0.write_all(&[HAND_OVER])?;
         let mut byte = [0];
@@ -174,14 +175,14 @@ impl Keeper {
         Ok(())
     }
 
-    /// Ends the keeper, and returns when it has closed its sockets.
+    /// Tells the keeper to exit, and returns once it has closed its sockets.
     pub fn dismiss(mut self) -> io::Result<()> {
         let mut pid = [0; 4];
         self.0.set_nonblocking(false)?;
         self.0.write_all(&[DISMISS])?;
         self.0.read_exact(&mut pid)?;
-        // After a reload, the keeper is a child of this process and must be reaped. If it is none,
-        // the call fails.
+        // After a reload, the keeper is our child and must be reaped. Otherwise the call just
+        // fails.
         let _ = waitpid(Pid::from_raw(i32::from_ne_bytes(pid)), None);
         Ok(())
     }
@@ -190,7 +191,7 @@ impl Keeper {
     pub async fn wait_until_lost(&self) -> io::Result<()> {
         self.0.set_nonblocking(true)?;
         let connection = tokio::net::UnixStream::from_std(self.0.try_clone()?)?;
-        // The keeper sends nothing unasked, so the connection becomes readable only at its end.
+        // The keeper never sends unsolicited data, so readable means closed.
         connection.readable().await
     }
 }

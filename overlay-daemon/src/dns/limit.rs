@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// While more than half of the total is in use, the limit of a client is divided by this.
+/// While more than half of the total is in use, the per-client limit is divided by this.
 const SCARCITY_DIVISOR: usize = 16;
 
-/// A limit for each client, and one for all. Clones share their counts.
+/// A per-client limit combined with an overall limit. Clones share their counts.
 #[derive(Clone, Debug)]
 pub struct ClientLimit {
     per_client: usize,
@@ -23,7 +23,7 @@ struct Used {
     total: usize,
 }
 
-/// One unit of the resource, until it is dropped.
+/// Holds one unit of the resource until dropped.
 #[derive(Debug)]
 pub struct ClientPermit {
     limit: ClientLimit,

@@ -1,8 +1,8 @@
 //! Queries, and the responses to them (RFC 1035, section 4; EDNS: RFC 6891).
 //!
-//! A response is the query's own header and question with appended records, whose names point to
-//! the question. This echoes the case of the name, and gives each record a known size. The data of
-//! a query's records is never parsed.
+//! A response is built by appending records to the query's own header and question. The records'
+//! names are pointers to the question, which preserves the name's case and gives each record a
+//! known size. Record data in a query is never parsed.
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -13,12 +13,12 @@ use hickory_proto::rr::{DNSClass, Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, DecodeError};
 use netlink::nft::{DNS_MARK, DNS_REPEAT_MARK};
 
-/// The size limit of a query, also with TCP.
+/// The maximum query size, even over TCP.
 pub const MAX_QUERY: usize = 4096;
 /// The size limit of a UDP response without EDNS.
 const CLASSIC_PAYLOAD: u16 = 512;
-/// The size limit of a UDP response with EDNS. Such a datagram is not fragmented with the minimum
-/// MTU of IPv6.
+/// The maximum size of a UDP response with EDNS. It fits the minimum IPv6 MTU without
+/// fragmentation.
 const MAX_PAYLOAD: u16 = 1232;
 /// A query has at most an SOA, an OPT and a TSIG record.
 const MAX_RECORDS: usize = 3;
@@ -54,7 +54,7 @@ const CODE: u8 = 0x0f;
 #[derive(Debug)]
 pub struct Query {
     bytes: Vec<u8>,
-    /// The offset in `bytes` after the question.
+    /// The offset in `bytes` just past the question.
     question_end: usize,
     edns: Option<Edns>,
     /// The name in lower case and without the final dot. `?` replaces a dot within a label, and
@@ -62,13 +62,13 @@ pub struct Query {
     pub name: String,
     pub kind: RecordType,
     pub class: DNSClass,
-    /// How the query has arrived.
+    /// The transport that the query arrived on.
     pub protocol: Protocol,
 }
 
 #[derive(Debug)]
 pub struct InvalidQuery {
-    /// The error response; `None` if the message deserves none.
+    /// The error response, or `None` if the message should be dropped silently.
     pub response: Option<Vec<u8>>,
 }
 
@@ -93,8 +93,7 @@ pub enum RecordData {
     Address(IpAddr),
     /// A name with labels of 1 to 63 bytes, without the final dot.
     Pointer(String),
-    /// The SOA record of the zone whose name is that of the question without this number of bytes
-    /// at its start.
+    /// A zone's SOA record. The zone name is the question's name minus this many leading bytes.
     Authority(usize),
 }
 
@@ -125,8 +124,8 @@ impl Query {
         Ok(query)
     }
 
-    /// Reads what follows the header. `None` if the message is malformed; the response FORMERR has
-    /// no room for a cause.
+    /// Reads what follows the header. Returns `None` if the message is malformed, since a FORMERR
+    /// response cannot carry a reason.
     fn read(
         bytes: &[u8],
         header: &Header,
@@ -175,19 +174,19 @@ impl Query {
         })
     }
 
-    /// Whether a container has sent the query to Docker's resolver, which has forwarded it.
+    /// Whether Docker's resolver forwarded this query on behalf of a container.
     pub fn is_marked(&self) -> bool {
         self.bytes[LOW_FLAGS] & MARK != 0
     }
 
-    /// Whether the container repeats the query from its own address after a failure: see
+    /// Whether the container will resend the query from its own address if it fails. See
     /// `commands/docker-driver/src/queries.rs`.
     pub fn is_to_be_repeated(&self) -> bool {
         self.is_marked() && self.bytes[HIGH_FLAGS] & REPEAT_MARK != 0
     }
 
-    /// An authoritative response with as many of the records as fit. Old resolvers without TCP use
-    /// those of a truncated response.
+    /// Builds an authoritative response with as many records as fit. Old resolvers without TCP
+    /// support use the records even if the response is truncated.
     pub fn answer(&self, records: &[RecordData]) -> Vec<u8> {
         let mut response = self.start_authoritative(ResponseCode::NoError);
         let mut limit = self.size_limit();
@@ -200,7 +199,7 @@ impl Query {
             record.append_to(&mut response);
             if response.len() > limit {
                 response.truncate(length_before);
-                // Docker's resolver would repeat a marked query by TCP, which is not redirected.
+                // Docker's resolver would retry a marked query over TCP, which is not redirected.
                 if !self.is_marked() {
                     response[HIGH_FLAGS] |= TRUNCATED;
                 }
@@ -212,8 +211,8 @@ impl Query {
         self.finish(response, ResponseCode::NoError)
     }
 
-    /// An authoritative response that the name, or a record of the type, does not exist in `zone`,
-    /// which is the end of the name (RFC 2308).
+    /// Builds an authoritative negative response (RFC 2308): the name, or the requested record
+    /// type, does not exist in `zone`. `zone` must be a suffix of the name.
     pub fn denial(&self, code: ResponseCode, zone: &str) -> Vec<u8> {
         let mut response = self.start_authoritative(code);
         let bytes_before_zone = self.name.len() - zone.len();
@@ -227,8 +226,8 @@ impl Query {
         self.finish(start_response(&self.bytes, self.question_end, code), code)
     }
 
-    /// The query with another id, and without the mark, which would redirect it to this server
-    /// again.
+    /// Returns the query with a new id and with the mark cleared. A marked query would be
+    /// redirected back to this server.
     pub fn with_id(&self, id: [u8; 2]) -> Vec<u8> {
         let mut query = self.bytes.clone();
         query[ID].copy_from_slice(&id);
@@ -236,9 +235,9 @@ impl Query {
         query
     }
 
-    /// Checks that a server responds to [`Self::with_id`], and restores the client's id and
-    /// spelling in the response. Returns the response code; `None` if the message is no response to
-    /// this query.
+    /// Checks that `response` answers the query from [`Self::with_id`], and restores the client's
+    /// id and letter case in it. Returns the response code, or `None` if it does not answer this
+    /// query.
     pub fn adopt(&self, id: [u8; 2], response: &mut [u8]) -> Option<ResponseCode> {
         let header = response.get(..HEADER_LENGTH)?;
         let is_response = header[HIGH_FLAGS] & RESPONSE != 0;
@@ -276,7 +275,7 @@ impl Query {
         response
     }
 
-    /// The size of the largest response that this server makes for the query.
+    /// The maximum size of our own response to this query.
     fn size_limit(&self) -> usize {
         match self.protocol {
             Protocol::Udp => self.max_udp_size().min(MAX_PAYLOAD).into(),
@@ -310,8 +309,8 @@ impl RecordData {
         /// The bits that make an offset a pointer (RFC 1035, section 4.1.4).
         const POINTER: u16 = 0xc000;
         const TTL: u32 = 0;
-        /// The five numbers of an SOA record. No server copies the zone, and the last one is the
-        /// TTL of a denial.
+        /// The five numeric SOA fields. Zero is fine because there are no secondary servers. The
+        /// last field is the negative-caching TTL.
         const SOA_NUMBERS: [u8; 20] = [0; 20];
         let name_offset = match self {
             Self::Authority(skipped) => HEADER_LENGTH + skipped,
@@ -332,7 +331,7 @@ impl RecordData {
             Self::Address(IpAddr::V6(address)) => append(RecordType::AAAA, &address.octets()),
             Self::Pointer(name) => append(RecordType::PTR, &encode_name(name)),
             Self::Authority(_) => {
-                // The zone is its own server and mailbox.
+                // The zone's name doubles as its primary server and mailbox.
                 let data = [&owner[..], &owner, &SOA_NUMBERS].concat();
                 append(RecordType::SOA, &data);
             }
@@ -362,7 +361,8 @@ fn is_same_question(asked: &[u8], echoed: &[u8]) -> bool {
     has_same_name && asked[name_length..] == echoed[name_length..]
 }
 
-/// The first `length` bytes of a query as a response: its header, with or without its question.
+/// Turns the first `length` bytes of a query (its header and optionally its question) into the
+/// start of a response.
 fn start_response(query: &[u8], length: usize, code: ResponseCode) -> Vec<u8> {
     let mut response = Vec::with_capacity(CLASSIC_PAYLOAD.into());
     response.extend_from_slice(&query[..length]);
@@ -380,26 +380,25 @@ fn set_count(message: &mut [u8], field: Range<usize>, count: u16) {
     message[field].copy_from_slice(&count.to_be_bytes());
 }
 
-/// The length of a name on the wire: each label follows its length, and the empty label of the root
-/// ends the name.
+/// The wire length of a name: a length byte before each label, and the empty root label at the end.
 fn uncompressed_length(name: &Name) -> usize {
     let labels: usize = name.iter().map(|label| 1 + label.len()).sum();
     labels + 1
 }
 
-/// A name on the wire, without compression.
+/// Encodes a name in wire format, without compression.
 fn encode_name(name: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(name.len() + 2);
     for label in name.split('.') {
         bytes.push(label.len() as u8);
         bytes.extend_from_slice(label.as_bytes());
     }
-    // The empty label of the root.
+    // The empty root label.
     bytes.push(0);
     bytes
 }
 
-/// A name in the form of [`Query::name`].
+/// Formats a name as described at [`Query::name`].
 fn name_as_text(name: &Name) -> String {
     let mut text = String::with_capacity(name.len());
     for label in name.iter() {

@@ -1,8 +1,8 @@
-//! Redirects port 53 of the gateway addresses to `names_port`. The server thus works beside one
-//! that holds port 53 of all addresses, as dnsmasq and BIND do by default.
+//! Redirects port 53 of the gateway addresses to `names_port`. This lets our server coexist with
+//! one that binds port 53 on all addresses, as dnsmasq and BIND do by default.
 //!
-//! The table also redirects the queries of containers that dockerd forwards from this namespace.
-//! Heddle's Docker driver has *marked* these by a reserved bit in their flags: see
+//! The table also redirects container queries that dockerd forwards from this namespace. Heddle's
+//! Docker driver *marks* these by setting a reserved flag bit; see
 //! `commands/docker-driver/src/queries.rs`.
 
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +38,7 @@ const POSTROUTING: &str = "postrouting";
 const RESPONSES: &str = "responses";
 const ZONE: &str = "zone-of-docker";
 
-/// Whether the host's own queries can be those of Docker.
+/// Whether queries sent from the host may come from Docker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Docker {
     /// `has_zones` says whether the kernel has conntrack zones.
@@ -48,19 +48,17 @@ pub enum Docker {
     Absent,
 }
 
-/// Deletes the table, and the connections that it has redirected. Returns whether the table
-/// existed.
+/// Deletes the table and the connections it redirected. Returns whether the table existed.
 pub fn remove(cluster_cidrs: &[IpNetwork]) -> netlink::Result<bool> {
     let existed = delete_table(TABLE)?;
     if existed {
-        // Without the table, each entry that leads to another port than 53 is stale.
+        // Without the table, any entry that points to a port other than 53 is stale.
         delete_stale_connections(cluster_cidrs, DNS_PORT);
     }
     Ok(existed)
 }
 
-/// Adds the whole content to an empty table, for a server that listens on `port` of the addresses
-/// `servers`.
+/// Fills an empty table for a server that listens on `port` at each address in `servers`.
 pub fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16, docker: Docker) {
     for (name, hook) in NAT_CHAINS {
         transaction.add_base_chain(name, hook);
@@ -80,8 +78,8 @@ pub fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16, docker
         if docker != Docker::Absent {
             redirect_docker(transaction, SocketAddr::new(*address, port));
         }
-        // The table outlives the daemon, and any user can then bind the port. The responses of such
-        // a user are dropped.
+        // The table outlives the daemon, and any user could then bind the port. Drop responses that
+        // don't come from root.
         if geteuid().is_root() {
             let forged = Expr::source_port(port, Op::Equal)
                 .then(Expr::source((*address).into(), Op::Equal))
@@ -91,8 +89,8 @@ pub fn fill(transaction: &mut Transaction, servers: &[IpAddr], port: u16, docker
     }
 }
 
-/// Matches the marked queries of root. dockerd runs as root, and nothing else tells its queries
-/// from those of another program that sets the mark.
+/// Matches marked queries sent by root. dockerd runs as root, and nothing else distinguishes it
+/// from another program that sets the mark.
 fn queries_of_docker() -> Expr {
     Expr::marked_dns_query(DNS_PORT).then(Expr::sender_is_root(Op::Equal))
 }
@@ -100,7 +98,7 @@ fn queries_of_docker() -> Expr {
 fn redirect_docker(transaction: &mut Transaction, server: SocketAddr) {
     let redirection = queries_of_docker().then(Expr::dnat_to(server));
     transaction.add_rule(OUTPUT, redirection, None);
-    // dockerd sends from any address of the host, and the server accepts only those of the cluster.
+    // dockerd may send from any host address, but the server only accepts cluster addresses.
     let from_host = Expr::output_interface("lo", Op::Equal)
         .then(Expr::destination(server.ip().into(), Op::Equal))
         .then(Expr::marked_dns_query(server.port()));
@@ -111,8 +109,8 @@ fn redirect_docker(transaction: &mut Transaction, server: SocketAddr) {
     );
 }
 
-/// Redirects port 53 of a gateway address to `port`. With IPv4, port 53 of the further
-/// [`NAME_SERVERS`] leads there too.
+/// Redirects port 53 of a gateway address to `port`. For IPv4, the additional [`NAME_SERVERS`] are
+/// redirected there too.
 fn redirect_port(transaction: &mut Transaction, gateway: IpAddr, port: u16) {
     let family = IpFamily::of(gateway);
     let map = match family {
@@ -153,9 +151,9 @@ fn redirect_port(transaction: &mut Transaction, gateway: IpAddr, port: u16) {
     }
 }
 
-/// Deletes the conntrack entries of UDP queries to port 53 of `servers` that lead to another port
-/// than `port`. A client that keeps its source port would keep its entry, and so miss a change of
-/// the redirection.
+/// Deletes the conntrack entries for UDP queries to port 53 of `servers` that end up at a port
+/// other than `port`. Otherwise, a client that reuses its source port would keep its entry and
+/// never see a change in the redirection.
 pub fn delete_stale_connections(servers: &[IpNetwork], port: u16) {
     let delete = |network: &IpNetwork| {
         let mut handle = conntrack::Handle::new()?;

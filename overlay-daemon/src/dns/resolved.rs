@@ -1,7 +1,8 @@
-//! Registers the server with systemd-resolved, as that of the bridge (org.freedesktop.resolve1(5)).
+//! Registers our server with systemd-resolved as the bridge's DNS server
+//! (org.freedesktop.resolve1(5)).
 //!
-//! The zones are routing domains, and the link is no default route: no other query comes to the
-//! server, and no search list changes.
+//! The zones are registered as routing domains, and the link is not a default route. The server
+//! therefore gets no other queries, and search lists are unaffected.
 
 use std::convert::Infallible;
 use std::io;
@@ -25,24 +26,24 @@ const DIRECTORY: &str = "/run/systemd/resolve";
 /// them. It ignores a call that changes nothing.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The zones of the server, and the link that has its addresses.
+/// The server's zones, and the bridge that carries its addresses.
 #[derive(Clone, Debug)]
 pub struct ResolvedRegistration {
     pub bridge: String,
     pub zones: Vec<String>,
 }
 
-/// A call of a method of systemd-resolved. Its first argument is the index of the link.
+/// A systemd-resolved method call whose first argument is the link index.
 struct LinkCall<'a> {
     method: &'static str,
     second_argument: Option<Argument<'a>>,
 }
 
 impl ResolvedRegistration {
-    /// Keeps the settings in force while the bridge is in use. They outlive the daemon, and end
-    /// with the bridge.
+    /// Keeps the settings applied while the bridge is in use. They outlive the daemon, and
+    /// disappear with the bridge.
     pub async fn maintain(&self, gateways: &[IpAddr]) -> Infallible {
-        // The state of the bridge for which the last calls were made, and their time.
+        // The bridge's state when the settings were last sent, and when that was.
         let mut last_calls: Option<(Bridge, Instant)> = None;
         let mut last_error = None;
         let mut links = LinkEvents::subscribe();
@@ -65,13 +66,14 @@ impl ResolvedRegistration {
                 last_calls = Some((bridge, Instant::now()));
                 last_error = error;
             }
-            // The first container creates the bridge, and the last one takes its carrier away.
+            // The first container creates the bridge, and it loses carrier when the last one
+            // leaves.
             links.wait(REPEAT_INTERVAL).await;
         }
     }
 
-    /// Sends the settings for a bridge that is in use, and removes those of an unused one. The
-    /// calls block, so they run on another thread.
+    /// Sends the settings if the bridge is in use, and reverts them otherwise. The calls block, so
+    /// they run on another thread.
     async fn apply(&self, bridge: Bridge, gateways: &[IpAddr]) -> io::Result<()> {
         let registration = self.clone();
         let gateways = gateways.to_vec();
@@ -107,8 +109,8 @@ impl ResolvedRegistration {
     }
 }
 
-/// The fields of a domain in `SetLinkDomains`: its name, and that it only routes queries and is not
-/// searched.
+/// The fields of a `SetLinkDomains` entry: the name, and a flag that makes it a routing domain
+/// rather than a search domain.
 fn routing_domain(zone: &str) -> Vec<Argument<'_>> {
     vec![Argument::String(zone), Argument::Bool(true)]
 }
@@ -127,7 +129,7 @@ fn server_fields<'a>(address: &IpAddr) -> Vec<Argument<'a>> {
     }
 }
 
-/// Removes the settings of a bridge that stays.
+/// Reverts the settings, for when the bridge itself is not being deleted.
 pub fn revert(name: &str) {
     let Some(bridge) = Bridge::find(name) else {
         return;
@@ -141,8 +143,8 @@ pub fn revert(name: &str) {
 #[derive(Clone, Copy, PartialEq)]
 struct Bridge {
     index: i32,
-    /// Whether the bridge has a carrier and an address. systemd-resolved disregards the domains of
-    /// other links, and lists their servers in its resolv.conf for all queries
+    /// Whether the bridge has a carrier and an address. If a link lacks either, systemd-resolved
+    /// ignores its domains, and lists its servers in resolv.conf for all queries
     /// (`write_resolv_conf_server`, src/resolve/resolved-resolv-conf.c).
     is_in_use: bool,
 }
@@ -168,8 +170,8 @@ impl Bridge {
         let Some(link) = handle.link(name)? else {
             return Ok(None);
         };
-        // The carrier decides, not the operational state: a bridge that has never lost its carrier
-        // has the state UNKNOWN, which systemd counts as up.
+        // Check the carrier rather than the operational state: a bridge that has never lost its
+        // carrier is in state UNKNOWN, which systemd treats as up.
         let is_in_use = link.carrier && handle.addresses(Some(link.index))?.iter().any(is_usable);
         Ok(Some(Self {
             // The kernel's index is a positive `int`.
@@ -186,13 +188,13 @@ impl Bridge {
         }])
     }
 
-    /// Makes the calls for this bridge, until one fails. Does nothing unless systemd-resolved is
-    /// running.
+    /// Makes the calls for this bridge, stopping at the first failure. Does nothing unless
+    /// systemd-resolved is running.
     fn call_all(self, calls: Vec<LinkCall>) -> io::Result<()> {
         let Some(mut bus) = Bus::connect()? else {
             return Ok(());
         };
-        // A call would start a service that the administrator has stopped.
+        // A call would activate the service even if the administrator has stopped it.
         if !bus.has_owner(SERVICE)? {
             return Ok(());
         }

@@ -1,9 +1,9 @@
 //! Produces the response to a query: at once, or after waiting for other nodes or for the host's
 //! servers.
 //!
-//! The client's address tells which networks it sees. The name is then looked up in the zone of the
-//! containers, and in the host's `/etc/hosts`. What neither has is forwarded to the servers that
-//! the container has chosen, or to the host's.
+//! The client's address determines which networks it sees. The name is looked up in the container
+//! zone, then in the host's `/etc/hosts`. If neither has it, the query is forwarded to the
+//! container's chosen servers or to the host's.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -31,8 +31,8 @@ use crate::core::State;
 use crate::names::outputs::LocalMembers;
 use crate::names::scope::Viewer;
 
-/// How long a query for an unknown name waits for the names of the other nodes, after the start of
-/// the daemon.
+/// How long a query for an unknown name waits for the other nodes' names to arrive after the daemon
+/// starts.
 const MAX_WAIT_FOR_NAMES: Duration = Duration::from_secs(2);
 const NAMES_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -42,12 +42,12 @@ pub struct Resolver {
     /// Each cluster CIDR, with the prefix length of the pod CIDRs in it.
     node_prefixes: Vec<(IpNetwork, u8)>,
     local_members: watch::Receiver<LocalMembers>,
-    /// The path of the daemon's socket, beside which the networks keep the file with the addresses
-    /// that have rules.
+    /// The path of the daemon's socket. The `networks` feature lists the addresses that have rules
+    /// in a file next to it.
     socket: PathBuf,
-    /// The servers of the host.
+    /// The host's name servers.
     servers: Mutex<FollowedFile<Vec<SocketAddr>>>,
-    /// The servers of `docker run --dns`.
+    /// The servers given to `docker run --dns`.
     chosen_servers: Mutex<FollowedFile<ChosenServers>>,
     hosts: Mutex<FollowedFile<Hosts>>,
     forwarder: Forwarder,
@@ -72,7 +72,7 @@ pub enum Awaited {
 
 impl Resolver {
     pub fn new(config: &Config, state: &State, random: StdRng) -> Self {
-        // The first pod CIDR of each cluster CIDR shows the prefix length of all.
+        // All pod CIDRs in a cluster CIDR have the same prefix length, so look at the first.
         let prefixes = config
             .cidrs_of_slot(0)
             .into_iter()
@@ -97,7 +97,7 @@ impl Resolver {
         }
     }
 
-    /// The zones for which this server never asks another one.
+    /// The zones whose queries are never forwarded.
     pub fn zones(&self) -> Vec<String> {
         self.zone.apexes()
     }
@@ -105,8 +105,8 @@ impl Resolver {
     /// Responds to a query if this node knows the answer, and otherwise says what to wait for.
     pub fn respond(&self, query: &Query, client: IpAddr) -> Resolution {
         if query.is_to_be_repeated() {
-            // The failure makes the container ask again from its own address, by which its networks
-            // are known.
+            // SERVFAIL makes the container ask again from its own address, which tells us its
+            // networks.
             return Resolution::Ready(query.error(ResponseCode::ServFail));
         }
         let Some(viewer) = self.viewer(query, client) else {
@@ -138,8 +138,8 @@ impl Resolver {
         }
     }
 
-    /// Waits for the response to a query for which [`Self::respond`] had none. After a timeout,
-    /// that is SERVFAIL.
+    /// Waits for the response to a query that [`Self::respond`] left pending. Returns SERVFAIL on
+    /// timeout.
     pub async fn complete(&self, query: &Query, client: IpAddr, awaited: Awaited) -> Vec<u8> {
         let response = match awaited {
             Awaited::Names => self.wait_for_names(query, client).await,
@@ -148,20 +148,20 @@ impl Resolver {
         response.unwrap_or_else(|| self.fail(query))
     }
 
-    /// Counts a failure, and returns the response SERVFAIL.
+    /// Counts a failure and returns a SERVFAIL response.
     fn fail(&self, query: &Query) -> Vec<u8> {
         self.counters.count(Outcome::Failed);
         query.error(ResponseCode::ServFail)
     }
 
-    /// Who asks. A marked query from the host is that of some container in the default network.
-    /// `None` if the client's networks are unknown.
+    /// Identifies the client. A marked query from the host is attributed to an unspecified
+    /// container in the default network. Returns `None` if the client's networks are unknown.
     fn viewer(&self, query: &Query, client: IpAddr) -> Option<Viewer> {
         if self.is_host(client) && !query.is_marked() {
             return Some(Viewer::Host);
         }
-        // The leases come first: the directory lacks the local members while this node does not
-        // know its CIDRs.
+        // Check the leases first: the directory has no local members until this node knows its
+        // CIDRs.
         let are_leases_readable = match &self.local_members.borrow().0 {
             Some(members) => {
                 if let Some(local) = members.get(&client) {
@@ -172,16 +172,16 @@ impl Resolver {
             None => false,
         };
         let networks = self.zone.directory.read().networks(client);
-        // The directory has no other networks for the client, but without the leases that may be
-        // outdated.
+        // The directory puts the client in the default network only, but that may be outdated if
+        // the leases are unreadable.
         if networks.are_default() && !are_leases_readable && self.may_have_rules(client) {
             return None;
         }
         Some(Viewer::Container(networks))
     }
 
-    /// Whether an address is that of a host and not of a container: it is outside the cluster
-    /// CIDRs, or that of a node's VXLAN device or gateway.
+    /// Whether an address belongs to a host rather than a container: it is outside the cluster
+    /// CIDRs, or is a node's VXLAN or gateway address.
     fn is_host(&self, address: IpAddr) -> bool {
         match self.pod_cidr_of(address) {
             Some(cidr) => overlay_addresses(cidr).any(|of_node| of_node == address),
@@ -189,13 +189,13 @@ impl Resolver {
         }
     }
 
-    /// Whether the kernel's rules may give a local address other networks than the default one.
+    /// Whether the kernel's rules may place a local address in a non-default network.
     fn may_have_rules(&self, client: IpAddr) -> bool {
         // The function takes the path of the socket, and reads the file beside it.
         match admission::ruled_addresses(&self.socket) {
             Ok(ruled) => ruled.contains_key(&client),
-            // The query then fails, rather than be answered for the wrong network. `names` warns of
-            // the leases.
+            // Better to fail the query than answer it for the wrong network. `names` already warns
+            // about the unreadable leases.
             Err(_) => true,
         }
     }
@@ -213,7 +213,7 @@ impl Resolver {
         None
     }
 
-    /// Asks other servers, with a random id. `None` if none has responded.
+    /// Forwards the query under a random id. Returns `None` if no server responded.
     async fn forward(&self, query: &Query, servers: &[SocketAddr]) -> Option<Vec<u8>> {
         let id = self.random.lock().random();
         let response = self.forwarder.forward(query, id, servers).await?;
@@ -221,15 +221,16 @@ impl Resolver {
         Some(response)
     }
 
-    /// The first servers in the host's resolv.conf, without those of Heddle.
+    /// The first servers in the host's resolv.conf, excluding Heddle's own.
     fn servers_of_host(&self) -> Vec<SocketAddr> {
         let listed = self.servers.lock().read();
         let others = listed.iter().filter(|server| !self.is_gateway(server.ip()));
         others.take(MAX_SERVERS).copied().collect()
     }
 
-    /// The servers that a container has chosen with `docker run --dns`. `None` if it resolves other
-    /// names as the host does: it has chosen no servers, or a gateway address is among them.
+    /// The servers that a container chose with `docker run --dns`. Returns `None` if it should
+    /// resolve external names like the host, because it chose no servers or one of them is a
+    /// gateway address.
     fn servers_chosen_by(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
         let by_container = self.chosen_servers.lock().read();
         let servers = by_container.0.get(&client)?.iter().take(MAX_SERVERS);
@@ -241,8 +242,8 @@ impl Resolver {
         Some(with_port.collect())
     }
 
-    /// Whether an address is the gateway address of any node. Hosts may list such a server, which
-    /// would forward the query back.
+    /// Whether an address is any node's gateway address. A host may list one as its name server,
+    /// and forwarding a query there would cause a loop.
     fn is_gateway(&self, address: IpAddr) -> bool {
         self.pod_cidr_of(address)
             .is_some_and(|cidr| gateway(cidr) == address)
@@ -255,7 +256,7 @@ impl Resolver {
             .node_prefixes
             .iter()
             .find(|(cluster_cidr, _)| cluster_cidr.contains(address))?;
-        // Neither call fails, because the prefix length is that of a CIDR of the same family.
+        // Neither call can fail: the prefix length comes from a CIDR of the same family.
         let first_address = IpNetwork::new(address, prefix).ok()?.network();
         IpNetwork::new(first_address, prefix).ok()
     }

@@ -1,8 +1,8 @@
-//! Receives queries by UDP and TCP, and decides which clients are served.
+//! Receives queries over UDP and TCP, and decides which clients are served.
 //!
-//! Each socket has a task. A UDP query is answered within that task if this node knows the answer.
-//! A query that has to wait, and each TCP connection, gets a task of its own and a permit, whose
-//! number is limited.
+//! Each socket has a task, which answers UDP queries directly if this node knows the answer.
+//! Queries that have to wait and TCP connections each get their own task, and need one of a limited
+//! number of permits.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -28,15 +28,16 @@ use super::stream;
 use crate::core::State;
 use crate::membership::source::{Membership, OwnNode};
 
-// The limits for UDP queries that wait.
+// Limits on pending UDP queries.
 const MAX_PENDING_PER_CLIENT: usize = 256;
 const MAX_PENDING: usize = 2048;
 // The limits for TCP connections; each has one query in flight.
 const MAX_CONNECTIONS_PER_CLIENT: usize = 32;
 const MAX_CONNECTIONS: usize = 512;
-/// The time for a whole query or response in a connection, including the idle time before it.
+/// The timeout for reading a whole query or writing a whole response over TCP, including any idle
+/// time before it.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the query of an accepted connection may still take when the daemon exits.
+/// How long an accepted connection has left to deliver its query once the daemon is exiting.
 const LAST_QUERY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The pause after a failure of accept(2), for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -48,7 +49,7 @@ pub struct Server {
     cluster_cidrs: Vec<IpNetwork>,
     membership: watch::Receiver<Membership>,
     own_node: OwnNode,
-    /// Counts the UDP queries that wait.
+    /// Counts pending UDP queries.
     pending: ClientLimit,
     connections: ClientLimit,
     counters: QueryCounters,
@@ -69,8 +70,8 @@ impl Server {
         }
     }
 
-    /// Serves a socket by a task in `tasks`. Aborting that task loses no query: those that were
-    /// received have tasks of their own.
+    /// Spawns a task in `tasks` to serve a socket. Aborting it loses no queries, because pending
+    /// ones have their own tasks.
     pub fn listen(
         self: &Arc<Self>,
         socket: &Socket,
@@ -117,7 +118,7 @@ impl Server {
         }
     }
 
-    /// Returns the response to a datagram, unless it gets none or a task sends it later.
+    /// Returns the response to a datagram, or `None` if there is none or a task will send it later.
     fn handle_datagram(
         self: &Arc<Self>,
         bytes: &[u8],
@@ -162,8 +163,8 @@ impl Server {
         }
     }
 
-    /// Starts a task for a connection, or closes the connection if its client is an outsider or has
-    /// too many.
+    /// Spawns a task for a connection, or closes it if the client is outside the cluster or has too
+    /// many connections.
     fn admit_connection(self: &Arc<Self>, connection: TcpStream, client: IpAddr) {
         if !self.is_in_cluster(client) {
             self.counters.count(Outcome::Refused);
@@ -175,8 +176,8 @@ impl Server {
         };
         let server = Arc::clone(self);
         tokio::spawn(async move {
-            // Each connection ends with an error unless the daemon exits: usually, its client has
-            // closed it.
+            // Unless the daemon is exiting, every connection ends with an error, usually because
+            // the client closed it.
             let _ = server.serve_connection(connection, client).await;
             drop(permit);
         });
@@ -187,7 +188,7 @@ impl Server {
         connection.set_nodelay(true)?;
         let exit = async {
             let mut is_exiting = self.is_exiting.subscribe();
-            // The wait fails only without a sender, which the server keeps.
+            // The server keeps the sender alive, so the wait cannot fail.
             let _ = is_exiting.wait_for(|is_exiting| *is_exiting).await;
             sleep(LAST_QUERY_TIMEOUT).await;
         };
@@ -212,7 +213,7 @@ impl Server {
                 result = timeout(TRANSFER_TIMEOUT, stream::write(&mut connection, &response)) => result??,
                 () = &mut exit => return Ok(()),
             }
-            // A client that sends many queries at once takes turns with the others.
+            // Don't let a client that pipelines many queries starve the others.
             tokio::task::yield_now().await;
         }
     }
@@ -222,8 +223,8 @@ impl Server {
         Query::parse(bytes, protocol).inspect_err(|_| self.counters.count(Outcome::Malformed))
     }
 
-    /// Whether the address is that of a container or a node. The overlay's guards drop forged
-    /// addresses of the cluster CIDRs.
+    /// Whether the address belongs to a container or a node. The overlay's guards drop packets with
+    /// spoofed addresses from the cluster CIDRs.
     fn is_in_cluster(&self, client: IpAddr) -> bool {
         let mut cluster_cidrs = self.cluster_cidrs.iter();
         if cluster_cidrs.any(|cidr| cidr.contains(client)) {
@@ -240,6 +241,6 @@ impl Server {
 
 /// Sends a response without waiting.
 fn send(socket: &UdpSocket, response: &[u8], client: SocketAddr) {
-    // A full buffer or another error is a lost datagram, after which the client repeats its query.
+    // Treat a full buffer or any other error as a lost datagram: the client will retry.
     let _ = SockRef::from(socket).send_to(response, &client.into());
 }

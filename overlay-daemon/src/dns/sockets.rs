@@ -1,5 +1,5 @@
-//! The sockets of the server. These sockets lack `FD_CLOEXEC`, so that a reloaded daemon and the
-//! keeper inherit them.
+//! The server's sockets. `FD_CLOEXEC` is cleared on them, so that a reloaded daemon and the keeper
+//! inherit them.
 
 use std::fs;
 use std::io;
@@ -57,7 +57,7 @@ impl Listener {
         })
     }
 
-    /// What identifies the socket among those of the server.
+    /// Uniquely identifies the socket within the server.
     pub fn key(&self) -> (SocketAddr, Protocol) {
         (self.address, self.protocol)
     }
@@ -70,11 +70,11 @@ pub fn descriptors(listeners: &[Listener]) -> Vec<RawFd> {
         .collect()
 }
 
-/// Takes the IP sockets that this process has inherited or received. A process calls it once,
-/// before [`Listener::bind`].
+/// Takes ownership of the IP sockets that this process inherited or received. Must be called only
+/// once, before [`Listener::bind`].
 ///
-/// `LISTEN_FDS` would not do: it is outdated after a reload, which keeps the process id and the
-/// environment.
+/// We can't use `LISTEN_FDS`: a reload keeps the PID and the environment, so the variable is stale
+/// afterwards.
 pub fn take_inherited() -> Vec<Listener> {
     let descriptors = match open_descriptors() {
         Ok(descriptors) => descriptors,
@@ -110,8 +110,8 @@ fn open_descriptors() -> io::Result<Vec<RawFd>> {
     Ok(descriptors)
 }
 
-/// Takes ownership of a descriptor if it is an IP socket without `FD_CLOEXEC`. A descriptor that
-/// cannot be examined is none: it is no socket, or has been closed since the listing.
+/// Takes ownership of a descriptor if it is an IP socket without `FD_CLOEXEC`. Descriptors that
+/// cannot be examined are skipped: they are not sockets, or were closed after the listing.
 fn take_if_inherited(descriptor: RawFd) -> Option<Listener> {
     const STDERR: RawFd = 2;
     let name: SockaddrStorage = getsockname(descriptor).ok()?;

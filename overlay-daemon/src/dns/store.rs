@@ -1,6 +1,6 @@
-//! Keeps the sockets open while no daemon runs, so that queries wait in them: by systemd's file
-//! descriptor store (sd_notify(3)), or without systemd by a *keeper*, the helper process
-//! `heddle keep-sockets`.
+//! Keeps the sockets open while no daemon is running, so that queries queue up in them. This uses
+//! systemd's file descriptor store (sd_notify(3)) or, without systemd, a *keeper*: the helper
+//! process `heddle keep-sockets`.
 
 use std::future::pending;
 use std::path::PathBuf;
@@ -13,18 +13,18 @@ use super::keeper::Keeper;
 use super::sockets::{self, Listener};
 use crate::system::notify::{has_service_manager, notify};
 
-/// The time between the loss of a keeper and the start of the next one.
+/// The delay before replacing a keeper that has died.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct SocketStore {
     run_dir: PathBuf,
-    /// `None` under systemd, without sockets, and if no keeper could be started.
+    /// `None` under systemd, if there are no sockets, or if the keeper failed to start.
     keeper: Option<Keeper>,
 }
 
 impl SocketStore {
-    /// Opens the store, and returns it with the sockets of the previous daemon.
+    /// Opens the store, and returns it along with the previous daemon's sockets.
     pub fn open(run_dir: PathBuf) -> (Self, Vec<Listener>) {
         // The connection fails if no keeper runs: at the first start, and under systemd.
         let mut keeper = Keeper::connect(&run_dir).ok();
@@ -38,7 +38,8 @@ impl SocketStore {
         (Self { run_dir, keeper }, sockets::take_inherited())
     }
 
-    /// Replaces the stored sockets by these, which are all that this process has.
+    /// Replaces the stored sockets with `listeners`, which must be all the listeners in this
+    /// process.
     pub fn replace(&mut self, listeners: &[Listener]) {
         let previous = self.keeper.take();
         // Without systemd, `notify` sends nothing.
@@ -58,15 +59,15 @@ impl SocketStore {
                 }
             }
         }
-        // The previous keeper ends last, so that some other process has the sockets at all times.
+        // Dismiss the previous keeper last, so that another process holds the sockets at all times.
         if let Some(previous) = previous {
-            // The call fails if that keeper has already ended.
+            // This fails if that keeper has already exited.
             let _ = previous.dismiss();
         }
     }
 
-    /// Returns when the sockets have to be stored again, because the keeper has ended. Without a
-    /// keeper, never returns.
+    /// Returns when the keeper has exited and the sockets must be stored again. Never returns if
+    /// there is no keeper.
     pub async fn wait_until_lost(&self) {
         let Some(keeper) = &self.keeper else {
             return pending().await;

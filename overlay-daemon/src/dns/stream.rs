@@ -1,4 +1,4 @@
-//! Messages in a TCP connection: each follows its length (RFC 1035, section 4.2.2).
+//! DNS over TCP: each message is prefixed with its length (RFC 1035, section 4.2.2).
 
 use std::io::{self, ErrorKind};
 

@@ -1,5 +1,4 @@
-//! Decides the answer to a question from what this node knows: the names of containers, and the
-//! host's `/etc/hosts`.
+//! Answers questions from local knowledge: container names and the host's `/etc/hosts`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -35,15 +34,15 @@ pub enum Lookup {
     Found(Vec<RecordData>),
     /// The name does not exist.
     Missing,
-    /// The name is unknown, but so are the names of some nodes.
+    /// The name is unknown, but some nodes' names have not arrived yet.
     Undecided,
     /// The host's servers are responsible for the name.
     Foreign,
 }
 
 impl Zone {
-    /// Looks up the name of a query, as `viewer` sees it. A name in the domain, the reverse name of
-    /// an address of the cluster, and `localhost` are never [`Lookup::Foreign`].
+    /// Looks up the queried name as `viewer` sees it. Names in the domain, reverse names of cluster
+    /// addresses and `localhost` are never [`Lookup::Foreign`].
     pub fn look_up(&self, query: &Query, viewer: &Viewer) -> Lookup {
         if let Some(lookup) = look_up_localhost(query) {
             return lookup;
@@ -71,8 +70,8 @@ impl Zone {
         Lookup::Foreign
     }
 
-    /// Makes the response. `records` has those of the requested type, and is `None` if the name
-    /// does not exist.
+    /// Builds the response. `records` holds the records of the requested type, or is `None` if the
+    /// name does not exist.
     pub fn respond(&self, query: &Query, records: Option<&[RecordData]>) -> Vec<u8> {
         // A name outside all zones, such as one from `/etc/hosts`, counts as its own zone.
         let zone = || self.apex(&query.name).unwrap_or(&query.name);
@@ -130,7 +129,7 @@ impl Zone {
         }
     }
 
-    /// The name in the answer to a reverse query: the full one, or for Docker the one without the
+    /// The name to return for a reverse query: the full name or, for Docker, the name without the
     /// domain. Docker's resolver calls a local container `NAME.NETWORK`, and access rules must
     /// match wherever the container runs.
     fn pointer_target(&self, query: &Query, name: ScopedName) -> String {
@@ -162,7 +161,8 @@ fn look_up_in_domain(query: &Query, relative: &str, names: &Content, viewer: &Vi
     unknown(names)
 }
 
-/// A name without its domain; empty for the domain itself, and `None` outside the domain.
+/// Strips the domain from a name. Returns an empty string for the domain itself, and `None` for a
+/// name outside it.
 fn relative_name<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     let rest = name.strip_suffix(domain)?;
     if rest.is_empty() {
@@ -184,15 +184,14 @@ fn look_up_localhost(query: &Query) -> Option<Lookup> {
         .then(|| pointer_record(query, LOCALHOST.to_owned()))
 }
 
-/// The reverse zones that cover a range exactly. A label has 8 bits for IPv4 and 4 for IPv6, so a
-/// range with another prefix length has several zones.
+/// The reverse zones that cover a range exactly. A label holds 8 bits for IPv4 and 4 for IPv6, so a
+/// prefix that does not end on a label boundary needs several zones.
 fn reverse_zones(range: IpNetwork) -> Vec<String> {
     let (format, first_address) = match range.network() {
         IpAddr::V4(address) => (IPV4_FORMAT, u128::from(address.to_bits())),
         IpAddr::V6(address) => (IPV6_FORMAT, address.to_bits()),
     };
-    // The prefix length of each zone: that of the range, rounded up to whole labels, of which there
-    // is at least one.
+    // Round the range's prefix length up to whole labels, at least one.
     let zone_prefix = range.prefix().max(1).next_multiple_of(format.label_bits);
     let first_zone = first_address >> (format.address_bits - zone_prefix);
     let zone_count: u128 = 1 << (zone_prefix - range.prefix());
@@ -202,8 +201,8 @@ fn reverse_zones(range: IpNetwork) -> Vec<String> {
         .collect()
 }
 
-/// Looks up a name in the host's `/etc/hosts`. As in the C libraries, the file has only addresses
-/// and their names, and an entry hides the addresses that DNS has for its name.
+/// Looks up a name in the host's `/etc/hosts`. As in libc, the file only answers address and
+/// reverse queries, and an entry hides any addresses that DNS has for the same name.
 pub fn look_up_in_hosts(query: &Query, hosts: &Hosts) -> Lookup {
     if is_for_addresses(query)
         && let Some(addresses) = hosts.addresses.get(&query.name)
@@ -286,19 +285,20 @@ const IPV6_FORMAT: ReverseFormat = ReverseFormat {
     radix: 16,
 };
 
-/// The start of an address, as the labels of a reverse name give it.
+/// The address prefix encoded in the labels of a reverse name.
 #[derive(Default)]
 struct AddressPrefix {
     /// The address, in which the unknown bits are zero.
     bits: u128,
     /// The number of known bits.
     length: u8,
-    /// Whether the name has further labels, which are no part of an address.
+    /// Whether the name has extra labels that are not part of an address.
     has_other_labels: bool,
 }
 
 impl ReverseFormat {
-    /// The name with `label_count` labels for a prefix. `prefix` has only the bits of these labels.
+    /// Formats a prefix as a name with `label_count` labels. `prefix` holds only the bits for those
+    /// labels, right-aligned.
     fn name(self, prefix: u128, label_count: u8) -> String {
         let mut name = String::new();
         for position in 0..label_count {
@@ -323,7 +323,7 @@ impl ReverseFormat {
                     prefix.length += self.label_bits;
                     prefix.bits |= value << (self.address_bits - prefix.length);
                 }
-                // The label is no number, too large, or one too many.
+                // The label is not a number, is too large, or is one too many.
                 _ => {
                     prefix.has_other_labels = true;
                     break;
@@ -338,7 +338,7 @@ impl ReverseFormat {
 struct ReverseName {
     /// The range that the last labels of the name stand for.
     network: IpNetwork,
-    /// Whether the name begins with labels that are no part of an address.
+    /// Whether the name begins with labels that are not part of an address.
     has_other_labels: bool,
 }
 
@@ -360,7 +360,7 @@ impl ReverseName {
         })
     }
 
-    /// The address, if the name is exactly that of one address.
+    /// The address, if the name stands for exactly one.
     fn address(&self) -> Option<IpAddr> {
         let address = self.network.ip();
         let is_one_address = self.network == IpNetwork::from(address);

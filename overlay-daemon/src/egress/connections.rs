@@ -1,8 +1,8 @@
-//! Deletes the conntrack entries whose source does not fit the treatment of their pod.
+//! Deletes conntrack entries whose source address does not match their pod's treatment.
 //!
-//! An entry keeps its NAT for as long as packets arrive. The table drops those packets, so a UDP
-//! flow would never recover. A pod that is not selected any more would even keep sending with its
-//! own address. Without the entry, the next packet counts as a new connection.
+//! An entry keeps its NAT mapping for as long as packets arrive. The table drops those packets, so
+//! a UDP flow would never recover. Worse, a pod that is no longer selected would keep sending with
+//! its own address. Once the entry is gone, the next packet starts a new connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -18,11 +18,11 @@ use tracing::{debug, warn};
 
 use super::inside::Inside;
 
-/// The new handling of each pod; `None` for a pod that has lost its handling.
+/// Each pod's new handling, or `None` if it no longer has one.
 pub(super) type ChangedPods = BTreeMap<IpAddr, Option<Handling>>;
 
-/// Handles the changes one after the other, on a thread that no plugin waits for. Those that arrive
-/// during a walk through the conntrack table share the next one.
+/// Processes changes in order, on a thread that no plugin waits for. Changes that arrive during a
+/// conntrack scan are batched into the next scan.
 pub(super) async fn run(
     config: Config,
     mut changes: UnboundedReceiver<(ChangedPods, Inside)>,
@@ -33,7 +33,7 @@ pub(super) async fn run(
             inside = later_inside;
         }
         let config = config.clone();
-        // The task fails only after a panic, which has been printed.
+        // The task fails only if it panics, and the panic is already printed.
         if let Ok(Err(error)) = spawn_blocking(move || end_outdated(&config, &pods, &inside)).await
         {
             warn!(%error, "cannot close the connections that do not use their egress address");
@@ -53,7 +53,7 @@ pub(super) fn end_outdated(
     let addresses = netlink::Handle::new()?.addresses(None)?;
     let node = NodeSources {
         local: addresses.iter().map(|it| it.network.ip()).collect(),
-        // An egress address has no subnet, so it is none of these.
+        // This excludes egress addresses, which are neither permanent nor have a subnet.
         masquerading: addresses
             .iter()
             .filter(|it| it.permanent || it.network != it.network.ip().into())
@@ -71,7 +71,7 @@ pub(super) fn end_outdated(
     handle.delete_entries(outdated)
 }
 
-/// The sources that this node gives to connections without an egress address.
+/// The source addresses that this node uses for connections without an egress address.
 struct NodeSources {
     /// All of the node's addresses.
     local: BTreeSet<IpAddr>,

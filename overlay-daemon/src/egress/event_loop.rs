@@ -1,9 +1,9 @@
-//! The loop of the egress thread. Each round makes a plan from the current inputs, writes the table
-//! and the routes, and replies to the plugins that wait.
+//! The egress thread's event loop. Each round makes a plan from the current inputs, writes the
+//! table and the routes, and replies to waiting plugins.
 //!
-//! Until all inputs are known, the table and the routes of an earlier daemon stay in force. A node
-//! without such a table gets an empty one, which drops what other nodes send to it as their
-//! gateway: it can become a holder before it knows the pods.
+//! Until all inputs are known, the previous daemon's table and routes stay in place. If there is no
+//! such table, we install an empty one, which drops traffic that other nodes route through us. This
+//! is needed because a node can become a holder before it knows the pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -35,10 +35,10 @@ use crate::policy::selection::{SelectedPods, WaitingPod};
 
 /// The delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a new pod waits for Services that may be outdated. Each watch has its own back-off of
-/// up to ten seconds, so after an outage the pod can be known before its Service.
+/// How long a new pod waits if the Services may be outdated. Each watch has its own backoff of up
+/// to ten seconds, so after an outage we may learn of a pod before its Service.
 const CATCH_UP: Duration = Duration::from_secs(15);
-/// Further plugins wait for room in the queue.
+/// Beyond this limit, plugins wait for room in the queue.
 const MAX_QUEUED_PODS: usize = 256;
 
 pub(super) struct EgressLoop<T> {
@@ -50,7 +50,7 @@ pub(super) struct EgressLoop<T> {
     nodes: Receiver<NodeFacts>,
     membership: Receiver<Membership>,
     queue: mpsc::Receiver<WaitingPod>,
-    /// The plugins that get their reply after a complete round, and since when they wait.
+    /// Plugins waiting for a round to complete, each with the time it started waiting.
     waiting: Vec<(WaitingPod, Instant)>,
     table: EgressTable<T>,
     table_drift: Arc<Notify>,
@@ -62,8 +62,8 @@ pub(super) struct EgressLoop<T> {
 }
 
 impl<T: ManagedTable> EgressLoop<T> {
-    /// Opens the queue, and publishes the first report, which has a problem. `has_table` is whether
-    /// an earlier daemon has left its table in the kernel.
+    /// Opens the queue and publishes an initial report saying that inputs are missing. `has_table`
+    /// is whether a previous daemon left its table in the kernel.
     pub fn new(
         config: &Config,
         state: &State,
@@ -103,7 +103,7 @@ impl<T: ManagedTable> EgressLoop<T> {
     async fn wait_for_change(&mut self, kernel: &mut impl EgressKernel) {
         let has_failed = self.report.problem.is_some() || self.report.route_error.is_some();
         let must_repeat = has_failed || !self.waiting.is_empty();
-        // The state has the senders of the outputs, so there are no errors.
+        // `state` keeps the senders alive, so `changed` cannot fail.
         tokio::select! {
             Ok(()) = self.services.changed() => {}
             Ok(()) = self.pods.changed() => {}
@@ -118,13 +118,13 @@ impl<T: ManagedTable> EgressLoop<T> {
     }
 
     fn round(&mut self, kernel: &mut impl EgressKernel) {
-        // `policy/` publishes a pod before its plugin enters the queue. So the inputs, which are
-        // read afterwards, contain the pods of all these plugins.
+        // `policy/` publishes a pod before its plugin enters the queue. Draining the queue before
+        // reading the inputs thus guarantees that they include every waiting pod.
         while let Ok(pod) = self.queue.try_recv() {
             self.waiting.push((pod, Instant::now()));
         }
         self.waiting.retain(|(pod, _)| !pod.0.is_closed());
-        // Read before the plan, whose Services are then at least as new.
+        // Read this first, so that the plan's Services are at least as recent as the flag.
         let are_current = self.services.borrow().are_current;
         let watch_problem = self.services.borrow().problem.clone();
         self.report.watch_error = watch_problem.map(|problem| problem.cause);
@@ -177,7 +177,7 @@ impl<T: ManagedTable> EgressLoop<T> {
         }
     }
 
-    /// The addresses in the Nodes, and those by which the overlay reaches them.
+    /// The addresses in the Node objects, plus the overlay endpoints of all nodes.
     fn node_addresses(&self) -> BTreeSet<IpAddr> {
         let mut addresses = self.nodes.borrow().addresses.clone();
         for node in &self.membership.borrow().nodes {
@@ -202,8 +202,8 @@ impl<T: ManagedTable> EgressLoop<T> {
         )
     }
 
-    /// Handles a round without a plan. `empty` is the content without treatments. After the first
-    /// plan, this happens only until `policy/` has answered for a new selector.
+    /// Handles a round without a plan. `empty` is the table content without treatments. After the
+    /// first plan, this only happens while `policy/` is looking up the pods for a new selector.
     fn wait_for_inputs(&mut self, empty: TableContent) {
         debug!("egress addresses wait for the Services, pods or Nodes");
         if self.report.problem.is_some() {
@@ -224,7 +224,8 @@ impl<T: ManagedTable> EgressLoop<T> {
         Problem::new(SUBJECT, cause)
     }
 
-    /// A failure does not keep pods from starting, because the table drops their packets.
+    /// Pods may start even if this fails, because the table drops packets that have no route to the
+    /// holder.
     fn write_routes(
         &mut self,
         kernel: &mut impl EgressKernel,
@@ -239,7 +240,7 @@ impl<T: ManagedTable> EgressLoop<T> {
     }
 }
 
-/// Where an address of a Service in this namespace is.
+/// Determines the placement of an address that belongs to a Service in `namespace`.
 fn placement(config: &Config, lans: &Lans, namespace: &str, address: IpAddr) -> Placement {
     let pool = config.pool_of(address);
     let Some(pool) = pool.filter(|pool| pool.announce == Announce::Layer2) else {

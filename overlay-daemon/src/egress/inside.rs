@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use node_api::config::Config;
 
-/// No router forwards packets to these addresses, so the holder would reach another host than the
-/// pod's own node does.
+/// Routers don't forward link-local packets, so the holder would reach a different host than the
+/// pod's own node would.
 const IPV4_LINK_LOCAL: &str = "169.254.0.0/16";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) struct Inside {
 }
 
 impl Inside {
-    /// The destinations without the nodes.
+    /// Creates the destinations with an empty set of nodes.
     pub fn new(config: &Config) -> Self {
         let excluded = config.excluded_destinations();
         Self {

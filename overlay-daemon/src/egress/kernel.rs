@@ -20,8 +20,8 @@ pub(super) trait EgressKernel {
     /// Replaces our routing rules and routes with the ones for these gateways.
     fn write_routes(&mut self, gateways: &BTreeMap<IpAddr, Gateway>) -> netlink::Result<()>;
 
-    /// Returns when a rule or route of these gateways may have changed, or another program's rule
-    /// that affects them. Cancel-safe.
+    /// Returns when a rule or route for these gateways may have changed, including another
+    /// program's rule that affects them. Cancel-safe.
     async fn route_drift(&mut self, gateways: Option<&BTreeMap<IpAddr, Gateway>>);
 
     /// Starts deleting the conntrack entries whose source does not fit their pod's new handling.
@@ -68,8 +68,8 @@ impl EgressKernel for NetlinkKernel {
 
     async fn route_drift(&mut self, gateways: Option<&BTreeMap<IpAddr, Gateway>>) {
         let gateways = || gateways.into_iter().flat_map(BTreeMap::values);
-        // The kernel deletes the routes of a link that goes down without an event, but reports the
-        // link's own route when it returns.
+        // When a link goes down, the kernel deletes its routes without an event. It does report the
+        // link's own route when the link comes back up.
         let is_relevant = |event| match event {
             Event::Route {
                 only_link: Some(link),
@@ -86,7 +86,7 @@ impl EgressKernel for NetlinkKernel {
                 has_events = true;
                 has_drift |= is_relevant(event);
             });
-            // One call need not read all events, so the socket counts as readable until it has none.
+            // One call may not read all events, so clear the readiness only once none are left.
             if !has_events {
                 events.clear();
             }
@@ -98,7 +98,7 @@ impl EgressKernel for NetlinkKernel {
     }
 
     fn end_connections(&mut self, pods: ChangedPods, inside: Inside) {
-        // The receiver ends only with this thread.
+        // The receiver lives as long as this thread.
         let _ = self.changes.send((pods, inside));
     }
 }

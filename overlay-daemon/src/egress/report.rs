@@ -1,5 +1,4 @@
-//! What operators and the owners of Services learn: conditions, the status, metrics and
-//! Kubernetes Events.
+//! Reporting to operators and Service owners: conditions, status, metrics and Kubernetes Events.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -17,7 +16,7 @@ use crate::kube::notices::{self, Notice};
 use crate::load_balancer::holders::Holders;
 use crate::membership::NodeFacts;
 
-/// The output of the event loop. Its default is the state of the disabled feature.
+/// The event loop's output. The default value describes the disabled feature.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct EgressReport {
     pub services: Vec<Report>,
@@ -26,7 +25,7 @@ pub(super) struct EgressReport {
     pub problem: Option<Problem>,
     /// Why a gateway has no route.
     pub route_error: Option<String>,
-    /// Why the changes of Services do not arrive.
+    /// Why Service updates are not arriving.
     pub watch_error: Option<String>,
 }
 
@@ -128,8 +127,8 @@ pub(super) async fn send_events(client: &Client, state: &State) -> Infallible {
     }
 }
 
-/// The Events that this node has to create. Those that all nodes would create are left to the few
-/// reporters.
+/// The Events that this node must create. Problems that every node sees are left to the few nodes
+/// that act as reporters.
 fn notices_of(report: &EgressReport, nodes: &NodeFacts) -> BTreeSet<Notice> {
     let mut notices = BTreeSet::new();
     for service in &report.services {

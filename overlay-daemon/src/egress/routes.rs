@@ -1,5 +1,5 @@
-//! The routing rule and the routing table of each gateway. A node has them only while one of its
-//! pods uses the gateway, because the kernel's lookups are faster without rules.
+//! Each gateway's routing rule and routing table. They are installed only while a local pod uses
+//! the gateway, because route lookups are faster without rules.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,7 +15,7 @@ use node_host::routing_rules::{self, LOCAL_TABLE};
 /// The priority of the rules, unless another program's rule would precede them.
 const PRIORITY: u32 = 176;
 
-/// Makes our rules and routes those of these gateways. Returns whether any has changed.
+/// Updates our rules and routes to match `gateways`. Returns whether anything changed.
 pub(super) fn write(
     handle: &mut Handle,
     config: &Config,
@@ -51,7 +51,7 @@ pub(super) fn write(
     requests.extend(stale_routes.map(Route::delete));
     let missing_routes = wanted_routes.iter().filter(|route| lacks(&routes, route));
     requests.extend(missing_routes.map(Route::replace));
-    // A rule with a new priority is added before the old one goes.
+    // If a rule's priority changes, add the new rule before deleting the old one.
     let missing_rules = wanted_rules.iter().filter(|rule| !rules.contains(rule));
     requests.extend(missing_rules.map(MarkRule::create));
     let stale_rules = rules.iter().filter(|rule| !wanted_rules.contains(rule));
@@ -61,7 +61,7 @@ pub(super) fn write(
     Ok(has_changed)
 }
 
-/// The index of the link on which the kernel sends the packets of a slot to `address`; `None` if
+/// The index of the link through which the kernel sends a slot's packets to `address`, or `None` if
 /// the rule or the route is missing.
 pub fn gateway_link(
     handle: &mut Handle,
@@ -78,8 +78,8 @@ pub fn gateway_link(
     Ok(route.and_then(|route| route.dev))
 }
 
-/// A priority in front of all rules that apply to every packet. wg-quick, for example, adds its
-/// rules in front of those that it finds. The holder still routes the packets by its own rules.
+/// Picks a priority ahead of all rules that apply to every packet. wg-quick, for example, inserts
+/// its rules before any existing ones. The holder still routes the packets by its own rules.
 fn priority(handle: &mut Handle) -> netlink::Result<u32> {
     let earlier = routing_rules::list(handle)?
         .into_iter()
@@ -107,7 +107,7 @@ fn own_routes(handle: &mut Handle) -> netlink::Result<Vec<Route>> {
     Ok(routes)
 }
 
-/// Whether two routes are equal in all that a request sets. The kernel adds a scope and a metric.
+/// Compares only the fields that our requests set. The kernel adds a scope and a metric.
 fn is_same(one: &Route, other: &Route) -> bool {
     (one.table, one.dst, one.gw, one.dev) == (other.table, other.dst, other.gw, other.dev)
 }
@@ -115,6 +115,6 @@ fn is_same(one: &Route, other: &Route) -> bool {
 /// The destination of a default route.
 fn everything(family: IpFamily) -> IpNetwork {
     let address: IpAddr = family.choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into());
-    // Each family has the prefix length 0.
+    // A prefix length of 0 is valid in both families.
     IpNetwork::new(address, 0).unwrap_or(address.into())
 }

@@ -1,8 +1,8 @@
 //! The rules of the table `inet heddle_egress`.
 //!
-//! A packet passes three [stages](Stage). Each looks up the source in a map, which leads to the
-//! chain of that stage for the pod's [`Handling`]. A chain's name determines its rules, so they
-//! change only with the release. Packets between pods fail the screen of each base chain.
+//! A packet passes through three [stages](Stage). Each looks up the source address in a map, which
+//! points to that stage's chain for the pod's [`Handling`]. A chain's name determines its rules, so
+//! they only change between releases. A prefilter in each base chain skips pod-to-pod packets.
 
 use egress::{Handling, MAX_SLOT, Treatment};
 use ipnetwork::IpNetwork;
@@ -15,17 +15,17 @@ use sha2::{Digest, Sha256};
 use super::inside::Inside;
 use crate::overlay::firewall::overlay_ports::POD_SOURCE_PORTS;
 
-/// The set of the links to the LANs of the pools.
+/// The set of links that connect to the pools' LANs.
 pub(super) const LANS: &str = "lans";
 /// Accepts the packets that do not open or continue a connection to the outside.
 const INSIDE: &str = "inside";
-/// The packets from a LAN whose source has no treatment.
+/// The chain for packets from a LAN whose source has no treatment.
 const UNKNOWN_POD: &str = "unknown-pod";
 /// Separates the treatment from the digest of the exclusions in a chain's name.
 const EXCEPT: &str = "-except-";
-/// The slot in the mark of selected packets that need no gateway. The guard `overlay_ports` leaves
-/// the translation of all marked packets to this table. The guide's routing rule for a second
-/// network matches this value.
+/// The slot used to mark selected packets that need no gateway. They still need a mark, because the
+/// `overlay_ports` guard leaves the translation of marked packets to this table. The guide's
+/// routing rule for a second network matches this value.
 const NO_GATEWAY: u8 = MAX_SLOT + 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Stage {
         }
     }
 
-    /// The name of the map from the addresses of pods to chains.
+    /// The name of the map from pod addresses to chains.
     pub fn map(self, family: IpFamily) -> String {
         format!("{}{}", self.name(), family.choose(4, 6))
     }
@@ -67,7 +67,7 @@ impl Stage {
         format!("{name}{EXCEPT}{:02x}", digest[..16].iter().format(""))
     }
 
-    /// The treatment in a name from [`Self::chain`].
+    /// Parses the treatment from a name produced by [`Self::chain`].
     pub fn treatment_of(self, chain: &str) -> Option<Treatment> {
         let name = chain.strip_prefix(self.name())?.strip_prefix('-')?;
         Treatment::from_name(name.split(EXCEPT).next()?)
@@ -77,9 +77,9 @@ impl Stage {
         match self {
             // After destination NAT, so that the destination is the endpoint of a Service.
             Self::Steer => ("prerouting", Hook::MANGLE_PREROUTING.shifted(60)),
-            // After the NetworkPolicies, which then report what they refuse.
+            // After the NetworkPolicies, so that they get to report what they refuse.
             Self::Check => ("forward", Hook::FORWARD.shifted(10)),
-            // After the guards and the log of flows, and before each program that masquerades: the
+            // After the guards and the flow log, but before any program that masquerades, since the
             // first translation wins.
             Self::Translate => ("postrouting", Hook::FIRST_SNAT_POSTROUTING.shifted(9)),
         }
@@ -137,8 +137,8 @@ impl Layout {
         }
     }
 
-    /// Adds the chain of each stage for a handling. The rule for an exclusion has its CIDR as the
-    /// comment, from which `trace` reads it.
+    /// Adds a handling's chain for each stage. Each exclusion rule carries its CIDR as a comment,
+    /// which `trace` reads.
     pub fn add_handling(&self, transaction: &mut Transaction, handling: &Handling) {
         for stage in Stage::ALL {
             let chain = stage.chain(handling);
@@ -170,8 +170,8 @@ impl Layout {
         packets.into_iter().map(accepted).collect()
     }
 
-    /// Drops what other nodes send to this one as their gateway, while it does not know the pod, or
-    /// does not hold the address. The client repeats the packet.
+    /// Drops packets that other nodes route through us while we don't know the pod or don't hold
+    /// the address. The client will retransmit.
     fn unknown_pod_rules(&self) -> Vec<Expr> {
         let mut rules = vec![
             Expr::jump(INSIDE),
@@ -183,8 +183,8 @@ impl Layout {
         rules
     }
 
-    /// NAT decides once for each connection, and skips invalid packets. So these rules examine each
-    /// packet: its connection may be older than the treatment.
+    /// NAT decides only once per connection, and skips invalid packets. These rules therefore check
+    /// every packet, as its connection may predate the treatment.
     fn checking_rules(&self, treatment: Treatment) -> Vec<Expr> {
         match treatment {
             Treatment::Translate(address) => vec![

@@ -1,4 +1,5 @@
-//! Writes the table `inet heddle_egress`, as a patch if possible, and reads it for others.
+//! Writes the table `inet heddle_egress`, as a patch if possible, and reads it back for other
+//! modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,14 +18,14 @@ pub(super) const TABLE: Table = Table {
     name: "heddle_egress",
 };
 
-/// What changes while the daemon runs.
+/// The parts of the table that change at runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TableContent {
-    /// The names of the links to the LANs of the pools.
+    /// The names of the links that connect to the pools' LANs.
     pub lans: BTreeSet<String>,
     /// The addresses of all nodes.
     pub nodes: BTreeSet<IpAddr>,
-    /// By the address of the pod.
+    /// Keyed by pod address.
     pub pods: BTreeMap<IpAddr, Handling>,
 }
 
@@ -45,7 +46,7 @@ impl<T: ManagedTable> EgressTable<T> {
         }
     }
 
-    /// Gives the table this content. Returns the pods whose handling in the kernel may have
+    /// Writes `content` to the table. Returns the pods whose handling in the kernel may have
     /// changed.
     pub fn write(&mut self, content: TableContent) -> netlink::Result<BTreeSet<IpAddr>> {
         let (layout, written) = (&self.layout, &self.written);
@@ -57,7 +58,7 @@ impl<T: ManagedTable> EgressTable<T> {
         if is_patched {
             pods.retain(|pod| written.pods.get(pod) != content.pods.get(pod));
         } else {
-            // The table can be that of an earlier daemon.
+            // The table may have been left by a previous daemon.
             pods.extend(installed_pods(&mut self.table)?);
             let has_changed = self.restore(&content)?;
             if !has_changed {
@@ -68,7 +69,7 @@ impl<T: ManagedTable> EgressTable<T> {
         Ok(pods)
     }
 
-    /// Gives a table in an unknown state this content. Returns whether it had another.
+    /// Writes `content` to a table whose state is unknown. Returns whether the table differed.
     fn restore(&mut self, content: &TableContent) -> netlink::Result<bool> {
         let layout = &self.layout;
         let fill = |transaction: &mut Transaction| {
@@ -102,7 +103,7 @@ impl<T: ManagedTable> EgressTable<T> {
     }
 }
 
-/// Adds the changes from one content to another; none if they are equal.
+/// Adds the operations that turn `old` into `new`, if they differ.
 fn change(transaction: &mut Transaction, layout: &Layout, old: &TableContent, new: &TableContent) {
     let link = |name: &String| Element::from(Key::interface(name));
     let removed_lans: Vec<_> = old.lans.difference(&new.lans).map(link).collect();
@@ -136,7 +137,7 @@ fn change(transaction: &mut Transaction, layout: &Layout, old: &TableContent, ne
     }
 }
 
-/// The elements for the addresses of nodes that `content` has, and `other` lacks.
+/// The elements for node addresses that are in `content` but not in `other`.
 fn extra_nodes(family: IpFamily, content: &TableContent, other: &TableContent) -> Vec<Element> {
     content
         .nodes
@@ -146,7 +147,7 @@ fn extra_nodes(family: IpFamily, content: &TableContent, other: &TableContent) -
         .collect()
 }
 
-/// The pods of `content` that have no handling in `other`, or another one.
+/// The pods in `content` whose handling in `other` is missing or different.
 fn extra_pods<'a>(
     family: IpFamily,
     content: &'a TableContent,

@@ -1,7 +1,7 @@
-//! Follows the Services that have the annotation.
+//! Watches the Services that have the egress annotation.
 //!
-//! The watch and its journal are not those of the shared store, which keeps neither annotations nor
-//! selectors. A daemon that resumed from that journal would miss an annotated Service.
+//! This uses its own watch and journal, because the shared store keeps neither annotations nor
+//! selectors. A daemon resuming from the store's journal would miss annotated Services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -19,11 +19,11 @@ use crate::policy::selection;
 /// The output of [`run`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct AnnotatedServices {
-    /// `None` until the API server has listed them, or the journal stands in for it.
+    /// `None` until the Services have been listed by the API server or loaded from the journal.
     pub services: Option<Vec<Service>>,
-    /// Why changes do not arrive.
+    /// Why updates are not arriving.
     pub problem: Option<Problem>,
-    /// Whether the API server has listed them, and their changes arrive.
+    /// Whether the API server has listed the Services and updates are arriving.
     pub are_current: bool,
 }
 

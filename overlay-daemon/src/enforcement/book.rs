@@ -1,5 +1,5 @@
-//! The [`Book`] of this node, with the DNS answers that its pods have received. A thread that takes
-//! changes from the book keeps the lock until the kernel has them.
+//! This node's [`Book`] of the DNS answers that its pods have received. A thread that takes changes
+//! from the book holds the lock until it has written them to the kernel.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! The part of a table that the crate `policy` has compiled.
+//! Writes the rules compiled by the `policy` crate to an nftables table.
 //!
-//! One map for each direction leads from the address of a pod to its chain. The cost per packet
-//! depends on the number of rules in these chains only, not on that of pods and policies.
+//! For each direction, a map takes a pod's address to its chain. The per-packet cost depends only
+//! on the number of rules in these chains, not on the number of pods and policies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,7 +27,8 @@ pub enum Operation {
     Delete,
 }
 
-/// Selects the rules that accept a packet at once, without the chain of its other end.
+/// Selects the rules that accept a packet immediately, skipping the chain for the connection's
+/// other end.
 pub type IsFinal = fn(&ChainRule) -> bool;
 /// For NetworkPolicies, where both ends must allow a packet.
 pub const NO_FINAL_RULES: IsFinal = |_| false;
@@ -50,7 +51,7 @@ pub fn add(transaction: &mut Transaction, rules: &RuleSet, is_final: IsFinal) {
     }
 }
 
-/// The rules that jump to the chain of the source, and to that of the destination.
+/// The rules that jump to the source's egress chain and the destination's ingress chain.
 pub fn jumps(family: IpFamily) -> [Expr; 2] {
     [
         Expr::source_vmap(family, map(Direction::Egress, family)),
@@ -66,7 +67,7 @@ fn map(direction: Direction, family: IpFamily) -> &'static str {
     }
 }
 
-/// Fills the transaction for changes of the rules. `rules` is the new rule set.
+/// Adds the operations for `changes` to the transaction. `rules` is the new rule set.
 pub fn update(
     transaction: &mut Transaction,
     changes: &Changes,
@@ -129,7 +130,7 @@ fn change_entries(
     }
 }
 
-/// As [`change`], with those of `addresses` that have the set's family.
+/// Adds or deletes the `addresses` that belong to `family`, which is the set's family.
 pub fn change_addresses(
     transaction: &mut Transaction,
     operation: Operation,
@@ -157,7 +158,7 @@ pub fn change(
     }
 }
 
-/// Adds a set with the key type that its elements need, and the elements.
+/// Adds a set of the appropriate key type, along with its elements.
 fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
     let family = name.family();
     let name = name.as_str();
@@ -192,8 +193,8 @@ fn numbered_service_type(family: IpFamily) -> Type {
     }
 }
 
-/// The elements of a set of addresses or services. There are none for a set of networks: `add_set`
-/// fills it, and it never changes.
+/// The elements of an address or service set. Returns nothing for a network set, which is filled by
+/// `add_set` and never changes.
 fn keys(elements: &Elements) -> Vec<Element> {
     let service =
         |(address, protocol, port): &PodPort| Key::service_at(*address, protocol.number(), *port);
@@ -254,8 +255,8 @@ fn add_rules(transaction: &mut Transaction, rules: &RuleSet, name: &ChainName, i
     }
 }
 
-/// The ends of the nftables rules for a verdict. `return` leads to the next direction, which
-/// `accept` would skip.
+/// The final expressions of the nftables rules for a verdict. Allowing uses `return` so that the
+/// other direction is still checked; `accept` would skip it.
 fn verdicts(verdict: &Verdict) -> Vec<Expr> {
     match verdict {
         Verdict::Allow => vec![Expr::return_from_chain()],
@@ -289,7 +290,7 @@ fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
         Direction::Egress => Expr::destination_in_set(set.family(), set.as_str()),
     };
     match peer {
-        // An empty expression matches each packet.
+        // An empty expression matches every packet.
         Peer::Any => vec![Expr::default()],
         Peer::Domains(domains) => super::grants::matches(domains),
         Peer::Set(sets) => names(sets)
@@ -298,8 +299,8 @@ fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
                 None => in_set(set),
             })
             .collect(),
-        // The blocks do not apply to the overlay addresses of nodes. Such an address matches only
-        // if it is in `nodes`.
+        // IP blocks do not apply to the nodes' overlay addresses, which match only if they are in
+        // `nodes`.
         Peer::Blocks {
             networks,
             nodes,
@@ -334,7 +335,7 @@ fn port_matches(ports: &Ports) -> Vec<Expr> {
     }
 }
 
-/// The existing sets of both families.
+/// The IPv4 and IPv6 sets, where they exist.
 fn names(sets: &SetBase) -> impl Iterator<Item = &SetName> {
     sets.ipv4.iter().chain(&sets.ipv6)
 }

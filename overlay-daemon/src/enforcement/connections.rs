@@ -1,17 +1,17 @@
 //! Ends existing connections that the rules of policies or networks no longer allow.
 //!
-//! netfilter compares all packets of the original direction with the rules. This module handles the
-//! others:
+//! netfilter checks every packet in the original direction against the rules. This module handles
+//! the rest:
 //!
 //! - packets that the fast path forwards: their cached paths are removed
 //! - replies: a UDP server can send without ever receiving a packet. The conntrack entry is
 //!   deleted, so that the next packet is the first one of a new connection. TCP does not need this,
 //!   because its acknowledgements are refused.
 //!
-//! A connection with a pending verdict continues. The complete list of the pods replaces its chain,
-//! which evaluates it again.
+//! A connection with a pending verdict continues. Once the pod list is complete, its chain is
+//! replaced and it is evaluated again.
 //!
-//! A conntrack dump takes several milliseconds, hence a thread does it.
+//! A conntrack dump takes several milliseconds, so it runs on a separate thread.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,10 +26,10 @@ use tracing::warn;
 
 use super::book::SharedBook;
 
-/// The minimum time between two lists, so that many changes do not occupy the CPU.
+/// The minimum interval between conntrack dumps, so that a burst of changes does not hog the CPU.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The paths on which packets bypass netfilter: those that the fast path has cached.
+/// The fast path's cached paths, on which packets bypass netfilter.
 pub trait Bypass: Send {
     /// Removes the paths of the packets that `is_refused` selects by protocol number, addresses and
     /// ports.
@@ -42,9 +42,9 @@ pub struct ConnectionEnforcer {
     paths: Box<dyn Bypass>,
     conntrack: Handle,
     book: SharedBook,
-    /// Requests a list of the UDP connections.
+    /// Requests a dump of the UDP connections.
     requests: SyncSender<()>,
-    /// Addresses whose pods have ended since the last list.
+    /// The addresses of pods that have gone away since the last dump.
     ended: BTreeSet<IpAddr>,
 }
 
@@ -81,20 +81,20 @@ impl ConnectionEnforcer {
             if !changes.may_end_connections(rules) {
                 return;
             }
-            // The known addresses of a rule set are those of the local pods.
+            // A rule set's known addresses are the local pods' addresses.
             self.ended.extend(&changes.removed_known);
         }
         self.remove_paths(rules);
-        // If the channel is full, a request is waiting already, and its list will show this change
+        // If the channel is full, a request is already pending, and its dump will cover this change
         // too.
         let _ = self.requests.try_send(());
     }
 
-    /// Deletes those of the listed UDP connections that are refused, and those of pods that have
-    /// ended: the addresses will belong to other pods.
+    /// Deletes the listed UDP connections that are refused. Also deletes those whose pod has gone
+    /// away, because its address will be reused.
     pub fn end_refused_udp(&mut self, connections: &[Connection], rules: &RuleSet) {
         let ended = std::mem::take(&mut self.ended);
-        // An address that is known again has been given to a new local pod since.
+        // An address that is known again has since been assigned to a new local pod.
         let has_ended = |address| ended.contains(&address) && !rules.known.contains(&address);
         let refused: Vec<Connection> = connections
             .iter()
@@ -116,7 +116,7 @@ impl ConnectionEnforcer {
         if let Err(error) = self.conntrack.delete(&refused) {
             warn!(%error, "cannot end UDP connections that are no longer allowed");
         }
-        // The fast path can have recorded replies again before their entries were deleted.
+        // The fast path may have cached reply paths again before the entries were deleted.
         self.remove_paths(rules);
     }
 
@@ -164,8 +164,8 @@ fn is_refused(
     match conntrack.connection(protocol.number(), packet) {
         Ok(Some(connection)) if connection.original == *packet => as_original,
         Ok(Some(_)) => as_reply,
-        // The connection has been deleted, or has other addresses before NAT: netfilter evaluates
-        // the next packet. For the same reason, removing the path is harmless after an error.
+        // The connection was deleted, or had other addresses before NAT. Removing the path just
+        // lets netfilter evaluate the next packet, so it is also harmless after an error.
         Ok(None) | Err(_) => true,
     }
 }
@@ -186,7 +186,7 @@ fn refuses(
         .is_refused()
 }
 
-/// Reports the UDP connections after each request, until the sender of the requests is dropped.
+/// Reports the UDP connections after each request, until the sender is dropped.
 fn report_on_request(requests: &Receiver<()>, report: &dyn Fn(Vec<Connection>)) {
     for () in requests {
         match udp_connections() {
@@ -199,7 +199,7 @@ fn report_on_request(requests: &Receiver<()>, report: &dyn Fn(Vec<Connection>)) 
     }
 }
 
-/// The UDP connections, without those from this host, which are always allowed.
+/// Lists the UDP connections, except those opened by this host, which are always allowed.
 fn udp_connections() -> netlink::Result<Vec<Connection>> {
     let mut conntrack = Handle::new()?;
     let mut connections = Vec::new();

@@ -1,7 +1,7 @@
 //! The sets with the addresses that pods have resolved, for the [`compiled`](super::compiled) rules
 //! with domain names.
 //!
-//! The comment of a grant has the TTL and the name, from which the next daemon continues.
+//! Each grant's comment stores the TTL and the name, so that the next daemon can restore them.
 
 use domain_rules::{Grant, GrantChanges};
 use netlink::nft::{
@@ -13,8 +13,8 @@ fn set_name(family: IpFamily) -> &'static str {
     family.choose("resolved4", "resolved6")
 }
 
-/// Adds the empty sets. The key of an element is the pod's address, the resolved address, and the
-/// number of the list of domains in two halves.
+/// Adds the empty sets. An element's key consists of the pod's address, the resolved address, and
+/// the domain list's number, split into two halves.
 pub fn add_sets(transaction: &mut Transaction) {
     for family in IpFamily::ALL {
         transaction.add_set(
@@ -24,9 +24,9 @@ pub fn add_sets(transaction: &mut Transaction) {
     }
 }
 
-/// The alternative matches for a rule with domain names. A valid grant admits any connection, an
-/// expired one only those that are open. No answer opens an address of this host, including those
-/// that its Node does not list.
+/// The alternative matches for a rule with domain names. A valid grant allows any connection; an
+/// expired one only allows existing connections. A DNS answer never grants access to this host's
+/// own addresses, even ones that its Node does not list.
 pub(super) fn matches(domains: &Domains) -> Vec<Expr> {
     let valid = domains.valid_number();
     let expired = domains.expired_number();
@@ -74,8 +74,8 @@ pub fn read(table: Table) -> netlink::Result<Vec<Grant>> {
     Ok(grants)
 }
 
-/// The element for a grant. The order of the key's parts is that of [`is_granted`], and later
-/// daemons read it.
+/// Encodes a grant as a set element. The key's parts must be in the same order as in
+/// [`is_granted`], and later daemons read this format.
 fn encode(grant: &Grant) -> Element {
     let [high, low] = halves(grant.number);
     Element {
