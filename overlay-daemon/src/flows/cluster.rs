@@ -1,4 +1,4 @@
-//! The flows of all nodes.
+//! Lists flows across all nodes.
 //!
 //! ```text
 //! asking node                          other node, on TCP `probe_port`
@@ -8,14 +8,14 @@
 //!    │◀─── coverage, pods, flows, end ────│
 //! ```
 //!
-//! Only the period is filtered by the other node: names, Services and verdicts are known only after
-//! [`::flows::merge`].
+//! The other node filters only by period, because names, Services and verdicts are not known until
+//! [`::flows::merge`] has run.
 //!
-//! There is no collector, so nothing is sent while nobody asks. A source address proves nothing,
-//! because pods are masqueraded to that of their node. Both nodes therefore prove the keys that the
-//! membership source distributes (RFC 7250); other uses of these keys sign prefixes that TLS never
-//! signs. A node that exceeds a limit is reported as missing, since a part of its flows would make
-//! refused connections look allowed.
+//! There is no collector, so nothing is sent until somebody asks. A source address proves nothing,
+//! because pods are masqueraded to their node's address. Both nodes therefore authenticate with the
+//! keys that the membership source distributes (RFC 7250); other uses of these keys sign prefixes
+//! that TLS never signs. A node that exceeds a limit is reported as missing, since a partial report
+//! would make refused connections look allowed.
 //!
 //! Rows have no source ports. If several clients are masqueraded to one address and reach one port
 //! with different verdicts, the totals are right, but a verdict may be shown for the wrong client.
@@ -54,16 +54,16 @@ use crate::core::{Context, State};
 
 produces!(super::Flows: ClientSettings, ListingLock);
 
-/// The time in which all nodes together must have reported.
+/// The overall time limit for all nodes to report.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_CONCURRENT_NODES: usize = 64;
 
-/// Held during a listing, so that the limit of its size also limits the memory.
+/// Allows one listing at a time, so that the size limit for a listing also bounds memory use.
 #[derive(Clone, Default)]
 struct ListingLock(Arc<Mutex<()>>);
 
-/// Publishes the settings for requests to other nodes, and starts the tasks that answer their
-/// requests and ask them for the names of refused clients.
+/// Publishes the settings for requests to other nodes. Starts one task that answers their requests,
+/// and one that asks them for the names of refused clients.
 pub(super) fn start(context: &mut Context) {
     let settings = ClientSettings {
         port: context.config.probe_port,
@@ -114,9 +114,10 @@ async fn ask_peers(state: &State, period: PeerRequest) -> (Vec<NodeReport>, Vec<
         let permits = Arc::clone(&permits);
         requests.spawn(async move {
             let request = async {
-                // The semaphore is never closed, so this is always a permit.
+                // The semaphore is never closed, so this cannot fail.
                 let _permit = permits.acquire().await;
-                // Thousands of tasks may wait, and need no memory for a connection until then.
+                // Boxed, so that thousands of waiting tasks don't each reserve memory for a
+                // connection.
                 Box::pin(client.ask(&node, period)).await
             };
             let result = timeout_at(deadline, request)
@@ -127,7 +128,7 @@ async fn ask_peers(state: &State, period: PeerRequest) -> (Vec<NodeReport>, Vec<
     }
     let mut results = requests.join_all().await;
     // Nodes with an invalid record are not asked, but the listing must show that their flows are
-    // missing. So must it if the list of nodes has not arrived.
+    // missing. The same goes for all other nodes if the node list has not arrived.
     for (name, reason) in membership.rejected.iter() {
         results.push((name.clone(), Err(NodeFailure::Rejected(reason.clone()))));
     }

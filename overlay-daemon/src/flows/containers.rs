@@ -1,5 +1,5 @@
-//! The names of containers without the API server: those of this node by their leases, and others
-//! by the feature `names`.
+//! Finds container names without the API server: from leases for local containers, and from the
+//! `names` feature for remote ones.
 //!
 //! A *lease* is the file in which `host-local` records the owner of an address. It is named after
 //! the address, and its modification time is the time of the assignment.
@@ -27,24 +27,24 @@ use crate::names::scope::ScopedName;
 
 /// The length of a container id as runtimes print it.
 const SHORT_ID: usize = 12;
-/// The runtime stores the name after ADD, so a lease may get one later within this time.
+/// The runtime stores the name after ADD, so a new lease may still get a name within this time.
 const NAMING_TIME: SignedDuration = SignedDuration::from_secs(10);
-/// A container that has lost its lease still counts for connections within this time after its last
-/// known one.
+/// After a container loses its lease, connections are still attributed to it for this long after
+/// its last known one.
 const AFTERLIFE: SignedDuration = SignedDuration::from_secs(1);
-/// A container without a connection for this time is forgotten.
+/// A container is forgotten after this long without a connection.
 const UNUSED_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
 
-/// Looks up containers by their addresses, and remembers those of this node.
+/// Looks up containers by address, and caches the local ones.
 #[derive(Debug)]
 pub(super) struct Containers {
     network: String,
     leases: PathBuf,
-    /// Whether the containers are pods of Kubernetes, whose labels only the API server knows.
+    /// Whether the containers are Kubernetes pods, whose labels only the API server knows.
     are_pods: bool,
     directory: Directory,
     known: HashMap<IpAddr, Container>,
-    /// When the addresses were leased, as far as they were looked up since [`Self::refresh`].
+    /// The lease times of the addresses looked up since the last [`Self::refresh`].
     lease_times: HashMap<IpAddr, Option<Timestamp>>,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Containers {
 struct Container {
     pod: Arc<Pod>,
     leased: Timestamp,
-    /// Whether `pod` will not get another name.
+    /// Whether `pod`'s name is final.
     is_final: bool,
     last_seen: Timestamp,
 }
@@ -74,8 +74,8 @@ impl Containers {
         self.lease_times = HashMap::new();
     }
 
-    /// The addresses that are leased now. If the leases cannot be read, there are none, and
-    /// listings lack the names of idle pods.
+    /// The currently leased addresses. Empty if the leases cannot be read, in which case listings
+    /// lack the names of idle pods.
     pub fn addresses(&self) -> Vec<IpAddr> {
         match leases::leases(&self.network) {
             Ok(leases) => leases.iter().map(|lease| lease.address).collect(),
@@ -89,24 +89,24 @@ impl Containers {
     /// When the address was leased, if it is. The result is cached until [`Self::refresh`].
     pub fn lease_time(&mut self, address: IpAddr) -> Option<Timestamp> {
         *self.lease_times.entry(address).or_insert_with(|| {
-            // The file is missing for each address without a lease. Any other error only leaves a
+            // A missing file means that the address has no lease. Any other error only leaves a
             // flow without a name.
             let lease = fs::metadata(self.leases.join(address.to_string())).ok()?;
             lease.modified().ok()?.try_into().ok()
         })
     }
 
-    /// The container of this node that had the address at that time. Remembers it, for connections
-    /// that are reported after its lease has ended.
+    /// The local container that had `address` at `time`. It is remembered for connections that are
+    /// reported after its lease has ended.
     pub fn local(&mut self, address: IpAddr, time: Timestamp) -> Option<Arc<Pod>> {
         let is_first_lookup = !self.lease_times.contains_key(&address);
-        // A lease is from the future after the clock was set back.
+        // A lease can appear to be from the future if the clock was set back.
         let was_valid = |leased: &Timestamp| *leased <= time || *leased > Timestamp::now();
         let Some(leased) = self.lease_time(address).filter(was_valid) else {
             return self.previous_owner(address, time);
         };
-        // A container that may still get its name is read again once after each `refresh`. Another
-        // lease time means another container.
+        // Reread a container that may still get its name, once after each `refresh`. A different
+        // lease time means a different container.
         let is_current =
             |known: &Container| known.leased == leased && (known.is_final || !is_first_lookup);
         if !self.known.get(&address).is_some_and(is_current) {
@@ -119,8 +119,8 @@ impl Containers {
         Some(known.pod.clone())
     }
 
-    /// The remembered container of an address that has no lease, or a later one, if it was seen
-    /// shortly before `time`.
+    /// For an address whose lease is gone or is newer than `time`, returns the remembered container
+    /// if it was seen shortly before `time`.
     fn previous_owner(&self, address: IpAddr, time: Timestamp) -> Option<Arc<Pod>> {
         let previous = self.known.get(&address)?;
         let is_alive =
@@ -128,8 +128,7 @@ impl Containers {
         is_alive.then(|| previous.pod.clone())
     }
 
-    /// Reads the owner of a lease and its names. A container without a name is called by its short
-    /// id.
+    /// Reads a lease's owner and its names. An unnamed container goes by its short id.
     fn read(&self, address: IpAddr, leased: Timestamp) -> Option<Container> {
         let lease = match ipam::read_lease(&self.leases, address) {
             Ok(lease) => lease?,
@@ -169,7 +168,7 @@ impl Containers {
 
     /// Namespace and name in the runtime's cached result, as `heddle pods` shows them.
     fn names_of_runtime(&self, attachment: &Attachment) -> Option<(Option<String>, String)> {
-        // Only the cache is read, so no directories of plugins are needed.
+        // We only read the cache, so no plugin directories are needed.
         let runtime = Runtime {
             path: Vec::new(),
             cache_dir: CACHE_DIR.into(),
@@ -182,8 +181,7 @@ impl Containers {
         ))
     }
 
-    /// Namespace and name that `host-local` has stored. The second name of a pod is
-    /// `NAME.NAMESPACE`.
+    /// The namespace and name stored by `host-local`. A pod's second name is `NAME.NAMESPACE`.
     fn names_of_lease(&self, address: IpAddr) -> Option<(Option<String>, String)> {
         let names = NameStore::new(&self.leases)
             .read(address)
@@ -206,7 +204,7 @@ impl Containers {
         one.names().any(|name| other.contains(name))
     }
 
-    /// The container of another node, if that node publishes its name.
+    /// Looks up a container on another node, if that node publishes its name.
     pub fn remote(&self, node: &str, address: IpAddr) -> Option<Arc<Pod>> {
         let directory = self.directory.read();
         let entry = directory.index.get(node).filter(|entry| !entry.is_hidden)?;
@@ -219,7 +217,7 @@ impl Containers {
     }
 }
 
-/// A container of which only the name is known.
+/// A container for which only the name is known.
 fn container(name: &str) -> Pod {
     Pod {
         uid: name.into(),

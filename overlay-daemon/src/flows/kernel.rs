@@ -29,18 +29,18 @@ produces!(super::Flows: LogHealth);
 /// What the kernel has reported since the previous batch.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    /// In the order of their times, except that answers are last.
+    /// Sorted by time, except that answers (SYN-ACKs) come last.
     pub sightings: Vec<Sighting>,
-    /// Refused packets above a rate limit.
+    /// Refused packets that were not logged because of a rate limit.
     pub suppressed: u64,
     /// Packets that the kernel could not deliver.
     pub lost: u64,
 }
 
-/// Whether the kernel reports what it should.
+/// Whether the kernel's packet logging works.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LogHealth {
-    /// Why the kernel does not.
+    /// What is wrong, if anything.
     pub problem: Option<String>,
     remedy: String,
 }

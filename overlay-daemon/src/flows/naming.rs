@@ -17,7 +17,7 @@ use super::nodes::NodeIndex;
 use crate::core::State;
 use crate::policy::{Explainer, Explanation, Owner};
 
-/// How long sightings wait for the policies after the start. The policies fall back to their cache
+/// How long sightings wait for the policies after startup. The policies fall back to their cache
 /// after three seconds.
 const POLICY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,8 +37,8 @@ impl Naming {
         }
     }
 
-    /// One flow for each sighting of a connection. Services have no names yet, and the flow for an
-    /// answer has the count 0.
+    /// Returns one flow per sighting. Service names are not filled in yet, and the flow for an
+    /// answer (a SYN-ACK) has a count of 0.
     pub async fn flows(&mut self, sightings: Arc<[Sighting]>) -> Vec<Flow> {
         let mut explanations = self.explain(&sightings).await.into_iter();
         self.nodes.update();
@@ -49,8 +49,8 @@ impl Naming {
             let explanation = explanations.next().unwrap_or_default();
             flows.push(self.flow(sighting, explanation));
         }
-        // The bridge floods a frame for an idle container, and its copies for other ports are
-        // refused.
+        // The bridge floods frames addressed to an idle container, and the copies sent to other
+        // ports are refused. Don't report those as refusals.
         flows.retain(|flow| {
             flow.reason.guard.as_deref() != Some(NO_COMMON_NETWORK)
                 || !self
@@ -60,10 +60,10 @@ impl Naming {
         flows
     }
 
-    /// The current pods of this node, once for each address, with the time of its lease.
+    /// This node's current pods, one entry per address, with the time of its lease.
     pub async fn local_pods(&mut self) -> Vec<(End, Timestamp)> {
         let time = Timestamp::now();
-        // The pods are named like the clients of flows, so each address gets a made-up sighting.
+        // Reuse the naming of flow clients by making up a sighting for each address.
         let to_itself = |address| Sighting {
             time,
             client: address,
@@ -88,7 +88,7 @@ impl Naming {
         flows.into_iter().filter_map(with_lease).collect()
     }
 
-    /// Whether a policy has refused a pod of another node that this one does not watch.
+    /// Whether a policy refused a client that is a remote pod unknown to this node.
     pub fn lacks_remote_client(&self, flow: &Flow) -> bool {
         let Flow {
             client,
@@ -139,7 +139,7 @@ impl Naming {
         let server = self.end(sighting.server, sighting.time, server);
         Flow {
             client: self.end(sighting.client, sighting.time, client),
-            // Only a server outside of the cluster is shown with its domain names.
+            // Domain names are shown only for servers outside the cluster.
             dns: dns.filter(|_| server.node.is_none()),
             server,
             protocol: sighting.protocol,
@@ -152,8 +152,8 @@ impl Naming {
             masqueraded_by: None,
             verdict,
             reason,
-            // An attempt of TCP is unanswered until its answer is recorded. The count 0 marks that
-            // answer for the records.
+            // A TCP attempt counts as unanswered until its SYN-ACK is recorded. The records
+            // recognise a SYN-ACK by its count of 0.
             unanswered: sighting.outcome == Outcome::Allowed
                 && sighting.protocol == Protocol::Tcp.number(),
             count: if sighting.outcome == Outcome::Accepted {
@@ -174,7 +174,7 @@ impl Naming {
             _ if end.is_node => None,
             (Owner::Pod(pod), _) => Some(pod),
             (Owner::Container, _) => self.containers.local(address, time),
-            // With policies, only they can name a pod of a node.
+            // With policies enabled, they are the only source of pod names.
             (Owner::Unknown, Some(_)) if self.policies.is_some() => None,
             (Owner::Unknown, Some(node)) if self.nodes.is_own(node) => {
                 self.containers.local(address, time)

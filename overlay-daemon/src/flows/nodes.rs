@@ -1,7 +1,7 @@
-//! The node of an address.
+//! Maps addresses to nodes.
 //!
-//! A node's *endpoints* are its addresses in the underlay. Its *overlay addresses* are the first
-//! two of its pod CIDR: those of the VXLAN device and of the bridge.
+//! A node's *endpoints* are its underlay addresses. Its *overlay addresses* are the first two
+//! addresses of its pod CIDR, which belong to the VXLAN device and the bridge.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,13 +15,13 @@ use tokio::sync::watch;
 use crate::core::State;
 use crate::membership::{Membership, OwnNode};
 
-/// An index of all nodes. It is built on demand, so that a node without flows has none.
+/// An index of all nodes. It is built on demand, so a node without flows never pays for it.
 #[derive(Debug)]
 pub(super) struct NodeIndex {
     own_name: Arc<str>,
     membership: watch::Receiver<Membership>,
     own_endpoints: watch::Receiver<Vec<IpAddr>>,
-    /// Flows from before and after a change share the names.
+    /// Lets flows share node names across rebuilds of the index.
     names: Interner<str>,
     by_endpoint: HashMap<IpAddr, Arc<str>>,
     /// Sorted by the first address.
@@ -32,8 +32,8 @@ pub(super) struct NodeIndex {
 struct PodCidr {
     cidr: IpNetwork,
     node: Arc<str>,
-    /// The underlay address of the same family, by which policies match the overlay addresses of
-    /// another node.
+    /// A remote node's underlay address in the same family. Policies use it to match that node's
+    /// overlay addresses.
     endpoint: Option<IpAddr>,
 }
 
@@ -51,7 +51,7 @@ impl NodeIndex {
 
     /// Rebuilds the index if the nodes have changed.
     pub fn update(&mut self) {
-        // An error means that the sender is gone, after which nothing changes.
+        // An error means that the sender is gone, so nothing can change any more.
         let has_changed = self.membership.has_changed().unwrap_or(false)
             || self.own_endpoints.has_changed().unwrap_or(false);
         if !has_changed {
@@ -90,8 +90,8 @@ impl NodeIndex {
         }));
     }
 
-    /// The end of a flow with this address, without its pod. An overlay address of another node is
-    /// replaced by that node's underlay address.
+    /// Builds the flow end for an address, leaving the pod unset. A remote node's overlay address
+    /// is replaced with its underlay address.
     pub fn end(&self, address: IpAddr) -> End {
         let node = self.by_endpoint.get(&address).cloned();
         let mut end = End {

@@ -1,4 +1,4 @@
-//! The connections of this node's pods that the kernel tracks, which can be older than the history.
+//! Lists the local pods' open connections from conntrack. They can be older than the history.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -35,7 +35,8 @@ pub(super) async fn flows(state: &State) -> (Vec<Flow>, bool) {
         );
     }
     let mut flows = recorder::name(state, sightings).await;
-    // The recorder takes each TCP sighting for an attempt, but these connections are open.
+    // The recorder treats every TCP sighting as an unanswered attempt, but these connections are
+    // open.
     for flow in &mut flows {
         flow.unanswered = false;
     }
@@ -44,8 +45,8 @@ pub(super) async fn flows(state: &State) -> (Vec<Flow>, bool) {
     (flows, is_complete)
 }
 
-/// Dumps the connections from and to pods in `cidrs`. Those with the same client, server, protocol
-/// and port are one sighting, up to [`MAX_FLOWS`].
+/// Dumps the connections to and from pods in `cidrs`. Connections with the same client, server,
+/// protocol and port are merged into one sighting. Returns at most [`MAX_FLOWS`] sightings.
 fn sightings(cidrs: &[IpNetwork]) -> netlink::Result<Vec<Sighting>> {
     let of_node: Vec<IpAddr> = cidrs.iter().copied().flat_map(node_addresses).collect();
     let is_pod =
@@ -65,7 +66,6 @@ fn sightings(cidrs: &[IpNetwork]) -> netlink::Result<Vec<Sighting>> {
     Ok(found.into_values().collect())
 }
 
-/// The sighting of a connection, with the count 0.
 fn uncounted_sighting(connection: &OpenConnection, time: Timestamp) -> Sighting {
     let addresses = &connection.addresses;
     let mut port = None;

@@ -23,16 +23,16 @@ use crate::core::{Context, State};
 
 produces!(super::Flows: MapCache, NamesPort);
 
-/// All open pages share a map for this time, because it takes a request to each node.
+/// How long a map is cached for all open pages. Building one takes a request to every node.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// The number of past minutes that a map covers; `None` for all records.
 type Period = Option<NonZeroU32>;
-/// The last map as JSON. The lock is held while the nodes are asked, so there is one listing in
-/// memory at most.
+/// The last map as JSON. The lock is held while querying the nodes, so at most one listing is in
+/// memory.
 type MapCache = Arc<Mutex<Option<(Period, Bytes)>>>;
 
-/// The port of the nodes' DNS servers, if they run any.
+/// The port of the nodes' DNS servers, if DNS is enabled.
 #[derive(Clone, Copy, Default)]
 struct NamesPort(Option<u16>);
 
@@ -52,7 +52,8 @@ async fn pod_names(extract::State(state): extract::State<State>) -> Json<Vec<End
     Json(recorder::local_pods(&state).await)
 }
 
-/// `GET /cluster/map`: the cached map if it has the requested period, or else a new one.
+/// `GET /cluster/map`: returns the cached map if it covers the same period, or else builds a new
+/// one.
 async fn map(
     extract::State(state): extract::State<State>,
     RawQuery(query): RawQuery,
@@ -89,7 +90,7 @@ fn parse_period(query: &str) -> Result<Period, (StatusCode, String)> {
 async fn compute(state: &State, period: Period) -> Result<Bytes, (StatusCode, String)> {
     let period = period.map(|minutes| SignedDuration::from_mins(minutes.get().into()));
     let filter = Filter {
-        // A period that reaches beyond the range of timestamps has no lower limit.
+        // If the period reaches back beyond the earliest timestamp, there is no lower limit.
         since: period.and_then(|period| Timestamp::now().checked_sub(period).ok()),
         ..Filter::default()
     };

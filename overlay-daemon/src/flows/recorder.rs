@@ -1,7 +1,7 @@
-//! The thread that records what the kernel reports, and the access to its results.
+//! The thread that records what the kernel reports, and the functions for querying it.
 //!
-//! The thread of `kernel` pushes batches into the [`SightingInbox`]. The [`Recorder`] takes them,
-//! has them named, and adds them to the records. Other tasks read the records directly, and ask the
+//! The `kernel` thread pushes batches into the [`SightingInbox`]. The [`Recorder`] takes them, adds
+//! names, and stores them in the records. Other tasks read the records directly, and ask the
 //! recorder for names through a queue.
 
 use std::convert::Infallible;
@@ -24,21 +24,21 @@ use crate::core::produces;
 
 produces!(super::Flows: RecorderRequest, Unnamed);
 
-/// Further sightings are lost while the recorder is busy.
+/// The inbox capacity. While the recorder is busy, sightings beyond this are lost.
 const MAX_WAITING: usize = 8192;
-/// The policy thread explains this many sightings between two of its other inputs.
+/// The most sightings that the policy thread explains before it handles its other inputs again.
 const MAX_EXPLAINED: usize = 512;
-/// The pause after each batch. It limits the rounds of the policy thread and the checks of leases.
+/// The pause after each batch, which limits how often we wake the policy thread and check leases.
 const PAUSE: Duration = Duration::from_millis(20);
 const MAX_QUEUED_REQUESTS: usize = 4;
 
-/// The pods of this node, once for each leased address.
+/// This node's pods, one entry per leased address.
 pub(super) async fn local_pods(state: &State) -> Vec<End> {
     let pods = leased_pods(state).await.into_iter();
     pods.map(|(end, _)| end).collect()
 }
 
-/// Since when the current pods of this node have their addresses.
+/// This node's current pods, with the time at which each got its address.
 pub(super) async fn tenancies(state: &State) -> Vec<Tenancy> {
     let tenancy = |(end, from): (End, Timestamp)| {
         Some(Tenancy {
@@ -55,7 +55,7 @@ pub(super) async fn tenancies(state: &State) -> Vec<Tenancy> {
         .collect()
 }
 
-/// Asks the recorder for the pods of this node, each with the time of its lease.
+/// Asks the recorder for this node's pods and their lease times.
 async fn leased_pods(state: &State) -> Vec<(End, Timestamp)> {
     let (request, reply) = oneshot::channel();
     // The recorder is gone only while the daemon exits. The request is then dropped, which ends the
@@ -64,7 +64,7 @@ async fn leased_pods(state: &State) -> Vec<(End, Timestamp)> {
     reply.await.unwrap_or_default()
 }
 
-/// Has the recorder turn sightings into flows with names, without recording them.
+/// Asks the recorder to turn sightings into named flows, without recording them.
 pub(super) async fn name(state: &State, sightings: Vec<Sighting>) -> Vec<Flow> {
     let (request, reply) = oneshot::channel();
     // The recorder is gone only while the daemon exits. The caller sees that there are fewer flows
@@ -82,8 +82,8 @@ enum RecorderRequest {
     Names(Vec<Sighting>, oneshot::Sender<Vec<Flow>>),
 }
 
-/// A refusal whose client only another node knows. `cluster::refused_clients` asks for the name,
-/// and records the flow.
+/// A refused flow whose client's name is known only to another node. `cluster::refused_clients`
+/// asks for the name and records the flow.
 #[derive(Debug)]
 pub(super) struct Unnamed(pub Box<Flow>);
 
@@ -149,8 +149,8 @@ impl Recorder {
         }
     }
 
-    /// Answers a request. Sending fails only if the requester has stopped waiting, which is
-    /// harmless.
+    /// Answers a request. Send errors are ignored: they only mean that the requester stopped
+    /// waiting.
     async fn answer(&mut self, request: RecorderRequest) {
         match request {
             RecorderRequest::Pods(reply) => {
@@ -177,13 +177,13 @@ impl Recorder {
         }
     }
 
-    /// Names and records all that is in the inbox.
+    /// Names and records everything in the inbox.
     async fn record_waiting(&mut self) {
         let batch = std::mem::take(&mut *self.inbox.waiting.lock());
         for sightings in batch.sightings.chunks(MAX_EXPLAINED) {
             let flows = self.naming.flows(sightings.into()).await;
-            // Under this lock, a flow either gets the name of its Service, or is in the history
-            // when the list of Services arrives.
+            // Holding this lock ensures that a flow either gets its Service's name here, or is
+            // already in the history when the Service list arrives.
             let mut records = self.records.lock();
             for mut flow in flows {
                 self.name_service(&mut flow);
@@ -203,7 +203,7 @@ impl Recorder {
         records.count_lost(batch.lost);
     }
 
-    /// Keeps a gap open in the records while the kernel does not report.
+    /// Keeps a gap open in the records for as long as kernel logging is broken.
     fn follow_health(&mut self) {
         if self.health.borrow_and_update().problem.is_some() {
             self.records.lock().begin_gap();

@@ -10,7 +10,7 @@ use node_api::Guard;
 use node_api::config::Config;
 use parking_lot::{Mutex, MutexGuard};
 
-/// Further gaps are joined with the oldest one.
+/// Beyond this limit, the oldest gaps are merged.
 const MAX_GAPS: usize = 32;
 const MAX_DEPARTURES: usize = 32;
 
@@ -35,7 +35,7 @@ impl SharedRecords {
 #[derive(Debug, Default)]
 pub(super) struct FlowRecords {
     pub history: History,
-    /// Connections and refused packets since the start of the daemon.
+    /// Counts of connections and refused packets since the daemon started.
     pub allowed: u64,
     pub refused: u64,
     pub suppressed: u64,
@@ -53,7 +53,7 @@ pub(super) struct FlowRecords {
     gaps: Vec<Gap>,
     /// The start of a gap that has not ended.
     interrupted: Option<Timestamp>,
-    /// The flows that earlier daemons have evicted.
+    /// The number of flows evicted by previous daemons.
     evicted: u64,
 }
 
@@ -67,8 +67,8 @@ impl FlowRecords {
         }
     }
 
-    /// Continues the records of an earlier daemon. The time since they were stored is a gap, which
-    /// stays open until `end_gap`.
+    /// Resumes from a previous daemon's records. The time since they were saved becomes a gap,
+    /// which stays open until `end_gap`.
     pub fn resume(&mut self, history: History, stored: Coverage) {
         self.history = history;
         self.suppressed = stored.suppressed;
@@ -83,7 +83,7 @@ impl FlowRecords {
         self.interrupted = Some(stored.until);
     }
 
-    /// Adds a flow to the history and the counters. A flow with the count 0 is a server's answer,
+    /// Adds a flow to the history and the counters. A flow with a count of 0 is a server's SYN-ACK,
     /// and only marks its connection as accepted.
     pub fn record(&mut self, flow: Flow) {
         if is_too_early(&flow, &self.newcomers) {
@@ -113,14 +113,14 @@ impl FlowRecords {
         }
     }
 
-    /// Replaces the newcomers, and forgets what the guards have dropped before they knew them.
+    /// Replaces the set of newcomers, and discards the drops recorded before the guards knew them.
     pub fn set_newcomers(&mut self, newcomers: HashSet<IpAddr>) {
         self.history.discard(|flow| is_too_early(flow, &newcomers));
         self.newcomers = newcomers;
     }
 
-    /// Notes that a node has left the cluster, and its flows with it. Only with `flow_history`; the
-    /// latest departure is first.
+    /// Records that a node has left the cluster, taking its flows with it. Does nothing without
+    /// `flow_history`. The latest departure comes first.
     pub fn add_departure(&mut self, node: &str) {
         if !self.has_allowed {
             return;
@@ -148,7 +148,7 @@ impl FlowRecords {
         }
     }
 
-    /// Appends a gap. Beyond [`MAX_GAPS`], the two oldest become one that covers both.
+    /// Appends a gap. Beyond [`MAX_GAPS`], the two oldest are merged.
     fn add_gap(&mut self, gap: Gap) {
         self.gaps.push(gap);
         if self.gaps.len() > MAX_GAPS {
@@ -176,7 +176,7 @@ impl FlowRecords {
     }
 }
 
-/// Whether a guard for sources has dropped this flow only because it did not know a new node yet.
+/// Whether a source guard dropped this flow only because it did not know a new node yet.
 fn is_too_early(flow: &Flow, newcomers: &HashSet<IpAddr>) -> bool {
     let is_of_source = [Guard::VxlanSource, Guard::UplinkSource]
         .iter()

@@ -1,4 +1,4 @@
-//! `GET /flows`, and the parts that other routes with flows share.
+//! `GET /flows`, and helpers shared with the other routes that return flows.
 
 use std::iter::once;
 
@@ -44,8 +44,8 @@ pub(super) fn respond(listing: Listing) -> Response {
     stream_listing(listing.flows, &listing.nodes, &listing.missing)
 }
 
-/// Encodes a [`Listing`] while it is sent: as JSON, which repeats the labels in each flow, it is
-/// several times as large.
+/// Encodes a [`Listing`] incrementally while sending it. The JSON repeats the labels in every flow,
+/// so it is several times the size of the listing in memory.
 fn stream_listing(
     flows: Vec<impl Serialize + Send + 'static>,
     nodes: &[Coverage],
@@ -65,7 +65,7 @@ fn stream_listing(
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// Encodes up to [`FLOWS_PER_CHUNK`] elements of the array of flows, from the index `start`.
+/// Encodes up to [`FLOWS_PER_CHUNK`] flows as array elements, beginning at index `start`.
 fn encode_chunk(flows: &[impl Serialize], start: usize) -> serde_json::Result<Vec<u8>> {
     let mut chunk = Vec::new();
     for (index, flow) in flows.iter().enumerate().skip(start).take(FLOWS_PER_CHUNK) {

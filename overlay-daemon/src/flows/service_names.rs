@@ -1,4 +1,4 @@
-//! The names of Services. The Services are watched only while there are flows to translated
+//! Looks up Service names for flows. Services are watched only while there are flows to translated
 //! addresses.
 
 use std::collections::HashMap;
@@ -24,9 +24,9 @@ use crate::kube::service_store::{ServiceReader, ServiceStore};
 
 /// The watch ends after this time without a translated connection.
 const IDLE_TIME: Duration = Duration::from_secs(3600);
-/// Flows that precede the watch by more than this get no name later.
+/// Flows that predate the watch by more than this are not named retroactively.
 const MAX_AGE: SignedDuration = SignedDuration::from_secs(60);
-/// The limit for one Service, whose frontends are the product of its addresses and ports.
+/// The limit per Service, which has a frontend for every combination of address and port.
 const MAX_FRONTENDS: usize = 4096;
 
 /// Clones share the names.
@@ -46,8 +46,8 @@ struct Frontend {
 }
 
 impl ServiceNames {
-    /// `namespace/name` of the flow's Service. The first call starts the watch, which adds the
-    /// missing names to the history.
+    /// Returns the flow's Service as `namespace/name`. The first call starts the watch, which later
+    /// fills in the missing names in the history.
     pub fn name(&self, flow: &Flow) -> Option<Arc<str>> {
         let service = flow.service.as_ref()?;
         self.used.notify_one();
@@ -59,12 +59,12 @@ impl ServiceNames {
                 port: service.port,
             })
         };
-        // A node port is stored without an address, because it is served at those of all nodes.
+        // Node ports are stored without an address, because they are served on every node's
+        // addresses.
         find(Some(service.address)).or_else(|| find(None)).cloned()
     }
 
-    /// Watches the Services from the first lookup until the names have been idle, and then waits
-    /// for the next lookup.
+    /// Watches the Services from the first lookup until lookups stop, then waits for the next one.
     pub async fn run(self, config: Config, state: State) -> Result<(), Problem> {
         loop {
             self.used.notified().await;
@@ -75,7 +75,7 @@ impl ServiceNames {
         }
     }
 
-    /// Keeps the frontends current, and names the recent flows of the history when the Services are
+    /// Keeps the frontends up to date, and names the history's recent flows once the Services are
     /// first known. Returns after [`IDLE_TIME`] without a lookup.
     async fn follow(&self, services: ServiceReader, records: &SharedRecords) {
         let mut by_service = HashMap::<Key, Arc<Service>>::new();
@@ -110,11 +110,11 @@ impl ServiceNames {
                     }
                 }
             });
-            // From `Disk` on, the Services are complete: those of the stored copy, or those of the
-            // API server.
+            // From `Disk` on, we have a complete list of Services, from either the stored copy or
+            // the API server.
             if progress.origin >= Origin::Disk && !is_named {
                 is_named = true;
-                // The address of an older flow may have been that of another Service.
+                // An older flow's address may have belonged to a different Service at the time.
                 let is_recent = |flow: &Flow| started.duration_since(flow.last) < MAX_AGE;
                 let name = |flow: &Flow| self.name(flow).filter(|_| is_recent(flow));
                 records.lock().history.name_services(name);
@@ -122,8 +122,7 @@ impl ServiceNames {
         }
     }
 
-    /// Replaces the frontends of a Service. An old frontend that another Service has taken over
-    /// stays.
+    /// Replaces a Service's frontends, leaving alone any that another Service has taken over.
     fn replace(&self, service: &Key, old: &[Frontend], new: &[Frontend]) {
         let mut frontends = self.frontends.lock();
         for frontend in old {

@@ -1,4 +1,4 @@
-//! The history on disk: lines of JSON, compressed by gzip, whose checksum reveals damage.
+//! Stores the history on disk as gzipped JSON lines. The gzip checksum detects corruption.
 //!
 //! The first line is the [`Header`]. Each pod has one line, before the flows that refer to it by
 //! its position. The file is decoded line by line, so it is never in memory uncompressed.
@@ -29,18 +29,18 @@ use super::records::SharedRecords;
 use crate::core::state_files;
 
 const VERSION: u32 = 1;
-/// After a crash, the connections of this time are missing.
+/// A crash loses up to this much of the history.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
-/// Several times the text of a full history.
+/// Several times the uncompressed size of a full history.
 const MAX_TEXT: u64 = 64 << 20;
 
-/// The file with the history. Clones take turns in writing.
+/// The history file. Writes from different clones are serialised.
 #[derive(Clone, Debug)]
 pub(super) struct HistoryFile {
     path: PathBuf,
     records: SharedRecords,
-    /// Held during a write, so that an older content never replaces a newer one. `true` after a
-    /// failure, which is logged once.
+    /// Held during a write, so that older content never replaces newer content. The value is `true`
+    /// after a failure, so that it is logged only once.
     has_failed: Arc<Mutex<bool>>,
 }
 
@@ -53,8 +53,8 @@ struct Header {
 #[serde(rename_all = "lowercase")]
 enum Line {
     Pod(Arc<Pod>),
-    /// A flow without its pods, and the positions of its two pods among the `Pod` lines. The format
-    /// has the client's first.
+    /// A flow with its pods removed, and the positions of those pods among the `Pod` lines, client
+    /// first.
     Flow(Box<Flow>, [Option<usize>; 2]),
 }
 
@@ -67,7 +67,7 @@ impl HistoryFile {
         }
     }
 
-    /// Continues with the records of an earlier daemon, if they can be read.
+    /// Loads the previous daemon's records, if they can be read.
     pub fn load(&self) {
         match files::read_up_to(&self.path, Limit::Large).and_then(|bytes| decode(&bytes)) {
             Ok((history, coverage)) => self.records.lock().resume(history, coverage),
@@ -89,7 +89,7 @@ impl HistoryFile {
         }
     }
 
-    /// Writes the file at intervals, if there are new connections or the last write has failed.
+    /// Writes the file periodically, if there are new connections or the last write failed.
     pub async fn keep_current(self) -> Infallible {
         let mut interval = ticks::every(WRITE_INTERVAL);
         let mut written = 0;
@@ -122,8 +122,8 @@ impl HistoryFile {
     }
 }
 
-/// The content of the file. The order is the format: the header, the coverage, and the flows, each
-/// after its new pods.
+/// Encodes the file's content: the header, the coverage, and then the flows, each preceded by any
+/// pods not yet written. This order is part of the format.
 fn encode(flows: Vec<Arc<Flow>>, coverage: &Coverage) -> io::Result<Vec<u8>> {
     let mut text = BufWriter::new(GzEncoder::new(Vec::new(), Compression::fast()));
     write_line(&mut text, &Header { version: VERSION })?;
@@ -181,8 +181,8 @@ fn parse<T: DeserializeOwned>(line: Option<io::Result<String>>) -> io::Result<T>
     Ok(serde_json::from_str(&line)?)
 }
 
-/// Makes flows share the memory of the names of nodes, Services and policies, as the bound of the
-/// history assumes.
+/// Interns the flow's node, Service and policy names. The history's memory bound assumes that they
+/// are shared.
 fn share_names(flow: &mut Flow, names: &mut Interner<str>) {
     let service = flow
         .service

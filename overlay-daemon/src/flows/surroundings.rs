@@ -1,8 +1,8 @@
 //! `GET /policy/surroundings`: lists workloads, Services and Ingresses once, for
 //! `heddle policy suggest`.
 //!
-//! The *surroundings* are what these objects declare and no flow shows. An *entrance* is a port of
-//! pods that clients outside of the cluster can reach.
+//! The *surroundings* are facts that these objects declare but that flows don't reveal. An
+//! *entrance* is a pod port that clients outside the cluster can reach.
 
 mod objects;
 
@@ -31,7 +31,7 @@ const WORKLOADS: [(&str, Kind); 3] = [
 ];
 const INGRESSES: Kind = Kind::new("/apis/networking.k8s.io/v1/ingresses");
 
-/// A port of a Service to which an Ingress sends requests.
+/// A Service port to which an Ingress sends requests.
 #[derive(PartialEq, Eq, Hash)]
 struct IngressTarget {
     namespace: String,
@@ -39,7 +39,7 @@ struct IngressTarget {
     port: BackendPort,
 }
 
-/// An Ingress refers to a port of a Service by its number or by its name.
+/// An Ingress refers to a Service port by number or by name.
 #[derive(PartialEq, Eq, Hash)]
 enum BackendPort {
     Number(i64),
@@ -122,7 +122,7 @@ async fn add_api_servers(client: &Client, found: &mut Surroundings) -> Result<()
     let slice = client
         .get::<ApiSlice>(ApiSlice::KIND, "default", "kubernetes")
         .await?;
-    // A slice without IP addresses or without a Service names no API server.
+    // A slice without IP addresses or without a Service lists no API servers.
     let Some(slice) = slice.decode() else {
         return Ok(());
     };
@@ -136,7 +136,7 @@ async fn add_api_servers(client: &Client, found: &mut Surroundings) -> Result<()
     Ok(())
 }
 
-/// Passes namespace, name and specification of each object to `visit`.
+/// Passes each object's namespace, name and spec to `visit`.
 async fn list<Spec: DeserializeOwned + Default>(
     client: &Client,
     kind: Kind,
@@ -150,7 +150,7 @@ async fn list<Spec: DeserializeOwned + Default>(
         .await
 }
 
-/// The backends of the rules of an Ingress, and its default backend.
+/// The backends in an Ingress's rules, plus its default backend.
 fn backends_of(namespace: &str, ingress: &IngressSpec) -> impl Iterator<Item = IngressTarget> {
     let paths = ingress.rules.iter().flat_map(|rule| &rule.http.paths);
     paths
@@ -168,8 +168,8 @@ fn backends_of(namespace: &str, ingress: &IngressSpec) -> impl Iterator<Item = I
         })
 }
 
-/// The ports of a Service through which traffic from outside reaches pods: all ports of an external
-/// Service, and otherwise those that are a backend of an Ingress.
+/// The Service ports through which outside traffic reaches pods: every port if the Service is
+/// external, otherwise only the ports that an Ingress uses as backends.
 fn entrances(
     namespace: &str,
     name: &str,

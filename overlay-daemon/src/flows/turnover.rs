@@ -12,13 +12,13 @@ use super::records::SharedRecords;
 use crate::core::State;
 use crate::membership::Membership;
 
-/// The guards and the routes know a new node within this time.
+/// The guards and routes learn of a new node within this time.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
-/// The pause between two comparisons, for each node of the cluster.
+/// The pause between comparisons, per node in the cluster.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Compares the nodes after each change. One that is gone is a departure; one that is new or
-/// changed is a newcomer for [`SETTLING_TIME`].
+/// Compares the node list after each change. A node that is gone is a departure; a new or changed
+/// node is a newcomer for [`SETTLING_TIME`].
 pub(super) async fn run(state: State) -> Infallible {
     let mut membership = state.watch::<Membership>();
     let records = state.shared::<SharedRecords>();

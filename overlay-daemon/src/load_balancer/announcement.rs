@@ -1,9 +1,9 @@
 //! Gratuitous ARP and unsolicited neighbour advertisements, which correct the caches of clients and
 //! switches.
 //!
-//! The kernel sends them only when a link changes, or after duplicate address detection, which
-//! takes a second. A packet socket requires CAP_NET_RAW, with which the daemon could also read all
-//! traffic. So the frame is the input of a one-off run (`BPF_PROG_RUN`,
+//! The kernel itself sends them only when a link changes, or after duplicate address detection,
+//! which takes a second. A packet socket would require CAP_NET_RAW, which would also let the daemon
+//! read all traffic. Instead, we pass the frame to a one-off run (`BPF_PROG_RUN`,
 //! Documentation/bpf/bpf_prog_run.rst) of `bpf/send_frame.c`, which transmits it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -22,15 +22,15 @@ const PROGRAM: &str = "heddle_announce";
 /// The offset of `mark` in `struct __sk_buff` (include/uapi/linux/bpf.h).
 const MARK_OFFSET: usize = 8;
 const MIN_FRAME_LENGTH: usize = 60;
-// The operations of ARP (RFC 826).
+// ARP operation codes (RFC 826).
 const ARP_REQUEST: u8 = 1;
 const ARP_REPLY: u8 = 2;
-// The values of the field EtherType.
+// EtherType values.
 const TYPE_IPV4: [u8; 2] = [0x08, 0x00];
 const TYPE_ARP: [u8; 2] = [0x08, 0x06];
 const TYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 
-/// The loaded program.
+/// Sends announcements through the loaded eBPF program.
 pub(super) struct Announcer(Ebpf);
 
 impl Announcer {
@@ -47,9 +47,9 @@ impl Announcer {
         Ok(Self(loaded))
     }
 
-    /// Tells the segment of a link that `address` is at `mac`. A failure counts as a lost frame.
+    /// Announces on `link` that `address` is at `mac`. A failure is treated as a lost frame.
     pub fn announce(&self, link: u32, mac: Mac, address: IpAddr) {
-        // The object file has the program, and `load` has checked its type.
+        // The object file contains the program, and `load` has checked its type.
         let Some(Ok(program)) = self.0.program(PROGRAM).map(<&SchedClassifier>::try_from) else {
             return;
         };
@@ -58,7 +58,7 @@ impl Announcer {
             IpAddr::V4(v4) => vec![arp(ARP_REQUEST, mac, v4), arp(ARP_REPLY, mac, v4)],
             IpAddr::V6(v6) => vec![advertisement(mac, v6)],
         };
-        // The program takes the index of the link from the mark.
+        // The program reads the link index from the mark.
         let context = [&[0; MARK_OFFSET][..], &link.to_ne_bytes()].concat();
         for frame in frames {
             let options = TestRunOptions {
@@ -89,7 +89,7 @@ fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
     .with_remedy("give the daemon CAP_BPF, which exists since Linux 5.8")
 }
 
-/// The frame of a gratuitous ARP request or reply (RFC 5227, section 3; RFC 5944, section 4.6).
+/// Builds a gratuitous ARP request or reply frame (RFC 5227, section 3; RFC 5944, section 4.6).
 fn arp(operation: u8, mac: Mac, address: Ipv4Addr) -> Vec<u8> {
     const BROADCAST: [u8; 6] = [0xff; 6];
     const HARDWARE_ETHERNET: [u8; 2] = [0, 1];
@@ -120,7 +120,8 @@ fn advertisement(mac: Mac, address: Ipv6Addr) -> Vec<u8> {
     /// The length of the ICMPv6 message.
     const LENGTH: u8 = 32;
     const CHECKSUM: Range<usize> = 2..4;
-    /// The flags of the kernel's own answers, because it forwards packets.
+    /// The same flags as in the kernel's own answers. The router flag is set because the node
+    /// forwards packets.
     const ROUTER_AND_OVERRIDE: u8 = 0xa0;
     /// The type of the option "target link-layer address", and its length in units of eight bytes.
     const MAC_OPTION: [u8; 2] = [2, 1];
@@ -144,7 +145,7 @@ fn advertisement(mac: Mac, address: Ipv6Addr) -> Vec<u8> {
         0,
     ];
     let mut message = [&icmp_header[..], &address, &MAC_OPTION, &mac].concat();
-    // The pseudo-header lacks some of its zeros, which do not change the sum.
+    // The pseudo-header's zero padding is omitted, since it does not affect the sum.
     let pseudo_header = [&address[..], &all_nodes, &[0, LENGTH, 0, ICMPV6]].concat();
     let sum = checksum(&[&pseudo_header[..], &message].concat());
     message[CHECKSUM].copy_from_slice(&sum.to_be_bytes());

@@ -1,5 +1,5 @@
-//! Decides which node of a segment holds each address. A state machine without I/O, whose clock is
-//! the number of [ticks](TICK).
+//! Decides which node on a segment holds each address. This is a state machine without I/O that
+//! measures time in [ticks](TICK).
 //!
 //! ```text
 //! Idle ◀──▶ Bidding ──▶ Holding ──▶ Leaving ──▶ Idle
@@ -7,17 +7,18 @@
 //!           Standby
 //! ```
 //!
-//! - Idle to Bidding: no heartbeat, then the back-off. A holder or a better bidder ends the bid.
-//! - Bidding to Standby: the address is answered.
+//! - Idle to Bidding: no heartbeat arrives, and the backoff expires. A holder or a better bidder
+//!   ends the bid.
+//! - Bidding to Standby: some host answers for the address.
 //! - Bidding to Holding: nobody answers the probes.
 //! - Holding to Leaving: the node is no longer eligible.
 //! - Holding to Yielding: there is a stronger holder.
 //!
-//! Only nodes with a claim send heartbeats, and a node decides only about itself, so no agreement
-//! on the members is needed. A silent holder may be restarting its daemon, so its successor first
-//! probes the address, which the holder's kernel answers. Only a holder with a worse [`Standing`]
-//! is preempted. Of two holders, the one with the higher term stays: the later one, unless it was
-//! cut off when it took the address.
+//! Only nodes with a claim send heartbeats, and each node decides only for itself, so the nodes
+//! need not agree on membership. A silent holder may just be restarting its daemon, in which case
+//! its kernel still answers, so a successor probes the address first. A holder is only preempted if
+//! it has a worse [`Standing`]. If there are two holders, the one with the higher term stays. That
+//! is the more recent one, unless it was cut off when it took the address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -33,15 +34,15 @@ use super::standing::{Handicap, Standing};
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Ticks between heartbeats.
 const BEAT: u64 = 2;
-/// Ticks after which a claim that is not repeated has ended.
+/// Ticks after which a claim expires unless it is repeated.
 const SILENCE: u64 = 3 * BEAT;
-/// The longest back-off in ticks. Each shorter one applies to an eighth as many nodes, so only a
-/// few of a thousand bid.
+/// The longest backoff in ticks. Each shorter backoff applies to an eighth as many nodes, so only a
+/// few nodes in a thousand bid.
 const MAX_BACKOFF: u32 = 3;
-/// The leading ones of a rank that shorten the back-off by a tick. One of eight ranks begins with
-/// three.
+/// How many leading one bits in a rank shorten the backoff by a tick. One rank in eight begins with
+/// three ones.
 const RANK_BITS_PER_TICK: u32 = 3;
-/// Unanswered probes after which an address is taken.
+/// The number of unanswered probes after which a bidder takes the address.
 const MISSES: u8 = 4;
 /// The most addresses that are probed in one tick. Probes occupy the neighbour table.
 const MAX_PROBES: usize = 64;
@@ -49,16 +50,16 @@ const MAX_PROBES: usize = 64;
 const HANDOVER: u64 = 15;
 /// Ticks without a sign of a holder after which an address counts as unserved.
 const PATIENCE: u64 = 30;
-/// The ticks after a takeover or a conflict at which an address is announced, besides the multiples
-/// of [`ANNOUNCEMENT_PERIOD`].
+/// An address is announced this many ticks after a takeover or conflict, as well as at multiples of
+/// [`ANNOUNCEMENT_PERIOD`].
 const REPETITIONS: [u64; 5] = [2, 5, 10, 20, 50];
 const ANNOUNCEMENT_PERIOD: u64 = 150;
-/// Addresses have one of this many orders of the nodes, which limits the number of nodes that send
-/// heartbeats.
+/// The number of distinct node rankings that addresses are spread over. This limits how many nodes
+/// send heartbeats.
 const ORDERS: u8 = 16;
-/// The term of a node that reached nobody when it took the address.
+/// The term used by a node that could reach nobody when it took the address.
 const ISOLATED_TERM: u32 = 0;
-/// The term of an address that an earlier daemon took.
+/// The term for an address inherited from a previous daemon.
 const ADOPTED_TERM: u32 = 1;
 
 /// What this node may do with an address.
@@ -72,8 +73,8 @@ pub(super) enum Role {
     Candidate,
 }
 
-/// The state of a node's claim. The order of the variants is a wire format: heartbeats carry their
-/// position.
+/// The state of a node's claim. Heartbeats carry the variant's index, so the order is part of the
+/// wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Phase {
     /// The node probes the address, and takes it if nobody answers.
@@ -88,7 +89,7 @@ pub(super) enum Phase {
     Yielding,
 }
 
-/// What a heartbeat says about one address. The order of the fields is a wire format.
+/// What a heartbeat says about one address. The field order is part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AddressClaim {
     pub address: IpAddr,
@@ -96,12 +97,12 @@ pub(super) struct AddressClaim {
     pub term: u32,
 }
 
-/// The results of the probes of the previous tick.
+/// The results of the previous tick's probes.
 #[derive(Debug, Default)]
 pub(super) struct ProbeResults {
     /// The probed addresses for which a host has answered.
     pub addresses: BTreeSet<IpAddr>,
-    /// Whether a router or another node has answered, so that this node is not cut off.
+    /// Whether a router or another node answered, which shows that this node is not cut off.
     pub is_witnessed: bool,
 }
 
@@ -115,7 +116,7 @@ pub(super) struct Actions {
     pub needs_witness: bool,
 }
 
-/// The view of one node.
+/// One node's view of a segment's elections.
 #[derive(Debug)]
 pub(super) struct Election {
     pub standing: Standing,
@@ -123,7 +124,7 @@ pub(super) struct Election {
     /// The number of ticks so far.
     now: u64,
     candidacies: BTreeMap<IpAddr, Candidacy>,
-    /// The claims of the previous tick. A change is sent at once.
+    /// The previous tick's claims, kept so that a change can be sent immediately.
     last_claims: Vec<AddressClaim>,
 }
 
@@ -135,7 +136,7 @@ struct Candidacy {
     rank: u64,
     /// `None` while idle.
     phase: Option<Phase>,
-    /// The start of the phase, or of the announcements.
+    /// When the phase began, or when the announcements last restarted.
     since: u64,
     /// The term of this node's claim.
     term: u32,
@@ -143,26 +144,26 @@ struct Candidacy {
     highest_term: u32,
     /// The last other node that held the address.
     holder: Option<String>,
-    /// The last sign of any holder, or the creation of the candidacy.
+    /// When we last saw a sign of any holder; initially, when the candidacy was created.
     seen: u64,
-    /// Whether `seen` is the sign of another holder.
+    /// Whether `seen` refers to a sign of another holder.
     is_ever_seen: bool,
-    /// When the claims of others have ended.
+    /// When other nodes' claims expire.
     vacant_from: u64,
-    /// Until when the holder asks for a successor.
+    /// When the holder's request for a successor expires.
     offered_until: u64,
     probe: BidProbe,
 }
 
 #[derive(Debug, Default)]
 struct BidProbe {
-    /// The address whose answer counts for this one in the next tick.
+    /// The probed address whose result applies to this address in the next tick.
     target: Option<IpAddr>,
-    /// When this address itself was probed.
+    /// When this address itself was last probed.
     sent: u64,
-    /// Whether that probe had no answer.
+    /// Whether that probe went unanswered.
     has_failed: bool,
-    /// The unanswered probes in a row.
+    /// The number of consecutive unanswered probes.
     misses: u8,
     /// Whether another host was reached during these misses.
     is_witnessed: bool,
@@ -179,8 +180,8 @@ impl Election {
         }
     }
 
-    /// Sets the addresses. A new one that is in `inherited` is held at once, because the kernel
-    /// already answers for it.
+    /// Sets the addresses and this node's role for each. A new address that is in `inherited` is
+    /// held immediately, because the kernel already answers for it.
     pub fn configure(&mut self, roles: &BTreeMap<IpAddr, Role>, inherited: &BTreeSet<IpAddr>) {
         self.candidacies
             .retain(|address, _| roles.contains_key(address));
@@ -192,14 +193,15 @@ impl Election {
                     role: *role,
                     rank: rank(&self.node, *address),
                     phase: inherited.contains(address).then_some(Phase::Holding),
-                    // An inherited address is announced in the next tick, in which its age is 0.
+                    // Gives an inherited address an age of 0 in the next tick, so that it is
+                    // announced then.
                     since: self.now + 1,
                     term: ADOPTED_TERM,
                     highest_term: ADOPTED_TERM,
                     holder: None,
                     seen: self.now,
                     is_ever_seen: false,
-                    // An existing holder gets the time to be heard before this node bids.
+                    // Give an existing holder time to be heard before this node bids.
                     vacant_from: self.now + SILENCE,
                     offered_until: 0,
                     probe: BidProbe::default(),
@@ -208,13 +210,13 @@ impl Election {
         }
     }
 
-    /// Handles a claim in the heartbeat of another node.
+    /// Handles a claim from another node's heartbeat.
     pub fn receive(&mut self, sender: &str, handicap: Handicap, mut claim: AddressClaim) {
         let Some(candidacy) = self.candidacies.get_mut(&claim.address) else {
             return;
         };
-        // A less suited holder counts as leaving. Its successor gets a higher term, to which the
-        // holder yields.
+        // Treat a less suitable holder as leaving. Its successor will get a higher term, which
+        // makes the holder yield.
         let is_less_suited = handicap > self.standing.as_successor;
         if claim.phase == Phase::Holding && is_less_suited && !candidacy.is_answering() {
             claim.phase = Phase::Leaving;
@@ -263,8 +265,8 @@ impl Election {
             .map(|(address, _)| *address)
     }
 
-    /// The addresses that are answered without a heartbeat, and that this node would take
-    /// otherwise.
+    /// The addresses that this node would take if some host were not answering for them without
+    /// sending heartbeats.
     pub fn probed(&self) -> impl Iterator<Item = IpAddr> {
         self.candidacies
             .iter()
@@ -291,9 +293,9 @@ impl Election {
         })
     }
 
-    /// Chooses the addresses to probe in this tick, and tells each bidding candidacy whose answer
-    /// counts for it. The addresses of one holder are lost together, so one of them is probed for
-    /// all, in turn.
+    /// Chooses the addresses to probe in this tick, and tells each bidding candidacy which probe
+    /// applies to it. A holder loses all its addresses together, so they share one probe and take
+    /// turns being its target.
     fn choose_probes(&mut self) -> BTreeSet<IpAddr> {
         let mut probes = BTreeSet::new();
         let mut probe_by_holder: BTreeMap<String, IpAddr> = BTreeMap::new();
@@ -303,7 +305,7 @@ impl Election {
             .filter(|(_, candidacy)| candidacy.is_bidding());
         // The address that has waited longest for a probe of its own comes first.
         for (&address, candidacy) in bids.sorted_by_key(|(_, candidacy)| candidacy.probe.sent) {
-            // An address whose own probe has failed may have been lost alone, so it shares no
+            // If an address's own probe failed, it may be the only one lost, so it doesn't share a
             // probe.
             let holder = if candidacy.probe.has_failed {
                 None
@@ -328,11 +330,11 @@ impl Election {
 }
 
 impl Candidacy {
-    /// Handles the claim of another node for this address.
+    /// Handles another node's claim for this address.
     fn receive(&mut self, sender: &str, claim: AddressClaim, now: u64) {
         if self.phase == Some(Phase::Holding) && self.prevails_over(sender, claim) {
-            // The other node has announced the address too, so the announcements start again in the
-            // next tick, to correct the caches of the clients.
+            // The other node has announced the address too. Restart our announcements in the next
+            // tick to correct the clients' caches.
             self.since = now + 1;
             return;
         }
@@ -344,7 +346,8 @@ impl Candidacy {
         }
     }
 
-    /// Whether a claim is that of a former or a weaker holder, if this node holds the address.
+    /// Assuming that this node holds the address, whether `claim` comes from a former or weaker
+    /// holder.
     fn prevails_over(&self, sender: &str, claim: AddressClaim) -> bool {
         match claim.phase {
             Phase::Leaving | Phase::Yielding => true,
@@ -354,7 +357,7 @@ impl Candidacy {
         }
     }
 
-    /// Accepts another node as the holder, and ends the claim of this one.
+    /// Accepts another node as the holder, and gives up our own claim.
     fn give_way(&mut self, holder: &str, term: u32, now: u64) {
         match self.phase {
             Some(Phase::Holding) => self.enter(Phase::Yielding, now),
@@ -376,14 +379,14 @@ impl Candidacy {
         self.offered_until = now + SILENCE;
     }
 
-    /// Handles a node that wants the address too. This one starts no bid while a better node bids,
-    /// or any stands by.
+    /// Handles a competing bid. We don't start a bid while a better node is bidding or any node is
+    /// on standby.
     fn receive_bid(&mut self, sender: &str, claim: AddressClaim, now: u64) {
         let is_answered = claim.phase == Phase::Standby;
         if is_answered {
             self.note_answer(now);
         }
-        // The rank decides, not who is first, so that the addresses spread over the nodes.
+        // Rank decides rather than who came first, so that addresses are spread over the nodes.
         let is_better = rank(sender, claim.address) > self.rank;
         if is_better && self.is_bidding() {
             self.phase = None;
@@ -393,7 +396,7 @@ impl Candidacy {
         }
     }
 
-    /// Takes the step of the diagram that the time, the role and the answers to the probes ask for.
+    /// Makes the state transition that the time, the role and the probe results call for.
     fn advance(&mut self, address: IpAddr, answers: &ProbeResults, now: u64) {
         let age = now.saturating_sub(self.since);
         match (self.phase, self.role) {
@@ -411,7 +414,7 @@ impl Candidacy {
             (Some(Phase::Yielding), _) if age > SILENCE => self.phase = None,
             _ => {}
         }
-        // While this node answers, what it knew of other holders is void.
+        // While this node answers, forget what it knew about other holders.
         if self.is_answering() {
             self.holder = None;
             self.is_ever_seen = false;
@@ -422,15 +425,16 @@ impl Candidacy {
     /// Evaluates the last probe: stands by if it was answered, and takes the address after
     /// [`MISSES`] misses.
     fn continue_bid(&mut self, address: IpAddr, answers: &ProbeResults, now: u64) {
-        // An offer proves that this node is not cut off. The answers of the leaving holder do not
-        // count.
+        // A request for a successor proves that this node is not cut off. Ignore probe answers
+        // meanwhile, since they come from the leaving holder.
         let is_offered = now < self.offered_until;
         self.probe.is_witnessed |= answers.is_witnessed || is_offered;
         let Some(target) = self.probe.target.take() else {
             return;
         };
         let is_answered = answers.addresses.contains(&target) && !is_offered;
-        // Another target is an address of the same holder, whose probe this address has shared.
+        // If the target differs, this address shared the probe of another address with the same
+        // holder.
         if target == address {
             self.probe.has_failed = !is_answered;
         }
@@ -474,8 +478,8 @@ impl Candidacy {
         self.is_ever_seen = true;
     }
 
-    /// The ticks that this node waits before it bids for a vacant address; fewer with a higher
-    /// rank.
+    /// How many ticks this node waits before bidding for a vacant address. A higher rank waits
+    /// less.
     fn backoff(&self) -> u64 {
         let head_start = self.rank.leading_ones() / RANK_BITS_PER_TICK;
         MAX_BACKOFF.saturating_sub(head_start).into()
@@ -491,9 +495,9 @@ impl Candidacy {
     }
 }
 
-/// The rank of a node for an address; the highest one is preferred for a vacant address. All nodes
-/// must compute the same value, so the formula is part of the protocol: the first eight bytes of a
-/// hash, as a big-endian number.
+/// A node's rank for an address. The highest-ranked node is preferred when the address is vacant.
+/// All nodes must compute the same value, so the formula is part of the protocol: the first eight
+/// bytes of a hash, as a big-endian number.
 fn rank(node: &str, address: IpAddr) -> u64 {
     let [.., last_byte] = match address {
         IpAddr::V4(v4) => v4.to_ipv6_mapped().octets(),

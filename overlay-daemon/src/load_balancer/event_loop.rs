@@ -1,8 +1,8 @@
-//! The thread that runs the elections of all segments and writes their result.
+//! The thread that runs every segment's elections and applies the results.
 //!
-//! In each tick, it reads the segments if the links have changed, gives each wanted address to the
-//! election of its segment, advances the elections, writes the held addresses to the kernel, sends,
-//! and publishes a report.
+//! On each tick, it rereads the segments if the links have changed, assigns each wanted address to
+//! its segment's election, and advances the elections. It then writes the held addresses to the
+//! kernel, sends heartbeats, announcements and probes, and publishes a report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -30,9 +30,9 @@ use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
 use crate::membership::{Membership, NodeFacts};
 
-/// Ticks between renewals of the leases. Changed routes are noticed then too.
+/// Ticks between lease renewals. Route changes are picked up at the same interval.
 const RENEWAL: u64 = 50;
-/// Ticks after which a failed step is repeated.
+/// Ticks before a failed step is retried.
 const RETRY: u64 = 10;
 
 pub(super) struct BalancerLoop {
@@ -45,11 +45,11 @@ pub(super) struct BalancerLoop {
     nodes: Receiver<NodeFacts>,
     contact: ContactHistory,
     handle: Handle,
-    /// The events of links, and those of addresses.
+    /// Monitors for link events and address events.
     monitors: [Monitor; 2],
     leases: AddressLeases,
     segments: Vec<Segment>,
-    /// The addresses that an earlier daemon held, until the wanted ones are known.
+    /// The addresses that a previous daemon held. Kept until the wanted addresses are known.
     inherited: BTreeSet<LeasedAddress>,
     /// The wanted addresses that are in none of the segments.
     elsewhere: Vec<IpAddr>,
@@ -60,8 +60,7 @@ pub(super) struct BalancerLoop {
 }
 
 impl BalancerLoop {
-    /// Opens the sockets, and reads which addresses of the pools an earlier daemon has left in the
-    /// kernel.
+    /// Opens the sockets, and finds the pool addresses that a previous daemon left in the kernel.
     pub fn new(config: &Config, state: &State, pools: Vec<IpNetwork>) -> netlink::Result<Self> {
         let mut handle = Handle::new()?;
         let mut inherited = leases::existing(&mut handle)?;
@@ -87,10 +86,10 @@ impl BalancerLoop {
     }
 
     pub async fn run(mut self) -> Infallible {
-        // Without the announcer, the elections still work. Its problem is part of each report.
+        // Elections still work without the announcer. A load failure is included in every report.
         let announcer = Announcer::load();
         let mut ticks = interval(TICK);
-        // Ticks in quick succession would leave others no time to answer.
+        // A burst of catch-up ticks would give other hosts no time to answer.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut count: u64 = 0;
         loop {
@@ -107,7 +106,7 @@ impl BalancerLoop {
         }
     }
 
-    /// Does the work of the tick with this number.
+    /// Runs tick number `count`.
     fn tick(&mut self, count: u64, announcer: Option<&Announcer>) -> netlink::Result<()> {
         let read_interval = if self.problems.is_empty() {
             RENEWAL
@@ -130,8 +129,8 @@ impl BalancerLoop {
         for segment in &mut self.segments {
             actions.push(segment.tick(&mut self.handle, standing));
         }
-        // The kernel has to answer before clients are told. A failed write must not stop the
-        // heartbeats, so its error is returned last.
+        // The kernel must answer for an address before we announce it. A failed write must not stop
+        // the heartbeats, so its error is returned last.
         let held = self.held();
         let written = if must_read || !self.leases.is_current(&held) {
             self.leases.write(&mut self.handle, held)
@@ -142,8 +141,8 @@ impl BalancerLoop {
             segment.send(&mut self.handle, announcer, actions);
         }
         if count.is_multiple_of(RENEWAL) {
-            // This error may hide that of the write, but any problem has the write repeated after
-            // `RETRY` ticks.
+            // An error here may hide the write's error, but any problem causes the write to be
+            // retried after `RETRY` ticks.
             self.leases.renew(&mut self.handle)?;
         }
         written
@@ -156,7 +155,7 @@ impl BalancerLoop {
             self.health.has_changed(),
             self.nodes.has_changed(),
         ];
-        // The state has the senders, so there are no errors.
+        // `state` keeps the senders alive, so `has_changed` cannot fail.
         changes.iter().any(|change| matches!(change, Ok(true)))
     }
 
@@ -177,9 +176,9 @@ impl BalancerLoop {
         self.contact.update(contact, other, Instant::now())
     }
 
-    /// Reads the interfaces, and opens a segment for each new one. The others keep their elections.
-    /// A link without a carrier has no segment, so this node releases its addresses, and returns as
-    /// a newcomer.
+    /// Reads the interfaces and opens a segment for each new one. Existing segments keep their
+    /// elections. A link without carrier has no segment, so this node releases its addresses there
+    /// and later rejoins from scratch.
     fn read_segments(&mut self) -> netlink::Result<()> {
         let leased = leases::existing(&mut self.handle)?;
         let interfaces =
@@ -202,7 +201,7 @@ impl BalancerLoop {
         Ok(())
     }
 
-    /// Gives each address to the election of its segment, with the role of this node.
+    /// Assigns each address to its segment's election, along with this node's role for it.
     fn configure_elections(&mut self) {
         let node_role = self.read_node_role();
         let peers = self.read_membership();
@@ -215,8 +214,8 @@ impl BalancerLoop {
                 self.elsewhere.push(address);
                 continue;
             };
-            // An address of this node itself is never held. What other Nodes report does not count:
-            // the probes show whether one really has the address.
+            // Never hold one of this node's own addresses. We ignore the addresses that other Nodes
+            // report, since the probes show whether they really have them.
             let is_own = self.segments[position]
                 .interface
                 .addresses
@@ -234,8 +233,8 @@ impl BalancerLoop {
             segment.election.configure(&roles, &inherited);
             segment.choose_witnesses(&peers);
         }
-        // The inherited addresses matter only until the wanted ones are known. Until then, one that
-        // this node has given up is forgotten, so that it is not taken again without an election.
+        // Inherited addresses matter only until the wanted ones are known. Meanwhile, forget any
+        // that this node has given up, so that it doesn't retake them without an election.
         if wanted.is_some() {
             self.inherited.clear();
         } else {
@@ -270,13 +269,13 @@ impl BalancerLoop {
         self.segments.iter().map(|segment| &segment.interface)
     }
 
-    /// What the state of this node allows it to do with any address. Marks the Nodes and the health
-    /// as seen.
+    /// The role that this node's own state allows, regardless of the address. Marks the Nodes and
+    /// the health as seen.
     fn read_node_role(&mut self) -> Role {
         let is_leaving = self.nodes.borrow_and_update().own.is_leaving;
         let traffic = self.health.borrow_and_update().traffic.clone();
-        // Marking the membership here, before `read_membership` looks at it, lets no change go
-        // unnoticed.
+        // Mark the membership as seen before `read_membership` reads it, so that no change is
+        // missed.
         let is_shutting_down = self.membership.borrow_and_update().is_shutting_down;
         // While the health is unknown, as after a restart, the node neither takes nor releases an
         // address.
@@ -288,8 +287,7 @@ impl BalancerLoop {
         }
     }
 
-    /// Updates `has_remote_peers` and the lifetime of the leases, and returns the addresses of the
-    /// other nodes.
+    /// Updates `has_remote_peers` and the lease lifetime, and returns the other nodes' addresses.
     fn read_membership(&mut self) -> BTreeSet<IpAddr> {
         let overlay = self.state.watch::<crate::overlay::OverlayReport>();
         let underlay = overlay.borrow().underlay.clone();
@@ -305,8 +303,8 @@ impl BalancerLoop {
             .iter()
             .all(|node| node.endpoints.iter().any(is_on_link));
         self.has_remote_peers = !membership.is_settled || !are_all_on_link;
-        // `nodes` are the other nodes. Without any, no successor can appear, so the leases may long
-        // outlive the daemon.
+        // `nodes` excludes this node. If it is empty, there can be no successor, so the leases may
+        // outlive the daemon by a long time.
         let is_alone = membership.is_settled && membership.nodes.is_empty();
         self.leases.lifetime = if is_alone { SOLE_LIFETIME } else { LIFETIME };
         membership

@@ -1,8 +1,8 @@
-//! The datagrams in which nodes tell their segment about their claims.
+//! The datagrams with which nodes advertise their claims to their segment.
 //!
-//! Heartbeats go to the group of all hosts, which switches always flood and no router forwards. The
-//! socket is bound to that group and to the interface, so it receives nothing from pods or from
-//! other segments. A process without privileges cannot send from the port.
+//! Heartbeats go to the all-hosts multicast group, which switches always flood and routers never
+//! forward. The socket is bound to that group and to the interface, so it receives nothing from
+//! pods or other segments. Unprivileged processes cannot send from the port.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
@@ -20,20 +20,20 @@ use super::standing::Handicap;
 pub(super) const PORT: u16 = node_api::ports::HEARTBEAT.fixed_number();
 /// Identifies the protocol and its version.
 const MAGIC: [u8; 4] = *b"hdL1";
-/// With the longest name of a node, a datagram fits the minimum MTU of IPv6.
+/// Chosen so that a datagram fits the minimum IPv6 MTU even with the longest node name.
 const CLAIMS_PER_DATAGRAM: usize = 40;
 const MAX_LENGTH: usize = 1232;
 /// The most datagrams that one tick reads: four times what 1,000 holders send in a tick.
 const MAX_DATAGRAMS: usize = 2000;
 const BUFFER_BYTES: usize = 2 << 20;
 
-/// A datagram, encoded with postcard. The order of the fields is a wire format.
+/// A datagram, encoded with postcard. The field order is part of the wire format.
 #[derive(Debug, Serialize, Deserialize)]
 struct Heartbeat<'a> {
     magic: [u8; 4],
     node: &'a str,
     claims: Vec<AddressClaim>,
-    /// Nodes of 0.1.0 build 3 neither send nor read this field, so [`decode`] reads it
+    /// Nodes running 0.1.0 build 3 neither send nor read this field, so [`decode`] reads it
     /// separately.
     #[serde(skip_deserializing)]
     handicap: Handicap,
@@ -48,8 +48,8 @@ pub(super) struct HeartbeatSocket {
 }
 
 impl HeartbeatSocket {
-    /// Opens the socket for the family of `own`, which is an address of the link with the index
-    /// `link`.
+    /// Opens the socket on the link with index `link`. `own` is one of that link's addresses, and
+    /// determines the family.
     pub fn open(node: &str, link: u32, own: IpAddr) -> io::Result<Self> {
         let group: SocketAddr = match node_api::ports::heartbeat_group(IpFamily::of(own)) {
             IpAddr::V4(group) => (group, PORT).into(),
@@ -58,8 +58,8 @@ impl HeartbeatSocket {
         let socket = Socket::new(Domain::for_address(group), Type::DGRAM.nonblocking(), None)?;
         if let IpAddr::V4(own) = own {
             socket.bind_device_by_index_v4(NonZeroU32::new(link))?;
-            // The kernel could choose a held address as the source, which a second holder would
-            // drop as its own.
+            // Otherwise the kernel could pick a held address as the source, and a second holder
+            // would drop the packet as coming from itself.
             socket.set_multicast_if_v4(&own)?;
             socket.set_multicast_loop_v4(false)?;
         } else {
@@ -123,11 +123,11 @@ fn encode(node: &str, handicap: Handicap, claims: &[AddressClaim]) -> io::Result
     .map_err(io::Error::other)
 }
 
-/// `None` for a datagram that is no heartbeat, or whose name could not be printed safely. Any host
-/// of the segment can send such datagrams, so they are ignored without a log line.
+/// Returns `None` if the datagram is not a heartbeat, or its node name is not safe to print. Any
+/// host on the segment can send such datagrams, so they are not logged.
 fn decode(bytes: &[u8]) -> Option<Heartbeat<'_>> {
     let (mut heartbeat, rest): (Heartbeat, _) = postcard::take_from_bytes(bytes).ok()?;
-    // A node of 0.1.0 build 3 sends no handicap, and an unknown one counts as none.
+    // Nodes running 0.1.0 build 3 send no handicap. A missing or unknown one counts as none.
     heartbeat.handicap = postcard::from_bytes(rest).unwrap_or_default();
     let is_name =
         !heartbeat.node.is_empty() && heartbeat.node.bytes().all(|byte| byte.is_ascii_graphic());

@@ -1,10 +1,10 @@
-//! The output of the feature: which node announces which address.
+//! Publishes which node announces which address.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-/// The addresses of Services in the pools with `announce = "layer2"`.
+/// The holder of each Service address in the pools with `announce = "layer2"`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holders(pub BTreeMap<IpAddr, Holder>);
 
@@ -16,9 +16,9 @@ pub enum Holder {
     Unknown,
     /// The election has just begun.
     Pending,
-    /// No node of the segment.
+    /// No node on the segment holds the address.
     Nobody,
-    /// This node is not in the segment of the address.
+    /// This node is not on the address's segment.
     OtherSegment,
 }
 

@@ -26,7 +26,7 @@ pub(super) struct SegmentInterface {
 }
 
 impl SegmentInterface {
-    /// The length of the longest prefix by which an address is in the segment.
+    /// The length of the longest on-link prefix that contains `address`.
     pub fn prefix_of(&self, address: IpAddr) -> Option<u8> {
         self.on_link
             .iter()
@@ -36,8 +36,8 @@ impl SegmentInterface {
     }
 }
 
-/// The position of the interface for an address: among those that its pool allows, the first one
-/// with the longest prefix that contains it.
+/// Returns the index of the interface to use for an address. Among the interfaces that its pool
+/// allows, this is the first with the longest matching prefix.
 pub(super) fn position_for<'a>(
     interfaces: impl Iterator<Item = &'a SegmentInterface>,
     config: &Config,
@@ -58,8 +58,8 @@ pub(super) fn position_for<'a>(
     best.map(|(position, _)| position)
 }
 
-/// The interfaces whose segment overlaps a pool, except for those of the pods. `leased` are the
-/// addresses that the node holds for load balancers, which do not count as its own.
+/// Lists the interfaces whose segment overlaps a pool, excluding pod interfaces. `leased` holds the
+/// node's load balancer addresses, which don't count as its own.
 pub(super) fn read(
     handle: &mut Handle,
     bridge: &str,
@@ -79,12 +79,12 @@ pub(super) fn read(
             table: Some(MAIN_TABLE),
             protocol: None,
         })?;
-        // Our own routes lead to the pods of peers.
+        // Skip Heddle's routes, which lead to pods on other nodes.
         routes.retain(|route| {
             IpFamily::of(route.dst.ip()) == family && route.protocol != Some(PROTOCOL)
         });
-        // A route without a gateway leads into the segment. A default route would make it contain
-        // each address.
+        // A route without a gateway is on-link. Skip default routes, which would put every address
+        // on the segment.
         let on_link: Vec<_> = routes
             .iter()
             .filter(|route| route.gw.is_none() && route.nexthop_id.is_none())
@@ -141,6 +141,6 @@ fn usable_mac(link: &Link, bridge: &str) -> Option<Mac> {
     if !link.carrier || is_for_pods || link.kind.as_deref() == Some("dummy") {
         return None;
     }
-    // The default MAC address consists of zeros, as that of the loopback interface.
+    // The default MAC is all zeros, like the loopback interface's.
     link.mac.filter(|mac| *mac != Mac::default())
 }

@@ -1,5 +1,5 @@
-//! An output of the feature: the segments of this node, and what it holds there. It is published
-//! only with egress addresses.
+//! This node's segments and the addresses that it holds on them. Published only if egress addresses
+//! are enabled.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,7 +21,8 @@ impl Lans {
         interfaces.map(|interface| interface.name.clone()).collect()
     }
 
-    /// The index of the link to the segment of an address; `None` if this node is not in it.
+    /// The index of the link to an address's segment, or `None` if this node is not on that
+    /// segment.
     pub fn link_of(&self, config: &Config, address: IpAddr) -> Option<u32> {
         let position = interfaces::position_for(self.interfaces.iter(), config, address)?;
         Some(self.interfaces[position].index)

@@ -1,8 +1,9 @@
-//! The held addresses in the kernel, which answers ARP and NDP for them, also while the daemon
-//! restarts.
+//! Installs the held addresses in the kernel, which then answers ARP and NDP for them, even while
+//! the daemon restarts.
 //!
-//! A lease has a lifetime, so a node whose daemon is dead stops answering by itself. A lease is a
-//! local address, so a table keeps clients from reaching the node's own ports through it.
+//! A lease has a lifetime, so a node whose daemon has died stops answering by itself. Since a lease
+//! is a local address, an nftables table keeps clients from reaching the node's own ports through
+//! it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,9 +18,9 @@ use crate::nft::{KernelTable, ManagedTable, Monitor, delete_table};
 
 /// How long the addresses outlive a daemon that crashes or hangs.
 pub(super) const LIFETIME: Duration = Duration::from_secs(20);
-/// The lifetime in a cluster of one node, where no successor can appear.
+/// The lifetime in a single-node cluster, where there can be no successor.
 pub(super) const SOLE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
-/// How long the addresses outlive a daemon that exits, as for an upgrade.
+/// How long the addresses outlive a daemon that exits cleanly, e.g. for an upgrade.
 const EXIT_LIFETIME: Duration = Duration::from_secs(60);
 /// The value that identifies the leases among the kernel's addresses.
 const MARK: u32 = PROTOCOL as u32;
@@ -33,7 +34,7 @@ const UNSERVED: &str = "unserved";
 const HELD_V4: &str = "held4";
 const HELD_V6: &str = "held6";
 
-/// The writer of addresses and table. Dropping it extends their lifetime.
+/// Writes the addresses and the table. Dropping it extends the addresses' lifetime.
 #[derive(Debug)]
 pub(super) struct AddressLeases {
     table: KernelTable,
@@ -51,7 +52,7 @@ impl AddressLeases {
         })
     }
 
-    /// Whether these addresses were written last, and the table is intact.
+    /// Whether `held` matches the last write, and the table is intact.
     pub fn is_current(&self, held: &BTreeSet<LeasedAddress>) -> bool {
         self.held == *held && self.table.is_intact()
     }
@@ -69,7 +70,7 @@ impl AddressLeases {
         // A failed deletion must not keep other addresses from being added, so its error is
         // returned last. Any error makes the caller repeat the write.
         let deleted = handle.execute(surplus.map(LeasedAddress::delete).collect());
-        // No address is added before the table protects it.
+        // Write the table first, so that no address is ever unprotected.
         if !is_table_current {
             self.table
                 .verify_or_replace(|transaction| fill(transaction, &self.held))?;
@@ -82,7 +83,7 @@ impl AddressLeases {
         deleted
     }
 
-    /// Restarts the lifetimes of the held addresses that the kernel has.
+    /// Restarts the lifetime of each held address that still exists in the kernel.
     pub fn renew(&self, handle: &mut Handle) -> netlink::Result<()> {
         let existing = existing(handle)?;
         handle.execute(
@@ -117,8 +118,8 @@ pub(super) fn remove() -> netlink::Result<bool> {
     Ok(had_table || !existing.is_empty())
 }
 
-/// Adds the rules that refuse new connections to the node itself at a held address. The packets of
-/// Services do not match: they have been translated, or taken by IPVS.
+/// Adds the rules that refuse new connections to the node itself via a held address. Service
+/// traffic does not match, because it has already been translated or taken by IPVS.
 fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
     transaction.add_regular_chain(UNSERVED);
     for allowed in Expr::neighbour_discovery()
@@ -127,7 +128,8 @@ fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
     {
         transaction.add_rule(UNSERVED, allowed.then(Expr::accept()), None);
     }
-    // A reset for an invalid packet would end a connection to a Service.
+    // Reset only new connections: a reset for an invalid packet would break a connection to a
+    // Service.
     transaction.add_rule(
         UNSERVED,
         Expr::ct_status_unconfirmed().then(Expr::reject_tcp()),

@@ -1,4 +1,4 @@
-//! What the operator is told: events for new holders, and warnings.
+//! Reporting to the operator: warnings, and events when an address gets a new holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use super::heartbeat::PORT;
 use super::holders::{Holder, Holders};
 use crate::core::events::{EventDetails, EventKind};
 
-/// The number of addresses that a message lists.
+/// The maximum number of addresses listed in a message.
 const LISTED: usize = 4;
 
 /// The state after the last tick.
@@ -44,7 +44,7 @@ impl Fault {
         }
     }
 
-    /// The beginning of a sentence that ends with the addresses.
+    /// The start of a message, to which the caller appends the addresses.
     pub fn text(self) -> &'static str {
         match self {
             Self::NoEligibleNode => "no node of the segment is eligible to announce",
@@ -64,9 +64,9 @@ impl Fault {
     }
 }
 
-/// One event for all addresses that have moved between the same holders.
+/// Creates one event per pair of old and new holder, listing the addresses that moved.
 pub(super) fn events(old: &Holders, new: &Holders) -> Vec<EventDetails> {
-    // The addresses by their previous holder and the name of their new one.
+    // The moved addresses, keyed by previous holder and new holder's name.
     let mut moves: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
     for (address, holder) in &new.0 {
         if let (Holder::Node(node), Some(previous)) = (holder, old.0.get(address))
@@ -95,7 +95,7 @@ pub(super) fn faults(
     has_remote_peers: bool,
     config: &Config,
 ) -> BTreeMap<IpAddr, Fault> {
-    // Other nodes may have the interfaces that a pool names.
+    // If a pool is limited to certain interfaces or nodes, other nodes may be able to serve it.
     let is_for_all = |address| {
         config
             .pool_of(address)
@@ -112,7 +112,7 @@ pub(super) fn faults(
     holders.0.iter().filter_map(fault).collect()
 }
 
-/// One warning for all addresses with the same fault.
+/// Creates one warning per kind of fault, listing the affected addresses.
 pub(super) fn fault_warnings(faults: &BTreeMap<IpAddr, Fault>) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for fault in [Fault::NoEligibleNode, Fault::OtherHost, Fault::NoSegment] {
@@ -129,7 +129,7 @@ pub(super) fn fault_warnings(faults: &BTreeMap<IpAddr, Fault>) -> Vec<Warning> {
     warnings
 }
 
-/// The warning for a failure of this node.
+/// The warning for a local failure.
 pub(super) fn problem_warning(problem: &Problem) -> Warning {
     Warning::new(
         ABOUT,
@@ -142,7 +142,7 @@ pub(super) fn problem_warning(problem: &Problem) -> Warning {
     )
 }
 
-/// The first addresses, and the number of the others.
+/// Formats the first few addresses, followed by a count of the rest.
 fn list(addresses: &[IpAddr]) -> String {
     let first = addresses.iter().take(LISTED).join(", ");
     match addresses.len().saturating_sub(LISTED) {

@@ -1,8 +1,8 @@
-//! Connects the election of one segment to the network.
+//! Connects one segment's election to the network.
 //!
-//! The kernel sends a probe when its neighbour entry is changed; the state of that entry shows the
-//! answer in the next tick. A node that takes an address while it is cut off yields to the other
-//! holder later.
+//! We make the kernel send a probe by changing the address's neighbour entry. On the next tick, the
+//! entry's state shows whether there was an answer. A node that takes an address while it is cut
+//! off later yields to the other holder.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -18,7 +18,7 @@ use super::heartbeat::{HeartbeatSocket, PORT};
 use super::interfaces::SegmentInterface;
 use super::standing::Standing;
 
-/// The number of routers, and that of nodes, that are asked whether this node is cut off.
+/// How many routers, and how many nodes, are probed to check whether this node is cut off.
 const WITNESSES: usize = 2;
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(super) struct Segment {
     socket: HeartbeatSocket,
     /// The routers and nodes whose answers show that this node is not cut off.
     witnesses: Vec<IpAddr>,
-    /// The addresses of load balancers that were probed in the last tick.
+    /// The load balancer addresses that were probed in the last tick.
     probed: BTreeSet<IpAddr>,
     /// The witnesses that were probed in the last tick.
     asked: Vec<IpAddr>,
@@ -46,7 +46,7 @@ impl Segment {
         })
     }
 
-    /// Whether the socket is still right for an interface.
+    /// Whether the existing socket is still usable for `interface`.
     pub fn fits(&self, interface: &SegmentInterface) -> bool {
         let old_source = self.interface.addresses.first();
         let new_source = interface.addresses.first();
@@ -58,7 +58,7 @@ impl Segment {
         self.interface.index == interface.index && is_source_right
     }
 
-    /// Makes the first routers of the segment, and the first of `peers` in it, the witnesses.
+    /// Picks the segment's first few routers and first few on-link `peers` as witnesses.
     pub fn choose_witnesses(&mut self, peers: &BTreeSet<IpAddr>) {
         let near = peers
             .iter()
@@ -67,7 +67,8 @@ impl Segment {
         self.witnesses = routers.chain(near.take(WITNESSES)).copied().collect();
     }
 
-    /// Advances the election by the heartbeats and the answers to probes that have arrived.
+    /// Feeds the received heartbeats and probe results to the election, and advances it by one
+    /// tick.
     pub fn tick(&mut self, handle: &mut Handle, standing: Standing) -> Actions {
         self.election.standing = standing;
         self.socket
@@ -76,8 +77,8 @@ impl Segment {
         self.election.tick(&answers)
     }
 
-    /// Reads the results of the last tick's probes from the neighbour table, and deletes the probed
-    /// addresses there.
+    /// Reads the last tick's probe results from the neighbour table, and deletes the probed
+    /// addresses' entries.
     fn collect_answers(&mut self, handle: &mut Handle) -> ProbeResults {
         let mut answers = ProbeResults::default();
         let probed = take(&mut self.probed);
@@ -99,7 +100,7 @@ impl Segment {
         matches!(self.reachability(handle, ip), Some(Reachability::Confirmed))
     }
 
-    /// What the neighbour table knows of an address; `None` after a failure, which counts as a lost
+    /// The state of an address's neighbour entry. Returns `None` on failure, which counts as a lost
     /// probe.
     fn reachability(&self, handle: &mut Handle, ip: IpAddr) -> Option<Reachability> {
         match handle.reachability(self.interface.index, ip) {
@@ -129,12 +130,12 @@ impl Segment {
         if actions.needs_witness {
             for &witness in &self.witnesses {
                 let solicitation = self.solicitation(witness);
-                // The node's traffic uses the neighbour entry of a witness, so a valid one must not
-                // be deleted.
+                // Regular traffic uses a witness's neighbour entry too, so we must not delete a
+                // valid one.
                 let probe = match self.reachability(handle, witness) {
                     Some(Reachability::Confirmed | Reachability::Cached) => solicitation.unicast(),
                     Some(Reachability::Unknown) => solicitation.broadcast(),
-                    // A configured entry is never confirmed by an answer.
+                    // A static entry never shows whether there was an answer.
                     Some(Reachability::Static) | None => continue,
                 };
                 requests.extend(probe);

@@ -1,21 +1,22 @@
-//! How well suited this node is as a holder. A node takes the addresses of a holder that is less
-//! suited.
+//! How suitable this node is as a holder. A node takes over the addresses of a less suitable
+//! holder.
 //!
-//! When the API server fails for all nodes, they notice that, and its return, at different times.
-//! Nothing must move then. So a node takes nothing from the moment it loses the server until a
-//! while after it has it again, and it offers its addresses only after a while without.
+//! When the API server goes down for everyone, nodes notice the outage and the recovery at
+//! different times, and that must not move any address. A node therefore preempts nobody from the
+//! moment it loses the server until a while after it returns. It also offers up its own addresses
+//! only once the outage has lasted a while.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// The time after which a loss or a return of the API server counts. It is longer than the nodes
-/// differ in noticing a failure or the return of the API server.
+/// How long a loss or return of the API server must last before it counts. This exceeds the spread
+/// in when nodes notice either event.
 const SETTLING_TIME: Duration = Duration::from_secs(30);
 
-/// What makes a node less suited, in the order of increasing severity. The order is also a wire
-/// format: heartbeats carry the position of the variant.
+/// What makes a node less suitable, in order of increasing severity. Heartbeats carry the variant's
+/// index, so the order is also part of the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Handicap {
     #[default]
@@ -28,13 +29,13 @@ pub(super) enum Handicap {
 /// The handicap of this node in its two roles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Standing {
-    /// What the heartbeats say.
+    /// The handicap advertised in our heartbeats.
     pub as_holder: Handicap,
-    /// What is compared with the heartbeats of others.
+    /// The handicap that we compare with other nodes' heartbeats.
     pub as_successor: Handicap,
 }
 
-/// The state of the watches.
+/// The state of the API server watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contact {
     /// The first lists are incomplete.
@@ -43,17 +44,17 @@ pub(super) enum Contact {
     Failing,
 }
 
-/// Derives the [`Standing`] from the course of the [`Contact`].
+/// Derives the [`Standing`] from how the [`Contact`] changes over time.
 #[derive(Debug, Default)]
 pub(super) struct ContactHistory {
-    /// Since when the contact has not been working; `None` while it works.
+    /// When contact was lost, or `None` while it works.
     missing_since: Option<Instant>,
     last_failure: Option<Instant>,
 }
 
 impl ContactHistory {
-    /// Records the current contact, and returns the standing. `other` is the node's handicap apart
-    /// from the API server.
+    /// Records the current contact and returns the standing. `other` is any handicap unrelated to
+    /// the API server.
     pub fn update(&mut self, contact: Contact, other: Handicap, now: Instant) -> Standing {
         if contact == Contact::Working {
             self.missing_since = None;

@@ -1,7 +1,7 @@
 //! The addresses that have to be announced, and whether this node is eligible for them.
 //!
-//! The addresses follow from the Services and the Nodes, and are stored in `announced.json` for a
-//! start without the API server.
+//! The addresses are derived from the Services and Nodes. They are saved in `announced.json`, so
+//! that the daemon can start without the API server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -27,8 +27,8 @@ use crate::membership::{Membership, NodeFacts};
 /// The output of [`run`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Wanted {
-    /// `None` until the API server has answered, or is overdue and an earlier daemon has stored
-    /// them.
+    /// `None` until the API server answers. If it is overdue, the addresses saved by a previous
+    /// daemon are used instead, if any.
     pub addresses: Option<WantedAddresses>,
     /// Whether the addresses come from the API server.
     pub is_listed: bool,
@@ -41,7 +41,7 @@ pub(super) struct Wanted {
 pub(super) struct WantedAddresses {
     /// Whether this node can serve each address.
     pub is_served: BTreeMap<IpAddr, bool>,
-    /// Whether a label of this node's Node excludes it from load balancers.
+    /// Whether a label on our Node object excludes it from load balancers.
     pub is_excluded: bool,
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
         "after a restart, this node takes addresses of load balancers only when the API server is reachable",
     );
     let Ok(client) = kube::client(&state, &config).await else {
-        // The membership source reports the same problem and ends the daemon.
+        // The membership source reports the same problem and stops the daemon.
         return std::future::pending().await;
     };
     let ranges = ExternalRanges {
@@ -67,7 +67,7 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
     let mut nodes = state.watch::<NodeFacts>();
     let mut report = state.watch::<BalancerReport>();
     let mut membership = state.watch::<Membership>();
-    // The addresses as the cache has them.
+    // Mirrors the cache's content.
     let mut known = cache.load();
     // The pools may have been changed since the addresses were stored.
     if let Some(known) = &mut known {
@@ -111,7 +111,7 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
     }
 }
 
-/// Whether this node can serve each address, and its pool lets the node announce it.
+/// For each address, whether this node can serve it and its pool allows this node to announce it.
 fn eligibility<'a>(
     addresses: impl Iterator<Item = &'a ExternalAddress>,
     nodes: &NodeFacts,
@@ -142,9 +142,9 @@ fn update_exclusion(addresses: &mut WantedAddresses, membership: &Membership, co
     }
 }
 
-/// The Kubernetes Events that this node has to create. A *reporter* is one of the few nodes that
-/// create the Events which all nodes would, so it reports all faults. Another node reports those of
-/// the addresses that it probes.
+/// The Kubernetes Events that this node must create. A *reporter* is one of the few nodes that
+/// create Events on behalf of all, so it reports every fault. Other nodes only report faults for
+/// the addresses that they probe.
 fn notices_of<'a>(
     addresses: impl Iterator<Item = &'a ExternalAddress>,
     report: &BalancerReport,
@@ -165,8 +165,8 @@ fn notices_of<'a>(
     addresses.filter_map(notice).collect()
 }
 
-/// Whether this node serves each address, from one item for each Service that has it. A node serves
-/// a shared address if it serves each of its Services that any node serves.
+/// Whether this node serves each address. `uses` has one item per Service and address. A node
+/// serves a shared address if it serves every Service on it, ignoring Services that no node serves.
 fn served(uses: impl Iterator<Item = (IpAddr, TrafficPolicy, Served)>) -> BTreeMap<IpAddr, bool> {
     // A verdict is `None` while no Service of the address has had a say.
     let mut verdicts: BTreeMap<IpAddr, Option<bool>> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Passes only the changed members to the compiler, so that the start of a container does not
-//! depend on the size of the cluster.
+//! Passes only changed members to the compiler, so that container startup time does not depend on
+//! the cluster's size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use super::segment::{BridgePort, BridgePorts};
 use crate::names::members::{Member, Members};
 use crate::names::outputs::LocalMember;
 
-/// The compiler, and the members that it has.
+/// The compiler, and the members last passed to it.
 #[derive(Debug, Default)]
 pub(super) struct Compilation {
     pub isolation: Isolation,
@@ -22,15 +22,16 @@ pub(super) struct Compilation {
     remote: BTreeMap<String, Arc<Members>>,
     local: BTreeMap<IpAddr, CompiledMember>,
     ports: Arc<BridgePorts>,
-    /// Whether `local` has changed since `ports` was made.
+    /// Whether `local` has changed since `ports` was computed.
     are_ports_outdated: bool,
 }
 
-/// A member of this node, as the compiler has it.
+/// A local member, as last passed to the compiler.
 #[derive(Debug, PartialEq, Eq)]
 struct CompiledMember {
     local: Arc<LocalMember>,
-    /// The nodes with members of their own that have not acknowledged the networks of this member.
+    /// The nodes that have not acknowledged this member's networks. Only nodes with members of
+    /// their own are included.
     unaware_nodes: BTreeSet<String>,
 }
 
@@ -50,7 +51,7 @@ impl Compilation {
         changes
     }
 
-    /// The ports of the local members on the bridge, as of the last [`Self::take_changes`].
+    /// The local members' bridge ports, as of the last [`Self::take_changes`].
     pub fn ports(&self) -> Arc<BridgePorts> {
         Arc::clone(&self.ports)
     }
@@ -72,7 +73,8 @@ impl Compilation {
         ports
     }
 
-    /// Replaces all members: `remote` has those of the other nodes, and `ledger` those of this one.
+    /// Replaces all members with the other nodes' members from `remote` and the local ones from
+    /// `ledger`.
     pub fn set_members(&mut self, remote: BTreeMap<String, Arc<Members>>, ledger: &Ledger) {
         let local = local_members(ledger, &remote);
         let mut changed: BTreeSet<IpAddr> = differences(&self.local, &local).copied().collect();
@@ -110,14 +112,14 @@ impl Compilation {
     }
 }
 
-/// The members in the ledger, each with the nodes to which it has to be closed.
+/// The ledger's members, each with the nodes that must not reach it yet.
 fn local_members(
     ledger: &Ledger,
     remote: &BTreeMap<String, Arc<Members>>,
 ) -> BTreeMap<IpAddr, CompiledMember> {
     let compiled = ledger.members().iter().map(|(&address, local)| {
-        // Only an outdated record of a member could open a wrong connection, so nodes without
-        // members do not matter.
+        // A wrong connection requires an outdated member record, so nodes without members don't
+        // matter.
         let unaware_nodes = ledger
             .unaware_nodes(address)
             .filter(|node| remote.contains_key(*node));
@@ -130,8 +132,8 @@ fn local_members(
     compiled.collect()
 }
 
-/// The keys that were added or removed, or whose values differ. Clones of an `Arc` are equal
-/// without a comparison of their content.
+/// The keys that were added, removed or changed. Clones of an `Arc` compare equal without comparing
+/// their content.
 fn differences<'a, K: Ord, V: Eq>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
@@ -144,7 +146,7 @@ fn differences<'a, K: Ord, V: Eq>(
     added_or_changed.chain(removed)
 }
 
-/// A member in the compiler's form, as one of another node.
+/// Converts a member to the compiler's form, treating it as remote.
 fn for_compiler(Member { networks, .. }: &Member) -> isolation::Member {
     isolation::Member {
         networks: networks

@@ -1,4 +1,4 @@
-//! Ends the connections that the rules no longer allow, of any protocol.
+//! Ends connections of any protocol that the rules no longer allow.
 //!
 //! The table evaluates each packet of the original direction. Two kinds of packets escape it:
 //!
@@ -17,9 +17,9 @@ use tracing::warn;
 
 use super::host::Host;
 
-/// The minimum time between two sweeps, each of which walks through the whole conntrack table.
+/// The minimum interval between sweeps, each of which scans the whole conntrack table.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// The time between a failed sweep and the next one.
+/// The delay before retrying a failed sweep.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Removes the cached paths and the conntrack entries of refused connections.
@@ -39,8 +39,8 @@ impl<H: Host> ConnectionSweeper<H> {
         }
     }
 
-    /// Removes the refused paths at once, and plans a sweep. Must be called after each committed
-    /// change of the rules.
+    /// Removes the refused paths immediately and schedules a sweep. Must be called after each
+    /// committed rule change.
     pub fn follow_rules(&mut self, rules: &RuleSet) {
         self.remove_paths(rules);
         self.needs_sweep = true;
@@ -67,7 +67,7 @@ impl<H: Host> ConnectionSweeper<H> {
                 self.earliest_sweep = Instant::now() + RETRY_INTERVAL;
             }
         }
-        // While its conntrack entry existed, the path of a reply can have been recorded again.
+        // A reply's path may have been cached again while its conntrack entry still existed.
         self.remove_paths(rules);
     }
 
@@ -77,8 +77,8 @@ impl<H: Host> ConnectionSweeper<H> {
             .delete_connections(|entry| is_refused(entry, &own_addresses, rules))
     }
 
-    /// Removes the paths that the rules refuse in either direction: without conntrack, the
-    /// direction of a path is unknown. The path of an allowed connection is recorded again.
+    /// Removes the paths that the rules refuse in either direction, since a path's direction is
+    /// unknown without conntrack. Allowed connections simply get cached again.
     fn remove_paths(&self, rules: &RuleSet) {
         self.host.remove_paths(|source, destination| {
             refuses(rules, source, destination) || refuses(rules, destination, source)
@@ -86,17 +86,16 @@ impl<H: Host> ConnectionSweeper<H> {
     }
 }
 
-/// Whether the rules refuse the connection of a conntrack entry. They see the destination before
+/// Whether the rules refuse a conntrack entry's connection. The rules see the destination before
 /// NAT.
 fn is_refused(entry: &Addresses, own_addresses: &BTreeSet<IpAddr>, rules: &RuleSet) -> bool {
-    // This host may send to each container, also as its name server.
+    // This host may send to any container, including DNS responses.
     let has_host_end =
         own_addresses.contains(&entry.initiator) || own_addresses.contains(&entry.responder);
     !has_host_end && refuses(rules, entry.initiator, entry.destination)
 }
 
-/// Whether the rules refuse a connection. The rules of networks depend on neither protocol nor
-/// port.
+/// Whether the rules refuse a connection. Network rules ignore protocol and port.
 fn refuses(rules: &RuleSet, source: IpAddr, destination: IpAddr) -> bool {
     rules.decide(source, destination, None, None).is_refused()
 }

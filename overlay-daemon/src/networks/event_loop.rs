@@ -1,9 +1,9 @@
-//! The loop that keeps the rules of the networks in force.
+//! The loop that keeps the network rules applied.
 //!
-//! A round follows each change of the members, the nodes or the tables, and each request. It reads
-//! the local members, waits briefly until the peers have acknowledged the new ones, and writes the
-//! rules. Then the requests are answered, so that a container is admitted only when its rules are
-//! in force.
+//! A round runs after every request, and after every change to the members, nodes or tables. It
+//! reads the local members, waits briefly for the peers to acknowledge new ones, and writes the
+//! rules. Requests are answered afterwards, so a container is only admitted once its rules are
+//! applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -33,9 +33,10 @@ use crate::membership::source::OwnNode;
 use crate::names::directory::Directory;
 use crate::names::outputs::{Acknowledged, LocalMembers};
 
-/// How long a new container waits until the peers know it, so that its first packet passes.
+/// How long a new container waits for the peers to learn of it, so that its first packet gets
+/// through.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long the rules of the previous daemon stay while this one catches up with its peers.
+/// How long the previous daemon's rules are kept while we catch up with the peers.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_QUEUED_REQUESTS: usize = 64;
@@ -72,20 +73,20 @@ pub(super) struct EventLoop<H: Host> {
     /// The underlay addresses of this node.
     endpoints: watch::Receiver<Vec<IpAddr>>,
     drift_sender: mpsc::UnboundedSender<()>,
-    /// Gets a message when another program has changed a table.
+    /// Receives a message when another program changes a table.
     drift: mpsc::UnboundedReceiver<()>,
     ledger: Ledger,
     peer_file: PeerFile,
     compilation: Compilation,
     /// `None` until the cluster has a member.
     kernel: Option<Kernel<H>>,
-    /// Whether the kernel still has the rules of the previous daemon.
+    /// Whether the kernel still has the previous daemon's rules.
     has_inherited_rules: bool,
 }
 
 impl<H: Host> EventLoop<H> {
-    /// Writes the rules for the stored members at once, unless the kernel has those of the previous
-    /// daemon.
+    /// Immediately writes the rules for the stored members, unless the kernel still has the
+    /// previous daemon's rules.
     pub fn new(config: &Config, state: &State, host: H) -> Result<Self, Problem> {
         let has_inherited_rules = host.has_table(NETWORKS_TABLE)?;
         let (drift_sender, drift) = mpsc::unbounded_channel();
@@ -110,7 +111,7 @@ impl<H: Host> EventLoop<H> {
         if !has_inherited_rules {
             let written = event_loop.write_first_rules();
             if let Err(problem) = written {
-                // The first round tries again, and reports its failure.
+                // The first round retries, and reports the problem if it fails too.
                 debug!(%problem, "cannot write the rules of networks at the start");
             }
         }
@@ -126,7 +127,7 @@ impl<H: Host> EventLoop<H> {
     /// Runs a round after each event, answers the requests, and publishes the [`RulesProblem`].
     pub async fn run(mut self) -> Infallible {
         let mut members = self.directory.read().watch_members();
-        // The previous daemon's rules stay in force while this one catches up with its peers.
+        // Keep the previous daemon's rules while we catch up with the peers.
         if self.has_inherited_rules {
             self.wait_for_contact_with_peers().await;
         }
@@ -160,14 +161,14 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// Waits until each running peer has acknowledged any table of this node, or for
-    /// [`START_TIMEOUT`].
+    /// Waits until every running peer has acknowledged some version of this node's table, but no
+    /// longer than [`START_TIMEOUT`].
     async fn wait_for_contact_with_peers(&mut self) {
         let peers = self.running_peers();
         let have_all_answered =
             |tables: &Acknowledged| peers.iter().all(|peer| tables.0.contains_key(peer));
         tokio::select! {
-            // The output ends only with the daemon, so there is no error to handle.
+            // The channel closes only when the daemon exits, so there is no error to handle.
             _ = self.acknowledged.wait_for(have_all_answered) => {}
             () = sleep(START_TIMEOUT) => {}
         }
@@ -177,8 +178,8 @@ impl<H: Host> EventLoop<H> {
     async fn run_round(&mut self) -> Result<(), Problem> {
         let new_addresses = self.read_local_members()?;
         self.wait_for_acknowledgements(&new_addresses).await;
-        // The leases may have changed during the wait. The call fails only without a sender, which
-        // the state keeps.
+        // The leases may have changed during the wait. The call cannot fail, because `state` keeps
+        // the sender alive.
         if self.local.has_changed().unwrap_or_default() {
             self.read_local_members()?;
             self.ledger.acknowledge(&self.acknowledged.borrow());
@@ -203,8 +204,8 @@ impl<H: Host> EventLoop<H> {
         Ok(self.ledger.set_members(members, &peers))
     }
 
-    /// Passes the acknowledgements to the ledger until all running peers know the networks of
-    /// `new_addresses`, or for [`ACKNOWLEDGEMENT_TIMEOUT`].
+    /// Passes acknowledgements to the ledger until all running peers know the networks of
+    /// `new_addresses`, but no longer than [`ACKNOWLEDGEMENT_TIMEOUT`].
     async fn wait_for_acknowledgements(&mut self, new_addresses: &[IpAddr]) {
         let awaited_peers = if new_addresses.is_empty() {
             BTreeSet::new()
@@ -229,7 +230,7 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// The names of the other nodes in the directory, without those whose table is hidden because
+    /// The names of the other nodes in the directory, excluding nodes whose table is hidden because
     /// they are down or silent.
     fn running_peers(&self) -> BTreeSet<String> {
         let directory = self.directory.read();
@@ -272,7 +273,7 @@ impl<H: Host> EventLoop<H> {
         Ok(())
     }
 
-    /// Whether the kernel has rules of networks, or should have them.
+    /// Whether the kernel has network rules, or should have them.
     fn has_rules(&self) -> bool {
         self.has_inherited_rules || !self.compilation.is_empty()
     }
@@ -281,7 +282,7 @@ impl<H: Host> EventLoop<H> {
     fn topology(&self) -> Topology {
         let directory = self.directory.read();
         let membership = self.membership.borrow();
-        // The directory has the stored nodes before membership knows any. Where both have a node,
+        // The directory has the stored nodes before membership reports any. If both know a node,
         // membership wins.
         let mut node_cidrs = BTreeMap::new();
         for (node, entry) in directory.index.entries() {
@@ -304,8 +305,8 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// What the fixed rules of this node depend on. The pod CIDRs are empty while the topology
-    /// lacks this node.
+    /// The inputs to this node's fixed rules. The pod CIDRs are empty until the topology includes
+    /// this node.
     fn surroundings(&self, topology: &Topology) -> Surroundings {
         let own_cidrs = topology.node_cidrs.get(&self.config.node_name);
         Surroundings {
@@ -316,9 +317,9 @@ impl<H: Host> EventLoop<H> {
         }
     }
 
-    /// Replies to a request. `round` is the result of the round that has followed the request.
+    /// Replies to a request. `round` is the result of the round that ran after it arrived.
     fn answer(&self, request: NetworkRequest, round: &Result<(), Problem>) {
-        // A send fails only if the client has gone.
+        // A send fails only if the client has gone away.
         match request {
             NetworkRequest::Admit { admission, reply } => {
                 let verdict = match round {
@@ -347,11 +348,11 @@ impl<H: Host> EventLoop<H> {
         limits::check(admission, self.ledger.members(), &self.directory.read())
     }
 
-    /// Why this node is not ready after a round with this result, if so.
+    /// Why this node is not ready, if `round` or the settings prevent it.
     fn problem(&self, round: &Result<(), Problem>) -> Option<Problem> {
         if let Err(problem) = round {
-            // As long as no rule depends on the leases, their unreadable directory is only a
-            // warning of `names`.
+            // As long as no rule depends on the leases, an unreadable lease directory only causes a
+            // warning from `names`.
             return self.has_rules().then(|| problem.clone());
         }
         if self.config.names || self.ledger.members().is_empty() {

@@ -1,4 +1,4 @@
-//! The calls of this feature to the kernel. Unit tests replace them by a fake.
+//! This feature's interface to the kernel. Unit tests replace it with a fake.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use crate::enforcement::Bypass;
 use crate::fast_path::SharedFlowTable;
 use crate::nft::{KernelTable, ManagedTable, Monitor};
 
-/// The tables, the addresses and the connections of this host. Clones share them.
+/// Access to this host's tables, addresses and connections. Clones share their state.
 pub(super) trait Host: Clone {
     type Table: ManagedTable;
 
@@ -31,8 +31,7 @@ pub(super) trait Host: Clone {
     /// Deletes the conntrack entries that `is_refused` selects.
     fn delete_connections(&self, is_refused: impl Fn(&Addresses) -> bool) -> netlink::Result<()>;
 
-    /// Removes the cached paths of the fast path that `is_refused` selects by source and
-    /// destination.
+    /// Removes the fast path's cached paths for which `is_refused(source, destination)` is true.
     fn remove_paths(&self, is_refused: impl Fn(IpAddr, IpAddr) -> bool);
 }
 

@@ -1,7 +1,7 @@
 //! Writes both tables, and ends the connections that they no longer allow.
 //!
-//! A table is patched if it is intact and its content is known, and replaced if not, or if the
-//! patch fails.
+//! A table is patched if it is intact and its content is known. Otherwise, or if the patch fails,
+//! it is replaced.
 
 use std::sync::Arc;
 
@@ -16,15 +16,15 @@ use super::segment::{self, BridgePorts, Segment};
 use super::table::{self, Surroundings};
 use crate::nft::ManagedTable;
 
-/// The objects of this feature in the kernel.
+/// This feature's kernel objects.
 pub(super) struct Kernel<H: Host> {
     /// The table `inet heddle_networks`.
     rules_table: H::Table,
-    /// What the fixed part of `rules_table` was written for.
+    /// The inputs from which the fixed part of `rules_table` was written.
     surroundings: Option<Surroundings>,
     /// The table `bridge heddle_networks`.
     segment_table: H::Table,
-    /// The content of `segment_table`; `None` if that is missing, or after a failed write.
+    /// The content of `segment_table`, or `None` if the table is missing or the last write failed.
     segment: Option<Segment>,
     /// The nflog group for refused packets.
     log_group: u16,
@@ -32,8 +32,8 @@ pub(super) struct Kernel<H: Host> {
 }
 
 impl<H: Host> Kernel<H> {
-    /// Opens the tables, without writing them. `drift` gets a message when another program has
-    /// changed one.
+    /// Opens the tables without writing them. `drift` receives a message when another program
+    /// changes one.
     pub fn open(
         host: &H,
         log_group: u16,
@@ -42,7 +42,7 @@ impl<H: Host> Kernel<H> {
         let manage = |table| {
             let drift = drift.clone();
             host.manage(table, move || {
-                // The receiver ends only with the daemon.
+                // The receiver lives as long as the daemon.
                 let _ = drift.send(());
             })
         };
@@ -56,16 +56,16 @@ impl<H: Host> Kernel<H> {
         })
     }
 
-    /// Updates `inet heddle_networks`, or deletes it if the cluster has no member. `changes` is the
-    /// difference between `rules` and those of the previous call. After an error, the next call
-    /// replaces the table.
+    /// Updates `inet heddle_networks`, or deletes it if the cluster has no members. `changes` is
+    /// how `rules` differs from the previous call. After an error, the next call replaces the
+    /// table.
     pub fn write_rules(
         &mut self,
         surroundings: Surroundings,
         rules: &RuleSet,
         changes: &Changes,
     ) -> netlink::Result<()> {
-        // The known addresses of these rules are those of the members of all nodes.
+        // `known` holds the addresses of all members, on any node.
         let has_members = !rules.known.is_empty();
         if !has_members {
             self.surroundings = None;

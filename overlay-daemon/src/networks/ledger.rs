@@ -1,9 +1,9 @@
-//! Keeps a reused address from inheriting a network.
+//! Keeps a reused address from inheriting its previous owner's networks.
 //!
-//! On its own node, a file tells the plugin which addresses have rules, so that their next owners
-//! wait for the daemon. Between nodes, a wrong connection needs outdated records on both, as after
-//! a partition. So a new interface outside the default network is closed to the containers of each
-//! node until that node has acknowledged its networks.
+//! Locally, a file tells the plugin which addresses have rules, so that their next owners wait for
+//! the daemon. Across nodes, a wrong connection is only possible if both have outdated records,
+//! e.g. after a partition. A new interface outside the default network is therefore closed to each
+//! node's containers until that node has acknowledged the interface's networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,7 +35,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Reads the file of the previous daemon. Without a readable file, all members count as new.
+    /// Reads the previous daemon's file. If there is no readable file, all members count as new.
     pub fn new(config: &Config) -> Self {
         // `ruled_addresses` takes the path of the daemon's socket, as the plugin knows it, and
         // reads `admission::FILE` beside it. That is the file at `path` below.
@@ -58,8 +58,8 @@ impl Ledger {
         &self.members
     }
 
-    /// Replaces the members, and forgets the unaware nodes that are not among `peers`. Returns the
-    /// addresses of new interfaces, of which all `peers` are unaware.
+    /// Replaces the members, and forgets unaware nodes that are no longer in `peers`. Returns the
+    /// addresses of new interfaces; all `peers` start out unaware of these.
     pub fn set_members(
         &mut self,
         members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
@@ -78,9 +78,9 @@ impl Ledger {
                     unaware.retain(|node| peers.contains(node.as_str()));
                     unaware
                 }
-                // The interface is in the default network, and has become a member because its
-                // running container has been connected to another one. What the peers assume about
-                // it stays true.
+                // The interface is in the default network. It only became a member because its
+                // running container was connected to another network, so the peers' assumptions
+                // about it still hold.
                 _ if local.member.attached.are_default() => BTreeSet::new(),
                 _ => {
                     new_addresses.push(address);
@@ -93,16 +93,15 @@ impl Ledger {
         new_addresses
     }
 
-    /// Whether the known member with this address has another port or other networks than `new`.
-    /// False after a start of the daemon, which knows only the addresses in the file.
+    /// Whether the known member at this address differs from `new` in its port or networks. Always
+    /// false right after startup, when we only know the addresses from the file.
     fn has_other_interface(&self, address: IpAddr, new: &LocalMember) -> bool {
         self.members
             .get(&address)
             .is_some_and(|old| old.port != new.port || old.member.attached != new.member.attached)
     }
 
-    /// Removes from the unaware nodes of each member those whose copy of this node's table has the
-    /// member's networks.
+    /// Marks a node as aware of a member once its copy of our table has that member's networks.
     pub fn acknowledge(&mut self, Acknowledged(tables): &Acknowledged) {
         for (address, unaware) in &mut self.current {
             if unaware.is_empty() {
@@ -127,8 +126,8 @@ impl Ledger {
         self.current.values().any(|unaware| !unaware.is_empty())
     }
 
-    /// Runs `write_rules`, which gives the kernel the rules for the current members, and updates
-    /// the file. Until the rules are written, the file lists the former members too.
+    /// Updates the file and calls `write_rules`, which writes the current members' rules to the
+    /// kernel. The file keeps listing former members until the rules are written.
     pub fn commit(
         &mut self,
         write_rules: impl FnOnce() -> Result<(), Problem>,
@@ -139,8 +138,8 @@ impl Ledger {
         // A damaged file lists no former members.
         let mut former_and_current = self.stored.clone().unwrap_or_default();
         former_and_current.extend(self.current.clone());
-        // A full disk fails new containers, but must not keep the rules for old ones from being
-        // withdrawn.
+        // A full disk makes new containers fail, but must not stop us from withdrawing the rules
+        // for old ones.
         let stored = self.store(former_and_current);
         write_rules()?;
         stored?;
@@ -160,8 +159,8 @@ impl Ledger {
     }
 }
 
-/// The networks that a table gives the interface with an address; `None` if the address is no
-/// member there.
+/// The networks that `table` lists for the interface at `address`, or `None` if it is not a member
+/// there.
 fn attached_networks(table: &Table, address: IpAddr) -> Option<Networks> {
     let records = table.essential_records();
     let mut members = members::decode(records.filter(|record| record.address == address));

@@ -13,12 +13,13 @@ use crate::names::directory::Content;
 use crate::names::members::Member;
 use crate::names::outputs::LocalMember;
 
-/// The maximum number of networks in a cluster. Nodes that add some at the same time can exceed it.
+/// The maximum number of networks in a cluster. It can be exceeded if several nodes add networks
+/// concurrently.
 const MAX_PER_CLUSTER: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
-    /// The rules are not in force. Only this refusal is worth another attempt.
+    /// The rules are not applied. This is the only refusal worth retrying.
     #[error("{0}")]
     NoRules(Problem),
     #[error("{UNAVAILABLE}")]
@@ -50,8 +51,7 @@ pub(super) fn check(
             Some(local) => &local.member,
             None => &in_default_network,
         };
-        // `attached` are the networks of the interface, and `networks` those of its whole
-        // container.
+        // `attached` holds the interface's networks, and `networks` the whole container's.
         let has_requested_networks = member.attached.names().eq(new.networks.names());
         if !has_requested_networks {
             return Err(Refusal::NoLease(*address));
@@ -64,7 +64,8 @@ pub(super) fn check(
     if new.networks.are_default() {
         return Ok(());
     }
-    // The directory has what fits into this node's table, which is all that the peers can learn.
+    // The directory only has the members that fit into this node's table, and peers can learn no
+    // more than that.
     let are_all_published = local
         .iter()
         .all(|(address, local)| directory.member(*address) == Some(&local.member));
@@ -76,7 +77,7 @@ pub(super) fn check(
 
 /// Fails if the attachment adds a network to a cluster that has [`MAX_PER_CLUSTER`] already.
 fn check_networks_of_cluster(new: &Admission, directory: &Content) -> Result<(), Refusal> {
-    // One address of each interface is enough, so only one address family is counted.
+    // Count only one address family, since one address per interface is enough.
     let counts_ipv4 = new.addresses.iter().any(IpAddr::is_ipv4);
     let networks_of_others = directory
         .members()
@@ -85,8 +86,8 @@ fn check_networks_of_cluster(new: &Admission, directory: &Content) -> Result<(),
         .filter(|(address, _)| !new.addresses.contains(address))
         .filter(|(address, _)| address.is_ipv4() == counts_ipv4)
         .map(|(_, member)| member.attached.names());
-    // This sum counts a network once for each member. It is usually below the limit, which saves
-    // building the set.
+    // This sum counts a network once per member. It is usually below the limit anyway, which saves
+    // us building the set.
     let upper_bound: usize = networks_of_others.clone().map(|names| names.len()).sum();
     if upper_bound + MAX_PER_CONTAINER <= MAX_PER_CLUSTER {
         return Ok(());

@@ -51,8 +51,8 @@ pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
         .collect()
 }
 
-/// The addresses of a node that are listed, each with the name of its container. A member without a
-/// name is called by its address.
+/// The addresses to list for a node, each with its container's name. An unnamed member goes by its
+/// address.
 fn container_names(entry: &NodeTable, members: &Members) -> BTreeMap<IpAddr, String> {
     let mut names = BTreeMap::new();
     for record in entry.records() {

@@ -1,6 +1,6 @@
-//! Writes the file [`network_members`], from which Docker's driver makes the routes in containers
-//! with several interfaces. The daemon cannot change the routes of a container itself: it lacks
-//! `CAP_SYS_ADMIN`.
+//! Writes the [`network_members`] file, which the Docker driver uses to set up routes in containers
+//! with several interfaces. The daemon lacks `CAP_SYS_ADMIN`, so it cannot change a container's
+//! routes itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -31,8 +31,8 @@ impl PeerFile {
         }
     }
 
-    /// Writes the file for these members, unless it is current. After a failure, connections may
-    /// have another address of the same container as their source, and the next call tries again.
+    /// Writes the file for these members, unless it is up to date. If that fails, the next call
+    /// retries; meanwhile, a container may connect from the wrong one of its addresses.
     pub fn update(
         &mut self,
         local: &BTreeMap<IpAddr, Arc<LocalMember>>,
@@ -49,8 +49,8 @@ impl PeerFile {
     }
 }
 
-/// The addresses, on all nodes, in each network of the local containers whose interfaces have
-/// different networks.
+/// Lists the addresses, on all nodes, of each relevant network. A network is relevant if it has a
+/// local container whose interfaces are in different networks.
 fn content(
     local: &BTreeMap<IpAddr, Arc<LocalMember>>,
     remote: &BTreeMap<String, Arc<Members>>,

@@ -1,5 +1,5 @@
-//! The HTTP routes, for the plugins, the drivers and `heddle networks`. A failure is one sentence
-//! of plain text.
+//! The HTTP routes for the plugins, the drivers and `heddle networks`. Error responses are one
+//! sentence of plain text.
 
 use std::net::IpAddr;
 
@@ -31,14 +31,14 @@ pub(super) fn router() -> Router<State> {
 async fn list(
     extract::State(state): extract::State<State>,
 ) -> Result<Json<Vec<ListedNetwork>>, Rejection> {
-    // The queue is open only while the loop of the networks runs.
+    // The queue is open only while the event loop is running.
     if state.queue::<NetworkRequest>().is_closed() {
         return Err(rejection(Refusal::Unavailable));
     }
     Ok(Json(listing::networks(&state.shared::<Directory>().read())))
 }
 
-/// Responds when the rules for the attachment are in force.
+/// Responds once the attachment's rules are applied.
 async fn admit(
     extract::State(state): extract::State<State>,
     Json(admission): Json<Admission>,
@@ -50,8 +50,7 @@ async fn admit(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Responds with the reason for which this node refuses a connection, or with `null` if it allows
-/// the connection.
+/// Responds with the reason why this node refuses a connection, or `null` if it is allowed.
 async fn explain(
     extract::State(state): extract::State<State>,
     Path((source, destination)): Path<(IpAddr, IpAddr)>,
@@ -65,20 +64,20 @@ async fn explain(
     Ok(Json(reason))
 }
 
-/// Sends a message to the task that reads its queue, and waits for the reply. `message` makes the
-/// message from the sender for the reply.
+/// Sends a message to the task that reads its queue, and waits for the reply. `message` builds the
+/// message around the reply sender.
 async fn ask<M: Produced + Send, T>(
     state: &State,
     message: impl FnOnce(oneshot::Sender<T>) -> M,
 ) -> Result<T, Rejection> {
     let (reply, result) = oneshot::channel();
-    // Both channels are closed only while the task does not run, because `names` is off.
+    // Either channel is closed only if the task is not running because `names` is off.
     let sent = state.queue().send(message(reply)).await;
     sent.map_err(|_| rejection(Refusal::Unavailable))?;
     result.await.map_err(|_| rejection(Refusal::Unavailable))
 }
 
-/// The response for a refusal. The plugin asks the runtime to try again only after the status 503.
+/// Converts a refusal to a response. The plugin only asks the runtime to retry on status 503.
 fn rejection(refusal: Refusal) -> Rejection {
     match refusal {
         Refusal::NoRules(_) => (StatusCode::SERVICE_UNAVAILABLE, refusal.to_string()),

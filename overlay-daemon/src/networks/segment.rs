@@ -1,9 +1,9 @@
 //! The table `bridge heddle_networks` applies the compiled rules to the frames that the bridge
 //! forwards, which netfilter may not see.
 //!
-//! The table compares ports, so no address or route in a container matters. Containers with the
-//! same chain in the rules form a class, whose set has the ports that they may reach. The rules are
-//! symmetric, so the table needs no connection tracking.
+//! The table matches on bridge ports, so a container's addresses and routes are irrelevant.
+//! Containers that share a chain in the compiled rules form a class, and each class has a set of
+//! the ports that it may reach. The rules are symmetric, so the table needs no connection tracking.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -31,12 +31,11 @@ const REFUSE: &str = "refuse";
 const ETHER_TYPE_IPV4: u16 = 0x0800;
 const ETHER_TYPE_ARP: u16 = 0x0806;
 const ETHER_TYPE_IPV6: u16 = 0x86dd;
-/// How many refused frames are logged per second, and at once.
+/// The rate (per second) and burst limits for logging refused frames.
 const LOG_RATE: u64 = 1000;
 const LOG_BURST: u32 = 5000;
-/// The priority `filter` of the family `bridge` is -200 (`NF_BR_PRI_FILTER_BRIDGED`).
+/// In the `bridge` family, the `filter` priority is -200 (`NF_BR_PRI_FILTER_BRIDGED`).
 const FORWARD_HOOK: Hook = Hook::FORWARD.shifted(-200);
-/// The addresses that IPv6 assigns for the link.
 const LINK_LOCAL: Ipv6Network =
     Ipv6Network::new_checked(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64)
         .expect("a valid prefix length");
@@ -44,13 +43,13 @@ const LINK_LOCAL: Ipv6Network =
 /// The ports of the local members, by name.
 pub(super) type BridgePorts = BTreeMap<String, BridgePort>;
 
-/// The port of a local member on the bridge.
+/// A local member's bridge port.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BridgePort {
     /// One of the member's addresses.
     pub address: IpAddr,
-    /// The name of the member's chain in the compiled rules. The chain and the set of the class
-    /// have this name too.
+    /// The name of the member's chain in the compiled rules. It also names the class's chain and
+    /// set.
     pub class: String,
     pub is_closed: bool,
 }
@@ -68,7 +67,7 @@ pub(super) struct Segment {
 struct PortElement<'a> {
     set: &'a str,
     port: &'a str,
-    /// In the map: the chain to which the port leads.
+    /// For a map element, the chain that the port jumps to.
     chain: Option<&'a str>,
 }
 
@@ -112,8 +111,8 @@ impl Segment {
         self.update(transaction, &Self::default());
     }
 
-    /// Adds the changes that turn the content `old` into this one. The elements refer to the chains
-    /// of the classes, so new classes come first, and former ones go last.
+    /// Adds the operations that turn `old` into `self`. Elements refer to the classes' chains, so
+    /// new classes are added first and old ones are deleted last.
     pub fn update(&self, transaction: &mut Transaction, old: &Self) {
         for class in self.classes_missing_in(old) {
             transaction.add_set(class, Type::InterfaceName);
@@ -141,7 +140,7 @@ impl Segment {
         }
     }
 
-    /// The classes of this content that `other` lacks.
+    /// The classes that are in `self` but not in `other`.
     fn classes_missing_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a String> {
         let classes = self.reached.keys();
         classes.filter(|class| !other.reached.contains_key(*class))
@@ -183,8 +182,8 @@ fn add_rules(transaction: &mut Transaction, chain: &str, rules: Vec<Expr>) {
     }
 }
 
-/// The rules for frames between ports: the chain of the source's class accepts some, and the others
-/// are refused if either port is closed.
+/// The rules for frames between ports. Frames that the source's class chain does not accept are
+/// refused if either port is closed.
 fn forward_rules() -> Vec<Expr> {
     // A frame for the host gets here only if `br_netfilter` has translated its destination, as for
     // a published port.
@@ -200,9 +199,9 @@ fn forward_rules() -> Vec<Expr> {
     ]
 }
 
-/// The rules for frames to the host. They refuse a closed port the link-local and the unspecified
-/// source address: the source check admits these, but `inet heddle_networks` cannot recognise a
-/// container by them.
+/// The rules for frames to the host. A closed port may not send from a link-local or unspecified
+/// address: the source check allows these, but `inet heddle_networks` cannot identify a container
+/// by them.
 fn input_rules() -> Vec<Expr> {
     let refuse = |ether_type: u16, field: FrameSource, sources: IpNetwork| {
         Expr::protocol(ether_type)
@@ -224,7 +223,7 @@ fn input_rules() -> Vec<Expr> {
 /// The rules that log and drop a refused frame.
 fn refuse_rules(log_group: Option<u16>) -> Vec<Expr> {
     let mut rules = Vec::new();
-    // NDP and ARP pass, so that the refused and logged packet is that of the connection.
+    // Let NDP and ARP through, so that we refuse and log the connection's own packet.
     for frames in Expr::neighbour_discovery() {
         rules.push(frames.then(Expr::accept()));
     }

@@ -1,12 +1,12 @@
 //! The table `inet heddle_networks`: the fixed rules around the [`compiled`] ones.
 //!
-//! Packets are evaluated before destination NAT. So a connection to a published port is one to a
-//! host, which only internal networks must not reach, and what the host itself sends is not
-//! evaluated.
+//! Packets are evaluated before destination NAT. A connection to a published port thus counts as a
+//! connection to a host, which only internal networks are barred from. Packets sent by the host
+//! itself are not evaluated.
 //!
-//! The table lasts as long as the isolation, whatever the state of the DNS server is. So it also
-//! stops the queries that `inet heddle_dns` has not redirected, which another name server would
-//! resolve.
+//! The table exists for as long as networks are isolated, whatever the state of the DNS server. It
+//! therefore also blocks queries that `inet heddle_dns` has not redirected, which another name
+//! server would otherwise resolve.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
@@ -35,8 +35,8 @@ const CHAINS: [(&str, Option<Hook>); 8] = [
     (QUERIES, None),
     (FROM_PODS, None),
     (PREROUTING, Some(Hook::MANGLE_PREROUTING)),
-    // Between the chain of `inet heddle_dns` and published ports. A NAT chain sees only the
-    // connections that no earlier one has translated.
+    // Runs after the `inet heddle_dns` chain and before published ports. A NAT chain only sees
+    // connections that no earlier chain has translated.
     (UNSERVED_QUERIES, Some(Hook::DNAT_PREROUTING.shifted(-5))),
     (DOCKER_QUERIES, Some(Hook::OUTPUT)),
     (HOST_SOURCES, Some(Hook::EARLY_SNAT_POSTROUTING)),
@@ -78,8 +78,8 @@ pub(super) fn fill(
     }
     change_members(transaction, Operation::Add, &rules.known);
 
-    // Each packet of the original direction is evaluated, so that a change ends existing
-    // connections, too.
+    // Evaluate every packet in the original direction, so that a rule change also ends existing
+    // connections.
     transaction.add_rule(
         PREROUTING,
         Expr::ct_direction_reply().then(Expr::accept()),
@@ -93,8 +93,9 @@ pub(super) fn fill(
     add_deny_rules(transaction, node, log_group);
 }
 
-/// Adds the jumps to the chains of a packet's two ends. Their order does not change its fate. The
-/// chain of the local end comes first, because it accepts the packets within a network at once.
+/// Adds the jumps to the chains for a packet's source and destination. The order does not affect
+/// the verdict, but the local end goes first because it accepts packets within a network
+/// immediately.
 fn add_jumps(transaction: &mut Transaction, pod_cidrs: &[IpNetwork]) {
     for cidr in pod_cidrs {
         let rule = Expr::may_come_from(*cidr).then(Expr::goto(FROM_PODS));
@@ -120,7 +121,7 @@ fn add_deny_rules(transaction: &mut Transaction, node: &Surroundings, log_group:
         Expr::default().counted().then(Expr::jump(log_limit::CHAIN)),
         None,
     );
-    // Not a reset: this node may learn of a new container just after its first packet.
+    // Drop rather than reset: this node may learn of a new container just after its first packet.
     transaction.add_rule(DENY, Expr::drop_packet(), None);
     // Without a log group, the chain for logging stays empty.
     if let Some(group) = log_group {
@@ -131,7 +132,7 @@ fn add_deny_rules(transaction: &mut Transaction, node: &Surroundings, log_group:
     }
 }
 
-/// Fills the transaction for changes of the rules. `rules` is the new rule set.
+/// Adds the operations for `changes` to the transaction. `rules` is the new rule set.
 pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &RuleSet) {
     compiled::update(transaction, changes, rules, is_network_rule);
     change_members(transaction, Operation::Delete, &changes.removed_known);
@@ -143,7 +144,7 @@ fn member_set(family: IpFamily) -> &'static str {
     family.choose("members4", "members6")
 }
 
-/// Adds addresses to the sets of members, or deletes them there.
+/// Adds addresses to the member sets, or deletes them.
 fn change_members(
     transaction: &mut Transaction,
     operation: Operation,
@@ -160,8 +161,8 @@ fn change_members(
     }
 }
 
-/// Adds the rules for DNS. A query to port 53 of the name server passes `prerouting`, and is
-/// evaluated later, only if it has not been redirected.
+/// Adds the rules for DNS. `prerouting` lets queries to the name server's port 53 through. They are
+/// evaluated later, and only if they were not redirected.
 fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
     let may_be_query = Expr::destination_port(DNS_PORT);
     transaction.add_rule(PREROUTING, may_be_query.then(Expr::jump(QUERIES)), None);
@@ -174,7 +175,7 @@ fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
         }
     }
     // Before version 26, dockerd forwards the queries of internal containers from this namespace.
-    // Heddle's Docker driver has marked them as to be repeated (see
+    // Heddle's Docker driver has set the repeat mark on them (see
     // `commands/docker-driver/src/queries.rs`), and they must not reach the host's own resolver.
     let mut forwarded = Expr::destination_port(DNS_PORT)
         .then(Expr::udp())
@@ -187,9 +188,9 @@ fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
     transaction.add_rule(DOCKER_QUERIES, forwarded.then(Expr::drop_packet()), None);
 }
 
-/// The peers know a host only by its endpoints and its addresses in the overlay. So its connections
-/// to their members from other addresses, such as the temporary ones of IPv6, get the address of
-/// its VXLAN device.
+/// Peers only know a host by its endpoints and overlay addresses. If the host connects to a remote
+/// member from any other address, such as a temporary IPv6 address, this rule translates the source
+/// to the VXLAN device's address.
 fn host_source_rule(pod_cidr: IpNetwork, endpoints: &[IpAddr]) -> Expr {
     let family = IpFamily::of(pod_cidr.ip());
     let mut rule = Expr::destination_in_set(family, member_set(family))
@@ -204,8 +205,8 @@ fn host_source_rule(pod_cidr: IpNetwork, endpoints: &[IpAddr]) -> Expr {
         .then(Expr::snat_to(pod_cidr.network()))
 }
 
-/// The packets that pass whatever the networks are: related ones such as ICMP errors, neighbour
-/// discovery, and queries to the daemon's DNS server.
+/// The packets that are allowed regardless of networks: related packets such as ICMP errors,
+/// neighbour discovery, and queries to the daemon's DNS server.
 fn exceptions(node: &Surroundings) -> Vec<Expr> {
     let mut exceptions = vec![Expr::ct_state_related()];
     // Neighbour discovery passes only on the link: a routed message could carry data out of an
@@ -223,12 +224,12 @@ fn exceptions(node: &Surroundings) -> Vec<Expr> {
     exceptions
 }
 
-/// The gateway addresses of this node, each as a range of one address.
+/// This node's gateway addresses, each as a single-address network.
 fn gateways(node: &Surroundings) -> impl Iterator<Item = IpNetwork> {
     node.pod_cidrs.iter().map(|cidr| gateway(*cidr).into())
 }
 
-/// The matches for UDP and for TCP to a port of a server.
+/// The UDP and TCP matches for a server's port.
 fn to_port(server: IpNetwork, port: u16) -> [Expr; 2] {
     [Protocol::Udp, Protocol::Tcp].map(|protocol| {
         let ports = Expr::destination_ports(protocol.number(), port, port);
@@ -238,8 +239,8 @@ fn to_port(server: IpNetwork, port: u16) -> [Expr; 2] {
     })
 }
 
-/// The rules that log a denied packet with its reason. A packet to a container lacks a common
-/// network; one to this host or out of the cluster is denied because its network is internal.
+/// The rules that log a denied packet with its reason. If the destination is a container, the two
+/// share no network. If it is this host or outside the cluster, the source's network is internal.
 fn log_rules(cluster_cidrs: &[IpNetwork], group: u16) -> Vec<Expr> {
     let mut rules = log_limit::rules_for_refusals(cluster_cidrs);
     rules.extend(cluster_cidrs.iter().map(|cidr| {

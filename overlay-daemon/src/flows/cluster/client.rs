@@ -20,10 +20,10 @@ use super::tls;
 use crate::core::State;
 use crate::membership::{Membership, OwnNode};
 
-/// The time for connecting to one address of a node, which includes one retransmission.
+/// The timeout for connecting to one of a node's addresses. It allows for one retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(8);
-/// The limit for the responses of all nodes together: about 150,000 flows.
+/// The combined size limit for all nodes' responses: about 150,000 flows.
 const MAX_BYTES: usize = 128 << 20;
 
 type Stream = BufStream<TlsStream<TcpStream>>;
@@ -59,22 +59,21 @@ impl FlowClient {
         }
     }
 
-    /// The cause of a failure and its remedy, for the operator. With a nodes file, keys are copied
-    /// by hand, so the remedy shows the public key of this node.
+    /// Describes a failure and its remedy for the operator. With a nodes file, keys are copied by
+    /// hand, so the remedy includes this node's public key.
     pub fn explain(&self, failure: &NodeFailure) -> String {
         let static_key = self.key.as_ref().filter(|_| self.is_static);
         failure.explain(self.port, static_key.map(PrivateKey::public))
     }
 
-    /// Asks a node for its flows. The times in the request and in the result are by the clock of
-    /// this node.
+    /// Asks a node for its flows. Times in both the request and the result use this node's clock.
     pub async fn ask(&self, node: &Node, request: PeerRequest) -> Result<NodeReport, NodeFailure> {
         let (mut stream, offset) = self.send(node, request).await?;
         let mut report = messages::receive_report(&mut stream, &self.quota)
             .await
             .map_err(NodeFailure::Exchange)?;
         report.shift(-offset);
-        // The report is listed under the name whose key was verified, whatever name it states.
+        // Use the name whose key we verified, not the name that the report claims.
         report.coverage.node = node.name.as_str().into();
         Ok(report)
     }
@@ -89,8 +88,8 @@ impl FlowClient {
         let answer = messages::receive(&mut stream)
             .await
             .map_err(NodeFailure::Exchange)?;
-        // An older release ignores the question, and sends a part of a report, which is no
-        // `Answer`.
+        // An older release ignores the question and starts sending a report, which does not parse
+        // as an `Answer`.
         Ok(serde_json::from_value(answer)
             .unwrap_or_else(|_| Answer::Unknown("it runs an older release".into())))
     }
@@ -114,11 +113,11 @@ impl FlowClient {
             .map_err(NodeFailure::Exchange)
     }
 
-    /// Tries the node's addresses in turn, and returns the first error if all fail. A refusal is
-    /// final. The overlay comes first, because firewalls between the nodes let it pass. The
-    /// underlay also works while the overlay is broken.
+    /// Tries the node's addresses in turn, and returns the first error if all fail. A refused
+    /// connection ends the search. The overlay comes first, because firewalls between the nodes
+    /// already allow it. The underlay is the fallback for when the overlay is broken.
     async fn connect(&self, node: &Node) -> io::Result<TcpStream> {
-        // The first address of a pod CIDR belongs to the VXLAN device of its node.
+        // The first address of a pod CIDR belongs to the node's VXLAN device.
         let overlay = node.pod_cidrs.iter().find_map(|cidr| {
             let own = same_family(&self.membership.own_cidrs, *cidr)?;
             Some((Some(own.network()), cidr.network()))
@@ -140,8 +139,8 @@ impl FlowClient {
         Err(failure.unwrap_or_else(|| io::Error::other("the node has no address")))
     }
 
-    /// Makes the TLS handshake, reads the greeting with the other node's time, and sends the
-    /// request by that node's clock. Returns the stream and the offset of that clock.
+    /// Performs the TLS handshake, reads the other node's time from its greeting, and sends the
+    /// request converted to that clock. Returns the stream and the clock offset.
     async fn begin(
         stream: TcpStream,
         own: &PrivateKey,
@@ -175,8 +174,8 @@ async fn connect(source: Option<IpAddr>, destination: SocketAddr) -> io::Result<
     socket.connect(destination).await
 }
 
-/// The whole seconds by which the other clock is certainly ahead, or behind if negative. `other`
-/// was read between `before` and `after`, so a slow response does not count as an offset.
+/// How many whole seconds the other clock is certainly ahead (negative if behind). `other` was read
+/// sometime between `before` and `after`, so a slow response is not mistaken for an offset.
 fn clock_offset(before: Timestamp, other: Timestamp, after: Timestamp) -> SignedDuration {
     let nearest = other.min(after).max(before);
     SignedDuration::from_secs(other.duration_since(nearest).as_secs())

@@ -1,4 +1,4 @@
-//! Why the flows of a node are missing.
+//! Why a node's flows are missing.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -11,23 +11,23 @@ use crate::system::raw_keys::{is_other_key, tls_error};
 
 #[derive(Debug)]
 pub(super) enum NodeFailure {
-    /// The membership source has not reported.
+    /// The membership source has not reported the nodes yet.
     Unknown,
-    /// The node's record is invalid, so it is no peer.
+    /// The node's record is invalid, so it is not a peer.
     Rejected(InvalidNode),
     NoOwnKey,
     /// The other node has published no key.
     NoKey,
     Connect(io::Error),
-    /// The handshake or a message has failed.
+    /// The handshake or the message exchange failed.
     Exchange(io::Error),
-    /// The node has not reported within this time.
+    /// The node did not report within this time.
     Late(Duration),
 }
 
 impl NodeFailure {
-    /// The cause and its remedy, for the operator. `static_key` is the key of this node, if keys
-    /// are copied to the nodes file by hand.
+    /// Describes the cause and its remedy for the operator. `static_key` is this node's key, if
+    /// keys are copied to the nodes file by hand.
     pub fn explain(&self, port: u16, static_key: Option<PublicKey>) -> String {
         let about_keys = |cause: &str, remedy: &str| match static_key {
             Some(key) => format!(
@@ -72,8 +72,7 @@ impl NodeFailure {
     }
 }
 
-/// Whether the other node has ended the TLS handshake because it does not accept the key of this
-/// one.
+/// Whether the other node aborted the TLS handshake because it does not accept our key.
 fn is_access_denied(error: &io::Error) -> bool {
     tls_error(error)
         == Some(&rustls::Error::AlertReceived(

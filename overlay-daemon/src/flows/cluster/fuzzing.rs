@@ -5,8 +5,8 @@ use jiff::SignedDuration;
 
 use super::messages::{self, Greeting, PeerRequest, Quota};
 
-/// Decodes `bytes` as each kind of message. Only a panic is a finding, so the results are dropped.
-/// An accepted response can be merged with that of another node, whatever its times and counts are.
+/// Decodes `bytes` as each kind of message. Only panics matter, so the results are dropped. Any
+/// response that decodes must be safe to merge with another node's, whatever its times and counts.
 pub fn flow_report(bytes: &[u8]) {
     let _ = messages::receive::<Greeting>(&mut &*bytes).now_or_never();
     let _ = messages::receive::<PeerRequest>(&mut &*bytes).now_or_never();

@@ -1,4 +1,4 @@
-//! The exchange inside of TLS: one line of JSON for each message.
+//! The protocol inside TLS: one line of JSON per message.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -13,18 +13,18 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWr
 /// A flow contains two pods, and Kubernetes limits an object to 1.5 MiB.
 const MAX_LINE: u64 = 4 << 20;
 
-/// The first message of the node that is asked.
+/// The first message, sent by the server.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Greeting {
     pub time: Timestamp,
 }
 
-/// The request, by the clock of the node that is asked.
+/// The client's request. Its times use the server's clock.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PeerRequest {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// Asks for the open connections too. The release 0.1.0 ignores this field and the next.
+    /// Also asks for the open connections. Release 0.1.0 ignores this field and the next.
     #[serde(default)]
     pub open: bool,
     /// With a question, the response is an [`Answer`](::flows::Answer) instead of a report.
@@ -32,7 +32,7 @@ pub(super) struct PeerRequest {
 }
 
 impl PeerRequest {
-    /// A request for only the pods of a node: no flow is in its period.
+    /// Asks only for the node's pods, by using a period that contains no flows.
     pub fn without_flows() -> Self {
         Self {
             since: Some(Timestamp::MAX),
@@ -40,8 +40,8 @@ impl PeerRequest {
         }
     }
 
-    /// A request for the filter's period, widened by the tolerance between clocks, so that the
-    /// responses contain the rows of both nodes for each connection that the filter may match.
+    /// A request for the filter's period, widened by the clock tolerance. This ensures that we get
+    /// both nodes' rows for every connection that the filter may match.
     pub fn around(filter: &Filter) -> Self {
         Self {
             since: filter
@@ -55,7 +55,7 @@ impl PeerRequest {
         }
     }
 
-    /// This request for a clock that is ahead by `offset`.
+    /// Converts the request for a clock that is ahead by `offset`.
     pub fn shifted(self, offset: SignedDuration) -> Self {
         Self {
             since: self.since.map(|time| ::flows::shifted(time, offset)),
@@ -75,7 +75,7 @@ enum ResponseLine {
     Coverage(Coverage),
 }
 
-/// The bytes that the responses of all nodes may still have.
+/// The remaining byte budget, shared by all nodes' responses.
 #[derive(Debug)]
 pub(super) struct Quota(AtomicUsize);
 
@@ -84,7 +84,7 @@ impl Quota {
         Self(AtomicUsize::new(bytes))
     }
 
-    /// Subtracts `bytes`, or fails and subtracts nothing if fewer are left.
+    /// Subtracts `bytes`. If fewer are left, fails and leaves the quota unchanged.
     fn take(&self, bytes: usize) -> io::Result<()> {
         match self
             .0
@@ -148,7 +148,7 @@ pub(super) async fn receive<T: DeserializeOwned>(
     decode(&read_line(stream).await?)
 }
 
-/// Reads the lines of a report until its coverage. A complete report uses up its size of `quota`.
+/// Reads a report up to its final coverage line. A complete report is charged to `quota`.
 pub(super) async fn receive_report(
     stream: &mut (impl AsyncBufRead + Unpin),
     quota: &Quota,
@@ -156,7 +156,7 @@ pub(super) async fn receive_report(
     let mut flows = Vec::new();
     let mut open = Vec::new();
     let mut tenancies = Vec::new();
-    // Each line repeats its pods. Equal pods share one allocation.
+    // Every line repeats its pods, so intern them.
     let mut pods = Interner::default();
     let mut shared = |mut flow: Flow| {
         for pod in flow.client.pod.iter_mut().chain(&mut flow.server.pod) {
@@ -201,7 +201,7 @@ async fn read_line(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Vec<u
 }
 
 fn decode<T: DeserializeOwned>(line: &[u8]) -> io::Result<T> {
-    // The parser's message would quote text of the other node.
+    // Discard the parser's message, which would quote text from the other node.
     serde_json::from_slice(line)
         .map_err(|_| io::Error::new(ErrorKind::InvalidData, "a message is malformed"))
 }

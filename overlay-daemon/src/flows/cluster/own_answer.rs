@@ -1,4 +1,4 @@
-//! What the policies in force on this node would do with a connection.
+//! What this node's current policies would do with a connection.
 
 use std::net::IpAddr;
 
@@ -10,8 +10,7 @@ use crate::core::State;
 use crate::membership::Membership;
 use crate::policy::Explainer;
 
-/// Answers the question with the policies of this node. Without policies, each connection is
-/// allowed.
+/// Answers the question using this node's policies. Without policies, every connection is allowed.
 pub(super) async fn of(state: &State, question: Question) -> Answer {
     let Question {
         client,
@@ -23,8 +22,8 @@ pub(super) async fn of(state: &State, question: Question) -> Answer {
     let Some(policies) = Explainer::of(state) else {
         return Answer::Allowed(Reason::default());
     };
-    // The explainer gives reasons for observed outcomes, so it is asked about both. Only the
-    // explanation with the right outcome has a reason.
+    // The explainer only explains observed outcomes, so ask it about both. Only the explanation for
+    // the real outcome has a reason.
     let sightings = [Outcome::Allowed, Outcome::Policy].map(|outcome| Sighting {
         time: Timestamp::now(),
         client,
@@ -40,8 +39,8 @@ pub(super) async fn of(state: &State, question: Question) -> Answer {
         return Answer::Unknown("its daemon is ending".into());
     };
     let cidrs = state.watch::<Membership>().borrow().own_cidrs.clone();
-    // The node drops the packets of an address in its pod CIDRs that no admitted pod has, before
-    // any policy applies.
+    // If an address in our pod CIDRs belongs to no admitted pod, its packets are dropped before any
+    // policy applies.
     let is_pod = |address: IpAddr| {
         cidrs
             .iter()

@@ -1,4 +1,4 @@
-//! What this node contributes to the flows of the cluster.
+//! This node's contribution to a cluster-wide listing.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::core::State;
 use crate::flows::records::SharedRecords;
 use crate::flows::{open, recorder};
 
-/// The flows of this node in the request's period, and the tenancies of its current pods.
+/// Collects this node's flows in the requested period, and its current pods' tenancies.
 pub(super) async fn collect(state: &State, request: PeerRequest) -> NodeReport {
     let filter = Filter {
         since: request.since,
@@ -23,8 +23,8 @@ pub(super) async fn collect(state: &State, request: PeerRequest) -> NodeReport {
     };
     let tenancies = recorder::tenancies(state).await;
     let (flows, coverage) = state.shared::<SharedRecords>().snapshot(&filter);
-    // The asking node compares this time with the beginning of the records, to tell whether they
-    // cover the life of each pod.
+    // The asking node compares this time with the start of the records to see whether they cover
+    // every pod's lifetime.
     let oldest_pod = if request.open {
         tenancies.iter().map(|tenancy| tenancy.from).min()
     } else {

@@ -1,5 +1,5 @@
-//! `GET /cluster/answers?question=JSON`: the answers of this node and, if the server is a pod of
-//! another one, of that node.
+//! `GET /cluster/answers?question=JSON`: returns this node's answer and, if the server is a pod on
+//! another node, that node's answer too.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::core::State;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The answer of this node, and the name and answer of the server's node if that is another one.
+/// This node's answer, plus the name and answer of the server's node if it is remote.
 type Answers = (Answer, Option<(String, Answer)>);
 
 pub(super) async fn respond(
@@ -39,7 +39,7 @@ pub(super) async fn respond(
     Ok(Json(answers))
 }
 
-/// Asks the node of the server. Returns its name and answer, or `None` if the server is no pod of
+/// Asks the server's node. Returns its name and answer, or `None` if the server is not a pod on
 /// another node.
 async fn of_peer(state: &State, mut question: Question) -> Option<(String, Answer)> {
     let client = FlowClient::new(state);
@@ -49,7 +49,7 @@ async fn of_peer(state: &State, mut question: Question) -> Option<(String, Answe
             .iter()
             .any(|cidr| cidr.contains(server) && !node_addresses(*cidr).contains(&server))
     })?;
-    // The other node sees a masqueraded connection come from the overlay address of this node.
+    // To the other node, a masqueraded connection comes from our overlay address.
     if question.is_masqueraded
         && let Some(cidr) = node_api::same_family(&client.membership.own_cidrs, server.into())
     {

@@ -1,5 +1,5 @@
-//! Asks the nodes of refused clients for their names, while these pods still exist. Watching all
-//! pods instead would cost each node memory.
+//! Looks up the name of a refused client by asking its node while the pod still exists. Watching
+//! all pods instead would cost memory on every node.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -16,15 +16,16 @@ use crate::core::State;
 use crate::flows::recorder::Unnamed;
 use crate::flows::records::SharedRecords;
 
-/// Further refusals, and those of further nodes in one round, are recorded without a name.
+/// Refusals beyond this limit, or from more than [`MAX_NODES`] nodes in one round, are recorded
+/// without a name.
 const MAX_WAITING: usize = 1024;
 const MAX_NODES: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause after a round, for each node that was asked.
+/// The pause after a round, per node asked.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Opens the queue at once, so that the recorder finds it. The returned future names and records
-/// the queued flows, in rounds.
+/// Opens the queue immediately, so that the recorder finds it. The returned future names and
+/// records the queued flows in batches.
 pub(super) fn run(state: State) -> impl Future<Output = Infallible> {
     let mut queue = state.open_queue::<Unnamed>(MAX_WAITING);
     async move {
@@ -38,8 +39,8 @@ pub(super) fn run(state: State) -> impl Future<Output = Infallible> {
     }
 }
 
-/// Asks the clients' nodes for their pods, and records the flows, with the names that were found.
-/// Returns the number of nodes that it has asked.
+/// Asks the clients' nodes for their pods, and records the flows with any names found. Returns the
+/// number of nodes asked.
 async fn record(state: &State, waiting: Vec<Unnamed>) -> u32 {
     let client = FlowClient::new(state);
     let names: HashSet<&str> = waiting

@@ -1,8 +1,7 @@
-//! Answers the other nodes.
+//! Answers flow requests from other nodes.
 //!
-//! Pods and other hosts can reach the port. The handshakes of such sources have a limit of their
-//! own, so they displace neither a node that connects through the overlay, nor one that has
-//! authenticated itself.
+//! Pods and other hosts can reach the port too. Their handshakes have a separate limit, so they
+//! cannot crowd out a node that connects through the overlay or has already authenticated.
 
 use std::io;
 use std::net::IpAddr;
@@ -27,7 +26,7 @@ use crate::membership::{Membership, OwnNode};
 use crate::system::sockets::listen_tcp;
 
 const MAX_HANDSHAKES: usize = 32;
-/// The rate limit for sources other than the overlay addresses of peers.
+/// The rate limit for sources other than peers' overlay addresses.
 const MAX_HANDSHAKES_PER_SECOND: u32 = 50;
 /// Each response holds a copy of the history.
 const MAX_RESPONSES: usize = 8;
@@ -72,7 +71,7 @@ struct FlowServer {
 }
 
 impl FlowServer {
-    /// Accepts connections without end. Those above the rate limit are closed.
+    /// Accepts connections forever, closing any that exceed the rate limit.
     async fn listen(
         self,
         listener: &TcpListener,
@@ -80,8 +79,8 @@ impl FlowServer {
     ) -> Result<(), Problem> {
         let of_peers = Connections::new(MAX_HANDSHAKES);
         let of_others = Connections::new(MAX_HANDSHAKES);
-        // `count` is the number of handshakes of other sources in the second that began at
-        // `second`.
+        // `count` is the number of handshakes from non-peer sources in the one-second window that
+        // began at `second`.
         let mut second = Instant::now();
         let mut count = 0;
         loop {
@@ -107,9 +106,9 @@ impl FlowServer {
         }
     }
 
-    /// Makes the handshake, and then responds in a task of `responses`.
+    /// Performs the handshake, then spawns the response in `responses`.
     async fn authenticate(self, stream: TcpStream, from: IpAddr) {
-        // Without this option, the exchange is only slower.
+        // A failure here only slows down the exchange.
         let _ = stream.set_nodelay(true);
         let handshake = self.acceptor.accept(stream);
         if let Some(stream) = attempt(HANDSHAKE_TIMEOUT, from, handshake).await {
@@ -121,13 +120,13 @@ impl FlowServer {
     }
 }
 
-/// Whether this is the address of a peer's VXLAN device, which is the first of its pod CIDR.
+/// Whether this is a peer's VXLAN address, the first address of its pod CIDR.
 fn is_overlay_address(membership: &Membership, address: IpAddr) -> bool {
     let mut cidrs = membership.nodes.iter().flat_map(|node| &node.pod_cidrs);
     cidrs.any(|cidr| cidr.network() == address)
 }
 
-/// Runs a step of an exchange with a time limit. A failure is logged, and returns `None`.
+/// Runs one step of an exchange with a time limit. On failure, logs the error and returns `None`.
 async fn attempt<T>(
     limit: Duration,
     from: IpAddr,

@@ -1,4 +1,4 @@
-//! TLS 1.3 in which both sides prove that they own the key of a node.
+//! Mutual TLS 1.3, authenticated with node keys.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::membership::Membership;
 use crate::system::raw_keys::{self, KeyVerifier, is_key};
 
-/// The name of the protocol for ALPN, with its version.
+/// The ALPN protocol name, including its version.
 const PROTOCOL: &[u8] = b"heddle-flows/1";
 
 /// Accepts the nodes that are members at the time of the handshake.
@@ -31,7 +31,7 @@ pub(super) fn acceptor(
     Ok(Arc::new(config).into())
 }
 
-/// Proves the key `own`, and accepts only a server with the key `peer`.
+/// Authenticates with the key `own`, and accepts only a server with the key `peer`.
 pub(super) fn connector(own: &PrivateKey, peer: PublicKey) -> Result<TlsConnector, Error> {
     let own = AlwaysResolvesClientRawPublicKeys::new(raw_keys::key_pair(own.reveal())?);
     let peer = KeyVerifier::new(move |info| is_key(info, peer.bytes()));

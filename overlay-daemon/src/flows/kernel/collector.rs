@@ -1,4 +1,5 @@
-//! Combines logged packets into sightings. The prefix of a packet tells which rule has logged it.
+//! Combines logged packets into sightings. A packet's log prefix identifies the rule that logged
+//! it.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,14 +17,14 @@ use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
 use super::FLOWS_TABLE;
 use super::table::{ACCEPTED, DIRECT, TRANSLATED};
 
-/// Packets are combined only within such a period, in milliseconds, because an address may pass to
-/// another pod while they are queued.
+/// Packets are combined only within a window of this many milliseconds, because an address may be
+/// reassigned to another pod while they are queued.
 const PERIOD: i64 = 10;
-/// A time that is further from now is taken for one of another clock, which some kernels report for
-/// packets from local sockets.
+/// A timestamp this far from now is assumed to come from a different clock. Some kernels report
+/// such timestamps for packets from local sockets.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// The packets of one read.
+/// Collects the packets from one read.
 pub(super) struct Collector {
     now: Timestamp,
     /// The index in `entries` of each group.
@@ -42,7 +43,7 @@ struct GroupKey {
     period: i64,
 }
 
-/// The packets of one group: their number, and the headers and time of the last one.
+/// A group's packet count, with the headers and time of its last packet.
 struct CombinedPackets {
     rule: LogRule,
     last: Headers,
@@ -67,7 +68,7 @@ impl LogRule {
             (TRANSLATED, Outcome::Allowed, Some(FLOWS_TABLE)),
             (POLICY_LOG_PREFIX, Outcome::Policy, Some(POLICY_TABLE)),
         ];
-        // A guard, and the isolation of networks, log with their name as the prefix.
+        // Guards and network isolation use their name as the log prefix.
         let guards = Guard::ALL
             .iter()
             .map(|guard| guard.name())
@@ -85,7 +86,7 @@ impl LogRule {
 }
 
 impl Collector {
-    /// `now` is the time of packets without one.
+    /// `now` is used for packets that have no timestamp.
     pub fn new(now: Timestamp) -> Self {
         Self {
             now,
@@ -94,8 +95,8 @@ impl Collector {
         }
     }
 
-    /// Counts a logged packet in its group. Ignores the packets of other programs' rules, and
-    /// allowed ones that open no connection, such as the probes of `heddle trace`.
+    /// Counts a logged packet in its group. Ignores packets logged by other programs' rules, and
+    /// allowed packets that open no connection, such as `heddle trace` probes.
     pub fn add(&mut self, packet: &Packet) {
         let mut headers = packet.headers;
         let Some(rule) = LogRule::with_prefix(packet.prefix) else {
@@ -110,7 +111,7 @@ impl Collector {
             return;
         }
         if rule.outcome == Outcome::Accepted {
-            // The packet is the server's SYN-ACK, and a sighting has the direction from the client.
+            // This is the server's SYN-ACK, but sightings are oriented from client to server.
             std::mem::swap(&mut headers.source, &mut headers.destination);
             headers.port = headers.source_port;
         }
@@ -123,7 +124,7 @@ impl Collector {
             prefix: rule.prefix,
             period: time.as_millisecond() / PERIOD,
         };
-        // A new group gets the position behind the last entry.
+        // A new group goes at the end.
         let position = *self.positions.entry(group).or_insert(self.entries.len());
         let mut entry = CombinedPackets {
             rule,
@@ -140,8 +141,8 @@ impl Collector {
         }
     }
 
-    /// The kernel's time of a packet, or the time of the read if that is missing, out of range or
-    /// implausible.
+    /// The packet's kernel timestamp. Falls back to the time of the read if the timestamp is
+    /// missing, out of range or implausible.
     fn time_of(&self, packet: &Packet) -> Timestamp {
         packet
             .time
@@ -150,13 +151,13 @@ impl Collector {
             .unwrap_or(self.now)
     }
 
-    /// One sighting for each group, in the order of their times, with the answers last. `original`
-    /// looks up the destination of a packet before NAT.
+    /// Returns one sighting per group, sorted by time with the answers last. `original` looks up a
+    /// packet's destination before NAT.
     pub fn finish(
         mut self,
         mut original: impl FnMut(Table, &Headers) -> Option<SocketAddr>,
     ) -> Vec<Sighting> {
-        // An answer must follow its attempt, also if only one of them has the time of the kernel.
+        // An answer must follow its attempt, even if only one of them has a kernel timestamp.
         self.entries
             .sort_by_key(|entry| (entry.rule.outcome == Outcome::Accepted, entry.time));
         let mut sightings = Vec::with_capacity(self.entries.len());
@@ -180,9 +181,8 @@ impl Collector {
     }
 }
 
-/// Whether a packet begins a connection to one host. A segment from the middle of a TCP connection
-/// does not: if conntrack has lost the entry of a TCP connection, it takes the sender of the next
-/// segment for the client.
+/// Whether a packet opens a connection to a single host. Midstream TCP segments don't count: after
+/// losing a connection's entry, conntrack treats whoever sends the next segment as the client.
 fn opens_connection(packet: &Headers) -> bool {
     !packet.is_midstream
         && !packet.destination.is_multicast()

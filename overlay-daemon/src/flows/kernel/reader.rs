@@ -1,5 +1,5 @@
-//! The thread that holds the nflog group, and keeps the table for allowed connections. Without
-//! packets and `flow_history`, it sleeps.
+//! The thread that reads the nflog group and maintains the table for allowed connections. With
+//! `flow_history` off, it sleeps until packets arrive.
 
 use std::os::fd::AsFd;
 use std::thread;
@@ -25,9 +25,9 @@ use crate::system::poll::wait_readable;
 /// The pause after a read. The kernel sends each full page at once, which would wake the thread for
 /// every twentieth packet.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The interval of the checks for suppressed packets and for drift, while either is possible.
+/// How often to check for suppressed packets and drift, while either is possible.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The time until a failed step is repeated.
+/// The delay before retrying a failed step.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The tables with a [`log_limit`].
 const LIMITED: [Table; 3] = [TABLE, POLICY_TABLE, NETWORKS_TABLE];
@@ -39,7 +39,7 @@ pub(super) struct LogReader {
     listener: Option<Listener>,
     table: KernelTable,
     nft: Handle,
-    /// The last readings of the counters of [`LIMITED`].
+    /// The last counter values read from the [`LIMITED`] tables.
     suppressed: [u64; LIMITED.len()],
     /// Whether the kernel has the expressions that the rules need; `None` until the first check.
     can_log: Option<bool>,
@@ -54,7 +54,7 @@ impl LogReader {
             bridge: config.bridge.clone(),
             has_history: config.flow_history,
             listener: None,
-            // Drift needs no callback, because `run` checks the table at intervals.
+            // Drift needs no callback, because `run` checks the table periodically.
             table: state.shared::<Monitor>().manage(FLOWS_TABLE, || {})?,
             nft: Handle::new()?,
             suppressed: [0; LIMITED.len()],
@@ -64,14 +64,14 @@ impl LogReader {
         if !reader.has_history {
             reader.table.delete()?;
         }
-        // The counters contain the packets of an earlier daemon, which must not be reported.
+        // Discard the counts left by a previous daemon.
         reader.take_suppressed();
         reader.repair();
         Ok(reader)
     }
 
-    /// Passes what the kernel logs to `sink`. Between reads, it checks for suppressed packets and
-    /// repairs the table, while there are packets or the table is needed.
+    /// Passes what the kernel logs to `sink`. As long as packets arrive or the table is needed, it
+    /// also checks for suppressed packets and repairs the table between reads.
     pub fn run(mut self, mut sink: impl FnMut(Batch)) -> ! {
         let mut next_check = Some(Instant::now() + RETRY_DELAY);
         // Whether packets were logged or suppressed since the last check.
@@ -145,12 +145,11 @@ impl LogReader {
         sum
     }
 
-    /// Sets `can_log` at the first call. The other tables leave out the rules that the kernel
-    /// rejects. A probe delays their transactions, so it is made only if their log rules are
-    /// missing.
+    /// Sets `can_log` on the first call. The other tables omit rules that the kernel rejects.
+    /// Probing delays their transactions, so we only probe if their log rules are missing.
     fn probe_kernel_once(&mut self) {
-        // If the chain cannot be read, the probe decides. If that fails too, nothing shows that a
-        // module is missing.
+        // If the chain cannot be read, probe. If that fails too, there is no evidence of a missing
+        // module.
         self.can_log.get_or_insert_with(|| {
             let has_rules = self
                 .nft
@@ -160,8 +159,8 @@ impl LogReader {
         });
     }
 
-    /// Binds the group and writes the table, as far as necessary, and publishes the result. Returns
-    /// whether both have succeeded.
+    /// Binds the group and writes the table if necessary, and publishes the result. Returns whether
+    /// both succeeded.
     fn repair(&mut self) -> bool {
         let result = self.bind().and_then(|()| self.write_table());
         let is_done = result.is_ok();
@@ -195,7 +194,7 @@ impl LogReader {
         Ok(())
     }
 
-    /// With `flow_history`, writes the table unless the kernel has it as it should be.
+    /// With `flow_history`, writes the table unless the kernel's copy is already correct.
     fn write_table(&mut self) -> Result<(), LogHealth> {
         if !self.has_history || self.table.is_intact() {
             return Ok(());

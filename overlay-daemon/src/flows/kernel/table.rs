@@ -1,19 +1,19 @@
 //! The nftables table `inet heddle_flows`, which logs the first packet of each allowed connection
 //! from or to a pod of this node.
 //!
-//! A connection ends on the node or leaves it, so it passes exactly one of the two base chains,
-//! after destination NAT, the policies and the guards. Further chains log the SYN-ACK of TCP,
-//! before NAT or IPVS replaces the server's address.
+//! A connection either terminates on the node or leaves it, so it passes exactly one of the two
+//! base chains, after destination NAT, the policies and the guards. Additional chains log TCP
+//! SYN-ACKs before NAT or IPVS rewrites the server's address.
 
 use netlink::nft::{Chain, Expr, Hook, Op, Transaction};
 
 use crate::nft::destinations;
 
-/// The prefixes of connections without and with destination NAT.
+/// The log prefixes for connections without and with destination NAT.
 pub(super) const DIRECT: &str = "allowed";
 pub(super) const TRANSLATED: &str = "translated";
 
-/// The prefix of a server's SYN-ACK.
+/// The log prefix for a server's SYN-ACK.
 pub(super) const ACCEPTED: &str = "accepted";
 
 // The names of the chains.
@@ -23,7 +23,7 @@ const ALLOWED: &str = "log-allowed";
 /// Enough for about 16,000 translated connections per second.
 const MAX_DESTINATIONS: u32 = 65_536;
 
-/// The shift of priority that moves a chain before the NAT and IPVS of its hook.
+/// The priority offset that puts a chain ahead of NAT and IPVS on its hook.
 const BEFORE_NAT: i32 = -110;
 
 /// Adds the whole content of the table. Its rules log to the nflog `group`.
@@ -41,7 +41,7 @@ fn add_first_packet_chains(transaction: &mut Transaction, bridge: &str) {
         // The kernel evaluates a NAT chain only for first packets. The guards precede this one, and
         // masquerading follows it.
         (POSTROUTING, Some(Hook::FIRST_SNAT_POSTROUTING.shifted(1))),
-        // All NAT chains of this hook precede the policies.
+        // A filter chain, because all NAT chains on this hook run before the policies.
         (INPUT, Some(Hook::LATE_INPUT.shifted(1))),
     ] {
         transaction.add_chain(&Chain { name, hook });
@@ -82,7 +82,8 @@ fn add_answer_chains(transaction: &mut Transaction, bridge: &str, group: u16) {
 /// before it logs.
 fn add_log_rules(transaction: &mut Transaction, group: u16) {
     let rules = [
-        // The reset for a refused packet is the first one of its connection to get here.
+        // Skip the reset sent for a refused packet, which is the first packet of its connection to
+        // get here.
         Expr::ct_direction_reply().then(Expr::accept()),
         Expr::ct_status_without_dnat()
             .then(Expr::log(group, DIRECT))

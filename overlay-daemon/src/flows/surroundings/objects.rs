@@ -1,4 +1,4 @@
-//! The used fields of workloads, Ingresses and Services.
+//! The fields that we read from workloads, Ingresses and Services.
 
 use base::lenient;
 use policy::{Labels, PortValue};
