@@ -1,5 +1,5 @@
-//! Admission of new pods: ADD returns only after the transaction that puts the policies for its pod
-//! in force.
+//! Admission of new pods: ADD does not return until the transaction that applies the pod's policies
+//! has been committed.
 
 use std::mem;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use super::inventory::Inventory;
 use super::new_pod::AdmissionRequest;
 
-/// How long a static pod waits for its mirror pod, which kubelet creates before the sandbox unless
-/// the API server rejects it.
+/// How long a static pod waits for its mirror pod. kubelet creates the mirror pod before the
+/// sandbox, unless the API server rejects it.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The plugins that wait. A request passes three steps: [`Self::request`], [`Self::compile`] and
-/// [`Self::confirm`].
+/// The waiting plugins. A request goes through three steps: [`Self::request`], [`Self::compile`]
+/// and [`Self::confirm`].
 #[derive(Debug, Default)]
 pub(super) struct Admissions {
     /// Pods that the API server has not reported yet.
@@ -28,20 +28,20 @@ pub(super) struct Admissions {
 struct WaitingPod {
     request: AdmissionRequest,
     admitted: oneshot::Sender<()>,
-    /// When a static pod starts without its mirror pod.
+    /// For a static pod, when it starts even without its mirror pod.
     deadline: Option<Instant>,
 }
 
 impl Admissions {
-    /// Queues the request of a plugin, which waits for `admitted`.
+    /// Queues a plugin's request. The plugin waits on `admitted`.
     pub fn request(
         &mut self,
         request: AdmissionRequest,
         admitted: oneshot::Sender<()>,
         inventory: &mut Inventory,
     ) {
-        // Until the pod is admitted, its addresses must be unknown, even if an ended pod outside
-        // Kubernetes had them.
+        // The pod's addresses must stay unknown until it is admitted, even if they previously
+        // belonged to a pod outside Kubernetes.
         if request.pod.is_in_kubernetes() {
             inventory.admitted.remove_others(&request.pod.addresses);
         }
@@ -56,7 +56,7 @@ impl Admissions {
         });
     }
 
-    /// Forgets the requests that have timed out. The runtime repeats them.
+    /// Forgets requests that have timed out. The runtime will retry them.
     pub fn remove_cancelled(&mut self) {
         self.waiting.retain(|waiting| !waiting.admitted.is_closed());
         self.compiled.retain(|admitted| !admitted.is_closed());
@@ -68,8 +68,8 @@ impl Admissions {
         waiting.filter_map(|waiting| waiting.deadline).min()
     }
 
-    /// Sets the addresses of the waiting pods that the API server has reported, of overdue static
-    /// pods, and of pods outside Kubernetes.
+    /// Sets the addresses of the waiting pods that can proceed: pods that the API server has
+    /// reported, overdue static pods, and pods outside Kubernetes.
     pub fn compile(&mut self, inventory: &mut Inventory) {
         let count = self.compiled.len();
         let now = Instant::now();
@@ -94,7 +94,7 @@ impl Admissions {
         }
     }
 
-    /// Replies to the plugins. The kernel must have the current rules.
+    /// Replies to the plugins. Call this only once the current rules are in the kernel.
     pub fn confirm(&mut self) {
         for admitted in self.compiled.drain(..) {
             // A plugin that has stopped waiting needs no reply.

@@ -1,8 +1,8 @@
 //! The addresses of admitted pods, which the plugins know before the API server does.
 //!
-//! The API server reports the end of neither static pods nor others, so these last as long as their
-//! *leases*: the files in which `host-local` records the container id for each address. The caller
-//! has to call `write` after `add_pod` and `add_others`.
+//! The API server does not report the end of static pods or of pods outside Kubernetes, so these
+//! last as long as their *leases*: the files in which `host-local` records each address's container
+//! id. The caller must call `write` after `add_pod` and `add_others`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,7 +31,8 @@ pub(super) struct AdmittedPods {
     network: String,
     #[serde(skip)]
     has_write_failed: bool,
-    /// By UID. The status of a new pod has no address yet, and that of a restarted pod an old one.
+    /// Keyed by UID. We can't rely on the pod's status, which has no address yet for a new pod and
+    /// an old address for a restarted one.
     pub pods: BTreeMap<String, Vec<IpAddr>>,
     /// Addresses of pods outside Kubernetes, with the container id in their lease if they have one.
     others: BTreeMap<IpAddr, Option<String>>,
@@ -42,15 +43,16 @@ pub(super) struct AdmittedPods {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct StaticPod {
-    /// As its last mirror pod has described it.
+    /// The pod as described by its last mirror pod.
     pod: Arc<Pod>,
     /// The container id in its leases, if it has any.
     owner: Option<String>,
 }
 
 impl AdmittedPods {
-    /// Reads the pods of an earlier daemon. Without a file, policies were not enabled before: all
-    /// existing pods then keep their connectivity until the API server has reported the policies.
+    /// Reads the pods saved by a previous daemon. If there is no file, policies were not enabled
+    /// before, and all existing pods keep their connectivity until the API server has reported the
+    /// policies.
     pub fn read(network: &str, file: PathBuf) -> Self {
         let stored = state_file::load(&file, IfDamaged::Ignore).unwrap_or_else(|| Self {
             others: known_lease_owners(network)
@@ -66,17 +68,17 @@ impl AdmittedPods {
         }
     }
 
-    /// Whether our network is known to have no pod on this node, with or without an admission.
+    /// Whether our network is known to have no pods on this node, admitted or not.
     pub fn is_network_unused(&self) -> bool {
         self.pods.is_empty()
             && self.others.is_empty()
             && leases(&self.network).is_ok_and(|leases| leases.is_empty())
     }
 
-    /// Adds a pod of Kubernetes, and takes its addresses from their previous owners.
+    /// Adds a Kubernetes pod, and takes its addresses away from their previous owners.
     pub fn add_pod(&mut self, pod: NewPod) {
         self.take_from_pods(&pod.addresses);
-        // The new sandbox has another container id.
+        // The new sandbox has a different container id.
         self.static_pods.remove(&pod.uid);
         self.pods.insert(pod.uid, pod.addresses);
     }
@@ -100,13 +102,13 @@ impl AdmittedPods {
         let Some(address) = self.pods.get(&*pod.uid).and_then(|all| all.first()) else {
             return;
         };
-        // The status of a mirror pod can be that of an earlier sandbox.
+        // A mirror pod's status may describe an earlier sandbox.
         let pod = Arc::new(Pod {
             addresses: Vec::new(),
             has_ended: false,
             ..pod.clone()
         });
-        // The container id is read once for each sandbox: later, the lease may belong to another
+        // Read the container id only once per sandbox: later, the lease may belong to another
         // container.
         let owner = match self.static_pods.get(&*pod.uid) {
             Some(stored) if stored.pod == pod => return,
@@ -137,8 +139,8 @@ impl AdmittedPods {
             .retain(|address, _| !addresses.contains(address));
     }
 
-    /// Removes the static pods and the pods outside Kubernetes whose lease is gone or has another
-    /// owner. Returns the UIDs of the static pods among them.
+    /// Removes static pods and pods outside Kubernetes whose lease is gone or has changed owner.
+    /// Returns the UIDs of the removed static pods.
     pub fn remove_released(&mut self) -> Vec<String> {
         if self.others.is_empty() && self.static_pods.is_empty() {
             return Vec::new();
@@ -175,7 +177,7 @@ impl AdmittedPods {
         ended
     }
 
-    /// Stores the pods for the next daemon. The first failure of a series is logged.
+    /// Saves the pods for the next daemon. Only the first of consecutive failures is logged.
     pub fn write(&mut self) {
         let written = serde_json::to_vec(self)
             .map_err(std::io::Error::other)
@@ -195,8 +197,8 @@ impl AdmittedPods {
     }
 }
 
-/// As [`lease_owners`], but logs a failure and returns no owners. A pod that is admitted without an
-/// owner never counts as released.
+/// Like [`lease_owners`], but logs any failure and returns an empty map. A pod that is admitted
+/// without an owner is never considered released.
 fn known_lease_owners(network: &str) -> BTreeMap<IpAddr, String> {
     lease_owners(network).unwrap_or_else(|problem| {
         warn!("cannot read the owners of the addresses of pods: {problem}");
@@ -204,7 +206,7 @@ fn known_lease_owners(network: &str) -> BTreeMap<IpAddr, String> {
     })
 }
 
-/// The container ids in the leases of this node; an empty id for a lease without an owner.
+/// The container id in each of this node's leases. It is empty if the lease has no owner.
 fn lease_owners(network: &str) -> Result<BTreeMap<IpAddr, String>, Problem> {
     let owners = leases(network)?.into_iter().map(|lease| {
         let owner = lease.owner.map(|owner| owner.0.container_id);

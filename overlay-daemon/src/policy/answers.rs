@@ -1,4 +1,5 @@
-//! Reads the DNS answers to pods: for rules with `domainNames`, and for the names in flows.
+//! Reads the DNS answers sent to pods, both for rules with `domainNames` and to show names in
+//! flows.
 //!
 //! ```text
 //! resolver ─▶ table ─▶ queue ─▶ reader ─▶ learner ─▶ book ─▶ inet heddle_policy
@@ -8,9 +9,9 @@
 //!
 //! Without such rules and without `flow_history`, neither the table nor the threads exist.
 //!
-//! To *hold* an answer is to keep it in a kernel queue until the addresses in it are open for the
-//! pod. The table queues answers only while the reader renews a *lease*, so that a daemon that
-//! hangs does not stop DNS.
+//! To *hold* an answer is to keep it in a kernel queue until the pod is allowed to reach its
+//! addresses. The table queues answers only while the reader keeps renewing a *lease*, so a hung
+//! daemon does not break DNS.
 
 pub(super) mod learner;
 mod observer;
@@ -33,20 +34,20 @@ use self::worker::PollThread;
 use crate::fast_path::DnsClients;
 use crate::nft::{HeldPackets, KernelTable};
 
-/// The table and the threads that read DNS answers. The policy thread owns them; when this is
-/// dropped, the held answers pass.
+/// The table and the threads that read DNS answers, owned by the policy thread. Dropping this
+/// releases any held answers.
 pub(super) struct Answers {
     learner: Arc<Learner>,
     table: AnswerTable,
     fast_path: DnsClients,
-    /// The number of the queue, and of the nflog group (`domain_queue`).
+    /// Serves as both the queue number and the nflog group (`domain_queue`).
     number: u16,
     has_history: bool,
-    /// Holds the answers to pods with domain rules until their addresses are open.
+    /// Holds answers for pods with domain rules until the addresses in them are allowed.
     holder: Option<PollThread>,
     /// Reads copies of the other answers.
     observer: Option<Observer>,
-    /// Ends expired answers.
+    /// Expires old answers.
     sweeper: Option<PollThread>,
     attempt: Option<Attempt>,
 }
@@ -54,7 +55,7 @@ pub(super) struct Answers {
 /// The last attempt to hold answers.
 struct Attempt {
     pods: BTreeSet<IpAddr>,
-    /// Why the attempt has failed.
+    /// Why the attempt failed.
     problem: Option<String>,
 }
 
@@ -78,8 +79,9 @@ impl Answers {
         }
     }
 
-    /// Holds the answers to these pods from now on. Returns why their answers open no addresses, if
-    /// so. A failed attempt for the same pods is repeated only after [`Self::retry`].
+    /// Starts holding the answers for these pods. If their answers cannot open addresses, returns
+    /// the reason. A failed attempt for the same pods is not repeated until [`Self::retry`] is
+    /// called.
     pub fn hold(&mut self, pods: BTreeSet<IpAddr>) -> Option<String> {
         let is_current = self.attempt.as_ref().is_some_and(|last| {
             last.pods == pods && (last.problem.is_some() || !self.table.has_drifted())
@@ -87,7 +89,8 @@ impl Answers {
         if !is_current {
             let problem = self.start(&pods).err().map(|error| error.to_string());
             if problem.is_some() {
-                // Copies would open the addresses too late for a first connection.
+                // Don't fall back to copies: they would open addresses too late for the first
+                // connection.
                 self.observer = None;
             }
             // The fast path must leave the DNS queries of these pods alone, or their answers would
@@ -96,7 +99,7 @@ impl Answers {
             self.attempt = Some(Attempt { pods, problem });
         }
         let attempt = self.attempt.as_ref()?;
-        // Without such pods, a failure costs only the names in flows.
+        // If no pod has domain rules, a failure only costs the names in flows.
         if attempt.pods.is_empty() {
             return None;
         }
@@ -122,8 +125,8 @@ impl Answers {
         }
     }
 
-    /// Writes the table for `pods`, and starts or stops each thread as the pods and `flow_history`
-    /// require.
+    /// Writes the table for `pods`, and starts or stops each thread depending on `pods` and
+    /// `flow_history`.
     fn start(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
         if pods.is_empty() {
             self.holder = None;
@@ -145,8 +148,8 @@ impl Answers {
                 .ok();
         }
         if !pods.is_empty() && self.holder.is_none() {
-            // The lease is renewed only after the queue is bound: the answers would go to the
-            // program that has it.
+            // Bind the queue before renewing the lease. If another program owns the queue, the
+            // answers would otherwise go to it.
             let queue = HeldPackets::bind(self.number)?;
             let lease = HoldLease::new()?;
             lease.renew();

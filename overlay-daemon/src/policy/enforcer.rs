@@ -1,4 +1,4 @@
-//! The handle of the policy thread.
+//! A handle to the policy thread.
 
 use std::future::pending;
 use std::pin::pin;
@@ -25,17 +25,19 @@ pub(super) struct Enforcer {
 }
 
 impl Enforcer {
-    /// Returns when the policies for a new pod are in force.
+    /// Returns once the policies for a new pod are applied.
     ///
     /// # Errors
-    /// If something else than the load of this node still prevents that after [`POD_PATIENCE`].
+    /// If, after [`POD_PATIENCE`], they are still held up by something other than load on this
+    /// node.
     pub async fn admit(&self, request: AdmissionRequest) -> Result<(), Problem> {
         let pod = request.pod.clone();
         let mut reply = pin!(self.request(|admitted| PolicyInput::Admit { request, admitted }));
         loop {
             match timeout(POD_PATIENCE, &mut reply).await {
                 Ok(Some(())) => break,
-                // The daemon is exiting. After the closed connection, the plugin asks the next one.
+                // The daemon is exiting. When its connection closes, the plugin asks the next
+                // daemon.
                 Ok(None) => return pending().await,
                 Err(_elapsed) => {}
             }
@@ -51,7 +53,7 @@ impl Enforcer {
         Ok(())
     }
 
-    /// Why a pod cannot be admitted; `None` if the policy thread has only been busy.
+    /// Why a pod cannot be admitted, or `None` if the policy thread was merely busy.
     async fn obstacle(&self, pod: &NewPod) -> Option<String> {
         let inquiry = self.request(|reply| PolicyInput::IsUnreported(pod.clone(), reply));
         let is_unreported = inquiry.await?;
@@ -66,12 +68,12 @@ impl Enforcer {
         })
     }
 
-    /// The rules and pods in force; `None` if the thread has ended.
+    /// The current rules and pods, or `None` if the thread has exited.
     pub async fn describe(&self) -> Option<Description> {
         self.request(PolicyInput::Describe).await
     }
 
-    /// Sends an input and waits for the reply; `None` if the thread has ended.
+    /// Sends an input and waits for the reply. Returns `None` if the thread has exited.
     pub async fn request<T>(
         &self,
         input: impl FnOnce(oneshot::Sender<T>) -> PolicyInput,
@@ -82,7 +84,7 @@ impl Enforcer {
     }
 
     pub fn send(&self, input: PolicyInput) {
-        // Sending fails only if the thread has ended, which ends the daemon.
+        // Sending fails only if the thread has exited, which also stops the daemon.
         let _ = self.inputs.send(input);
     }
 }

@@ -1,5 +1,5 @@
-//! The loop of the policy thread. Each round applies a batch of inputs, writes one transaction, and
-//! publishes the result.
+//! The policy thread's event loop. Each round applies a batch of inputs, writes one transaction,
+//! and publishes the result.
 //!
 //! ```text
 //!          all kinds are              a policy needs remote pods
@@ -8,7 +8,7 @@
 //!                                     the list of all pods is complete
 //! ```
 //!
-//! While starting, nothing is written, so the rules of an earlier daemon stay in force. Provisional
+//! Nothing is written while starting, so the previous daemon's rules stay in place. Provisional
 //! rules neither allow nor end a connection that depends on a missing pod
 //! ([`policy::Verdict::Pending`]).
 
@@ -49,7 +49,7 @@ use crate::nft::ManagedTable;
 pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay after a failed write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The maximum number of inputs for one transaction.
+/// The maximum number of inputs per transaction.
 const MAX_BATCH: usize = 1000;
 
 pub(super) struct EventLoop<T, H> {
@@ -69,7 +69,7 @@ pub(super) struct EventLoop<T, H> {
     adopts_pods: bool,
     /// The path of `policy.json`.
     former_copy: PathBuf,
-    /// The versions that the kernel's rules contain, and the pods that they follow.
+    /// The object versions and the pod scope that the kernel's rules reflect.
     in_force: Versions,
     scope_in_force: PodScope,
     write_error: Option<netlink::Error>,
@@ -78,11 +78,11 @@ pub(super) struct EventLoop<T, H> {
     description_requests: Vec<oneshot::Sender<Description>>,
     /// Requests that are answered at the end of a round in which the policies are known.
     explanation_requests: Vec<ExplanationRequest>,
-    /// Whether the flows need the pods of all nodes, whatever the policies need.
+    /// Whether flows need all nodes' pods, even if the policies don't.
     needs_all_pods: bool,
-    /// Whether the holder of an egress address needs them.
+    /// Whether egress addresses are enabled. Their holders also need all nodes' pods.
     has_egress: bool,
-    /// The selectors of the [`SelectedPods`]; `None` unless a feature follows any.
+    /// The selectors for the [`SelectedPods`], or `None` if no feature has registered any.
     selectors: Option<Vec<ServiceSelector>>,
     state: watch::Sender<Option<PolicyState>>,
     notices: watch::Sender<PolicyNotices>,
@@ -90,7 +90,8 @@ pub(super) struct EventLoop<T, H> {
 }
 
 impl<T: ManagedTable, H: Host> EventLoop<T, H> {
-    /// Publishes the first [`PolicyState`], which has a problem until the policies are in force.
+    /// Publishes the initial [`PolicyState`], which reports a problem until the policies are
+    /// applied.
     pub fn new(
         config: &Config,
         state: &State,
@@ -145,8 +146,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 .write_error
                 .is_some()
                 .then(|| Instant::now() + RETRY_DELAY);
-            // Only `write` handles the deadline of a static pod, so the loop would spin on it while
-            // it cannot write.
+            // Only `write` handles a static pod's deadline. Ignore it while we cannot write, or the
+            // loop would spin.
             let admission = self.admissions.next_deadline().filter(|_| self.can_write());
             tokio::select! {
                 Some(first) = inputs.recv() => {
@@ -170,7 +171,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
     }
 
-    /// Processes the inputs that are waiting, up to the rest of a batch.
+    /// Processes queued inputs until the queue is empty or the batch is full.
     fn process_queued(&mut self, inputs: &mut mpsc::UnboundedReceiver<PolicyInput>) {
         for _ in 1..MAX_BATCH {
             // An error means that the queue is empty.
@@ -239,7 +240,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 self.progress
                     .set_complete(source, scope, ListOrigin::ApiServer);
                 self.progress.raise_version(source, Some(version));
-                // With current lists of all kinds, `policy.json` is obsolete.
+                // Once the API server has listed all kinds, `policy.json` is obsolete.
                 if self.progress.is_listed() {
                     cache::remove(&self.daemon, self.former_copy.clone());
                 }
@@ -258,8 +259,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
     }
 
-    /// Takes the objects of a kind from `policy.json`, and returns their ids. This is the only read
-    /// from the disk.
+    /// Loads one kind's objects from `policy.json`, and returns their ids. This is the loop's only
+    /// read from disk.
     fn restore_former_copy(&mut self, source: WatchedKind) -> Vec<Arc<str>> {
         if self.progress.has(source) {
             return Vec::new();
@@ -279,8 +280,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         self.inventory.restore(source, cached)
     }
 
-    /// The periodic work: removes pods whose end nobody reports, repeats a failed write of the
-    /// admitted pods and the notifications about starting pods, and maintains the bridge ports.
+    /// Periodic work: removes pods whose end nobody reports, retries a failed save of the admitted
+    /// pods, resends notifications about starting pods, and maintains the bridge ports.
     fn maintain(&mut self) {
         self.inventory.remove_ended_pods();
         self.inventory.admitted.repeat_failed_write();
@@ -291,7 +292,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         self.unprotected_pods = self.host.maintain();
     }
 
-    /// Takes the objects from the disk as complete, unless this kind is known already.
+    /// Treats the objects loaded from disk as a complete list, unless this kind is already known.
     fn use_stored(&mut self, source: WatchedKind, scope: PodScope) {
         if !self.progress.has(source) {
             warn!(
@@ -301,16 +302,17 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
     }
 
-    /// Whether all that the rules depend on is known: the objects, the pod CIDRs, and the Nodes if
-    /// a policy selects them.
+    /// Whether we know everything that the rules depend on: the objects, the pod CIDRs and, if a
+    /// policy selects them, the Nodes.
     fn can_write(&self) -> bool {
         self.progress.is_complete()
             && !self.writer.pod_cidrs().is_empty()
             && !self.inventory.lacks_nodes()
     }
 
-    /// Whether the node's pods all belong to another network. The table would drop their packets
-    /// wherever that network assigns an address of our pod CIDR, and would outlast an uninstall.
+    /// Whether all of this node's pods belong to another network. The table must not be installed
+    /// then: it would drop their packets if that network assigned addresses from our pod CIDR, and
+    /// it would outlast an uninstall.
     fn is_unused(&self) -> bool {
         !self.network.borrow().is_heddle()
             && !self.adopts_pods
@@ -321,8 +323,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         self.inventory.is_provisional(self.progress.pod_scope())
     }
 
-    /// Compiles the changes and writes them to the kernel. Then it ends the connections that are
-    /// refused, and replies to the waiting plugins.
+    /// Compiles the changes and writes them to the kernel, then ends refused connections and
+    /// replies to the waiting plugins.
     fn write(&mut self) -> netlink::Result<()> {
         self.admissions.compile(&mut self.inventory);
         let scope = self.progress.pod_scope();
@@ -335,14 +337,14 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         let rules = self.inventory.rules();
         let others = self.inventory.admitted.others();
         let mut book = self.book.lock();
-        // Without a rule with domain names, the book has only the names for flows.
+        // If no rule has domain names, the book is only needed for the names in flows.
         let needs_names = self.needs_all_pods || !self.inventory.domain_policies().is_empty();
         let pods = needs_names.then(|| self.inventory.local_addresses());
         book.set_pods(pods.into_iter().flatten(), |pod| rules.domains_of(pod));
         let written = self.writer.write(rules, &changes, &mut book, others)?;
         let pods_with_rules = book.pods_with_rules();
         // The threads that read DNS answers lock the book, and `hold_answers` may wait for them to
-        // end.
+        // exit.
         drop(book);
         self.domain_problem = self.host.hold_answers(pods_with_rules);
         match written {
@@ -351,15 +353,16 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             WriteOutcome::Table => self.host.end_refused(None, rules),
         }
         if self.is_provisional() {
-            // The version of a local pod says nothing about older changes of remote ones.
+            // A local pod's version says nothing about earlier changes to remote pods.
             self.in_force.pods = 0;
             self.scope_in_force = PodScope::Cluster;
         } else {
             self.in_force = self.progress.versions();
             self.scope_in_force = scope;
         }
-        // After the write, so that the table drops the packets of a pod before it ceases to be
-        // selected, and before the plugins go on to wait for the reader.
+        // Publish after the write, so that the table already drops a pod's packets when it stops
+        // being selected. Publish before confirming, because the plugins next wait for `egress/` to
+        // apply this output.
         self.publish_selected_pods();
         self.admissions.confirm();
         Ok(())
@@ -397,7 +400,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         let notices = PolicyNotices::new(self.inventory.problems(), &state);
         publish(&self.notices, notices);
         publish(&self.state, Some(state));
-        // The scope follows from the policies, so the pod watch gets none until both kinds are
+        // The scope depends on the policies, so the pod watch gets none until both policy kinds are
         // known.
         if self.progress.has(WatchedKind::Policies)
             && self.progress.has(WatchedKind::ClusterPolicies)
@@ -411,8 +414,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
     }
 
-    /// Why no pod can be admitted. An unreachable API server is no such problem: it would make all
-    /// nodes unready at once.
+    /// Why no pod can be admitted. An unreachable API server does not count, because that would
+    /// make all nodes unready at once.
     fn problem(&self) -> Option<String> {
         if self.progress.is_complete() && self.inventory.lacks_nodes() {
             return Some("the API server has not sent the Nodes that policies select yet".into());

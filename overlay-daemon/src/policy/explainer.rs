@@ -1,4 +1,4 @@
-//! The handle by which other features get [`Explanation`]s.
+//! The handle through which other features get [`Explanation`]s.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ impl Explainer {
         state.watch::<Option<Enforcer>>().borrow().clone().map(Self)
     }
 
-    /// The pods and deciding policies for each sighting. After the
-    /// start, this waits until the policies are in force. `None` if the policy thread has ended.
+    /// Returns the pods and deciding policies for each sighting, or `None` if the policy thread has
+    /// exited. At startup, this waits until the policies are applied.
     pub async fn explain(&self, sightings: Arc<[Sighting]>) -> Option<Vec<Explanation>> {
         let input = |reply| PolicyInput::Explain(ExplanationRequest { sightings, reply });
         self.0.request(input).await

@@ -1,5 +1,5 @@
-//! What this feature tells the recorder of flows: the pods and the deciding policies of
-//! connections. The policy thread answers, so neither rules nor pods are copied.
+//! What this feature tells the flow recorder about a connection: its pods and the deciding
+//! policies. The policy thread itself answers, so neither rules nor pods have to be copied.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ pub(super) struct ExplanationRequest {
     pub reply: oneshot::Sender<Vec<Explanation>>,
 }
 
-/// The pods of a connection, and what the rules in force say about it.
+/// A connection's pods, and what the current rules say about it.
 #[derive(Debug, Default)]
 pub struct Explanation {
     /// Who had the source address.
@@ -23,7 +23,7 @@ pub struct Explanation {
     /// Empty if no policy applies, or if the rules contradict the outcome because they have changed
     /// since.
     pub reason: Reason,
-    /// What the client has resolved.
+    /// What the client resolved through DNS.
     pub dns: Option<Arc<Lookup>>,
     /// Whether the client and the server are admitted pods or containers of this node.
     pub are_admitted: [bool; 2],
@@ -32,11 +32,11 @@ pub struct Explanation {
 /// Who had an address at some time.
 #[derive(Debug, Default)]
 pub enum Owner {
-    /// A pod of Kubernetes.
+    /// A Kubernetes pod.
     Pod(Arc<flows::Pod>),
-    /// A container of this node outside Kubernetes, which only its lease identifies.
+    /// A local container outside Kubernetes, identified only by its lease.
     Container,
-    /// No pod, a pod that is not watched, or one of several.
+    /// No pod had the address, the pod is not watched, or there are several candidates.
     #[default]
     Unknown,
 }
@@ -55,7 +55,7 @@ pub(super) fn reason(rules: &RuleSet, sighting: &Sighting, names: &[Arc<str>]) -
     let is_confirmed = match sighting.outcome {
         Outcome::Allowed => decision.is_allowed(),
         Outcome::Policy => !decision.is_allowed(),
-        // No policy decides about a server's SYN-ACK, or about a packet that a guard has dropped.
+        // Policies don't decide on a server's SYN-ACK, or on a packet dropped by a guard.
         Outcome::Accepted | Outcome::Guard(_) => false,
     };
     if is_confirmed {

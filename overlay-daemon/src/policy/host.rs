@@ -11,8 +11,8 @@ use super::answers::Answers;
 use super::ports::BridgePorts;
 use crate::enforcement::ConnectionEnforcer;
 
-/// The loop's access to connections, DNS answers and bridge ports. Unit tests of the loop replace
-/// it, so that they leave the conntrack entries and links of their machine alone.
+/// The loop's access to connections, DNS answers and bridge ports. Unit tests replace it, so that
+/// they don't touch the machine's conntrack entries and links.
 pub(super) trait Host {
     /// See [`ConnectionEnforcer::end_refused`].
     fn end_refused(&mut self, changes: Option<&Changes>, rules: &RuleSet);
@@ -26,8 +26,8 @@ pub(super) trait Host {
     /// See [`Answers::catch_up`].
     fn read_answers(&self);
 
-    /// Updates the isolation of the bridge ports, and repeats what has failed. Returns the number
-    /// of pods that bypass the policies.
+    /// Updates bridge port isolation, and retries whatever has failed. Returns the number of pods
+    /// that bypass the policies.
     fn maintain(&mut self) -> usize;
 }
 

@@ -24,19 +24,19 @@ pub(super) enum PolicyInput {
     Nodes(Vec<policy::Node>),
     /// All Nodes, as the API server has listed them.
     LabeledNodes(policy::LabeledNodes),
-    /// A plugin waits until the policies for its pod are in force.
+    /// A plugin is waiting for its pod's policies to be applied.
     Admit {
         request: AdmissionRequest,
         admitted: oneshot::Sender<()>,
     },
-    /// Whether the admission of a pod needs a report of the API server that has not arrived.
+    /// Asks whether a pod's admission is still waiting for the API server to report the pod.
     IsUnreported(NewPod, oneshot::Sender<bool>),
     /// A verified notification from the node that runs these new pods.
     RemotePods {
         node: String,
         pods: Vec<NewPod>,
     },
-    /// The selectors whose pods another feature follows.
+    /// The selectors whose pods another feature wants to track.
     Selectors(Vec<policy::ServiceSelector>),
     /// A conntrack dump, after a change that may have revoked connections.
     UdpConnections(Vec<Connection>),
@@ -48,11 +48,11 @@ pub(super) enum PolicyInput {
     Explain(ExplanationRequest),
 }
 
-/// An event of the watch of one kind. `version` is `metadata.resourceVersion`, and `None` within a
+/// A watch event for one kind. `version` is `metadata.resourceVersion`, and is `None` within a
 /// list.
 #[derive(Debug)]
 pub(super) enum WatchEvent {
-    /// A list begins. Only that of the pods can have the scope [`PodScope::Node`].
+    /// A list begins. Only a pod list can have the scope [`PodScope::Node`].
     Listing(PodScope),
     Set {
         id: Arc<str>,
@@ -73,11 +73,11 @@ pub(super) enum WatchEvent {
         message: String,
     },
     Recovered,
-    /// The first list is late, and the objects of the journal have been sent.
+    /// The first list is late, so the journal's objects have been sent instead.
     Stored(PodScope),
     /// The first list is late, and there is no journal. The thread falls back to `policy.json`, and
-    /// returns the ids that it has taken from there.
+    /// replies with the ids that it loaded.
     Overdue(oneshot::Sender<Vec<Arc<str>>>),
-    /// etcd has been restored from a backup, so the versions go back.
+    /// etcd has been restored from a backup, so versions go backwards.
     Restored,
 }

@@ -30,23 +30,23 @@ use super::shared::SharedParts;
 use super::static_pods::{has_static_name, has_static_uid};
 use super::store::{ObjectStore, WatchedKind, WatchedObject};
 
-/// How long a static pod of another node outlasts its mirror pod, which kubelet recreates if the
-/// pod still runs.
+/// How long a remote static pod is kept after its mirror pod is deleted. kubelet recreates the
+/// mirror pod if the pod is still running.
 pub(super) const MIRROR_GRACE: Duration = Duration::from_secs(30);
 
-/// All that the policy thread knows about policies, pods and nodes. Each change is passed to the
-/// compiler at once.
+/// Everything that the policy thread knows about policies, pods and nodes. Each change is passed to
+/// the compiler immediately.
 pub(super) struct Inventory {
     /// The objects as the API server reports them.
     store: ObjectStore,
     compiler: Compiler,
     shared: SharedParts,
-    /// The UIDs of the pods of this node.
+    /// The UIDs of this node's pods.
     local: BTreeSet<Arc<str>>,
     pub admitted: AdmittedPods,
     remote: RemotePods,
     doubts: Doubts,
-    /// When the remote static pods are removed whose mirror pods have been deleted, by UID.
+    /// The removal deadlines, by UID, of remote static pods whose mirror pod has been deleted.
     missing_mirrors: HashMap<Arc<str>, Instant>,
     /// The name of this node.
     node: String,
@@ -55,7 +55,7 @@ pub(super) struct Inventory {
 
 impl Inventory {
     pub fn new(config: &Config, admitted: AdmittedPods) -> Self {
-        // With only one family, the compiler leaves out the sets of the other.
+        // With only one family, the compiler omits the other family's sets.
         let compiler = match &config.cluster_cidrs[..] {
             [only] => Compiler::for_family(IpFamily::of(only.ip())),
             _ => Compiler::default(),
@@ -107,7 +107,7 @@ impl Inventory {
         }
     }
 
-    /// Stores and compiles a pod. `peer` is the other node that may notify its addresses.
+    /// Stores and compiles a pod. `peer` is the remote node that may notify us of its addresses.
     fn set_pod(&mut self, uid: Arc<str>, mut pod: Arc<Pod>, peer: Option<Arc<str>>) {
         self.shared.share(Arc::make_mut(&mut pod));
         self.missing_mirrors.remove(&uid);
@@ -119,8 +119,8 @@ impl Inventory {
         {
             Arc::make_mut(&mut pod).addresses.clone_from(previous);
         }
-        // A changed status can contradict addresses that peers have notified, of this pod or of
-        // others.
+        // A changed status can contradict the addresses that peers have notified us of, for this
+        // pod or for others.
         if !pod.has_ended && previous != Some(&pod.addresses) {
             let released = self.remote.report(&uid, &pod.addresses);
             self.compile_pods(&released);
@@ -139,7 +139,7 @@ impl Inventory {
         self.compile_pod(&uid);
     }
 
-    /// Removes an object that the API server no longer has. A static pod of another node stays for
+    /// Removes an object that the API server no longer has. A remote static pod is kept for
     /// [`MIRROR_GRACE`].
     pub fn remove(&mut self, source: WatchedKind, id: &str) {
         match source {
@@ -173,7 +173,7 @@ impl Inventory {
         self.compile_pod(uid);
     }
 
-    /// Removes the pods whose end the API server does not report: static ones, and those outside
+    /// Removes finished pods that the API server does not report: static pods, and pods outside
     /// Kubernetes.
     pub fn remove_ended_pods(&mut self) {
         self.forget_handovers();
@@ -208,8 +208,8 @@ impl Inventory {
         ids
     }
 
-    /// Forgets the admitted pods that were deleted while no daemon was running. The list of the
-    /// pods must be complete.
+    /// Forgets admitted pods that were deleted while no daemon was running. The pod list must be
+    /// complete.
     pub fn forget_deleted_pods(&mut self) {
         let local = &self.local;
         self.admitted
@@ -228,8 +228,8 @@ impl Inventory {
         }
     }
 
-    /// Whether a policy selects nodes, which are unknown. A rule that denies them would match
-    /// nothing.
+    /// Whether a policy selects nodes but the Nodes are still unknown. A rule that denies them
+    /// would then match nothing.
     pub fn lacks_nodes(&self) -> bool {
         self.store.labeled_nodes.is_none() && self.store.selects_nodes()
     }
@@ -254,8 +254,8 @@ impl Inventory {
         }
     }
 
-    /// The admitted pods whose status has none of their addresses, so that peers can learn these
-    /// only from a notification.
+    /// The admitted pods whose status shows none of their addresses yet. Peers can only learn those
+    /// addresses from a notification.
     pub fn unpublished_pods(&self, local_cidrs: &[IpNetwork]) -> Vec<NewPod> {
         let mut unpublished = Vec::new();
         for (uid, addresses) in &self.admitted.pods {
@@ -282,21 +282,21 @@ impl Inventory {
         self.local.contains(uid)
     }
 
-    /// Whether a pod of this node is taken for a static one. If that is wrong, it only starts
-    /// earlier, and with fewer permissions.
+    /// Whether a local pod looks like a static pod. A false positive only makes the pod start
+    /// earlier, with fewer permissions.
     pub fn is_static(&self, uid: &str, name: &str) -> bool {
         has_static_uid(uid) || has_static_name(name, &self.node)
     }
 
-    /// Sets the addresses of a local pod, which other pods lose. The caller has checked with
-    /// `is_local` that the pod is known.
+    /// Sets a local pod's addresses, taking them away from any other pod. The caller must have
+    /// checked with `is_local` that the pod is known.
     pub fn set_local_addresses(&mut self, new: NewPod) {
         if let Some(pod) = self.pod(&new.uid).cloned() {
             self.admit(&pod, new);
         }
     }
 
-    /// Adds a static pod of which only the runtime's arguments are known.
+    /// Adds a static pod for which we only know the runtime's arguments.
     pub fn add_pod_without_mirror(&mut self, request: AdmissionRequest) {
         let pod = Pod {
             uid: request.pod.uid.as_str().into(),
@@ -313,8 +313,8 @@ impl Inventory {
         self.admit(&pod, request.pod);
     }
 
-    /// Gives a local pod the addresses of its new sandbox, and compiles all local pods, because one
-    /// of them can have lost these addresses.
+    /// Gives a local pod the addresses of its new sandbox. Recompiles all local pods, because one
+    /// of them may have lost these addresses.
     fn admit(&mut self, pod: &Pod, new: NewPod) {
         self.hand_over_locally(&new.addresses, &new.uid);
         self.admitted.add_pod(new);
@@ -333,7 +333,7 @@ impl Inventory {
         self.compile_local_pods();
     }
 
-    /// Updates the rules, and returns the difference. `scope` is that in which the pods are
+    /// Updates the rules and returns the difference. `scope` is the scope for which the pod list is
     /// complete.
     pub fn compile(&mut self, scope: PodScope, local_cidrs: &[IpNetwork]) -> Changes {
         let unlisted = UnlistedPods {
@@ -362,7 +362,7 @@ impl Inventory {
         }
     }
 
-    /// Whether the policies need more pods than those of `scope`.
+    /// Whether the policies need pods outside `scope`.
     pub fn is_provisional(&self, scope: PodScope) -> bool {
         scope == PodScope::Node && self.needed_scope() == PodScope::Cluster
     }
@@ -372,8 +372,8 @@ impl Inventory {
         self.compiler.problems()
     }
 
-    /// Copies of the namespaces, policies and nodes. `outdated` is why they may differ from those
-    /// of the API server.
+    /// Copies of the namespaces, policies and nodes. `outdated` explains why they may differ from
+    /// the API server's.
     pub fn objects(&self, outdated: Option<&str>) -> flows::Objects {
         fn copies<T: Clone>(objects: &BTreeMap<Arc<str>, Arc<T>>) -> Vec<T> {
             objects.values().map(|object| T::clone(object)).collect()
@@ -404,8 +404,7 @@ impl Inventory {
 
     /// The addresses of each local pod that has not ended.
     pub fn local_addresses(&self) -> impl Iterator<Item = &[IpAddr]> {
-        // The status of a pod that has not been admitted can have the address of another one, so
-        // the admitted pods are last.
+        // An unadmitted pod's status may show another pod's address, so put the admitted pods last.
         let mut pods: Vec<_> = self
             .local_pods()
             .filter(|(pod, _)| !pod.has_ended)
@@ -445,7 +444,7 @@ impl Inventory {
             .collect()
     }
 
-    /// The pods of this node with their addresses: those from the plugin, or else those in the
+    /// This node's pods with their addresses, as reported by the plugin or else by the pod's
     /// status.
     fn local_pods(&self) -> impl Iterator<Item = (&Pod, &[IpAddr])> {
         let pods = self.local.iter().filter_map(|uid| self.pod(uid));
@@ -455,7 +454,7 @@ impl Inventory {
         })
     }
 
-    /// A pod by its UID. For a running static pod of this node, the stored description takes
+    /// Looks up a pod by UID. For a running local static pod, the stored description takes
     /// precedence.
     fn pod(&self, uid: &str) -> Option<&Arc<Pod>> {
         let running = self.admitted.static_pod(uid);
@@ -473,7 +472,7 @@ impl Inventory {
         }
     }
 
-    /// Passes the current state of a pod to the compiler, which can be its removal.
+    /// Passes a pod's current state to the compiler, or removes it there if it is gone.
     fn compile_pod(&mut self, uid: &str) {
         let Some(mut pod) = self.pod(uid).map(|pod| Pod::clone(pod)) else {
             self.local.remove(uid);
@@ -486,7 +485,7 @@ impl Inventory {
             match self.admitted.pods.get(uid) {
                 Some(addresses) => pod.addresses.clone_from(addresses),
                 None => {
-                    // The status can have addresses that a plugin has given to another pod since.
+                    // The status may show addresses that a plugin has since given to another pod.
                     let taken: BTreeSet<_> = self.admitted.pods.values().flatten().collect();
                     pod.addresses.retain(|address| !taken.contains(address));
                 }

@@ -1,4 +1,4 @@
-//! Events for the ClusterNetworkPolicies that are not in force as written.
+//! Kubernetes Events for ClusterNetworkPolicies that cannot be enforced as written.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -19,8 +19,8 @@ use crate::kube::notices::{self, Notice};
 
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// A notice for each invalid rule of a ClusterNetworkPolicy, and for each such policy whose domain
-/// names do not work. Their UIDs are empty.
+/// One notice per invalid ClusterNetworkPolicy rule, and one per ClusterNetworkPolicy whose domain
+/// names don't work. The UIDs are not filled in yet.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct PolicyNotices(pub Vec<Notice>);
 

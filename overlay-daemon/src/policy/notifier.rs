@@ -1,12 +1,13 @@
-//! Tells the peers the addresses of this node's new pods, and passes on their notifications.
+//! Notifies peers of the addresses of this node's new pods, and receives their notifications.
 //!
-//! kubelet needs up to a second to report an address, during which other nodes would refuse the
-//! pod. It also waits for `postStart` hooks, which may need the network. So the event loop queues a
-//! pod again until its status has the address, for peers that lost the datagram or restarted.
+//! kubelet takes up to a second to report an address, and other nodes would refuse the pod in the
+//! meantime. It also waits for `postStart` hooks, which may need the network. The event loop
+//! therefore keeps requeueing a pod until its status shows the address, in case a peer lost the
+//! datagram or restarted.
 //!
-//! Each node signs with the key that its Node publishes: a common key would let it speak for all
-//! others. A datagram must be newer than the earlier ones, so a node whose clock was set back is
-//! ignored until it catches up.
+//! Each node signs with the key that its Node object publishes; a shared key would let it
+//! impersonate the others. Each datagram must be newer than the previous ones, so a node whose
+//! clock was set back is ignored until it catches up.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -25,14 +26,14 @@ use super::new_pod::NewPod;
 use crate::overlay::OverlayReport;
 use crate::peers::{SignedInbox, SignedMessage, Sockets, sign};
 
-/// The maximum number of pods in a datagram. Each needs up to 62 bytes, so that 16 fit into the
-/// minimum MTU of IPv6.
+/// The maximum number of pods per datagram. Each takes up to 62 bytes, so 16 fit in the minimum
+/// IPv6 MTU.
 const MAX_PODS: usize = 16;
-/// Each new pod is sent to all peers. With more pods or peers than this allows, a datagram contains
-/// several pods.
+/// The datagram rate limit. Every new pod is sent to all peers; when that would exceed the limit,
+/// several pods share a datagram.
 const MAX_SENT_PER_SECOND: u32 = 5000;
 
-/// New pods of one node.
+/// The message that tells peers about one node's new pods.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Notification {
     sequence: u64,
@@ -71,7 +72,7 @@ pub(super) async fn send(
             // The channel is closed.
             return std::future::pending().await;
         }
-        // The number must increase with each notification, also across restarts.
+        // The sequence number must increase with every notification, even across restarts.
         sequence = microseconds().max(sequence + 1);
         let datagram = sign(&Notification { sequence, pods }, &key);
         let peers = report.borrow().peers.clone();
@@ -87,14 +88,14 @@ pub(super) async fn send(
     }
 }
 
-/// The time since 1970, which also increases when the daemon is restarted. A clock out of range
-/// gives 0, and the caller then counts on from its last number.
+/// Microseconds since the Unix epoch, which keep increasing across daemon restarts. Returns 0 if
+/// the clock is out of range, in which case the caller counts on from its last number.
 fn microseconds() -> u64 {
     let time = SystemTime::now().duration_since(UNIX_EPOCH);
     time.map_or(0, |time| time.as_micros().try_into().unwrap_or(0))
 }
 
-/// Passes the pods of peers to the policy thread.
+/// Passes peers' notifications to the policy thread.
 pub(super) async fn receive(
     mut inbox: SignedInbox<Notification>,
     enforcer: Enforcer,

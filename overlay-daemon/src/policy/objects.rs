@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::store::{WatchedKind, WatchedObject};
 
-/// A kind of the API server that the policy thread follows.
+/// An API kind that the policy thread watches.
 pub(super) trait Watched: Resource {
     const SOURCE: WatchedKind;
 
@@ -146,8 +146,8 @@ impl Watched for ApiPod {
         } = self;
 
         let pod = Pod {
-            // The key of a pod's watch is its UID. For a static pod, the runtime and the plugin
-            // know another one.
+            // The watch key is the pod's UID, but the runtime and the plugin know a static pod by a
+            // different UID.
             uid: metadata
                 .annotations
                 .and_then(|annotations| annotations.static_pod_uid)
@@ -179,8 +179,7 @@ impl Watched for ApiPod {
             workload: workload.map(Arc::new),
             is_terminating: metadata.deletion_timestamp.is_some(),
             pod: Arc::new(pod),
-            // The node of a remote pod with a sandbox is the only one that may notify its
-            // addresses.
+            // Only the node that runs a remote pod's sandbox may notify us of its addresses.
             peer: (is_remote && has_sandbox).then(|| spec.node_name.into()),
         }
     }

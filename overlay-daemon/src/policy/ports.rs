@@ -1,9 +1,9 @@
-//! Keeps the pods of this node from sending frames to each other that bypass netfilter.
+//! Keeps local pods from bypassing netfilter by sending frames directly to each other.
 //!
-//! The routes of pods lead through the gateway, but a pod with the capability NET_ADMIN can change
-//! them. Either the bridge does not forward frames between their ports, or it passes them to
-//! netfilter (`br_netfilter`, which kube-proxy requires on some nodes). It must not be both: the
-//! bridge forwards a packet to a Service between ports if the backend is on the same node
+//! Pod routes point at the gateway, but a pod with NET_ADMIN can change them. So the bridge must
+//! either isolate the pods' ports or pass their frames to netfilter (`br_netfilter`, which
+//! kube-proxy requires on some nodes). It must not do both, because with `br_netfilter` it forwards
+//! Service packets between ports if the backend is on the same node
 //! (`br_nf_pre_routing_finish`, net/bridge/br_netfilter_hooks.c).
 
 use std::path::PathBuf;
@@ -17,12 +17,12 @@ use node_api::config::Config;
 /// Whether netfilter sees the packets that a bridge forwards between its ports.
 const BRIDGE_NETFILTER: &str = "net/bridge/bridge-nf-call-iptables";
 
-/// The ports of the pods. The plugin isolates new ones if necessary.
+/// The pods' bridge ports. The plugin isolates new ports if necessary.
 pub(super) struct BridgePorts {
     bridge: String,
     sysctls: Tree<PathBuf>,
-    /// Whether the ports of new pods are isolated. True at the start, so that the first update
-    /// isolates none: pods from before `network_policy` was enabled reach each other only through
+    /// Whether new pods' ports are isolated. Starts out true, so that the first update isolates
+    /// nothing: pods created before `network_policy` was enabled can only reach each other through
     /// the bridge.
     are_isolated: bool,
     /// The number of pods with a port that is not isolated; `None` before they are counted. It
@@ -40,18 +40,17 @@ impl BridgePorts {
         }
     }
 
-    /// The number of pods from before `network_policy` was enabled whose traffic within the node
-    /// bypasses the policies.
+    /// The number of pods whose same-node traffic bypasses the policies, because they were created
+    /// before `network_policy` was enabled.
     pub fn unprotected(&self) -> usize {
         self.unprotected.unwrap_or_default()
     }
 
-    /// Isolates all ports of pods, or ends their isolation, if the host's setting for
-    /// `br_netfilter` has changed. Otherwise it only counts the unprotected pods, as long as there
-    /// are any.
+    /// If the host's `br_netfilter` setting has changed, turns isolation on or off for all pod
+    /// ports. Otherwise only recounts the unprotected pods, as long as there are any.
     pub fn update(&mut self) -> netlink::Result<()> {
-        // The setting is missing without the module `br_netfilter`. After any other error,
-        // isolation is the safe choice too.
+        // The sysctl is missing if `br_netfilter` is not loaded. Isolation is also the safe choice
+        // after any other error.
         let has_netfilter = self
             .sysctls
             .get(BRIDGE_NETFILTER)
@@ -64,12 +63,12 @@ impl BridgePorts {
         let mut handle = Handle::new()?;
         let links = handle.links()?;
         let bridge = links.iter().find(|link| link.name == self.bridge);
-        // The plugin marks the host end of a pod by a label in its alias.
+        // The plugin marks a pod's host end with a label in the link's alias.
         let is_pod = |link: &&Link| {
             let label = link.alias.as_deref().and_then(identity::parse_label);
             link.master == bridge.map(|bridge| bridge.index) && label.is_some()
         };
-        // The ports of pods whose isolation is not as it should be.
+        // The pod ports whose isolation flag is wrong.
         let ports = links.iter().filter(is_pod).filter(|link| {
             let port = link.port.as_ref();
             port.is_some_and(|port| port.isolated != isolated)

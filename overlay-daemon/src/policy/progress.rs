@@ -1,7 +1,6 @@
 //! The state of the watches: which kinds are complete, up to which version, and which watches fail.
 //!
-//! A *rejection* is a failure with
-//! HTTP 401 or 403.
+//! A *rejection* is a failure with HTTP status 401 or 403.
 
 use std::collections::BTreeMap;
 
@@ -10,15 +9,15 @@ use policy::description::{PodScope, Versions};
 
 use super::store::WatchedKind;
 
-/// Fewer consecutive failures are not reported. A restarting API server causes some, and rejects
-/// requests until it has loaded its RBAC rules.
+/// How many consecutive failures it takes before we report them. A restarting API server causes a
+/// few, and rejects requests until it has loaded its RBAC rules.
 const REPORTED_FAILURES: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct PolicyProgress {
-    /// The kinds of which all objects are known.
+    /// The kinds for which all objects are known.
     complete: BTreeMap<WatchedKind, ListOrigin>,
-    /// The scope in which the pods are complete.
+    /// The scope for which the pod list is complete.
     pod_scope: PodScope,
     versions: Versions,
     failures: BTreeMap<WatchedKind, WatchFailure>,
@@ -47,8 +46,8 @@ impl PolicyProgress {
         }
     }
 
-    /// Notes that a list begins. A list of this node's pods ends the updates of remote pods when it
-    /// begins; a list of the whole cluster adds them only when it is complete.
+    /// Notes that a list has begun. Narrowing to this node's pods takes effect immediately, since
+    /// remote updates stop. Widening to the cluster only takes effect once the list is complete.
     pub fn begin_list(&mut self, source: WatchedKind, scope: PodScope) {
         if source == WatchedKind::Pods && scope == PodScope::Node {
             self.pod_scope = scope;
@@ -81,7 +80,7 @@ impl PolicyProgress {
         }
     }
 
-    /// Counts a failure of a kind's watch, and separately the consecutive rejections.
+    /// Counts a watch failure for a kind. Consecutive rejections are counted separately.
     pub fn record_failure(&mut self, source: WatchedKind, kind: ErrorKind, message: String) {
         let failure = self.failures.entry(source).or_default();
         failure.message = message;
@@ -125,7 +124,7 @@ impl PolicyProgress {
         self.versions
     }
 
-    /// The failure of a kind that is still missing, even after one attempt.
+    /// The failure of a kind that is still missing, even if it has failed only once.
     pub fn blocking_failure(&self) -> Option<&str> {
         self.failure(|source, _| !self.has(source))
     }
@@ -135,7 +134,7 @@ impl PolicyProgress {
         self.failure(|_, failure| failure.consecutive >= REPORTED_FAILURES)
     }
 
-    /// A lasting rejection of the pod watch, without which no pod is admitted.
+    /// A persistent rejection of the pod watch. No pod can be admitted without that watch.
     pub fn pod_rejection(&self) -> Option<&str> {
         self.failure(|source, failure| {
             source == WatchedKind::Pods && failure.consecutive_rejections >= REPORTED_FAILURES

@@ -1,15 +1,15 @@
-//! New sandboxes on other nodes: their addresses from the notifications of these nodes.
+//! The addresses of new sandboxes on other nodes, as notified by those nodes.
 //!
-//! The API server learns the addresses later. Until then, the status of a pod has none or those of
-//! its previous sandbox, and the status of another pod can still have the new ones, above all after
-//! a reboot. A notification therefore holds until a status *changes* to something that contradicts
+//! The API server learns these addresses later. Until then, the pod's status shows no addresses or
+//! its previous sandbox's, and another pod's status may still show the new ones, especially after a
+//! reboot. A notification therefore stands until a status *changes* to something that contradicts
 //! it.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The addresses of a few dual-stack sandboxes.
+/// Enough for the addresses of a few dual-stack sandboxes.
 const MAX_OUTDATED: usize = 8;
 
 /// The notified sandboxes. There is at most one for each pod that the API server has reported, so
@@ -25,8 +25,8 @@ pub(super) struct RemotePods {
 #[derive(Debug)]
 struct Sandbox {
     addresses: Vec<IpAddr>,
-    /// Addresses of earlier sandboxes, which a late status can have. Empty once the status has
-    /// `addresses`.
+    /// Earlier sandboxes' addresses, which a late status may still show. Cleared once the status
+    /// shows `addresses`.
     outdated: Vec<IpAddr>,
 }
 
@@ -36,8 +36,8 @@ impl RemotePods {
         Some(&self.sandboxes.get(uid)?.addresses)
     }
 
-    /// Records a notification. `reported` are the addresses in the pod's status. Returns the UIDs
-    /// of other pods that have lost theirs.
+    /// Records a notification. `reported` holds the addresses in the pod's status. Returns the UIDs
+    /// of other pods that lost their notified addresses as a result.
     pub fn notify(
         &mut self,
         uid: &Arc<str>,
@@ -61,12 +61,12 @@ impl RemotePods {
         released
     }
 
-    /// Records that the addresses in the status of a pod have changed. Returns the UIDs of other
-    /// pods that have lost their notified ones.
+    /// Records that the addresses in a pod's status have changed. Returns the UIDs of other pods
+    /// that lost their notified addresses as a result.
     pub fn report(&mut self, uid: &str, reported: &[IpAddr]) -> Vec<Arc<str>> {
         if let Some(sandbox) = self.sandboxes.get_mut(uid) {
-            // A late status of an earlier sandbox, and one that confirms the notification, both
-            // leave the sandbox in place.
+            // Keep the sandbox if the status is a late one from an earlier sandbox, or if it
+            // confirms the notification.
             let are_in = |all: &[IpAddr]| reported.iter().all(|address| all.contains(address));
             if !sandbox.outdated.is_empty() && are_in(&sandbox.outdated) {
                 return Vec::new();
@@ -76,8 +76,8 @@ impl RemotePods {
                 return Vec::new();
             }
         }
-        // The status contradicts the notification of this pod, and those of other pods with these
-        // addresses.
+        // The status overrides this pod's notification, and any other pod's notification for the
+        // same addresses.
         self.remove(uid);
         self.release(reported)
     }

@@ -7,7 +7,8 @@ use super::ABOUT;
 use crate::core::State;
 use crate::core::conditions::{Conditions, Impact};
 
-/// The kernel searches a set among all of its table for each change.
+/// We warn above this many sets, because for each change the kernel searches all of the table's
+/// sets to find the right one.
 const MAX_POLICY_SETS: usize = 500;
 
 pub(super) fn conditions(state: &State, conditions: &mut Conditions) {

@@ -24,7 +24,7 @@ use crate::enforcement::SharedBook;
 use crate::kube;
 use crate::membership::Membership;
 
-/// A status, and a sentence for the operator.
+/// An HTTP status, and a message for the operator.
 type Rejection = (StatusCode, String);
 
 pub(super) fn router() -> Router<State> {
@@ -36,7 +36,7 @@ pub(super) fn router() -> Router<State> {
         .route("/policy/pods", get(pods))
 }
 
-/// Responds when the policies for the pod are in force, and its egress address.
+/// Responds once the pod's policies and its egress address are applied.
 async fn admit(
     extract::State(state): extract::State<State>,
     Json(request): Json<AdmissionRequest>,
@@ -53,8 +53,8 @@ async fn admit(
         let cause = "the egress addresses are not in force: `heddle status` shows why";
         return Err(unavailable(cause.to_owned()));
     }
-    // k3s' scripts leave the conflist, with which the pods of the next cluster wait for the first
-    // daemon.
+    // k3s's scripts leave the conflist behind, and the next cluster's pods use it while they wait
+    // for the first daemon. Their addresses may then be from the old pod CIDR.
     let cidrs = state.watch::<Membership>().borrow().own_cidrs.clone();
     for address in addresses {
         if let Some(cidr) = same_family(&cidrs, address.into())
@@ -84,8 +84,8 @@ async fn lookups(
     Json(state.shared::<SharedBook>().lock().lookups(pod))
 }
 
-/// The namespaces, policies and nodes. Without configured cluster CIDRs, the pod CIDRs of all nodes
-/// stand for them.
+/// The namespaces, policies and nodes. If no cluster CIDRs are configured, all nodes' pod CIDRs are
+/// used instead.
 async fn objects(extract::State(state): extract::State<State>) -> Result<Json<Objects>, Rejection> {
     let enforcer = enforcer(&state).ok_or_else(not_enforced)?;
     let mut objects = enforcer
@@ -102,14 +102,14 @@ async fn objects(extract::State(state): extract::State<State>) -> Result<Json<Ob
     Ok(Json(objects))
 }
 
-/// The pods in the pod network of all nodes. The API server is asked, because the daemon may watch
-/// only those of its own node.
+/// All pods in the cluster that use the pod network. We ask the API server, because the daemon may
+/// be watching only its own node's pods.
 async fn pods(extract::State(state): extract::State<State>) -> Result<Json<Vec<Pod>>, Rejection> {
     enforcer(&state).ok_or_else(not_enforced)?;
     let client = kube::existing_client(&state).ok_or_else(not_listed)?;
     let mut pods = Vec::new();
     let listed = client.list(ApiPod::KIND, |key, object: ApiPod| {
-        // The name of this node only decides which pods are local, which is not needed here.
+        // The node name only determines which pods are local, which doesn't matter here.
         if let WatchedObject::Pod { pod, workload, .. } = object.convert(&key, "")
             && !pod.is_host_network
         {

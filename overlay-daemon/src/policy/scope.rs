@@ -1,4 +1,4 @@
-//! Chooses the scope of the pod watch: it widens at once, and narrows with a delay.
+//! Chooses the scope of the pod watch, widening it immediately and narrowing it after a delay.
 
 use std::future::pending;
 use std::time::Duration;
@@ -8,8 +8,7 @@ use policy::description::PodScope;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A policy that is deleted and created again within this time causes neither a list nor
-/// provisional rules.
+/// Deleting and recreating a policy within this time causes neither a relist nor provisional rules.
 const NARROWING_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -29,7 +28,7 @@ impl ScopeSelector {
         }
     }
 
-    /// Waits for the first scope, or for another one than the last. Cancel-safe.
+    /// Waits for the first scope, or for the scope to change. Cancel-safe.
     pub async fn next(&mut self) -> PodScope {
         loop {
             let needed = *self.needed.borrow_and_update();
@@ -46,7 +45,7 @@ impl ScopeSelector {
                 biased;
                 changed = self.needed.changed() => {
                     if changed.is_err() {
-                        // The policy thread has ended, which ends the daemon.
+                        // The policy thread has exited, which also stops the daemon.
                         return pending().await;
                     }
                 }

@@ -1,7 +1,7 @@
-//! Lets `egress/` follow the pods that Services select, from before their first packet.
+//! Lets `egress/` learn which pods its Services select before those pods send their first packet.
 //!
-//! That feature names its selectors with [`follow`], and reads the output [`SelectedPods`]. Each new
-//! pod waits for it in the queue of [`WaitingPod`]s.
+//! `egress/` registers its selectors with [`follow`] and reads the [`SelectedPods`] output. Each
+//! new pod then waits for it in the [`WaitingPod`] queue.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -19,8 +19,8 @@ use crate::core::State;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SelectedPods(pub Option<BTreeMap<ServiceSelector, Vec<SelectedAddress>>>);
 
-/// A plugin whose pod is in the [`SelectedPods`], if it is selected. The pod starts after the
-/// reply.
+/// A plugin waiting for `egress/`. If its pod is selected, it is already in [`SelectedPods`]. The
+/// pod starts after the reply.
 #[derive(Debug)]
 pub struct WaitingPod(pub oneshot::Sender<()>);
 
@@ -31,15 +31,15 @@ pub fn follow(state: &State, selectors: Vec<ServiceSelector>) {
     }
 }
 
-/// Waits until `egress/` has applied the current [`SelectedPods`]. Returns false if it has
-/// not within [`POD_PATIENCE`].
+/// Waits until `egress/` has applied the current [`SelectedPods`]. Returns false if that takes
+/// longer than [`POD_PATIENCE`].
 pub(super) async fn wait_until_applied(state: &State) -> bool {
     let (reply, applied) = oneshot::channel();
     let wait = async {
         // A failure drops `reply`.
         let _ = state.queue().send(WaitingPod(reply)).await;
         if applied.await.is_err() {
-            // The daemon is exiting. After the closed connection, the plugin asks the next one.
+            // The daemon is exiting. When its connection closes, the plugin asks the next daemon.
             pending::<()>().await;
         }
     };

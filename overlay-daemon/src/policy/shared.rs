@@ -6,7 +6,6 @@ use std::sync::Arc;
 use node_api::Interner;
 use policy::{Labels, NamedPort, Pod};
 
-/// The parts of the stored pods.
 #[derive(Debug, Default)]
 pub(super) struct SharedParts {
     namespaces: Interner<str>,
@@ -17,7 +16,7 @@ pub(super) struct SharedParts {
 }
 
 impl SharedParts {
-    /// Replaces the parts of a new pod by equal ones of other pods.
+    /// Replaces a new pod's parts with shared copies.
     pub fn share(&mut self, pod: &mut Pod) {
         self.namespaces.share(&mut pod.namespace);
         self.labels.share(&mut pod.labels);

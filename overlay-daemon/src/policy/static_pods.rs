@@ -1,7 +1,7 @@
 //! Recognises static pods, and links them to their mirror pods.
 //!
-//! The watch identifies a static pod by the UID of its mirror pod, but kubelet passes another one
-//! to the runtime.
+//! The watch identifies a static pod by its mirror pod's UID, but kubelet passes a different UID to
+//! the runtime.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use std::sync::Arc;
 use k8s_client::Key;
 
 /// Whether kubelet has derived the UID from a manifest: a hash of 128 bits in hexadecimal
-/// (`applyDefaults`, pkg/kubelet/config/common.go). The UIDs of the API server contain hyphens.
+/// (`applyDefaults`, pkg/kubelet/config/common.go). API server UIDs contain hyphens.
 pub(super) fn has_static_uid(uid: &str) -> bool {
     uid.len() == 32 && uid.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
-/// Whether the name ends with that of the node, as kubelet's names do (`generatePodName`). It
-/// identifies a static pod whose manifest sets a UID.
+/// Whether the name ends with the node's name, as kubelet's generated names do (`generatePodName`).
+/// This catches static pods whose manifest sets a UID.
 pub(super) fn has_static_name(name: &str, node: &str) -> bool {
     let prefix = name.strip_suffix(node);
     prefix.is_some_and(|prefix| prefix.ends_with('-'))
 }
 
-/// Maps keys of the watch to the UIDs that the runtime uses.
+/// Maps watch keys to the UIDs that the runtime uses.
 #[derive(Debug, Default)]
 pub(super) struct StaticPods {
     uids: HashMap<Key, Arc<str>>,
@@ -44,9 +44,9 @@ impl StaticPods {
         self.uids.insert(key.clone(), uid.clone());
     }
 
-    /// Forgets `key`, and returns the id of the object that the removal of `key` refers to. `None`
-    /// for the cached copy of a static pod that the watch has reported since: the cache has the
-    /// runtime's UIDs, which no list contains.
+    /// Forgets `key`, and returns the id of the object to remove. Returns `None` if `key` is the
+    /// cached copy of a static pod that the watch has since reported. The cache uses the runtime's
+    /// UIDs, which never appear in a list.
     pub fn remove(&mut self, key: Key) -> Option<Arc<str>> {
         match self.uids.remove(&key) {
             Some(uid) => {

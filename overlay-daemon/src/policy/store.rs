@@ -1,5 +1,5 @@
-//! The watched objects, in the format of `policy.json`. That file of 0.1.0 serves a node that is
-//! upgraded while the API server is unreachable.
+//! The watched objects, in the format of `policy.json`. Release 0.1.0 wrote that file, and we read
+//! it if a node is upgraded while the API server is unreachable.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -50,8 +50,8 @@ pub(super) enum WatchedObject {
     },
 }
 
-/// By id: the name of a namespace or ClusterNetworkPolicy, `namespace/name` of a NetworkPolicy, and
-/// the UID of a pod.
+/// Objects keyed by id: the name for a namespace or ClusterNetworkPolicy, `namespace/name` for a
+/// NetworkPolicy, and the UID for a pod.
 type Objects<T> = BTreeMap<Arc<str>, Arc<T>>;
 
 #[derive(Debug, Default, Deserialize)]
@@ -61,10 +61,10 @@ pub(super) struct ObjectStore {
     #[serde(default)]
     pub cluster_policies: Objects<ClusterNetworkPolicy>,
     pub pods: Objects<Pod>,
-    /// The peers that may notify addresses, by the UID of the pod.
+    /// The peer that may notify us of each pod's addresses, keyed by pod UID.
     #[serde(default)]
     pub peers: Objects<str>,
-    /// By the UID of the pod.
+    /// Keyed by pod UID.
     #[serde(default)]
     pub workloads: Objects<::flows::Workload>,
     /// `None` until they are listed. The file has them only if a policy selects nodes.

@@ -15,12 +15,12 @@ use crate::nft::{destinations, log_limit};
 const FORWARD: &str = "forward";
 const INPUT: &str = "input";
 const OUTPUT: &str = "output";
-/// The rules that packets of new connections pass.
+/// The chain that checks packets to or from pods against the policies.
 const PODS: &str = "pods";
 /// Drops the packets of pods that have not been admitted.
 const UNKNOWN: &str = "unknown-pod";
 
-/// More than the logged packets of a few pods within the timeout of [`destinations`].
+/// Enough for the packets that a few pods can log within the [`destinations`] timeout.
 const MAX_DESTINATIONS: u32 = 8192;
 
 /// The fixed sets of an address family.
@@ -28,7 +28,7 @@ struct FixedSets {
     family: IpFamily,
     /// Addresses of local pods.
     known: &'static str,
-    /// Those of them that no policy selects.
+    /// The local pod addresses that no policy selects.
     unselected: &'static str,
     /// Pairs of a local pod's address and itself, for hairpin traffic.
     own: &'static str,
@@ -53,11 +53,11 @@ const FIXED_SETS: [FixedSets; 2] = [
 #[derive(Debug)]
 pub(super) struct LocalNetwork {
     pub bridge: String,
-    /// Packets with an address in these CIDRs that no known pod has are dropped.
+    /// Packets are dropped if they have an address in these CIDRs that belongs to no known pod.
     pub pod_cidrs: Vec<IpNetwork>,
-    /// The addresses of the pods of all nodes, as far as they are configured.
+    /// The cluster-wide pod address ranges, if configured.
     pub cluster_cidrs: Vec<IpNetwork>,
-    /// Whether a policy selects a local pod outside `pod_cidrs`, such as one of an earlier network.
+    /// Whether a policy selects a local pod outside `pod_cidrs`, e.g. one from a previous network.
     pub has_stray_pods: bool,
     pub reset: ServiceReset,
     /// The nflog group for refused packets; `None` if the kernel cannot log them.
@@ -70,10 +70,10 @@ pub(super) struct LocalNetwork {
 /// backend's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServiceReset {
-    /// The packet gets the Service's address back before it is rejected.
+    /// Restore the Service's address in the packet before rejecting it.
     Rewritten,
-    /// By an ICMP error, which passes NAT. For user namespaces, in which nftables may not change
-    /// packets.
+    /// Send an ICMP error, which does go through NAT. Used in user namespaces, where nftables may
+    /// not modify packets.
     Icmp,
 }
 
@@ -149,8 +149,8 @@ pub(super) fn change_unselected(
     }
 }
 
-/// The forwarded packets that the chain [`PODS`] may stop. Others cost one lookup for each local
-/// pod.
+/// Prefilters that match the forwarded packets which the [`PODS`] chain might stop. Any other
+/// packet only costs one lookup per local pod involved.
 fn screens(network: &LocalNetwork) -> Vec<Expr> {
     if network.has_stray_pods {
         return vec![Expr::default()];
@@ -173,8 +173,8 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     let to_pods = || Expr::output_interface(&network.bridge, Op::Equal);
     let mut rules = Vec::new();
     for chain in [FORWARD, INPUT, OUTPUT] {
-        // Each packet of the original direction is evaluated, so that a change ends existing
-        // connections, too.
+        // Evaluate every packet in the original direction, so that a rule change also ends existing
+        // connections.
         rules.push((chain, Expr::ct_direction_reply().then(Expr::accept())));
     }
     for chain in [PODS, INPUT] {
@@ -204,7 +204,7 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
         // With IPVS, packets from a pod to a Service pass this hook instead of `forward`.
         rules.push((OUTPUT, from_known.then(Expr::jump(PODS))));
     }
-    // With IPVS, packets of other hosts to a node port or a load balancer pass `output` too.
+    // With IPVS, packets from other hosts to a node port or load balancer pass `output` too.
     let from_outside = to_pods().then(Expr::source_is_local(Op::NotEqual));
     rules.push((OUTPUT, from_outside.then(Expr::jump(PODS))));
     rules.extend(verdict_rules(network.reset));
@@ -242,7 +242,7 @@ fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
         ServiceReset::Rewritten => {
             Expr::restore_tcp_destination().map(|restore| restore.then(Expr::reject_tcp()))
         }
-        // An ICMP error ends only a connection attempt.
+        // An ICMP error only ends a connection attempt, so existing connections get a reset.
         ServiceReset::Icmp => [
             Expr::ct_status_confirmed().then(Expr::reject_tcp()),
             Expr::ct_status_dnat().then(Expr::reject_prohibited()),

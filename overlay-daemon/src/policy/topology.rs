@@ -1,4 +1,4 @@
-//! Passes the nodes and the pod CIDRs of this one to the policy thread.
+//! Passes the node list and this node's pod CIDRs to the policy thread.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -38,7 +38,7 @@ pub(super) async fn run(
     }
 }
 
-/// A node sends to remote pods from the address of its VXLAN device or of its bridge: the first two
+/// A node sends to remote pods from its VXLAN or bridge address, which are the first two addresses
 /// of its pod CIDR.
 fn policy_node(node: &Node) -> policy::Node {
     let cidrs = node.pod_cidrs.iter();

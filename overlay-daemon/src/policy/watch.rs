@@ -54,8 +54,8 @@ impl EventForwarder<'_> {
         }
     }
 
-    /// Forwards the events of the pods, and applies each new scope. The first list waits until the
-    /// policies have determined its scope.
+    /// Forwards pod events, and applies each new scope. The first list waits until the policies
+    /// have determined its scope.
     async fn follow_pods(
         mut self,
         mut pods: Subscription<ApiPod>,
@@ -72,8 +72,9 @@ impl EventForwarder<'_> {
         }
     }
 
-    /// Converts an event and sends it. For an overdue list, it waits for the ids that the thread
-    /// takes from the disk, and tells the subscription, so that the list reports their removal.
+    /// Converts an event and sends it. If a list is overdue, waits for the ids that the thread
+    /// loads from disk and passes them to the subscription, so that the list will report any that
+    /// are gone.
     async fn forward<T: Watched>(&mut self, event: Event<T>, subscription: &mut Subscription<T>) {
         let input = |event| PolicyInput::Watch {
             source: T::SOURCE,
@@ -104,8 +105,8 @@ impl EventForwarder<'_> {
             }
             Event::Remove { key, version } => match self.static_pods.remove(key) {
                 Some(id) => WatchEvent::Remove { id, version },
-                // The key is that of a cached copy of a static pod which the watch has reported
-                // since.
+                // The key belongs to a cached copy of a static pod that the watch has since
+                // reported.
                 None => return,
             },
             Event::Synced { scope, version } => WatchEvent::Synced {
@@ -121,7 +122,8 @@ impl EventForwarder<'_> {
             Event::Restored => WatchEvent::Restored,
             Event::Overdue => {
                 let cached = self.enforcer.request(|ids| input(WatchEvent::Overdue(ids)));
-                // There is no reply only if the policy thread has ended, which ends the daemon.
+                // The reply is missing only if the policy thread has exited, which also stops the
+                // daemon.
                 let ids = cached.await.unwrap_or_default();
                 subscription.assume_known(ids);
                 return;

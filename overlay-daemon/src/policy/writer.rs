@@ -19,8 +19,8 @@ pub(super) struct TableWriter<T> {
     table: T,
     network: LocalNetwork,
     log_group: u16,
-    /// The addresses of pods outside Kubernetes in the table; `None` if the table was written for
-    /// another `network`.
+    /// The addresses of non-Kubernetes pods in the table, or `None` if the table was written for a
+    /// different `network`.
     others: Option<BTreeSet<IpAddr>>,
     /// The addresses of the local pods that no policy selects.
     unselected: BTreeSet<IpAddr>,
@@ -63,12 +63,12 @@ impl<T: ManagedTable> TableWriter<T> {
         }
     }
 
-    /// Brings the table up to date with `rules` and the grants of `book`. `changes` is the
-    /// difference between `rules` and those of the previous call. `others` are the sorted addresses
-    /// of pods outside Kubernetes.
+    /// Updates the table to match `rules` and the grants in `book`. `changes` is how `rules`
+    /// differs from the previous call. `others` holds the sorted addresses of pods outside
+    /// Kubernetes.
     ///
     /// # Errors
-    /// The kernel's error. The next call replaces the table.
+    /// Returns the kernel's error. The next call then replaces the table.
     pub fn write<'a>(
         &mut self,
         rules: &RuleSet,
@@ -111,14 +111,15 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(WriteOutcome::Table)
     }
 
-    /// Deletes the table, if it exists. The next write creates all of it.
+    /// Deletes the table, if it exists. The next write recreates it from scratch.
     pub fn delete(&mut self) -> netlink::Result<()> {
         self.others = None;
         self.table.delete()?;
         Ok(())
     }
 
-    /// Updates what depends on the pods that policies select, and returns the former `unselected`.
+    /// Updates the state that depends on which pods the policies select. Returns the previous
+    /// `unselected`.
     fn note_selection<'a>(
         &mut self,
         rules: &RuleSet,
@@ -138,8 +139,7 @@ impl<T: ManagedTable> TableWriter<T> {
         std::mem::replace(&mut self.unselected, unselected)
     }
 
-    /// Writes the whole table. Leaves out what the kernel does not allow, as far as the policies do
-    /// not need it.
+    /// Writes the whole table, omitting optional parts that the kernel does not allow.
     fn replace(
         &mut self,
         known: &BTreeSet<IpAddr>,

@@ -1,5 +1,5 @@
-//! What follows from the problems of all Services: Kubernetes Events, and the stored owners of
-//! contested frontends.
+//! Acts on Service problems: creates Kubernetes Events, and saves the owners of contested
+//! frontends.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use crate::core::{State, publish};
 use crate::kube::notices::Notice;
 use crate::membership::NodeFacts;
 
-/// The time from a change to its review. A review reads all frontends, so one covers all changes of
-/// this time.
+/// The delay between a change and its review. A review reads all frontends, so a single one covers
+/// every change made during the delay.
 const REVIEW_DELAY: Duration = Duration::from_secs(1);
 const MAX_EVENTS_PER_SERVICE: usize = 5;
 
 pub(super) struct Conflicts {
     cache: Cache<Vec<(Frontend, Key)>>,
-    /// The contested frontends with their owners, as `cache` has them.
+    /// The contested frontends and their owners, mirroring `cache`.
     pub owners: Vec<(Frontend, Key)>,
     notices: watch::Sender<BTreeSet<Notice>>,
     /// When [`Self::review`] is due.
@@ -46,7 +46,7 @@ impl Conflicts {
         }
     }
 
-    /// Schedules a review after an update, if there are problems or the last review has found some.
+    /// Schedules a review after an update, if there are problems or the last review found any.
     pub fn schedule_review(&mut self, compiler: &Compiler) {
         let has_problems = compiler.problem_count() > 0;
         let had_problems = !self.owners.is_empty() || !self.notices.borrow().is_empty();
@@ -78,7 +78,7 @@ impl Conflicts {
     }
 }
 
-/// A notice for each of the first problems of each Service.
+/// Creates notices for the first few problems of each Service.
 fn notices_of(compiler: &Compiler) -> BTreeSet<Notice> {
     let mut notices = BTreeSet::new();
     for key in compiler.services_with_problems() {

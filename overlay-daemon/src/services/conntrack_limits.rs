@@ -1,4 +1,4 @@
-//! The settings of connection tracking that kube-proxy would make.
+//! Applies the conntrack settings that kube-proxy would otherwise apply.
 
 use netlink::sysctl::Tree;
 use node_api::config::Config;
@@ -7,12 +7,12 @@ use tracing::{debug, info};
 
 use crate::core::sysctls;
 
-/// The most entries that the number of cores can ask for.
+/// Caps the table size that is derived from the number of cores.
 const MAX_ENTRIES: u32 = 1_048_576;
 const ENTRIES_PER_BUCKET: u32 = 4;
 
-/// Sets the sizes and timeouts of connection tracking. Sizes are only raised, and a value of 0
-/// leaves its sysctl alone.
+/// Sets the conntrack sizes and timeouts. Sizes are only ever raised, and a value of 0 leaves its
+/// sysctl alone.
 pub(super) fn apply(config: &Config) {
     let settings = config.conntrack.unwrap_or_default();
     let for_cores = settings.max_per_core.saturating_mul(core_count());
@@ -34,10 +34,10 @@ pub(super) fn apply(config: &Config) {
     }
 }
 
-/// The number of cores of the host; 1 if it is unknown.
+/// The host's core count, or 1 if it is unknown.
 fn core_count() -> u32 {
     match CpuInfo::current() {
-        // No host has so many cores that the conversion fails.
+        // No host has enough cores to overflow this conversion.
         Ok(info) => info.num_cores().try_into().unwrap_or(1),
         Err(error) => {
             debug!(%error, "cannot count the cores, so connection tracking is sized for one");
@@ -46,7 +46,7 @@ fn core_count() -> u32 {
     }
 }
 
-/// Sets a size if it is known to be lower. The size 0 means that there is no limit.
+/// Raises a size if the current value is known to be lower. A size of 0 means unlimited.
 fn raise(config: &Config, name: &str, wanted: u32) {
     let current = match Tree::new(&config.sysctl_dir).get(&sysctl_key(name)) {
         Ok(text) => text,

@@ -1,5 +1,4 @@
-//! The parts of the compiler's environment that follow from the Nodes and from the addresses of
-//! this host.
+//! Derives parts of the compiler's environment from the Nodes and this host's addresses.
 
 use std::net::IpAddr;
 
@@ -11,11 +10,11 @@ use services::{Environment, within};
 use crate::membership::NodeFacts;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// The number of addresses at which NodePorts are served. Each one multiplies the elements of all
-/// NodePorts.
+/// The maximum number of addresses that serve NodePorts. Each address needs its own set elements
+/// for every NodePort.
 const MAX_NODE_PORT_ADDRESSES: usize = 64;
 
-/// Sets the fields that follow from the Nodes.
+/// Sets the fields that are derived from the Nodes.
 pub(super) fn set_nodes(environment: &mut Environment, nodes: &NodeFacts) {
     environment.all_node_addresses.clone_from(&nodes.addresses);
     environment.zone = nodes.own.labels.get(ZONE_LABEL).cloned();
@@ -37,9 +36,8 @@ pub(super) fn copy_nodes(environment: &mut Environment, source: &Environment) {
     environment.pod_cidrs.clone_from(&source.pod_cidrs);
 }
 
-/// Sets the subnets of this host and the addresses for NodePorts. `addresses` are those of the
-/// interfaces, with their prefix lengths. The environment must already have the Nodes and the
-/// ServiceCIDRs.
+/// Sets this host's subnets and NodePort addresses. `addresses` are the interface addresses, with
+/// their prefix lengths. The environment must already contain the Nodes and the ServiceCIDRs.
 pub(super) fn set_host(
     environment: &mut Environment,
     config: &Config,
@@ -57,11 +55,11 @@ pub(super) fn set_host(
     };
 }
 
-/// Whether the address of an interface is one at which other hosts reach this host itself.
+/// Whether other hosts can use this interface address to reach the host itself.
 fn is_own(network: IpNetwork, environment: &Environment, config: &Config) -> bool {
     let address = network.ip();
     let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
-    // The load balancer and IPVS add single addresses of Services to interfaces.
+    // The load balancer and IPVS add Service addresses to interfaces, without a subnet.
     let is_of_service = is_single(network)
         && (config.pool_of(address).is_some() || within(&environment.service_cidrs, address));
     !address.is_loopback() && !is_link_local && !is_of_service
@@ -72,8 +70,8 @@ fn is_single(network: IpNetwork) -> bool {
     network == IpNetwork::from(network.ip())
 }
 
-/// The addresses that the setting `node_port_addresses` selects: first those of the Node, then
-/// further ones of `own`.
+/// The addresses selected by the `node_port_addresses` setting: first the Node's addresses, then
+/// any others in `own`.
 fn node_port_addresses(
     environment: &Environment,
     config: &Config,

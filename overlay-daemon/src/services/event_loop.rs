@@ -1,10 +1,9 @@
-//! The thread of the Services: applies the changed objects, and writes them in transactions of a
-//! bounded size.
+//! The Services thread: applies changed objects, and writes them in transactions of bounded size.
 //!
-//! Each turn of the loop passes the [`ServiceInputs`] to the compiler. Once they are complete, an
-//! update compiles a portion, writes it, publishes statistics, health answers and events, and
-//! deletes stale flows and affinities. After a failed write, the inputs are still followed, but the
-//! next update waits for [`RETRY_DELAY`].
+//! Each iteration passes the [`ServiceInputs`] to the compiler. Once they are complete, an update
+//! compiles a portion of the changes, writes it, publishes statistics, health answers and events,
+//! and deletes stale flows and affinities. After a failed write, the loop keeps reading inputs, but
+//! the next update waits for [`RETRY_DELAY`].
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -33,14 +32,15 @@ use crate::core::events::{EventDetails, EventKind};
 use crate::core::{State, publish};
 use crate::nft::ManagedTable;
 
-/// The time until a failed write, or a failed search for stale flows, is repeated.
+/// The delay before retrying a failed write or a failed search for stale flows.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// About the number of elements in a transaction, which is what a later change has to wait for.
+/// The approximate number of elements per transaction. This bounds how long a later change has to
+/// wait.
 const PORTION: usize = 5000;
-/// The maximum number of problems of one update that become events.
+/// The maximum number of problems per update that are recorded as events.
 const MAX_REPORTED: usize = 20;
-/// A search for stale flows walks the whole conntrack table. The next one waits for this multiple
-/// of its duration.
+/// The pause between searches for stale flows, as a multiple of the last search's duration. Each
+/// search scans the whole conntrack table.
 const SEARCH_PAUSE: u32 = 4;
 
 pub(super) struct ServiceLoop<T, K> {
@@ -50,14 +50,14 @@ pub(super) struct ServiceLoop<T, K> {
     kernel: K,
     stale: StaleState,
     conflicts: Conflicts,
-    /// Whether the last update has left changes for the next one.
+    /// Whether the last update left changes for the next one.
     has_backlog: bool,
     /// Notified when another program has changed the table.
     drift: Arc<Notify>,
     answers: watch::Sender<HealthAnswers>,
     statistics: watch::Sender<Statistics>,
     progress: TableProgress,
-    /// When a failed write is repeated.
+    /// When to retry a failed write.
     retry_at: Option<Instant>,
     /// The end of the pause after the last search for stale flows.
     earliest_search: Instant,
@@ -131,8 +131,8 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
         pending().await
     }
 
-    /// When an update is due without any change: to repeat a failed write, or else to delete stale
-    /// flows.
+    /// When the next update is due even if nothing changes: to retry a failed write, or else to
+    /// delete stale flows.
     fn next_timed_update(&self) -> Option<Instant> {
         if self.retry_at.is_some() {
             self.retry_at
@@ -151,10 +151,10 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
     /// Compiles a portion of the changes, writes it, and publishes the results.
     fn update(&mut self, inputs: &impl ServiceInputs) {
         let start = Instant::now();
-        // The guard borrows a clone, so that `self` stays free.
+        // Lock a clone, so that the guard does not borrow `self`.
         let shared = self.compiler.clone();
         let mut compiler = shared.lock();
-        // The first write replaces the table of an earlier daemon, so it needs all Services.
+        // The first write replaces the previous daemon's table, so it must include all Services.
         let changes = if self.progress.is_written {
             compiler.update_portion(PORTION)
         } else {
@@ -179,7 +179,7 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
         }
         if !self.progress.is_written {
             self.progress.is_written = true;
-            // The sysctls of connection tracking exist only after a rule has loaded its module.
+            // The conntrack sysctls only exist once a rule has loaded the module.
             self.kernel.configure_conntrack();
         }
         self.delete_stale_state(&compiler);
@@ -191,8 +191,8 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
         self.progress.write_problem = None;
         match self.writer.write(&mut self.kernel, compiler, changes) {
             Ok(WriteScope::Changes) => {}
-            // The table had unknown content, so any flow may be stale, also one to a frontend that
-            // the write has removed.
+            // The table's content was unknown, so any flow may be stale, including flows to a
+            // frontend that the write removed.
             Ok(WriteScope::Everything(removed)) => self.stale.note_everything(compiler, removed),
             Err(error) => {
                 self.progress.write_problem = Some(Problem {
@@ -204,8 +204,8 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
         }
     }
 
-    /// Updates what the health ports answer. Their tasks are woken only if the set of ports may
-    /// have changed: each request reads the other values anew.
+    /// Updates the health ports' answers. Their tasks are only woken if the set of ports may have
+    /// changed, since each request reads the other values afresh.
     fn publish_health_answers(
         &self,
         compiler: &Compiler,
@@ -222,7 +222,7 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
         });
     }
 
-    /// Records an event for each of the first new problems of Services.
+    /// Records events for the first few new Service problems.
     fn record_problems(&self, changes: &Changes) {
         if changes.problems.is_empty() {
             return;
@@ -238,8 +238,8 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
         self.state.events().record_all(events.collect());
     }
 
-    /// Deletes the flows and affinities of former endpoints, unless the pause after the last search
-    /// still lasts.
+    /// Deletes the flows and affinities of former endpoints, unless we are still pausing after the
+    /// last search.
     fn delete_stale_state(&mut self, compiler: &Compiler) {
         let start = Instant::now();
         if !self.stale.is_pending() || start < self.earliest_search {
@@ -260,8 +260,8 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
     }
 }
 
-/// The pause after a successful search of this duration. It is never longer than that after a
-/// failed one.
+/// The pause after a successful search that took `duration`. It never exceeds the delay after a
+/// failed search.
 fn pause_after_search(duration: Duration) -> Duration {
     RETRY_DELAY.min(duration * SEARCH_PAUSE)
 }

@@ -1,5 +1,5 @@
-//! The HTTP ports that kube-proxy has, which load balancers and tests ask: one for the node, and
-//! each `healthCheckNodePort`.
+//! Serves kube-proxy's HTTP health check ports, which load balancers and tests query: one for the
+//! node, plus each `healthCheckNodePort`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use super::outputs::{BlockedPorts, HealthAnswers, TableProgress, wait_until_written};
 use crate::core::{State, publish};
 
-/// The port for the health of the node.
+/// The node's health check port.
 const NODE_PORT: u16 = node_api::ports::PROXY_HEALTH.fixed_number();
 /// kube-proxy's port for metrics, on the loopback interface.
 const MODE_PORT: u16 = node_api::ports::PROXY_MODE.fixed_number();
@@ -29,12 +29,12 @@ const MODE_PORT: u16 = node_api::ports::PROXY_MODE.fixed_number();
 const MAX_CONNECTIONS: usize = 512;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Opens the ports when the table is in force, and retries those that another process holds.
+/// Opens the ports once the table is written, and keeps retrying any that another process holds.
 pub(super) async fn run(state: State) -> Infallible {
     let mut answers = state.watch::<HealthAnswers>();
     wait_until_written(&state).await;
     let connections = Connections::new(MAX_CONNECTIONS);
-    // The task of each open port. Dropping a `JoinSet` ends its task, and closes the port.
+    // The task for each open port. Dropping a `JoinSet` aborts its task and closes the port.
     let mut servers: BTreeMap<u16, JoinSet<Infallible>> = BTreeMap::new();
     loop {
         let mut wanted: BTreeSet<u16> =
@@ -69,7 +69,7 @@ pub(super) async fn run(state: State) -> Infallible {
     }
 }
 
-/// Opens a port on all addresses of the host; `MODE_PORT` only on the loopback interface.
+/// Listens on all of the host's addresses, except that `MODE_PORT` listens only on loopback.
 async fn listen(port: u16) -> std::io::Result<TcpListener> {
     if port == MODE_PORT {
         return TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
@@ -82,7 +82,8 @@ async fn listen(port: u16) -> std::io::Result<TcpListener> {
     TcpListener::bind(&addresses[..]).await
 }
 
-/// What a port answers. Any port but the two fixed ones is the `healthCheckNodePort` of a Service.
+/// The routes for a port. Any port other than the two fixed ones is a Service's
+/// `healthCheckNodePort`.
 fn routes(port: u16, state: State) -> Router {
     match port {
         MODE_PORT => Router::new().route("/proxyMode", get(async || "nftables")),
@@ -102,13 +103,13 @@ fn routes(port: u16, state: State) -> Router {
 /// What a request to the node's port asks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Question {
-    /// Whether the table is in force.
+    /// Whether the table is applied.
     IsAlive,
-    /// Whether the table is in force, and the node should get new connections.
+    /// Whether the table is applied and the node should get new connections.
     IsEligible,
 }
 
-/// The health of the node, in the format of kube-proxy.
+/// Reports the node's health in kube-proxy's format.
 fn node_health(state: &State, question: Question) -> Response {
     let answers = state.watch::<HealthAnswers>();
     let answers = answers.borrow();
@@ -128,15 +129,15 @@ fn node_health(state: &State, question: Question) -> Response {
     (status(is_healthy), Json(body)).into_response()
 }
 
-/// Whether this node has ready pods of the Service with this health port, in the format of
-/// kube-proxy.
+/// Reports, in kube-proxy's format, whether this node has ready pods for the Service that owns
+/// `port`.
 fn service_health(state: &State, port: u16) -> Response {
     let answers = state.watch::<HealthAnswers>();
     let check = answers.borrow().checks.get(&port).cloned();
     let Some(check) = check else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    // The key of a Service always has the slash.
+    // A Service's key always contains a slash.
     let (namespace, name) = check.service.split_once('/').unwrap_or_default();
     let is_in_force = is_in_force(state);
     let body = json!({
@@ -152,7 +153,8 @@ fn service_health(state: &State, port: u16) -> Response {
     (status(is_healthy), headers, Json(body)).into_response()
 }
 
-/// Whether the last write of the table has succeeded. The ports open only after the first one.
+/// Whether the last table write succeeded. The ports don't open until the table has been written
+/// once.
 fn is_in_force(state: &State) -> bool {
     state
         .watch::<TableProgress>()

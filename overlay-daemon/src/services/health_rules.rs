@@ -1,6 +1,6 @@
-//! Accepts each `healthCheckNodePort` at the start of the chain INPUT of iptables (its nftables
-//! variant), as kube-proxy does: Kubernetes chooses these ports at random, so no administrator can
-//! open them in advance. A chain that accepts everything gets no rules.
+//! Accepts each `healthCheckNodePort` at the start of the iptables INPUT chain (nftables variant),
+//! as kube-proxy does. Kubernetes picks these ports at random, so an administrator cannot open them
+//! in advance. A chain that accepts everything gets no rules.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -17,11 +17,11 @@ use crate::core::State;
 use crate::nft::{IPTABLES, Monitor};
 
 const INPUT: &str = "INPUT";
-/// The comment of a rule is this text and the port.
+/// Each rule's comment is this prefix followed by the port.
 const COMMENT_PREFIX: &str = "heddle: health check port ";
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Returns the task that follows the Services and the chain.
+/// Returns the task that keeps the chain in sync with the Services.
 ///
 /// # Errors
 /// If a socket or the monitor's thread cannot be created.
@@ -36,9 +36,9 @@ pub(super) fn start(state: &State) -> netlink::Result<impl Future<Output = Infal
     Ok(run(state.clone(), Handle::new()?, chain_changed))
 }
 
-/// Writes the rules again whenever the ports or the chain have changed.
+/// Rewrites the rules whenever the ports or the chain change.
 async fn run(state: State, mut nft: Handle, chain_changed: Arc<Notify>) -> Infallible {
-    // The rules of the previous daemon stay until the Services are known.
+    // Keep the previous daemon's rules until the Services are known.
     wait_until_written(&state).await;
     let mut answers = state.watch::<HealthAnswers>();
     // The ports that the chains have rules for; `None` if that is unknown.
@@ -62,7 +62,7 @@ async fn run(state: State, mut nft: Handle, chain_changed: Arc<Notify>) -> Infal
     }
 }
 
-/// Deletes all rules. Returns whether there were any.
+/// Deletes all of our rules. Returns whether there were any.
 pub(super) fn remove() -> netlink::Result<bool> {
     apply(&mut Handle::new()?, &BTreeSet::new())
 }
@@ -80,8 +80,7 @@ fn apply(nft: &mut Handle, ports: &BTreeSet<u16>) -> netlink::Result<bool> {
     Ok(is_changed)
 }
 
-/// Reads the chain of one table, if it exists, and adds the changes that it needs to the
-/// transaction.
+/// Reads one table's INPUT chain, if it exists, and adds the necessary changes to the transaction.
 fn add_differences(
     nft: &mut Handle,
     table: Table,
@@ -112,8 +111,7 @@ fn add_differences(
     Ok(())
 }
 
-/// The port in the comment of one of our rules; `None` for any other comment, which is that of
-/// another program.
+/// Parses the port from one of our rules' comments. Returns `None` for another program's rule.
 fn port_of(rule: &RuleHandle) -> Option<u16> {
     rule.comment
         .as_deref()?

@@ -23,16 +23,16 @@ use crate::kube::service_store::{ServiceReader, ServiceStore};
 use crate::kube::{self, ApiServers};
 use crate::membership::NodeFacts;
 
-/// The source of all that the loop of the Services compiles.
+/// Provides everything that the Services loop compiles.
 pub(super) trait ServiceInputs {
-    /// Returns when [`Self::apply`] may have news. Cancel-safe.
+    /// Returns when there may be changes for [`Self::apply`]. Cancel-safe.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
 
-    /// Passes the changes to the compiler. Returns false while objects may be missing, so that
-    /// nothing must be written.
+    /// Passes the changes to the compiler. Returns false while objects may still be missing, in
+    /// which case nothing may be written.
     fn apply(&mut self, compiler: &mut Compiler) -> bool;
 
-    /// Why changes do not arrive, as of the last [`Self::apply`].
+    /// Why updates are not arriving, as of the last [`Self::apply`].
     fn problem(&self) -> Option<Problem>;
 
     fn nodes(&self) -> &watch::Receiver<NodeFacts>;
@@ -52,14 +52,14 @@ pub(super) struct ClusterInputs {
     service_cidrs: BTreeMap<Key, Vec<IpNetwork>>,
     /// The environment in `proxy.json`, if a kind is overdue and has no journal.
     former_environment: Option<Environment>,
-    /// Whether the compiler has a complete environment with the current values.
+    /// Whether the compiler's environment is complete and up to date.
     is_environment_applied: bool,
     /// The progress of all kinds together.
     progress: WatchProgress,
 }
 
 impl ClusterInputs {
-    /// `addresses` are those of this host. The watches spawn their tasks on the caller's thread.
+    /// `addresses` are this host's addresses. The watches spawn their tasks on the caller's thread.
     pub fn new(
         config: Config,
         state: State,
@@ -133,7 +133,7 @@ impl ClusterInputs {
         let addresses = self.addresses.borrow();
         let networks = addresses.iter().map(|address| address.network);
         environment::set_host(environment, &self.config, networks);
-        // Each host has a loopback address, so an empty list has not been read yet.
+        // Every host has a loopback address, so an empty list means that it has not been read yet.
         !addresses.is_empty()
     }
 }
@@ -141,7 +141,7 @@ impl ClusterInputs {
 impl ServiceInputs for ClusterInputs {
     async fn changed(&mut self) {
         tokio::select! {
-            // Services and slices are no part of the environment.
+            // Services and slices are not part of the environment.
             () = self.store.changed() => return,
             Ok(()) = self.nodes.changed() => {}
             Ok(()) = self.api_servers.changed() => {}

@@ -1,5 +1,5 @@
-//! Reads what the kernel's table does with a new connection, by the same lookups as its rules,
-//! without a daemon.
+//! Works out what the kernel's table does with a new connection, by making the same lookups as its
+//! rules. This needs no daemon.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,17 +11,16 @@ use services::{Element, Frontend, Group};
 use super::rules::REQUIRED_CHAINS;
 use super::sets::{self, Set};
 
-/// The table of the Services in the caller's network namespace. All methods fail with the kernel's
-/// error.
+/// The Services table in the caller's network namespace. All methods pass on the kernel's errors.
 #[derive(Debug)]
 pub struct InstalledTable(nft::Handle);
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientOrigin {
-    /// A pod of this node.
+    /// A pod on this node.
     LocalPod,
-    /// This node, or a pod of another one.
+    /// This node, or a pod on another node.
     Cluster,
     /// Any other host.
     Outside,
@@ -32,13 +31,13 @@ pub enum ClientOrigin {
 pub enum Treatment {
     /// The connection goes to an endpoint.
     Translated {
-        /// The endpoints that it can get.
+        /// The candidate endpoints.
         endpoints: Vec<SocketAddr>,
         choice: EndpointChoice,
-        /// Whether the client is masqueraded. A pod that reaches itself always is.
+        /// Whether the client is masqueraded. A pod that connects to itself always is.
         is_masqueraded: bool,
     },
-    /// The connection is dropped, because the client is in no source range.
+    /// The connection is dropped, because the client is outside the source ranges.
     Forbidden,
     /// The connection is rejected, because no node has an endpoint.
     Rejected,
@@ -49,9 +48,9 @@ pub enum Treatment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndpointChoice {
     Random,
-    /// At random among those of this node, by `externalTrafficPolicy: Local`.
+    /// A random endpoint on this node, because of `externalTrafficPolicy: Local`.
     Local,
-    /// The endpoint is that of the client's previous connection.
+    /// The same endpoint as the client's previous connection.
     Affinity,
 }
 
@@ -87,8 +86,8 @@ impl InstalledTable {
         self.has(Element::Address(address))
     }
 
-    /// What happens to a new connection of a client to a frontend that [`Self::frontends_at`] has
-    /// returned.
+    /// What happens to a client's new connection to `frontend`, which must come from
+    /// [`Self::frontends_at`].
     pub fn treatment(
         &mut self,
         frontend: Frontend,
@@ -122,7 +121,7 @@ impl InstalledTable {
         })
     }
 
-    /// Whether a source range of the frontend contains the client. Each prefix length is looked up.
+    /// Whether one of the frontend's source ranges contains the client. Tries every prefix length.
     fn allows(&mut self, frontend: Frontend, client: IpAddr) -> netlink::Result<bool> {
         // The only error is a prefix that is too long for the family, which ends the list.
         let ranges = (0..).map_while(|prefix| IpNetwork::new(client, prefix).ok());
@@ -152,7 +151,7 @@ impl InstalledTable {
     /// The endpoints in the slots of a group. The slots have no gaps, so the first empty one is the
     /// end.
     fn slots(&mut self, group: Group, frontend: Frontend) -> netlink::Result<Vec<SocketAddr>> {
-        // The value of a slot is no part of its key.
+        // A slot's value is not part of its key.
         let any_endpoint = SocketAddr::new(frontend.address, 0);
         let mut endpoints = Vec::new();
         for index in 0.. {
@@ -169,8 +168,8 @@ impl InstalledTable {
         Ok(self.get(element)?.is_some())
     }
 
-    /// The kernel's element that has the key of this one; `None` if it is missing, or if the
-    /// element is a parameter of the rules, which is in no set.
+    /// Looks up the kernel's element with the same key. Returns `None` if it is missing, or if
+    /// `element` is a rule parameter, which is not stored in any set.
     fn get(&mut self, element: Element) -> netlink::Result<Option<nft::Element>> {
         let Some(((set, family), encoded)) = sets::encode(element) else {
             return Ok(None);

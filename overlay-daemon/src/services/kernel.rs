@@ -1,5 +1,5 @@
-//! What the loop of the Services needs of the kernel besides its managed table, and the
-//! implementation with netlink.
+//! What the Services loop needs from the kernel besides its managed table, and the netlink
+//! implementation.
 
 use netlink::conntrack::{self, Addresses, Connection};
 use netlink::nft::{self, IpFamily};
@@ -15,14 +15,14 @@ pub(super) trait ServiceKernel {
     /// The elements of a set or map of the table, with their values.
     fn elements(&mut self, set: &str) -> netlink::Result<Vec<nft::Element>>;
 
-    /// Deletes the elements of the map of affinities that `is_stale` selects.
+    /// Deletes the affinity map's elements that `is_stale` selects.
     fn delete_affinities(
         &mut self,
         family: IpFamily,
         is_stale: impl Fn(&nft::Element) -> bool,
     ) -> netlink::Result<()>;
 
-    /// Deletes the conntrack entries of UDP that `is_stale` selects, and returns their number.
+    /// Deletes the UDP conntrack entries that `is_stale` selects, and returns how many there were.
     fn delete_udp_flows(
         &mut self,
         family: IpFamily,
@@ -62,8 +62,8 @@ impl ServiceKernel for NetlinkKernel {
         family: IpFamily,
         is_stale: impl Fn(&nft::Element) -> bool,
     ) -> netlink::Result<()> {
-        // The transaction fails, and is repeated, if an element expires between the read and the
-        // commit.
+        // If an element expires between the read and the commit, the transaction fails and is
+        // retried.
         self.nft
             .commit_with_retry(SERVICES_TABLE, |handle, transaction| {
                 let elements = handle.elements(SERVICES_TABLE, &Set::Affinity.name(family))?;

@@ -1,5 +1,5 @@
-//! The listing of the Services, in pages of bounded size. The compiler is locked only while one
-//! Service is copied.
+//! Lists the Services in pages of bounded size. The compiler is only locked while a single Service
+//! is being copied.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -15,10 +15,10 @@ use services::{Compiler, Endpoint, Extract, FrontendKind, Key, PortUse};
 use super::outputs::SharedCompiler;
 use crate::load_balancer::holders::{Holder, Holders};
 
-/// A page ends with the Service that reaches this number of items: Services, ports, addresses,
-/// endpoints, ranges and problems.
+/// A page ends with the Service that brings it to this many items, counting Services, ports,
+/// addresses, endpoints, ranges and problems.
 const PAGE_ITEMS: usize = 5_000;
-/// The number of ports, frontends and endpoints after which the listing of one Service is cut.
+/// A single Service's listing is truncated after this many ports, frontends and endpoints.
 const SERVICE_ITEMS: usize = 50_000;
 
 /// Who announces the external addresses.
@@ -41,7 +41,7 @@ impl Announcers {
         Self { bgp_peers, holders }
     }
 
-    /// An external address with those who announce it.
+    /// Describes an external address, including who announces it.
     fn of(&self, address: IpAddr) -> ExternalAddress {
         let holder = self.holders.0.get(&address);
         ExternalAddress {
@@ -56,8 +56,8 @@ impl Announcers {
     }
 }
 
-/// The next page of a selection. Its field `next` continues the listing, and is `None` after the
-/// last Service.
+/// Returns the next page of a selection. The page's `next` field says where to continue, and is
+/// `None` after the last Service.
 pub(super) fn page(
     compiler: &SharedCompiler,
     mut selection: ServiceSelection,
@@ -87,7 +87,7 @@ fn service_items(service: &ListedService) -> usize {
         + service.problems.len()
 }
 
-/// A Service as the listing shows it, cut at [`SERVICE_ITEMS`].
+/// Converts a Service for the listing, truncating it at [`SERVICE_ITEMS`].
 fn listed_service(name: &str, extract: &Extract, announcers: &Announcers) -> ListedService {
     let service = &extract.service;
     let mut ports = Vec::new();
@@ -119,7 +119,7 @@ fn listed_service(name: &str, extract: &Extract, announcers: &Announcers) -> Lis
         source_ranges: service.source_ranges.as_deref().map(Vec::from),
         health_check_port: service.health_check_port,
         external_addresses: external.map(|address| announcers.of(*address)).collect(),
-        // The command adds them from the status, as it does beside kube-proxy.
+        // The CLI fills these in from the status, as it does when kube-proxy is used.
         egress_addresses: Vec::new(),
         egress_exclude: Vec::new(),
         ports,
@@ -128,7 +128,7 @@ fn listed_service(name: &str, extract: &Extract, announcers: &Announcers) -> Lis
     }
 }
 
-/// The first Service in the scope of a selection that follows `selection.after`.
+/// The first Service after `selection.after` that is within the selection's scope.
 fn first_selected(selection: &ServiceSelection, compiler: &Compiler) -> Option<(Key, Extract)> {
     // The scope is one Service, a namespace, or all. The keys in it are adjacent, and begin with
     // `prefix`.

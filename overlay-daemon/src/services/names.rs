@@ -17,8 +17,8 @@ use super::settings::service_settings;
 use crate::kube::former_copy::FormerCopy;
 use crate::membership::kubernetes::facts::stored_node_facts;
 
-/// The names at an address, from the copies on disk, which lag by some seconds. Empty if there are
-/// none.
+/// Looks up the names at an address in the on-disk copies, which lag by a few seconds. Returns no
+/// names if there are no copies.
 pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
     let Some(stored) = read_journals(config).or_else(|| FormerCopy::load(config)) else {
         return names_at(&Compiler::default(), address);
@@ -63,8 +63,8 @@ fn read_journals(config: &Config) -> Option<FormerCopy> {
     })
 }
 
-/// The addresses of this host; none after a failure, which costs only the names of NodePorts at
-/// further addresses.
+/// This host's addresses. Empty on failure, which only costs the names of NodePorts at additional
+/// addresses.
 fn host_addresses() -> Vec<netlink::Address> {
     let read = netlink::Handle::new().and_then(|mut handle| handle.addresses(None));
     read.unwrap_or_else(|error| {
@@ -73,8 +73,8 @@ fn host_addresses() -> Vec<netlink::Address> {
     })
 }
 
-/// The frontends at an address, each with `NAMESPACE/NAME[:PORT]`. `compiler` can be the guard of a
-/// lock, so it is dropped before the ports are searched.
+/// The frontends at an address, each named `NAMESPACE/NAME[:PORT]`. `compiler` may be a lock guard,
+/// so it is dropped before the ports are searched.
 pub(super) fn names_at(
     compiler: impl std::ops::Deref<Target = Compiler>,
     address: IpAddr,

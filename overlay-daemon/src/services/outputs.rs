@@ -1,4 +1,4 @@
-//! What the thread of the Services shares with the other tasks.
+//! State that the Services thread shares with other tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,29 +14,29 @@ use services::{Compiler, HealthCheck};
 use super::ABOUT;
 use crate::core::State;
 
-/// The number of ports that a warning lists.
+/// The maximum number of ports listed in a warning.
 const LISTED_PORTS: usize = 5;
 
-/// Whether the table is in force.
+/// Whether the table is applied.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct TableProgress {
     pub is_enabled: bool,
     /// Whether this daemon has written or verified the table.
     pub is_written: bool,
-    /// Why the last write has failed.
+    /// Why the last write failed.
     pub write_problem: Option<Problem>,
-    /// Why changes do not arrive from the API server.
+    /// Why updates from the API server are not arriving.
     pub watch_problem: Option<Problem>,
 }
 
 /// Returns when this daemon has written or verified the table.
 pub(super) async fn wait_until_written(state: &State) {
     let mut progress = state.watch::<TableProgress>();
-    // The state has the sender, so the wait does not fail.
+    // `state` keeps the sender alive, so the wait cannot fail.
     drop(progress.wait_for(|progress| progress.is_written).await);
 }
 
-/// What the health ports answer besides the [`TableProgress`].
+/// The data that the health ports report, in addition to [`TableProgress`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct HealthAnswers {
     pub last_update: Timestamp,
@@ -50,7 +50,7 @@ pub(super) struct HealthAnswers {
 pub(super) struct BlockedPorts(pub BTreeMap<u16, Errno>);
 
 impl BlockedPorts {
-    /// A warning about the lowest port, and about the others that have the same error.
+    /// A warning that covers the lowest blocked port and any others with the same error.
     pub fn warning(&self) -> Option<Warning> {
         let (first, error) = self.0.first_key_value()?;
         let ports = self

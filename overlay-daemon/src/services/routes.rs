@@ -24,7 +24,8 @@ pub(super) fn router() -> Router<State> {
         .route("/services/at/{address}", get(names))
 }
 
-/// One page of the Services that the query selects. Without a query, it is the first page of all.
+/// Returns one page of the Services that the query selects. Without a query, this is the first page
+/// of all Services.
 async fn list(
     extract::State(state): extract::State<State>,
     RawQuery(query): RawQuery,
@@ -56,8 +57,8 @@ async fn respond<T: Send + 'static>(
     if !progress.is_enabled {
         return Err(StatusCode::NOT_FOUND);
     }
-    // The first write follows the complete objects, so a failed one shows as well that the compiler
-    // has them.
+    // The first write is only attempted once the objects are complete, so even a failed write shows
+    // that the compiler has them.
     if !progress.is_written && progress.write_problem.is_none() {
         return Err(StatusCode::SERVICE_UNAVAILABLE);
     }

@@ -1,10 +1,11 @@
-//! The rules of the table. No rule contains a Service: all that differs between Services is in the
-//! sets.
+//! The table's rules. No rule refers to a specific Service: everything that differs between
+//! Services is in the sets.
 //!
-//! nftables takes the modulus of a random number only from the rule, and validates all elements of
-//! a verdict map whenever one is added. So there is no chain for each number of endpoints. Instead,
-//! a frontend has its number rounded up to a power of two, and the chain for that size draws slots
-//! until one is occupied. More than half of the slots are occupied.
+//! nftables needs the modulus of a random number to be a constant in the rule, and it revalidates a
+//! whole verdict map whenever an element is added. We therefore don't keep a chain for every
+//! endpoint count. Instead, a frontend's count is rounded up to a power of two, and the chain for
+//! that size draws random slots until it hits an occupied one. More than half of the slots are
+//! always occupied.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use services::{Compiler, Group, MAX_ENDPOINTS, Parameter};
 
 use super::sets::Set;
 
-/// After this many empty slots, the lower half is used. So an endpoint in the upper half gets at
-/// most 1/256 less than its share.
+/// After drawing this many empty slots, we draw from the lower half. An endpoint in the upper half
+/// thus gets at most 1/256 less than its share.
 const DRAWS: usize = 8;
 
 const SERVICES: &str = "services";
@@ -62,11 +63,11 @@ const CHAINS: [(&str, Option<Hook>); 15] = [
     (LOCAL_POD, None),
     (TRANSLATED, Some(Hook::EARLY_SNAT_POSTROUTING)),
     (INPUT, Some(Hook::FIRST_SNAT_INPUT)),
-    // Before the chain FORWARD of iptables.
+    // Before the iptables FORWARD chain.
     (FORWARD, Some(Hook::FORWARD.shifted(-5))),
 ];
 
-/// While one of these chains is empty, no Service works.
+/// If any of these chains is empty, no Service works.
 pub(super) const REQUIRED_CHAINS: [&str; 5] = [
     ENTRIES[0].0,
     ENTRIES[1].0,
@@ -75,7 +76,7 @@ pub(super) const REQUIRED_CHAINS: [&str; 5] = [
     choice_chain(Group::Main),
 ];
 
-/// Rules, each with the name of its chain. Those of one chain are in the order of their evaluation.
+/// Rules paired with their chain's name. Within a chain, they are in evaluation order.
 type Rules = Vec<(&'static str, Expr)>;
 
 /// What the rules depend on.
@@ -86,7 +87,7 @@ pub(super) struct Layout {
     cluster_cidrs: Vec<IpNetwork>,
     /// Whether BGP attracts packets to external addresses.
     has_announced: bool,
-    /// The netmasks of source ranges and the timeouts of affinities, which nftables takes only from
+    /// Source range netmasks and affinity timeouts, which nftables only accepts as constants in
     /// rules.
     parameters: Vec<Parameter>,
 }
@@ -118,7 +119,7 @@ impl Layout {
         self.add_rules(transaction);
     }
 
-    /// Replaces the rules of another layout.
+    /// Replaces a previous layout's rules with this layout's.
     pub fn rewrite(&self, transaction: &mut Transaction) {
         for (name, _) in CHAINS {
             transaction.flush_chain(name);
@@ -177,7 +178,7 @@ impl Layout {
         }
         if self.has_announced {
             // A packet to a port without a frontend would loop between this node and the router
-            // that has sent it.
+            // that sent it.
             for family in IpFamily::ALL {
                 let from_router = Concatenation::new(family, &[Destination])
                     .in_set(&Set::Announced.name(family))
@@ -192,15 +193,15 @@ impl Layout {
             (LOCAL_POLICY, Expr::goto(choice_chain(Group::Local))),
             (SOURCES, Expr::drop_packet()),
             (UNSERVED, Expr::drop_packet()),
-            // The kernel limits the rate of ICMP errors, but not that of resets.
+            // The kernel rate-limits ICMP errors, but not TCP resets.
             (REFUSE, Expr::reject_tcp()),
             (REFUSE, Expr::reject_port_unreachable()),
         ]);
         rules
     }
 
-    /// The rules for the first packet after its translation: they record affinities, and
-    /// masquerade. They need no mark, because they look up the original destination again.
+    /// The rules for the first packet after translation, which record affinities and masquerade.
+    /// They need no mark, because they look up the original destination again.
     fn source_rules(&self) -> Rules {
         let mut rules = Rules::new();
         for (family, protocol) in families_and_protocols() {
@@ -236,8 +237,8 @@ impl Layout {
                 .in_set(&Set::Hairpins.name(family));
             rules.push((LOCAL_POD, is_hairpin.then(Expr::masquerade_randomly())));
         }
-        // Replies to this node's pods pass this node in any case, so they are masqueraded only when
-        // they reach themselves.
+        // Replies to local pods pass through this node anyway, so local pods are only masqueraded
+        // when they connect to themselves.
         for cidr in &self.pod_cidrs {
             let rule = Expr::source(*cidr, Op::Equal).then(Expr::goto(LOCAL_POD));
             rules.extend([(MASQUERADE, rule.clone()), (SPECIAL_MASQUERADE, rule)]);
@@ -257,7 +258,7 @@ impl Layout {
         rules
     }
 
-    /// The rules that record the endpoint of a client: one for each timeout that the family has.
+    /// The rules that record a client's endpoint, one for each timeout used in this family.
     fn affinity_rules(&self, family: IpFamily, protocol: &Expr) -> Rules {
         let mut rules = Rules::new();
         for parameter in &self.parameters {
@@ -272,7 +273,7 @@ impl Layout {
                 );
                 let mut rule = protocol.clone().then(has_timeout);
                 if family == IpFamily::Ipv6 {
-                    // nft 1.0.6 aborts at a rule that adds a key of more than 16 bytes to a map.
+                    // nft 1.0.6 aborts on a rule that adds a key of more than 16 bytes to a map.
                     rule = rule.then(Expr::rest_is_not_saved());
                 }
                 rules.push((AFFINITY, rule.then(record).then(Expr::return_from_chain())));
@@ -281,9 +282,9 @@ impl Layout {
         rules
     }
 
-    /// The rules that mark a translated connection between two hosts that are no pods. The rules
-    /// for pods in the iptables chain FORWARD do not accept such a connection, so that chain
-    /// recognises it by the mark.
+    /// The rules that mark translated connections in which neither end is a pod. The pod rules in
+    /// the iptables FORWARD chain don't accept these connections, so that chain recognises them by
+    /// the mark.
     fn forward_rules(&self) -> Rules {
         let is_new = Expr::ct_status_unconfirmed().then(Expr::ct_status_dnat());
         let mut rules = vec![(FORWARD, is_new.then(Expr::goto(BETWEEN_HOSTS)))];
@@ -305,8 +306,7 @@ impl Layout {
         rules
     }
 
-    /// The conditions for clients inside the cluster, one of which has to match: a pod, or this
-    /// node.
+    /// Alternative matches for a client inside the cluster: a pod, or this node.
     fn inside_clients(&self) -> impl Iterator<Item = Expr> {
         let pods = self
             .cluster_cidrs
@@ -316,7 +316,7 @@ impl Layout {
     }
 }
 
-/// The key of the frontend to which a packet goes, before its translation.
+/// The key of the frontend that an untranslated packet is addressed to.
 fn requested(family: IpFamily) -> Concatenation {
     Concatenation::new(family, &[Destination, Protocol, Port])
 }
@@ -326,8 +326,8 @@ fn original(family: IpFamily) -> Concatenation {
     Concatenation::new(family, &[OriginalDestination, Protocol, OriginalPort])
 }
 
-/// Each family with the condition for each protocol. A rule with [`original`] exists for each
-/// protocol, because otherwise `nft` could not load its listing of the ruleset again.
+/// Every combination of family and protocol match. Rules that use [`original`] need one copy per
+/// protocol, or `nft` could not reload its own listing of the ruleset.
 fn families_and_protocols() -> impl Iterator<Item = (IpFamily, Expr)> {
     use services::Protocol::{Sctp, Tcp, Udp};
     [Tcp, Udp, Sctp]
@@ -343,7 +343,7 @@ fn has_protocol(protocol: services::Protocol) -> Expr {
 /// Matches a client that is in a source range of its frontend with this netmask.
 fn allowed_source(mask: IpAddr) -> Expr {
     let family = IpFamily::of(mask);
-    // The mask is that of a network, so it always has a prefix length.
+    // The mask comes from a network, so it always has a prefix length.
     let prefix = ip_mask_to_prefix(mask).unwrap_or_default();
     requested(family)
         .and(MaskedSource(mask))
@@ -382,8 +382,8 @@ fn add_choice(transaction: &mut Transaction, group: Group) {
             transaction.add_rule(entry, has_size.then(Expr::jump(&name)), None);
         }
     }
-    // A transaction can change the size between two lookups of a packet, so that none of the chains
-    // above translates it. Such a packet gets slot 0, which is the only result of a draw modulo 1.
+    // A transaction can change the size between two lookups for the same packet, so that none of
+    // the chains above translates it. Fall back to slot 0, the only result of a draw modulo 1.
     for family in IpFamily::ALL {
         transaction.add_rule(entry, translate(family, Random(1)), None);
     }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use netlink::nft::{self, DataMap, DynamicMap, IpFamily, Key, Transaction, Type, Value};
 use services::{Element, Frontend, Group, Protocol};
 
-/// The size of the map of affinities. When it is full, further clients have no affinity.
+/// The size of the affinity map. When it is full, new clients get no affinity.
 const MAX_AFFINITIES: u32 = 262_144;
 /// The number of elements that are encoded together.
 const BATCH: usize = 1000;
@@ -28,7 +28,7 @@ pub(super) enum Set {
     Addresses,
     Announced,
     Hairpins,
-    /// From frontend and client to endpoint. Only rules add elements.
+    /// Maps a frontend and client to an endpoint. Only rules add elements.
     Affinity,
 }
 
@@ -39,7 +39,7 @@ pub(super) enum Operation {
 }
 
 impl Set {
-    /// The sets that have the compiler's elements: all but [`Set::Affinity`].
+    /// The sets that hold the compiler's elements: all but [`Set::Affinity`].
     pub const COMPILED: [Self; 16] = [
         Self::Frontends,
         Self::Slots(Group::Main),
@@ -157,8 +157,8 @@ pub(super) fn encode_all(
     elements.into_iter().filter_map(encode)
 }
 
-/// The kernel's form of an element; `None` for a parameter, which is part of the rules. The parts
-/// of a key have the order of the set's type.
+/// Encodes an element for the kernel. Returns `None` for a parameter, which is part of the rules.
+/// The key's parts are in the same order as in the set's type.
 pub(super) fn encode(element: Element) -> Option<Encoded> {
     // An element without a value, in the set for the family of `address`.
     let entry = |set: Set, address: IpAddr, key: Key| -> Encoded {
@@ -215,7 +215,7 @@ pub(super) fn decode_frontend(key: &Key) -> Option<Frontend> {
     })
 }
 
-/// An element of [`Set::Affinity`]: the endpoint with which a client of a frontend stays.
+/// An element of [`Set::Affinity`], which pins a frontend's client to an endpoint.
 pub(super) struct Affinity {
     pub frontend: Frontend,
     pub client: IpAddr,

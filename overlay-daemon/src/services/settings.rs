@@ -1,9 +1,9 @@
-//! Selects the settings for the compiler of Services from the configuration.
+//! Extracts the Service compiler's settings from the configuration.
 
 use node_api::config::Config;
 use services::Settings;
 
-/// The settings of the configuration that decide how Services are served.
+/// The settings that determine how Services are served.
 pub fn service_settings(config: &Config) -> Settings {
     Settings {
         api_servers: config.api_servers.clone(),

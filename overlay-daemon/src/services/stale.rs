@@ -1,11 +1,11 @@
-//! Deletes what the kernel remembers of former endpoints: UDP flows, which never end by themselves,
-//! and affinities.
+//! Deletes the kernel's leftover state for former endpoints: affinities, and UDP flows, which never
+//! end by themselves.
 //!
-//! Changes only note where to look. Flows and affinities are then compared with the current routes,
-//! so it does not matter which events have led to these routes.
+//! Changes only record where to look. Flows and affinities are then compared with the current
+//! routes, so it does not matter which events led to those routes.
 //!
-//! TCP handshakes that began before their frontend are deleted too: their retransmissions, and
-//! later connections from their ports, would never be translated.
+//! TCP handshakes that began before their frontend existed are deleted too. Otherwise their
+//! retransmissions, and later connections from the same ports, would never be translated.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use super::sets;
 /// What the next [`StaleState::delete`] has to search.
 #[derive(Default)]
 pub(super) struct StaleState {
-    /// The UDP frontends whose flows have to be checked, including those that have been removed.
+    /// The UDP frontends whose flows must be checked, including removed frontends.
     udp_frontends: BTreeSet<Frontend>,
     /// The families whose affinities have to be checked.
     affinity_families: BTreeSet<IpFamily>,
@@ -33,7 +33,7 @@ impl StaleState {
         !self.udp_frontends.is_empty() || !self.affinity_families.is_empty() || self.has_handshakes
     }
 
-    /// Notes what may have become stale by the changes of an update.
+    /// Notes what an update's changes may have made stale.
     pub fn note_changes(&mut self, changes: &Changes) {
         for (frontend, [old, new]) in &changes.routes {
             let keeps_all_flows = match (old, new) {
@@ -43,8 +43,8 @@ impl StaleState {
             if frontend.protocol == Protocol::Udp && !keeps_all_flows {
                 self.udp_frontends.insert(*frontend);
             }
-            // The node itself has refused earlier handshakes to a NodePort, so none of them is
-            // waiting.
+            // Earlier handshakes to a NodePort were refused by the node itself, so none can be
+            // pending.
             if let (None, Some(new)) = (old, new)
                 && new.kind != FrontendKind::NodePort
             {
@@ -57,8 +57,8 @@ impl StaleState {
         }
     }
 
-    /// Notes that anything may be stale, because the table had unknown content, including the
-    /// frontends in `removed`.
+    /// Notes that anything may be stale, including the frontends in `removed`, because the table's
+    /// content was unknown.
     pub fn note_everything(&mut self, compiler: &Compiler, removed: Vec<Frontend>) {
         let current = compiler.routes().map(|(frontend, ..)| frontend);
         let frontends = current.chain(removed);
@@ -68,14 +68,14 @@ impl StaleState {
         self.has_handshakes = true;
     }
 
-    /// Deletes what is stale, and returns the number of deleted UDP flows. What fails stays
+    /// Deletes stale state, and returns the number of UDP flows deleted. Anything that fails stays
     /// pending.
     pub fn delete(
         &mut self,
         kernel: &mut impl ServiceKernel,
         compiler: &Compiler,
     ) -> netlink::Result<u64> {
-        // Affinities come first, because they would lead a flow back to its endpoint.
+        // Delete affinities first, or they would send a flow straight back to its old endpoint.
         while let Some(family) = self.affinity_families.first().copied() {
             kernel.delete_affinities(family, |element| {
                 is_stale_affinity(compiler, element, family)
@@ -100,9 +100,9 @@ impl StaleState {
         Ok(count as u64)
     }
 
-    /// Whether a UDP flow to a noted frontend leads to anything but a serving endpoint. A flow from
-    /// before its Service is not translated, so its replies are expected from the frontend, which
-    /// is no endpoint either.
+    /// Whether a UDP flow to a noted frontend goes anywhere other than a serving endpoint. This
+    /// includes flows that predate their Service: they are untranslated, so they expect replies
+    /// from the frontend itself.
     fn is_stale_flow(&self, compiler: &Compiler, flow: &Connection) -> bool {
         let frontend = Frontend {
             address: flow.original.destination,
@@ -125,8 +125,8 @@ fn keeps_endpoints(old: &Route, new: &Route) -> bool {
     old.serving.iter().all(|endpoint| new.is_serving(*endpoint))
 }
 
-/// Whether an affinity leads to an endpoint that a new connection of its client could not get, or
-/// belongs to a frontend without affinity. An element that cannot be decoded is kept.
+/// Whether an affinity points to an endpoint that its client could no longer be given, or belongs
+/// to a frontend without affinity. Elements that cannot be decoded are kept.
 fn is_stale_affinity(compiler: &Compiler, element: &nft::Element, family: IpFamily) -> bool {
     let Some(affinity) = sets::decode_affinity(element, family) else {
         return false;

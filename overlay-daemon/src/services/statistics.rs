@@ -1,5 +1,5 @@
-//! The figures for the status and the metrics. The figures follow the changes, so reading them
-//! needs neither a walk nor the compiler's lock.
+//! Counts for the status and metrics. They are updated incrementally, so reading them needs neither
+//! a scan nor the compiler's lock.
 
 use std::time::Duration;
 
@@ -30,8 +30,7 @@ impl Default for Statistics {
 }
 
 impl Statistics {
-    /// Updates the figures after an update. `duration` is the time for compiling and writing the
-    /// changes.
+    /// Records an update. `duration` is how long it took to compile and write the changes.
     pub fn record(&mut self, compiler: &Compiler, changes: &Changes, duration: Duration) {
         if changes.has_new_inputs {
             self.durations.observe(duration.as_secs_f64());
@@ -83,12 +82,12 @@ struct Contribution {
 }
 
 impl Contribution {
-    /// The contribution of a frontend with this route; nothing without one.
+    /// The contribution of a frontend with this route. It is zero if there is no route.
     fn of(route: Option<&Route>) -> Self {
         let Some(route) = route else {
             return Self::default();
         };
-        // All frontends of a port and family have the same endpoints, which count once: for the
+        // All frontends for a port and family have the same endpoints, so count them only for the
         // ClusterIP.
         let is_counted = route.kind == FrontendKind::ClusterIp;
         Self {

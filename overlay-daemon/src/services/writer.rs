@@ -1,8 +1,8 @@
-//! Keeps the kernel's table equal to the compiler's elements.
+//! Keeps the kernel's table in sync with the compiler's elements.
 //!
-//! An intact table is patched with the changes. Any other one is compared with what it should be,
-//! and left alone if it is equal. Replacing it would lose the affinities, so a table that has some
-//! first gets a patch with the differences.
+//! An intact table is patched with the changes. Otherwise, the table is compared with what it
+//! should contain, and left alone if it matches. Replacing it would lose the affinities, so if it
+//! has any, we first try to patch the differences.
 
 use std::collections::HashMap;
 
@@ -22,12 +22,12 @@ pub(super) struct ServiceWriter<T> {
     layout: Option<Layout>,
 }
 
-/// How much a write has compared.
+/// How much of the table a write covered.
 #[derive(Debug, PartialEq)]
 pub(super) enum WriteScope {
     /// Only the changes.
     Changes,
-    /// The whole table, from which it has removed these frontends.
+    /// The whole table. The write removed these frontends from it.
     Everything(Vec<Frontend>),
 }
 
@@ -47,7 +47,7 @@ impl<T: ManagedTable> ServiceWriter<T> {
         }
     }
 
-    /// Makes the table equal to the compiler's results, of which `changes` are new since the
+    /// Updates the table to match the compiler's results. `changes` is what changed since the
     /// previous call.
     pub fn write(
         &mut self,
@@ -73,8 +73,7 @@ impl<T: ManagedTable> ServiceWriter<T> {
         Ok(WriteScope::Everything(removed))
     }
 
-    /// Corrects a table of unknown content. Returns the frontends that it had, and that were
-    /// removed.
+    /// Repairs a table whose content is unknown. Returns the frontends that were removed from it.
     fn repair(
         &mut self,
         kernel: &mut impl ServiceKernel,
@@ -98,8 +97,8 @@ impl<T: ManagedTable> ServiceWriter<T> {
             match self.patch_differences(kernel, compiler, layout) {
                 Ok(frontends) => {
                     removed = frontends;
-                    // The patch corrects only elements and some chains, so other damage still needs
-                    // the replacement.
+                    // The patch only fixes elements and some chains, so any other damage still
+                    // requires replacing the table.
                     let is_repaired = self.table.verify(fill)?;
                     if is_repaired {
                         return Ok(removed);
@@ -124,7 +123,7 @@ impl<T: ManagedTable> ServiceWriter<T> {
         Ok(false)
     }
 
-    /// The frontends that the table has, and the compiler has not.
+    /// The frontends that are in the table but not in the compiler.
     fn former_frontends(&mut self, compiler: &Compiler) -> netlink::Result<Vec<Frontend>> {
         let mut former = Vec::new();
         for family in IpFamily::ALL {

@@ -1,4 +1,4 @@
-//! Decides which answers count, and keeps the kernel's grants up to date.
+//! Decides which answers to trust, and keeps the kernel's grants up to date.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
@@ -25,11 +25,11 @@ use crate::policy::enforcer::Enforcer;
 use crate::policy::input::PolicyInput;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// After a list of the connections, the next one waits for this multiple of its duration.
+/// The interval between conntrack dumps, as a multiple of the last dump's duration.
 const DUMP_PAUSE: u32 = 10;
 
-/// Enters the answers of trusted resolvers in the book, and writes the resulting grants to the
-/// policies' table. The threads that read answers share it.
+/// Records trusted resolvers' answers in the book, and writes the resulting grants to the policy
+/// table. Shared by the threads that read answers.
 pub struct Learner {
     pub resolvers: Resolvers,
     book: SharedBook,
@@ -39,12 +39,12 @@ pub struct Learner {
     cluster: Mutex<ClusterAddresses>,
     enforcer: Enforcer,
     min_ttl: u32,
-    /// Whether a pod with too many addresses has been logged, which happens once.
+    /// Whether we have warned about a pod with too many addresses. We only warn once.
     has_warned: AtomicBool,
 }
 
-/// The addresses of nodes and pods. Whoever owns an allowed name could otherwise open them, against
-/// all NetworkPolicies.
+/// Node and pod addresses, which answers must never open. Otherwise, the owner of an allowed name
+/// could use it to bypass all NetworkPolicies.
 struct ClusterAddresses {
     membership: watch::Receiver<Membership>,
     configured: Vec<IpNetwork>,
@@ -53,7 +53,7 @@ struct ClusterAddresses {
 }
 
 impl Learner {
-    /// Takes over the grants in the kernel. `table` is that of the policies.
+    /// Takes over the grants already in the kernel. `table` is the policy table.
     pub fn new(config: &Config, state: &State, table: KernelTable, enforcer: Enforcer) -> Self {
         let book = state.shared::<SharedBook>();
         let mut membership = state.watch::<Membership>();
@@ -85,14 +85,14 @@ impl Learner {
         }
     }
 
-    /// Whether the book follows the answers to the pod with this address.
+    /// Whether the book tracks answers for the pod with this address.
     pub(super) fn knows(&self, pod: IpAddr) -> bool {
         !self.book.lock().addresses_of(pod).is_empty()
     }
 
-    /// Enters the answers of one packet in the book, without special addresses and those of the
-    /// cluster. The packets of untrusted resolvers are only noted, not parsed. `streams` has the
-    /// incomplete TCP messages of the pod.
+    /// Records one packet's answers in the book, omitting special and cluster addresses. Packets
+    /// from untrusted resolvers are noted but not parsed. `streams` holds the pod's incomplete TCP
+    /// messages.
     pub(super) fn learn(&self, reply: &Reply, streams: &mut Streams) {
         if !self.resolvers.is_trusted(reply.resolver) {
             self.book
@@ -142,12 +142,12 @@ impl Learner {
         true
     }
 
-    /// Ends expired answers, and keeps each pod within its memory. The kernel has no timeouts, so
-    /// nothing expires without a daemon.
+    /// Expires answers, and keeps each pod within its memory limit. The kernel's elements have no
+    /// timeouts, so nothing expires while no daemon is running.
     pub(super) fn sweep(&self, end: &StopSignal) {
         let mut next_dump = Instant::now();
         while end.wait(None, Instant::now() + SWEEP_INTERVAL) {
-            // Only the removal of grants is needed here, not the locked addresses.
+            // Called only for its side effect of removing grants.
             drop(self.refresh_cluster());
             let start = Instant::now();
             self.book.lock().expire(start);
@@ -161,8 +161,8 @@ impl Learner {
         }
     }
 
-    /// Removes answers of the pods that have too many. For pods with domain rules, addresses with
-    /// an open connection stay.
+    /// Evicts answers from pods that have too many. Pods with domain rules keep the addresses to
+    /// which they have an open connection.
     fn evict(&self, now: Instant) -> netlink::Result<()> {
         let overfull = self.book.lock().overfull();
         let with_rules = &overfull & &self.book.lock().pods_with_rules();
@@ -183,8 +183,8 @@ impl Learner {
         Ok(())
     }
 
-    /// Brings the cluster's addresses up to date, and returns them locked. The grants for a host
-    /// that has become a node are removed.
+    /// Refreshes the cluster's addresses and returns them locked. Also removes the grants for any
+    /// host that has become a node.
     fn refresh_cluster(&self) -> MutexGuard<'_, ClusterAddresses> {
         let mut cluster = self.cluster.lock();
         let has_changed = cluster.update();
@@ -198,8 +198,7 @@ impl Learner {
 }
 
 impl ClusterAddresses {
-    /// Reads the membership if it has changed. Returns whether there are other addresses than
-    /// before.
+    /// Reads the membership if it has changed. Returns whether the addresses changed.
     fn update(&mut self) -> bool {
         let membership = self.membership.borrow_and_update();
         if !membership.has_changed() {
@@ -238,7 +237,7 @@ impl ClusterAddresses {
 }
 
 /// Whether an answer may open this address. Link-local addresses are excluded because they include
-/// the metadata services of clouds.
+/// cloud metadata services.
 fn is_ordinary(address: IpAddr) -> bool {
     let is_special = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),

@@ -1,4 +1,4 @@
-//! Reads copies of the answers that are not held, for the names in flows.
+//! Reads copies of the answers that are not held, so that flows can show domain names.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,10 +15,10 @@ use super::learner::Learner;
 use super::reader::pause_after_error;
 use super::worker::PollThread;
 
-/// How often the incomplete messages of pods that have ended are removed.
+/// How often to discard the incomplete messages of pods that have gone away.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The thread that reads the copies. It ends when this is dropped.
+/// The thread that reads the copies. Dropping this stops it.
 pub struct Observer {
     copies: Arc<Mutex<Copies>>,
     _worker: PollThread,
@@ -34,7 +34,7 @@ struct Copies {
 impl Observer {
     pub fn start(group: u16, learner: Arc<Learner>) -> netlink::Result<Self> {
         let listener = Listener::bind_for_content(group)?;
-        // The thread waits on a duplicate of the socket, so that it needs no lock for that.
+        // The thread polls a duplicate of the socket, so that it can wait without holding the lock.
         let socket =
             listener
                 .as_fd()
@@ -63,7 +63,8 @@ impl Observer {
         Ok(Self { copies, _worker })
     }
 
-    /// Reads what the thread has not read yet. The caller must not have locked the book.
+    /// Reads any copies that the thread has not got to yet. The caller must not hold the book's
+    /// lock.
     pub fn catch_up(&self) {
         if let Err(error) = self.copies.lock().read() {
             debug!(%error, "flows may lack the latest domain names");

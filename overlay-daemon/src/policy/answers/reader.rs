@@ -1,5 +1,5 @@
-//! The loop that holds answers. Pods take turns, and a pod that learns new addresses without a
-//! pause waits for itself alone.
+//! The loop that holds answers. Pods take turns, so a pod that constantly resolves new addresses
+//! only delays itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -15,17 +15,17 @@ use super::table::HoldLease;
 use super::worker::StopSignal;
 use crate::nft::HeldPackets;
 
-/// The mean time between two transactions for one pod. Each one makes the plugins and iptables
-/// repeat a write that they are preparing.
+/// The average interval allowed between one pod's transactions. Every transaction forces the
+/// plugins and iptables to retry any write that they are preparing.
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
-/// How far a pod can be ahead of that rate.
+/// How far a pod may burst ahead of that rate.
 const CREDIT: Duration = Duration::from_millis(500);
-/// A turn ends with the packet that reaches this number of bytes.
+/// A pod's turn ends with the packet that brings it to this many bytes.
 const TURN: usize = 4096;
-/// The held bytes of one pod. Further packets pass unread.
+/// The most bytes held per pod. Further packets are released unread.
 const MAX_HELD: usize = 128 << 10;
 
-/// The answers that wait for one pod.
+/// The answers being held for one pod.
 #[derive(Default)]
 struct PodQueue {
     /// The packets, each with its id in the kernel's queue.
@@ -33,12 +33,12 @@ struct PodQueue {
     /// The total size of `held`.
     bytes: usize,
     streams: Streams,
-    /// The time up to which the pod's transactions have used the rate.
+    /// The time up to which the pod has used its rate allowance.
     used_until: Option<Instant>,
 }
 
-/// Reads the queued answers until `end`, and releases each when its addresses are open. Renews the
-/// lease meanwhile.
+/// Reads the queued answers until `end` is signalled, releasing each once its addresses are open.
+/// Keeps renewing the lease meanwhile.
 pub fn hold(mut queue: HeldPackets, lease: &HoldLease, learner: &Learner, end: &StopSignal) {
     let mut pods = BTreeMap::<IpAddr, PodQueue>::new();
     let mut renewal = Instant::now();
@@ -47,7 +47,7 @@ pub fn hold(mut queue: HeldPackets, lease: &HoldLease, learner: &Learner, end: &
         if now >= renewal {
             lease.renew();
             renewal = now + HoldLease::INTERVAL;
-            // The state of a pod that has ended is dropped once its packets have passed.
+            // Drop a departed pod's state once its packets have been released.
             pods.retain(|pod, waiting| waiting.bytes > 0 || learner.knows(*pod));
         }
         let next = pods
@@ -62,8 +62,8 @@ pub fn hold(mut queue: HeldPackets, lease: &HoldLease, learner: &Learner, end: &
     }
 }
 
-/// Takes the new packets from the kernel, and gives each pod that is due a turn. Packets that
-/// cannot be held pass unread.
+/// Takes new packets from the kernel, and gives a turn to each pod that is due. Packets that cannot
+/// be held are released unread.
 fn run_round(
     queue: &mut HeldPackets,
     pods: &mut BTreeMap<IpAddr, PodQueue>,
@@ -94,8 +94,8 @@ fn run_round(
 }
 
 impl PodQueue {
-    /// The time until the pod's next turn, which is zero unless its transactions are more than
-    /// `CREDIT` ahead of the rate; `None` without packets.
+    /// The time until the pod's next turn, or `None` if it has no packets. This is zero unless its
+    /// transactions are more than `CREDIT` ahead of the rate.
     fn due_in(&self, now: Instant) -> Option<Duration> {
         if self.bytes == 0 {
             return None;
@@ -105,7 +105,7 @@ impl PodQueue {
     }
 
     /// Learns up to [`TURN`] bytes of answers, and writes their grants. Returns the ids of the
-    /// packets that can pass.
+    /// packets that can be released.
     fn take_turn(&mut self, learner: &Learner, now: Instant) -> Vec<u32> {
         let mut ids = Vec::new();
         let rest = self.bytes.saturating_sub(TURN);
@@ -126,7 +126,7 @@ impl PodQueue {
     }
 }
 
-/// Logs an error and sleeps, so that a lasting one does not make the loop spin.
+/// Logs an error and sleeps, so that a persistent error does not make the loop spin.
 pub fn pause_after_error(result: netlink::Result<()>) {
     if let Err(error) = result {
         warn!(%error, "cannot read the DNS answers to pods");

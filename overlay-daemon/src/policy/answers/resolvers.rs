@@ -1,5 +1,5 @@
-//! The addresses of the trusted resolvers: those of `trusted_resolvers`, or else of the DNS Service
-//! and a node-local cache.
+//! The addresses of the trusted resolvers. They come from `trusted_resolvers` if it is set, and
+//! otherwise from the DNS Service and any node-local DNS cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -22,7 +22,7 @@ use crate::core::cache::Cache;
 
 /// The resolvers whose answers open addresses.
 pub struct Resolvers {
-    /// The configured addresses, or those of the DNS Service.
+    /// The configured addresses, or else the DNS Service's.
     addresses: watch::Sender<BTreeSet<IpAddr>>,
     /// The addresses of the node-local cache, as last read.
     local: watch::Sender<BTreeSet<IpAddr>>,
@@ -71,7 +71,7 @@ impl Resource for SystemService {
 }
 
 impl Resolvers {
-    /// Starts with the configured addresses, or else with those that an earlier daemon has found.
+    /// Starts with the configured addresses, or else the ones that a previous daemon discovered.
     pub(super) fn new(config: &Config, state: &State) -> Self {
         let consequence = "after a restart, domainNames need the API server";
         let cache = config.trusted_resolvers.is_none().then(|| {
@@ -98,8 +98,9 @@ impl Resolvers {
         }
     }
 
-    /// Whether the answers of a resolver count. For an unknown one, this reads the addresses of the
-    /// node-local cache again: that cache may have just started, and its first answer must count.
+    /// Whether a resolver's answers are trusted. For an unknown resolver, this rereads the
+    /// node-local cache's addresses: the cache may have just started, and its first answer must
+    /// count.
     pub(super) fn is_trusted(&self, resolver: IpAddr) -> bool {
         if self.addresses.borrow().contains(&resolver) || self.local.borrow().contains(&resolver) {
             return true;
@@ -108,7 +109,7 @@ impl Resolvers {
         self.local.borrow().contains(&resolver)
     }
 
-    /// Why no resolver is trusted; `None` if one is, or while the search has not failed.
+    /// Why no resolver is trusted. `None` if there is one, or if discovery has not failed yet.
     pub(super) fn problem(&self) -> Option<String> {
         let failure = self.failure.borrow().clone()?;
         if !self.addresses.borrow().is_empty() {
@@ -119,8 +120,9 @@ impl Resolvers {
         has_none.then(|| format!("no resolver is trusted: {failure}"))
     }
 
-    /// Follows the DNS Service. With `flow_history`, the watch begins at once; otherwise when any
-    /// policy has domain names, which is before its pods come to this node.
+    /// Watches the DNS Service. With `flow_history`, the watch starts immediately. Otherwise it
+    /// starts once any policy has domain names, which happens before that policy's pods reach this
+    /// node.
     pub async fn discover(
         &self,
         client: &Client,
@@ -133,7 +135,7 @@ impl Resolvers {
         let has_names = |state: &PolicyState| !state.domain_policies.is_empty();
         let is_needed =
             |state: &Option<_>| self.has_history || state.as_ref().is_some_and(has_names);
-        // The channel cannot close, because the daemon's state has the sender.
+        // The channel cannot close, because the daemon's state keeps the sender alive.
         let _ = policies.wait_for(is_needed).await;
         let mut subscription = client.subscribe::<SystemService>();
         let mut services = BTreeMap::new();
@@ -154,7 +156,7 @@ impl Resolvers {
                 }
                 _ => {}
             }
-            // A partial list would withdraw the trust from a Service that it has not reached yet.
+            // A partial list would revoke trust in a Service that it has not reached yet.
             if is_complete {
                 self.set_addresses(services.values().flatten().copied().collect(), cache);
             }
@@ -188,7 +190,7 @@ impl Resolvers {
 
 impl SystemService {
     /// The cluster IPs if this is the DNS Service, and none otherwise. RKE2 and Kubespray give that
-    /// Service another name, but the same label.
+    /// Service a different name, but the same label.
     fn dns_addresses(&self) -> Vec<IpAddr> {
         if self.metadata.name != "kube-dns" && self.metadata.labels.app != "kube-dns" {
             return Vec::new();
@@ -199,7 +201,7 @@ impl SystemService {
 
 /// The addresses on the interface of a node-local DNS cache; none if that interface does not exist.
 fn local_cache() -> netlink::Result<BTreeSet<IpAddr>> {
-    // Unlike a query by netlink, this does not wait for the RTNL lock.
+    // Unlike a netlink query, this does not wait for the RTNL lock.
     let Ok(index) = if_nametoindex(DNS_CACHE_INTERFACE) else {
         return Ok(BTreeSet::new());
     };

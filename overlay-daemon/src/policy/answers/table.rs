@@ -1,5 +1,5 @@
-//! The nftables table `inet heddle_domains`. It sees an answer after NAT, with the source that the
-//! pod has asked.
+//! The nftables table `inet heddle_domains`. It sees answers after NAT, so their source is the
+//! address that the pod queried.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -17,15 +17,15 @@ use crate::nft::{KernelTable, ManagedTable, lacks_feature};
 const POSTROUTING: &str = "postrouting";
 const TO_PODS: &str = "to-pods";
 const ANSWERS: &str = "answers";
-/// Answers are held only while this set has an element, so that a daemon that hangs does not stop
-/// DNS. The only element is the number 0, which expires unless the daemon renews it.
+/// Answers are held only while this set is non-empty, so that a hung daemon does not break DNS. Its
+/// only element is the number 0, which expires unless the daemon renews it.
 const LEASE: &str = "lease";
 const LEASE_TIME: Duration = Duration::from_millis(1800);
 /// The port ("discard") and the content of the datagram that renews the lease.
 const RENEWAL_PORT: u16 = 9;
 const RENEWAL_PAYLOAD: [u8; 4] = *b"HDNS";
-/// The packets per second to one pod, and their burst. Further ones pass unread, so that they do
-/// not fill the queue of all pods.
+/// The rate (packets per second) and burst limits per pod. Excess packets pass unread, so that they
+/// don't fill the queue that all pods share.
 const RATE: u32 = 5000;
 const BURST: u32 = 1000;
 const MAX_PODS: u32 = 8192;
@@ -35,15 +35,15 @@ const MAX_PODS: u32 = 8192;
 pub struct AnswerTable {
     table: KernelTable,
     bridge: String,
-    /// The number of the queue, and of the nflog group.
+    /// Serves as both the queue number and the nflog group.
     number: u16,
     has_history: bool,
-    /// The pods whose answers are held; `None` without the table.
+    /// The pods whose answers are held, or `None` if the table has not been written.
     written: Option<BTreeSet<IpAddr>>,
 }
 
-/// Renews the lease by a datagram that a rule consumes. A transaction would make other programs
-/// read the whole ruleset again each time.
+/// Renews the lease by sending a datagram that a rule consumes. Using a transaction would make
+/// other programs reread the whole ruleset every time.
 pub struct HoldLease(UdpSocket);
 
 impl HoldLease {
@@ -59,7 +59,7 @@ impl HoldLease {
     }
 
     pub fn renew(&self) {
-        // Sending fails even on success: the rule drops the datagram, for which the kernel returns
+        // Ignore the result: the rule drops the datagram, so even a successful renewal returns
         // EPERM.
         let _ = self
             .0
@@ -91,7 +91,7 @@ impl AnswerTable {
     pub fn write(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
         // `written` stays `None` after a failure, so that the next call replaces the table.
         match self.written.take() {
-            // A table without pods lacks the rules with the queue, so it cannot be patched.
+            // A table without pods has no queue rules, so it cannot be patched.
             Some(written) if self.table.is_intact() && !written.is_empty() => {
                 self.table.patch(|transaction| {
                     change_pods(transaction, Operation::Delete, &(&written - pods));
@@ -104,12 +104,13 @@ impl AnswerTable {
         Ok(())
     }
 
-    /// Replaces the table, with the queue of iptables if the kernel lacks that of nftables. If both
-    /// fail, the result is the first error, which names the feature that is needed.
+    /// Replaces the table, falling back to the iptables queue target if the kernel lacks the
+    /// nftables `queue` statement. If both fail, returns the first error, which names the missing
+    /// feature.
     fn replace_with_any_queue(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
         match self.replace(pods, &Expr::queue(self.number)) {
             Err(error) if lacks_feature(&error) => {
-                // `nft` lists this target as the statement that the kernel lacks.
+                // `nft` would list this target as the `queue` statement, which the kernel lacks.
                 let queue = Expr::rest_is_not_saved().then(Expr::iptables_queue(self.number));
                 let fallback = self.replace(pods, &queue);
                 fallback.map_err(|fallback_error| {
@@ -121,12 +122,13 @@ impl AnswerTable {
         }
     }
 
-    /// Writes the whole table. Only a table with pods uses `queue`, and so needs a kernel that has
-    /// it.
+    /// Writes the whole table. `queue` is only used, and thus only needs kernel support, if there
+    /// are pods.
     fn replace(&mut self, pods: &BTreeSet<IpAddr>, queue: &Expr) -> netlink::Result<()> {
         let rules = self.rules((!pods.is_empty()).then_some(queue));
         self.table.replace(|transaction| {
-            // An expired element counts until the kernel has collected it.
+            // The size leaves room for expired elements, which count until the kernel collects
+            // them.
             transaction.add_dynamic_set(&DynamicSet {
                 name: LEASE,
                 key: Type::Number,
@@ -179,8 +181,8 @@ impl AnswerTable {
                 TO_PODS,
                 Expr::ct_direction_reply().then(Expr::goto(ANSWERS)),
             ),
-            // A node-local cache bypasses connection tracking. The input index 0 means that this
-            // host has sent the packet.
+            // A node-local cache bypasses connection tracking. An input interface index of 0 means
+            // that this host sent the packet.
             (
                 TO_PODS,
                 Expr::ct_state_untracked()
@@ -218,7 +220,7 @@ impl AnswerTable {
     }
 }
 
-/// Adds pods to the sets of those whose answers are held, or deletes them.
+/// Adds or deletes pods in the sets that select whose answers are held.
 fn change_pods(transaction: &mut Transaction, operation: Operation, pods: &BTreeSet<IpAddr>) {
     for family in IpFamily::ALL {
         change_addresses(transaction, operation, family, pod_set(family), pods);

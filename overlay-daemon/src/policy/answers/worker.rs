@@ -1,4 +1,4 @@
-//! A thread that waits in poll(2), and ends when its handle is dropped.
+//! A thread that waits in poll(2), and stops when its handle is dropped.
 
 use std::io::{self, Read};
 use std::net::Shutdown;
@@ -11,7 +11,7 @@ use tracing::debug;
 
 use crate::system::poll::wait_readable;
 
-/// The handle of the thread. Dropping it closes a socket on which the thread waits, and joins the
+/// The thread's handle. Dropping it closes a socket that the thread is polling, and joins the
 /// thread.
 pub struct PollThread {
     signal: UnixStream,
@@ -45,25 +45,25 @@ impl PollThread {
 impl Drop for PollThread {
     fn drop(&mut self) {
         if let Err(error) = self.signal.shutdown(Shutdown::Both) {
-            // Joining would block. The thread ends when `signal` is closed.
+            // Joining would block. The thread will stop once `signal` is closed.
             debug!(%error, "cannot tell a thread to end");
             return;
         }
         if let Some(thread) = self.thread.take() {
-            // Joining fails only after a panic, which has been printed.
+            // Joining fails only if the thread panicked, and the panic is already printed.
             let _ = thread.join();
         }
     }
 }
 
 impl StopSignal {
-    /// Waits until `input` is readable or the deadline has passed. Returns false if the thread has
-    /// to end.
+    /// Waits until `input` is readable or the deadline passes. Returns false if the thread must
+    /// stop.
     pub fn wait(&self, input: Option<BorrowedFd>, deadline: Instant) -> bool {
         let signal = self.0.as_fd();
         wait_readable([signal, input.unwrap_or(signal)], Some(deadline));
-        // Nothing is ever written to the socket: a read would block, or returns 0 bytes after the
-        // shutdown.
+        // Nothing is ever written to the socket, so a read either would block or, after the
+        // shutdown, returns 0 bytes.
         let read = (&self.0).read(&mut [0]);
         !matches!(read, Ok(0))
     }

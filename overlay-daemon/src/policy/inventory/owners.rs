@@ -1,15 +1,13 @@
 //! Which pod had an address when the kernel saw a connection.
 //!
-//! The rules must give a contested address to some pod. A record must not name the wrong one, so it
-//! has no pod in these cases:
-//! - A plugin or a peer has reported a new sandbox with the address, and the API server only knows
+//! The rules have to give a contested address to some pod, but a flow record must not name the
+//! wrong one. A record therefore has no pod in these cases:
+//! - A plugin or peer has reported a new sandbox with the address, but the API server only knows
 //!   the previous pod.
-//! - The statuses of several pods have the address.
-//! - The pod of another node is being deleted: its node releases the address before the API server
-//!   learns that.
+//! - Several pods' statuses show the address.
+//! - A remote pod is being deleted. Its node releases the address before the API server finds out.
 //!
-//! A *claimant* of an address is a pod for which the
-//! compiler has that address.
+//! A *claimant* of an address is any pod that has that address according to the compiler.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -36,24 +34,24 @@ pub(super) struct Doubts {
     terminating: HashSet<Arc<str>>,
 }
 
-/// The last change of an address's owner.
+/// The last change of owner for an address.
 #[derive(Debug)]
 struct Handover {
     time: Timestamp,
     /// The local pod that had the address before.
     previous: Option<Arc<flows::Pod>>,
-    /// The UIDs of the pods that have lost the address, although their statuses have it.
+    /// The UIDs of pods that have lost the address, although their status still shows it.
     outdated: Vec<Arc<str>>,
 }
 
 impl Inventory {
-    /// The pods, policies and domain names of a sighting. `scope` is that in which the pods are up
-    /// to date.
+    /// Finds a sighting's pods, policies and domain names. `scope` is the scope for which the pods
+    /// are up to date.
     pub fn explain(&self, sighting: &Sighting, scope: PodScope, book: &Book) -> Explanation {
         let mut lookup = book.lookup(sighting.client, sighting.server);
-        // A refusal is explained with the names that were valid for a new connection, and may
-        // mention an untrusted resolver. For an allowed one, an answer may have expired since, so
-        // all names count.
+        // Explain a refusal with the names that were valid for a new connection, and possibly
+        // mention an untrusted resolver. For an allowed connection, use all names, because an
+        // answer may have expired since.
         let names = if sighting.outcome == Outcome::Policy {
             lookup.valid_names()
         } else {
@@ -77,8 +75,7 @@ impl Inventory {
         if let Some(handover) = handover.filter(|handover| time < handover.time) {
             return handover.previous.clone().map_or(Owner::Unknown, Owner::Pod);
         }
-        // What is known of a remote pod is current only while the pods of the whole cluster are
-        // watched.
+        // Our data on remote pods is only current while we watch all pods in the cluster.
         let is_certain = |pod: &Pod| {
             pod.is_local
                 || (scope == PodScope::Cluster && !self.doubts.terminating.contains(&pod.uid))
@@ -103,7 +100,7 @@ impl Inventory {
         self.pod(uid).map(Arc::as_ref)
     }
 
-    /// A pod as flows record it.
+    /// Converts a pod to the form used in flows.
     fn flow_pod(&self, pod: &Pod) -> Arc<flows::Pod> {
         let workload = self.store.workloads.get(&pod.uid);
         Arc::new(flows::Pod {
@@ -116,7 +113,7 @@ impl Inventory {
         })
     }
 
-    /// Stores what only flows need of a pod.
+    /// Stores the pod details that only flows need.
     pub(super) fn set_details(
         &mut self,
         uid: &Arc<str>,
@@ -142,17 +139,17 @@ impl Inventory {
         self.doubts.terminating.remove(uid);
     }
 
-    /// Records the previous owners of `addresses`. It must be called before a sandbox on this node
-    /// gets them. `uid` is empty outside Kubernetes.
+    /// Records the previous owners of `addresses`. Must be called before a local sandbox gets them.
+    /// `uid` is empty for a pod outside Kubernetes.
     pub(super) fn hand_over_locally(&mut self, addresses: &[IpAddr], uid: &str) {
         for address in addresses {
             self.hand_over(*address, uid);
         }
     }
 
-    /// Records the handover of those `addresses` that another pod still claims. It must be called
-    /// for each notified sandbox, also of an unknown pod. The first packets can precede the
-    /// notification, so an uncontested address gets no time of handover.
+    /// Records a handover for each of `addresses` that another pod still claims. Must be called for
+    /// every notified sandbox, even if its pod is unknown. An uncontested address gets no handover
+    /// time, because the first packets can arrive before the notification.
     pub(super) fn hand_over_remotely(&mut self, addresses: &[IpAddr], uid: &str) {
         for address in addresses {
             let is_contested = self
@@ -198,8 +195,8 @@ impl Inventory {
         self.doubts.handovers.insert(address, handover);
     }
 
-    /// Removes the handovers that no sighting can precede any more, unless an outdated status still
-    /// has the address.
+    /// Removes handovers that are older than any pending sighting, unless an outdated status still
+    /// shows the address.
     pub(super) fn forget_handovers(&mut self) {
         let now = Timestamp::now();
         self.doubts.handovers.retain(|address, handover| {
