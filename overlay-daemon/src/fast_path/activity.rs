@@ -1,4 +1,4 @@
-//! Whether the fast path saves more for a connection than its checks cost.
+//! Decides whether a connection is busy enough for the fast path to save more than its checks cost.
 
 use std::time::{Duration, Instant};
 
@@ -6,10 +6,10 @@ use super::maps::Observation;
 
 /// The time over which packets are counted.
 const WINDOW: Duration = Duration::from_secs(1);
-/// The packets of both directions in a [`WINDOW`] that pay for one check.
+/// The packets per [`WINDOW`], in both directions together, that make one check worthwhile.
 const BUSY: u64 = 16;
 
-/// The packets of both directions of a connection.
+/// A connection's packet counts, summed over both directions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Packets {
     pub fast: u64,
@@ -51,7 +51,7 @@ impl Activity {
         }
     }
 
-    /// Stores the current counters, and returns those of the previous check.
+    /// Stores the current counters, and returns the previous check's.
     pub fn replace_packets(&mut self, packets: Packets) -> Packets {
         std::mem::replace(&mut self.packets, packets)
     }
@@ -61,8 +61,8 @@ impl Activity {
         self.packets_at_start = self.packets;
     }
 
-    /// Returns whether the connection counts as busy, which it always does during a window. A
-    /// window that is over is judged by the stored counters, and the next one starts.
+    /// Returns whether the connection counts as busy. It always does until the window is over. The
+    /// window is then judged by the stored counters, and a new one starts.
     pub fn evaluate_window(&mut self, now: Instant) -> bool {
         if now < self.window_start + WINDOW {
             return true;

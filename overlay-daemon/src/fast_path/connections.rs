@@ -1,4 +1,4 @@
-//! Offloads busy connections to the fast path, and follows them until they end.
+//! Offloads busy connections to the fast path, and tracks them until they end.
 //!
 //! ```text
 //!        busy, no obstacle        idle, obstacle, FIN         the next check
@@ -7,13 +7,13 @@
 //!                                               busy, no obstacle
 //! ```
 //!
-//! The thread works in rounds: it reads the reports of the eBPF programs, offloads the busy
-//! connections, runs the checks that are due, and publishes the figures. All access to the kernel
-//! and the clock goes through [`ConnectionKernel`].
+//! The thread works in rounds: it reads the eBPF programs' reports, offloads busy connections, runs
+//! the checks that are due, and publishes the counters. All access to the kernel and the clock goes
+//! through [`ConnectionKernel`].
 //!
-//! A connection is checked each second while it is fast. A TCP connection is followed until its
-//! conntrack entry is closed: once the entry has missed packets, a reset or a silent peer always
-//! needs a correction, and the programs report both. A UDP connection is followed only while it is
+//! A fast connection is checked every second. A TCP connection is tracked until its conntrack entry
+//! is closed: once the entry has missed packets, it needs a correction whenever there is a reset or
+//! the peer goes silent, and the programs report both. A UDP connection is tracked only while it is
 //! fast.
 
 use std::collections::{BTreeSet, HashMap};
@@ -32,7 +32,7 @@ use super::obstacles::{Obstacle, OffloadVerdict};
 use super::shortcut::ShortcutObstacle;
 use super::shortcut_maps::ShortcutConfig;
 
-/// The time until the check that follows an offload or a report.
+/// The delay between an offload or a report and the next check.
 const FIRST_CHECK: Duration = Duration::from_millis(50);
 /// The time between two checks of a fast connection.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,18 +41,17 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DORMANT_INTERVAL: Duration = Duration::from_secs(120);
 /// The pause between two rounds, which lets work accumulate.
 const ROUND_PAUSE: Duration = Duration::from_millis(2);
-/// The programs may write reports as fast as they are read, so a round reads at most this number.
+/// The most reports read per round. The programs may write them as fast as we read them.
 const MAX_REPORTS: usize = MAX_CONNECTIONS;
-/// The number of busy flows that are examined in each [`CHECK_INTERVAL`]. The others are reported
-/// again after a second.
+/// The most busy flows examined per [`CHECK_INTERVAL`]. The rest are reported again after a second.
 const MAX_CANDIDATES: usize = 2000;
 /// How long the status shows an obstacle after it has kept a connection on the slow path.
 const OBSTACLE_LIFETIME: Duration = Duration::from_secs(60);
-/// The number of obstacles that the status shows.
+/// The maximum number of obstacles shown in the status.
 const MAX_OBSTACLES: usize = 8;
 
-/// What the loop needs of the kernel, besides single conntrack entries. In the methods for the flow
-/// table, `flows` are the two directions of a connection, as [`Flow::of`] returns them.
+/// What the loop needs from the kernel, besides individual conntrack entries. In the flow table
+/// methods, `flows` holds a connection's two directions, as returned by [`Flow::of`].
 pub trait ConnectionKernel: Conntrack {
     fn now(&self) -> Instant;
 
@@ -61,25 +60,25 @@ pub trait ConnectionKernel: Conntrack {
 
     fn sleep(&mut self, duration: Duration);
 
-    /// Takes the oldest report of the programs, without blocking.
+    /// Takes the programs' oldest report, without blocking.
     fn take_report(&mut self) -> Option<ProgramReport>;
 
     /// The conntrack entries with the flag [`BE_LIBERAL`].
     fn liberal_entries(&mut self) -> netlink::Result<Vec<Tracked>>;
 
-    /// Adds a connection to the flow table, in the mode [`Mode::Slow`].
+    /// Adds a connection to the flow table in [`Mode::Slow`].
     fn add_flows(&mut self, flows: &[Flow; 2]) -> Result<(), MapError>;
 
-    /// What the programs have seen of both directions.
+    /// What the programs have seen in each direction.
     fn observations(&self, flows: &[Flow; 2]) -> Result<[Observation; 2], MapError>;
 
-    /// Sets the mode, lets the cached paths expire, and clears [`Observation::has_stray_reset`].
+    /// Sets the mode, expires the cached paths, and clears [`Observation::has_stray_reset`].
     fn set_mode(&mut self, flows: &[Flow; 2], mode: Mode) -> Result<(), MapError>;
 
     fn remove_flows(&mut self, flows: &[Flow; 2]);
 
-    /// Reads the host's rules and links again. Returns false if the known rules stay outdated for
-    /// now.
+    /// Rereads the host's rules and links. Returns false if our copy of the rules is outdated and
+    /// cannot be refreshed yet.
     fn refresh_rules(&mut self) -> bool;
 
     /// Looks for something that must see each packet of a connection. A valid `earlier` result
@@ -92,8 +91,8 @@ pub trait ConnectionKernel: Conntrack {
         earlier: Option<OffloadVerdict>,
     ) -> Result<OffloadVerdict, Obstacle>;
 
-    /// Looks for something that forbids the shortcut; `None` if it is too early for another
-    /// examination.
+    /// Looks for something that rules out the shortcut. Returns `None` if it is too early to look
+    /// again.
     fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>>;
 
     fn configure_shortcut(&mut self, config: &ShortcutConfig) -> Result<(), MapError>;
@@ -110,18 +109,18 @@ enum Error {
 pub struct Connections<K> {
     kernel: K,
     cluster_cidrs: Vec<IpNetwork>,
-    /// The connections in the flow table, by the flow of their original direction.
+    /// The connections in the flow table, keyed by their original direction's flow.
     followed: HashMap<Flow, Followed>,
-    /// The keys of `followed`, by the flow of the replies.
+    /// Maps each reply flow to its key in `followed`.
     originals: HashMap<Flow, Flow>,
-    /// The time of the next check of each followed connection, with its key.
+    /// When each followed connection is next checked, along with its key.
     checks: BTreeSet<(Instant, Flow)>,
-    /// The obstacles that the status shows, the latest one first.
+    /// The obstacles shown in the status, latest first.
     recent_obstacles: Vec<RecentObstacle>,
     budget: Budget,
-    /// The number of followed connections in the mode [`Mode::Fast`].
+    /// The number of followed connections in [`Mode::Fast`].
     fast_connections: usize,
-    /// The packets that the programs have forwarded, as far as the checks have counted them.
+    /// The number of packets that the programs have forwarded, as of the latest checks.
     fast_packets: u64,
     publisher: Publisher,
 }
@@ -147,7 +146,7 @@ struct Budget {
     candidates: usize,
 }
 
-/// What the reports of one round ask for.
+/// The work that one round's reports call for.
 #[derive(Default)]
 struct Demands {
     /// The busy flows, with their links.
@@ -185,8 +184,8 @@ impl<K: ConnectionKernel> Connections<K> {
         }
     }
 
-    /// Follows the pods' connections that the previous daemon has offloaded. [`Self::offload`] has
-    /// left a flag in their conntrack entries.
+    /// Takes over the pod connections that the previous daemon offloaded. They are recognised by
+    /// the flag that [`Self::offload`] leaves in their conntrack entries.
     fn adopt(&mut self) -> Result<(), Error> {
         for entry in self.kernel.liberal_entries()? {
             let connection = entry.connection;
@@ -203,7 +202,7 @@ impl<K: ConnectionKernel> Connections<K> {
         self.kernel.wait_for_report(deadline);
         let demands = self.read_reports();
         let has_current_rules = self.kernel.refresh_rules();
-        // Outdated rules allow neither an offload nor the shortcut. The programs repeat their
+        // Don't offload or enable the shortcut based on outdated rules. The programs repeat their
         // reports after a second.
         if has_current_rules {
             // The shortcut expires by itself, so an idle node needs no examination.
@@ -224,7 +223,7 @@ impl<K: ConnectionKernel> Connections<K> {
         self.kernel.sleep(ROUND_PAUSE);
     }
 
-    /// When the next check is due, or an obstacle has to leave the status.
+    /// When the next check is due or the next obstacle expires from the status.
     fn next_deadline(&self) -> Option<Instant> {
         let next_check = self.checks.first().map(|(time, _)| *time);
         let expiries = self
@@ -234,8 +233,8 @@ impl<K: ConnectionKernel> Connections<K> {
         expiries.chain(next_check).min()
     }
 
-    /// Takes the reports of the programs. A connection that has changed gets an early check; the
-    /// rest is returned.
+    /// Reads the programs' reports. Schedules an early check for each changed connection, and
+    /// returns the remaining work.
     fn read_reports(&mut self) -> Demands {
         let now = self.kernel.now();
         if self.budget.interval_end <= now {
@@ -263,7 +262,7 @@ impl<K: ConnectionKernel> Connections<K> {
         demands
     }
 
-    /// The key in `followed` for a flow of either direction. An unknown flow is returned as it is.
+    /// The key in `followed` for a flow in either direction. An unknown flow is returned unchanged.
     fn key_of(&self, flow: &Flow) -> Flow {
         *self.originals.get(flow).unwrap_or(flow)
     }
@@ -285,8 +284,8 @@ impl<K: ConnectionKernel> Connections<K> {
             .update(|state| state.shortcut_obstacle = obstacle);
     }
 
-    /// Moves the connection of a busy flow to the fast path, if it is established and has no
-    /// obstacle. The flow can be that of either direction, and `ends` are its links.
+    /// Moves a busy flow's connection to the fast path, if it is established and has no obstacle.
+    /// `flow` may be either direction, and `ends` are its links.
     fn offload(&mut self, flow: &Flow, ends: Ends) -> Result<(), Error> {
         let known = self.followed.get(&self.key_of(flow));
         if known.is_some_and(|followed| followed.mode.is_fast()) {
@@ -297,7 +296,7 @@ impl<K: ConnectionKernel> Connections<K> {
             return Ok(());
         };
         let key = Flow::new(flow.protocol(), &entry.connection.original);
-        // The examination needs the links of the original direction first.
+        // The examination expects the original direction's links first.
         let both_ends = if key == *flow {
             [ends, ends.reversed()]
         } else {
@@ -307,8 +306,8 @@ impl<K: ConnectionKernel> Connections<K> {
             return Ok(());
         };
         if entry.tcp_state.is_some() {
-            // Without this flag, the first packet that connection tracking sees after a gap would
-            // be invalid.
+            // Without this flag, conntrack would treat the first packet it sees after a gap as
+            // invalid.
             let change = TcpChange {
                 set_flags: BE_LIBERAL,
                 ..TcpChange::default()
@@ -327,8 +326,8 @@ impl<K: ConnectionKernel> Connections<K> {
         Ok(())
     }
 
-    /// The verdict for a connection, or `None` if it has an obstacle, which is noted for the
-    /// status.
+    /// Returns the verdict for a connection. If there is an obstacle, records it for the status and
+    /// returns `None`.
     fn examine(
         &mut self,
         connection: &Connection,
@@ -348,7 +347,7 @@ impl<K: ConnectionKernel> Connections<K> {
         }
     }
 
-    /// Makes an obstacle the first one in the status.
+    /// Moves an obstacle to the top of the status list.
     fn note_obstacle(&mut self, obstacle: Obstacle) {
         self.recent_obstacles
             .retain(|recent| recent.obstacle != obstacle);
@@ -360,7 +359,7 @@ impl<K: ConnectionKernel> Connections<K> {
         self.recent_obstacles.truncate(MAX_OBSTACLES);
     }
 
-    /// Adds a connection in the mode `Slow`, unless it is known or there is no room.
+    /// Adds a connection in `Slow` mode, unless it is already known or there is no room.
     fn follow(&mut self, connection: &Connection) -> Result<(), Error> {
         let flows = Flow::of(connection);
         let [key, replies] = flows;
@@ -368,8 +367,8 @@ impl<K: ConnectionKernel> Connections<K> {
         if known.is_some_and(|followed| followed.connection == *connection) {
             return Ok(());
         }
-        // A former connection can have had one of the flows: in the other direction, or with
-        // another translation.
+        // An earlier connection may have used one of these flows, in the other direction or with a
+        // different translation.
         for flow in &flows {
             self.forget(&self.key_of(flow));
         }
@@ -399,8 +398,8 @@ impl<K: ConnectionKernel> Connections<K> {
         self.followed.len() >= MAX_CONNECTIONS
     }
 
-    /// Forgets the connection whose check is furthest away, if it is dormant. Only a dormant one
-    /// waits for longer than [`CHECK_INTERVAL`].
+    /// Forgets the connection whose check is furthest away, if it is dormant. Only dormant
+    /// connections wait longer than [`CHECK_INTERVAL`].
     fn forget_one_dormant(&mut self) {
         let Some(&(time, key)) = self.checks.last() else {
             return;
@@ -424,7 +423,7 @@ impl<K: ConnectionKernel> Connections<K> {
         }
     }
 
-    /// Counts the packets of a connection, corrects its conntrack entry, and chooses its mode.
+    /// Counts a connection's packets, corrects its conntrack entry, and chooses its mode.
     fn check(&mut self, key: &Flow) -> Result<(), Error> {
         let Some(followed) = self.followed.get_mut(key) else {
             return Ok(());
@@ -435,8 +434,8 @@ impl<K: ConnectionKernel> Connections<K> {
         let previous = followed.activity.replace_packets(packets);
         self.fast_packets += packets.fast.saturating_sub(previous.fast);
         let condition = match TcpCondition::of(&observations) {
-            // The previous check has set the short timeout of a stalled connection, which must be
-            // left to run out.
+            // The previous check already set the short timeout for a stalled connection. Let it run
+            // out.
             TcpCondition::Stalled if packets == previous => TcpCondition::Open,
             condition => condition,
         };
@@ -447,7 +446,7 @@ impl<K: ConnectionKernel> Connections<K> {
         }
     }
 
-    /// Keeps a connection on the fast path while it is busy, established and without an obstacle.
+    /// Keeps a connection on the fast path as long as it is busy, established and has no obstacle.
     fn check_fast(
         &mut self,
         key: &Flow,
@@ -467,7 +466,7 @@ impl<K: ConnectionKernel> Connections<K> {
         };
         let verdict = match earlier {
             Some(earlier) if is_busy && is_established(&entry) => {
-                // A direction that has no cached path yet keeps the links of the previous
+                // A direction without a cached path yet keeps its links from the previous
                 // examination.
                 let ends = [
                     observations[0].ends.unwrap_or(earlier.ends[0]),
@@ -488,7 +487,7 @@ impl<K: ConnectionKernel> Connections<K> {
             Some(verdict) => Mode::Fast(verdict.transmissions),
             None => Mode::Slow,
         };
-        // Setting the mode also clears the mark of a stray reset.
+        // Setting the mode also clears the stray reset flag.
         if new_mode != mode || condition == TcpCondition::StrayReset {
             self.set_mode(key, new_mode)?;
         }
@@ -499,14 +498,14 @@ impl<K: ConnectionKernel> Connections<K> {
         Ok(())
     }
 
-    /// Makes a connection that is not fast dormant, or forgets it if it has ended.
+    /// Makes a slow or dormant connection dormant, or forgets it if it has ended.
     fn check_slow(
         &mut self,
         key: &Flow,
         connection: &Connection,
         condition: TcpCondition,
     ) -> Result<(), Error> {
-        // The mode precedes the correction, so that a later reset or retransmission is reported and
+        // Set the mode before correcting, so that any later reset or retransmission is reported and
         // corrected too.
         self.set_mode(key, Mode::Dormant)?;
         let entry = correct(&mut self.kernel, connection, condition)?;
@@ -518,7 +517,7 @@ impl<K: ConnectionKernel> Connections<K> {
         Ok(())
     }
 
-    /// Sets the mode of a followed connection, also in the kernel.
+    /// Sets a followed connection's mode, both here and in the kernel.
     fn set_mode(&mut self, key: &Flow, mode: Mode) -> Result<(), Error> {
         let Some(followed) = self.followed.get_mut(key) else {
             return Ok(());
@@ -535,7 +534,7 @@ impl<K: ConnectionKernel> Connections<K> {
         Ok(())
     }
 
-    /// Has a followed connection checked within [`FIRST_CHECK`]. A check that is due sooner stays.
+    /// Schedules a check within [`FIRST_CHECK`], unless one is already due sooner.
     fn check_soon(&mut self, key: &Flow) {
         if let Some(followed) = self.followed.get(key) {
             let soon = self.kernel.now() + FIRST_CHECK;
@@ -580,15 +579,15 @@ impl<K: ConnectionKernel> Connections<K> {
     }
 }
 
-/// Whether a connection is in a state in which its packets may bypass connection tracking.
+/// Whether a connection's state allows its packets to bypass conntrack.
 fn is_established(entry: &Tracked) -> bool {
     entry.has_reply
         && !entry.is_renumbered
         && matches!(entry.tcp_state, None | Some(TcpState::Established))
 }
 
-/// Whether an entry can need a correction later: it is that of a TCP connection which is open or
-/// still closing.
+/// Whether an entry may need a correction later, because it belongs to a TCP connection that is
+/// open or still closing.
 fn needs_corrections(entry: &Tracked) -> bool {
     !matches!(
         entry.tcp_state,

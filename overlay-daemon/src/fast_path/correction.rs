@@ -1,17 +1,17 @@
-//! Makes the conntrack entry of a TCP connection equal to what it would be if the kernel had seen
-//! all packets.
+//! Corrects a TCP connection's conntrack entry to what it would be if the kernel had seen every
+//! packet.
 //!
-//! After a gap, each packet is outside of the window, and `tcp_in_window`
-//! (net/netfilter/nf_conntrack_proto_tcp.c) updates nothing any more. The flags FIN and ACK still
-//! change the state, but two flags of the entry keep their value for good:
+//! After a gap, every packet is outside the window, and `tcp_in_window`
+//! (net/netfilter/nf_conntrack_proto_tcp.c) stops updating the entry. FIN and ACK still change the
+//! state, but two of the entry's flags get stuck:
 //!
 //! - With `DATA_UNACKNOWLEDGED`, an idle connection is forgotten after five minutes instead of five
 //!   days.
 //! - With `MAXACK_SET`, a RST is compared with an old acknowledgement. It does not close the entry,
 //!   and after 2 GB it is invalid.
 //!
-//! Both flags are therefore cleared. The programs observe what they stand for: retransmissions, and
-//! the sequence number of a RST.
+//! We therefore clear both flags. The programs watch for what they stand for instead:
+//! retransmissions, and a RST's sequence number.
 
 use netlink::conntrack::{
     Connection, DATA_UNACKNOWLEDGED, MAXACK_SET, TcpChange, TcpState, Tracked, Tuple,
@@ -26,7 +26,7 @@ pub const RST: u8 = 0x04;
 /// The default of `nf_conntrack_tcp_max_retrans`.
 pub const MAX_RETRANSMISSIONS: u8 = 3;
 
-/// Access to single conntrack entries.
+/// Access to individual conntrack entries.
 pub trait Conntrack {
     /// The entry to which these packets belong, in either direction.
     fn entry(&mut self, protocol: u8, packets: &Tuple) -> netlink::Result<Option<Tracked>>;
@@ -34,8 +34,8 @@ pub trait Conntrack {
     /// Changes the entry to which these TCP packets belong.
     fn change_tcp(&mut self, packets: &Tuple, change: &TcpChange) -> netlink::Result<()>;
 
-    /// The seconds in the sysctl `nf_conntrack_tcp_timeout_NAME`; `None` if it cannot be read,
-    /// which has been logged.
+    /// Reads the sysctl `nf_conntrack_tcp_timeout_NAME`, in seconds. On failure, logs the error and
+    /// returns `None`.
     fn tcp_timeout(&self, name: &str) -> Option<u32>;
 }
 
@@ -43,9 +43,9 @@ pub trait Conntrack {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TcpCondition {
     Open,
-    /// One side repeats its data, and the other one is silent.
+    /// One side is retransmitting, and the other is silent.
     Stalled,
-    /// The connection is open, although a RST has passed: the receiver has ignored it.
+    /// A RST has passed, but the receiver ignored it, so the connection is still open.
     StrayReset,
     /// A FIN has passed.
     Closing,
@@ -56,7 +56,7 @@ pub enum TcpCondition {
 }
 
 impl TcpCondition {
-    /// The condition that the two directions show. If they show several, the most final one counts.
+    /// Derives the condition from both directions. If several apply, the most final one wins.
     pub fn of(directions: &[Observation; 2]) -> Self {
         let has_flag = |flag: u8| directions.iter().any(|seen| seen.tcp_flags & flag != 0);
         let is_stalled = |seen: &Observation| seen.retransmissions >= MAX_RETRANSMISSIONS;
@@ -76,8 +76,8 @@ impl TcpCondition {
     }
 }
 
-/// Corrects the entry of a connection, and returns it as it is afterwards; `None` if it is gone.
-/// The entry of another protocol than TCP is only read.
+/// Corrects a connection's entry and returns the result, or `None` if the entry is gone. Non-TCP
+/// entries are only read.
 pub fn correct(
     conntrack: &mut impl Conntrack,
     connection: &Connection,
@@ -98,34 +98,34 @@ pub fn correct(
         let Some(change) = change else { break };
         conntrack.change_tcp(&connection.original, &change)?;
         entry = read_entry(conntrack, connection)?;
-        // `TcpState` is ordered as a connection passes through the states.
+        // `TcpState` is ordered by the sequence in which a connection goes through the states.
         let new_state = entry.as_ref().and_then(|entry| entry.tcp_state);
         let has_packet_advanced_state = change.state.is_none() && new_state > Some(state);
         if !has_packet_advanced_state {
             break;
         }
-        // The entry may have got the timeout of its previous state. This flag makes the next change
-        // set the timeout.
+        // We may just have given the entry the timeout for its previous state. This flag forces the
+        // next change to set the timeout again.
         assumed_flags = DATA_UNACKNOWLEDGED;
     }
     Ok(entry)
 }
 
-/// The entry of a connection; `None` if there is none, or if NAT has chosen other addresses for a
-/// new one.
+/// Reads a connection's entry. Returns `None` if there is none, or if it is a new entry for which
+/// NAT chose different addresses.
 fn read_entry(
     conntrack: &mut impl Conntrack,
     connection: &Connection,
 ) -> netlink::Result<Option<Tracked>> {
     let entry = conntrack.entry(connection.protocol, &connection.original)?;
-    // An entry that was created again in the middle of a connection can have the other direction.
+    // An entry that was recreated mid-connection may have its directions swapped.
     Ok(entry.filter(|entry| {
         entry.connection.reply == connection.reply || entry.connection.original == connection.reply
     }))
 }
 
-/// The change for an entry with this state and these conntrack flags; `None` if the entry is right,
-/// or belongs to a new connection. `timeout_of` is [`Conntrack::tcp_timeout`].
+/// The change needed for an entry with this state and these conntrack flags. Returns `None` if the
+/// entry is correct or belongs to a new connection. `timeout_of` is [`Conntrack::tcp_timeout`].
 fn needed_change(
     state: TcpState,
     flags: u8,
@@ -134,9 +134,9 @@ fn needed_change(
 ) -> Option<TcpChange> {
     let right_state = match (condition, state) {
         (TcpCondition::Replaced, _) => return None,
-        // Connection tracking has not accepted a valid RST.
+        // conntrack rejected a valid RST.
         (TcpCondition::Reset, TcpState::Established) => TcpState::Close,
-        // Connection tracking has accepted a RST that the receiver has ignored.
+        // conntrack accepted a RST that the receiver ignored.
         (TcpCondition::StrayReset, TcpState::Close) => TcpState::Established,
         _ => state,
     };

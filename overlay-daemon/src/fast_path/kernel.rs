@@ -1,5 +1,5 @@
-//! Connects the loop in `connections` to the real kernel: the maps of the programs, conntrack, the
-//! rules, the clock.
+//! Connects the loop in `connections` to the real kernel: the programs' maps, conntrack, the rules
+//! and the clock.
 
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -20,7 +20,6 @@ use super::shortcut::ShortcutObstacle;
 use super::shortcut_maps::{ShortcutConfig, ShortcutMap};
 use crate::system::poll::wait_readable;
 
-/// The kernel of this host, with the loaded programs.
 pub struct FastPathKernel {
     reports: RingBuf<MapData>,
     shortcut: ShortcutMap,

@@ -1,5 +1,5 @@
-//! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h`, which asserts each
-//! of them. Only the offsets of first fields, and of the second one of two ports, need no
+//! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h`. The header asserts
+//! all of them, except the offsets of first fields and of the second port in a pair, which need no
 //! assertion.
 
 /// The size of `struct peer`.

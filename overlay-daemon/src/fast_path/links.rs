@@ -1,11 +1,10 @@
-//! Attaches the programs to the links of pods, to the overlay's devices and to the uplink.
+//! Attaches the programs to pod links, the overlay's devices and the uplink.
 //!
-//! A thread follows the kernel's events. Each link that needs the programs passes through the
-//! [`AttachStage`]s, one in each round of the loop.
+//! A thread watches the kernel's link events. Each link that needs the programs moves through the
+//! [`AttachStage`]s, one stage per round.
 //!
-//! There are two hooks. tcx (Linux 6.6) needs no preparation of a link, and its programs run before
-//! all filters. `tc` filters need the queueing discipline `clsact`; a link that has it is
-//! *prepared*.
+//! There are two hooks. tcx (Linux 6.6) needs no setup on the link, and its programs run before all
+//! filters. `tc` filters need the `clsact` queueing discipline; a link that has it is *prepared*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
@@ -22,8 +21,8 @@ use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
 use super::{FastPathState, PluginChain, Publisher};
 use crate::system::poll::wait_readable;
 
-/// The time after which all plugins have probably been executed for a new pod. Plugins of other
-/// projects, for example the reference plugin `bandwidth`, can fail if a link already has filters.
+/// How long until all plugins have probably run for a new pod. Third-party plugins, such as the
+/// `bandwidth` reference plugin, can fail if a link already has filters.
 const PLUGINS_TIME: Duration = Duration::from_secs(5);
 /// The minimum time between two updates, so that a burst of events causes one update. An RCU grace
 /// period is usually shorter.
@@ -33,7 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub struct Links {
     bridge: String,
-    /// Without encryption, the WireGuard devices of an earlier configuration get no programs.
+    /// Without encryption, leftover WireGuard devices from an earlier configuration get no
+    /// programs.
     has_encryption: bool,
     chain: watch::Receiver<PluginChain>,
     route: Handle,
@@ -53,14 +53,14 @@ struct KnownLink {
 }
 
 enum AttachStage {
-    /// The link is prepared at this time.
+    /// The link will be prepared at this time.
     Waiting(Instant),
     /// Filters are enabled, or not needed.
     Prepared,
     Attached {
         _programs: AttachedPrograms,
     },
-    /// A step has failed for this reason.
+    /// A step failed for this reason.
     Failed(String),
 }
 
@@ -111,7 +111,7 @@ impl Links {
             if let Err(error) = self.update_links(changed) {
                 warn!(%error, "cannot read the links for the fast path");
                 thread::sleep(RETRY_DELAY);
-                // No further event may name the links that have changed.
+                // Reread everything: there may be no further event for the links that changed.
                 changed = ChangedLinks::All;
                 continue;
             }
@@ -123,7 +123,7 @@ impl Links {
         }
     }
 
-    /// Reads the changed links, and updates the list of those that need the programs.
+    /// Reads the changed links, and updates the list of links that need the programs.
     fn update_links(&mut self, mut changed: ChangedLinks) -> netlink::Result<()> {
         let uplink = self.usable_uplink(&changed)?;
         self.links
@@ -149,14 +149,14 @@ impl Links {
         Ok(())
     }
 
-    /// The index of the uplink, unless it has ingress filters of others, past which the programs
-    /// would take packets.
+    /// The uplink's index, unless it has someone else's ingress filters, which our programs would
+    /// bypass.
     fn usable_uplink(&mut self, changed: &ChangedLinks) -> netlink::Result<Option<u32>> {
         let Some(index) = find_uplink(&mut self.route)? else {
             return Ok(None);
         };
-        // The query below makes the kernel list the queueing disciplines of all links, so it is
-        // avoided if possible.
+        // Avoid the query below if possible: it makes the kernel list every link's queueing
+        // disciplines.
         if self.links.contains_key(&index) && !changed.contains(index) {
             return Ok(Some(index));
         }
@@ -178,8 +178,8 @@ impl Links {
         Ok(links)
     }
 
-    /// Starts the stages for a link. A known link keeps its stage, unless it needs another hook or
-    /// another attempt.
+    /// Starts tracking a link. A known link keeps its stage, unless it needs a different hook or a
+    /// retry.
     fn add_link(&mut self, index: u32, name: String, kind: LinkKind) -> netlink::Result<()> {
         let (hook, stage) = self.first_stage(index, kind)?;
         if let Some(known) = self.links.get(&index) {
@@ -204,16 +204,14 @@ impl Links {
         let now = Instant::now();
         Ok(match kind {
             LinkKind::Pod => {
-                // If the conflist has plugins of other projects, the filters wait until these have
-                // run.
+                // If the conflist has third-party plugins, let them run before adding filters.
                 let delay = match *self.chain.borrow() {
                     PluginChain::Own => Duration::ZERO,
                     PluginChain::Mixed => PLUGINS_TIME,
                 };
                 (Hook::Filter, AttachStage::Waiting(now + delay))
             }
-            // The filters of others have to see the packets first, and tcx programs run before all
-            // filters.
+            // Existing filters must see the packets first, and tcx programs would run before them.
             LinkKind::Vxlan if self.route.has_ingress_qdisc(index)? => {
                 (Hook::Filter, AttachStage::Waiting(now))
             }
@@ -228,8 +226,8 @@ impl Links {
         })
     }
 
-    /// Writes the number of pods and the problem to the status. Only failures of VXLAN devices are
-    /// problems: a pod may have been deleted, or lack the queueing discipline `clsact`.
+    /// Writes the pod count and any problem to the status. Only failures on VXLAN devices count as
+    /// problems: a pod may simply have been deleted, or lack `clsact`.
     fn describe(&self, state: &mut FastPathState) {
         state.links = 0;
         state.problem = None;
@@ -296,9 +294,9 @@ impl KnownLink {
         }
     }
 
-    /// Prepares the link for filters. That of a pod only changes its stage.
+    /// Prepares the link for filters. For a pod's link, this only advances the stage.
     fn enable_filters(&mut self) {
-        // The plugin `bridge` has added `clsact` to the link of a pod before it was up. Adding it
+        // The `bridge` plugin added `clsact` to the pod's link before bringing it up. Adding it
         // later would drop packets.
         if self.kind == LinkKind::Pod {
             self.stage = AttachStage::Prepared;
@@ -310,8 +308,8 @@ impl KnownLink {
         };
     }
 
-    /// Attaches the programs. A failure ends in `AttachStage::Failed`, unless another hook can be
-    /// tried.
+    /// Attaches the programs. On failure, falls back to another hook if possible, and otherwise
+    /// enters `AttachStage::Failed`.
     fn attach(&mut self, programs: &mut Programs) {
         let problem = match programs.attach(&self.name, self.kind, self.hook) {
             Ok(_programs) => {
@@ -321,8 +319,8 @@ impl KnownLink {
             Err(problem) => problem,
         };
         debug!(link = %self.name, hook = ?self.hook, %problem, "cannot attach the programs of the fast path");
-        // Without tcx in the kernel, a VXLAN device gets filters. The uplink is not ours, so it
-        // gets no queueing discipline.
+        // Without tcx in the kernel, a VXLAN device falls back to filters. The uplink is not ours,
+        // so we don't add a queueing discipline to it.
         if self.kind == LinkKind::Vxlan && self.hook == Hook::Tcx {
             self.hook = Hook::Filter;
             self.enable_filters();
@@ -337,7 +335,8 @@ fn kind_of(link: &Link, uplink: Option<u32>, bridge: Option<u32>) -> Option<Link
     if DEVICES.contains(&&*link.name) {
         return Some(LinkKind::Vxlan);
     }
-    // The programs take what arrives on this device to have been encrypted, so the name is not enough.
+    // The programs trust that packets arriving on this device were encrypted, so check its kind as
+    // well as its name.
     if TUNNELS.contains(&&*link.name) && link.kind.as_deref() == Some("wireguard") {
         return Some(LinkKind::Wireguard);
     }
@@ -350,7 +349,7 @@ fn kind_of(link: &Link, uplink: Option<u32>, bridge: Option<u32>) -> Option<Link
     (leads_to_pod && is_on_bridge).then_some(LinkKind::Pod)
 }
 
-/// The index of the link that has the local address of the first VXLAN device.
+/// The index of the link that has the first VXLAN device's local address.
 pub fn find_uplink(route: &mut Handle) -> netlink::Result<Option<u32>> {
     let local = route.link(DEVICE)?.and_then(|device| device.vxlan?.local);
     let mut addresses = route.addresses(None)?.into_iter();

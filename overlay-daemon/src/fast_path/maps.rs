@@ -1,6 +1,6 @@
 //! The structures that the daemon shares with the programs in `bpf/fast_path/maps.h`.
 //!
-//! The structures are kept as bytes, at the offsets of `layout`.
+//! The structures are kept as raw bytes, and accessed at the offsets in `layout`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use tracing::debug;
 use super::layout::{flow, report, way};
 use crate::enforcement::Bypass;
 
-/// Half of `max_entries` of the flow table.
+/// Half the flow table's `max_entries`, since each connection has two entries.
 pub const MAX_CONNECTIONS: usize = 16_384;
 
-/// The position of an IPv4 address within the 16 bytes that a flow has for it.
+/// The offset of an IPv4 address within a flow's 16-byte address field.
 const IPV4_OFFSET: usize = 12;
-/// The flags of a lookup or an update of a map: `BPF_ANY`.
+/// The flags for map lookups and updates: `BPF_ANY`.
 pub const NO_FLAGS: u64 = 0;
 
 /// `struct flow`: the packets of one direction of a connection.
@@ -72,8 +72,8 @@ impl Flow {
         }
     }
 
-    /// The flows with which the packets of a connection arrive: that of the original direction,
-    /// then that of the replies.
+    /// The flows that a connection's packets have on arrival: the original direction first, then
+    /// the replies.
     pub fn of(connection: &Connection) -> [Self; 2] {
         [
             Self::new(connection.protocol, &connection.original),
@@ -110,14 +110,14 @@ impl Ends {
     }
 }
 
-/// `struct report`: a message of the programs to the daemon.
+/// `struct report`: a message from the programs to the daemon.
 #[derive(Clone, Copy, Debug)]
 pub enum ProgramReport {
-    /// Many packets of the flow take the slow path.
+    /// Many of the flow's packets are taking the slow path.
     Busy(Flow, Ends),
     /// A dormant connection has stalled or is closing, or a connection was reset.
     Changed(Flow),
-    /// Many packets of any flows have passed within a second.
+    /// Many packets have passed within a second, across all flows.
     NodeIsBusy,
 }
 
@@ -143,29 +143,28 @@ impl ProgramReport {
     }
 }
 
-/// How the programs pass on the packets of one direction.
+/// How the programs forward one direction's packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transmission {
-    /// The packet itself. A packet of a pod stays in the send buffer of its socket until it has
-    /// left the node.
+    /// Forward the packet itself. A pod's packet counts against its socket's send buffer until it
+    /// has left the node.
     Original,
-    /// A clone, which frees the send buffer while it waits in the queue of a shaper.
+    /// Forward a clone, so that the send buffer is freed while the clone waits in a shaper's queue.
     Clone,
-    /// The packet itself, unless it has several segments: a VXLAN device leaves these in a state
-    /// that only the slow path corrects.
+    /// Forward the packet itself, unless it has several segments. A VXLAN device leaves such
+    /// packets in a state that only the slow path corrects.
     SingleSegments,
 }
 
 /// What the programs do with the packets of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// The programs cache its paths and forward its packets: those of the original direction, and
-    /// the replies.
+    /// The programs cache its paths and forward its packets. The array covers the original
+    /// direction and the replies.
     Fast([Transmission; 2]),
     /// The programs only observe its packets.
     Slow,
-    /// The programs observe its packets, and report one after which its conntrack entry needs a
-    /// correction.
+    /// The programs observe its packets, and report any that make a conntrack correction necessary.
     Dormant,
 }
 
@@ -185,7 +184,7 @@ pub struct Observation {
     pub ends: Option<Ends>,
     /// Which of the TCP flags FIN, SYN and RST have passed.
     pub tcp_flags: u8,
-    /// How often the last data was sent again without a packet in the other direction.
+    /// How many times the last data was retransmitted without a packet in the other direction.
     pub retransmissions: u8,
     /// Whether a RST has passed that the receiver will ignore.
     pub has_stray_reset: bool,
@@ -196,8 +195,8 @@ pub struct Observation {
 struct FlowEntry([u8; way::SIZE]);
 
 impl FlowEntry {
-    /// The entry for `arriving`, without a cached path. `replies` is the flow with which the
-    /// answers arrive, so its opposite is the flow with which the packets leave, after NAT.
+    /// Creates the entry for `arriving`, without a cached path. `replies` is the flow that the
+    /// replies arrive with, so its opposite is the flow that our packets leave with after NAT.
     fn new(arriving: &Flow, replies: &Flow, encrypted_cidrs: &[IpNetwork]) -> Self {
         let mut bytes = [0; way::SIZE];
         bytes[way::LEAVING..][..flow::SIZE].copy_from_slice(&replies.opposite().0);
@@ -228,23 +227,23 @@ impl FlowEntry {
             fast_packets: u64::from_ne_bytes(field(bytes, way::FAST_PACKETS)),
             slow_packets: u32::from_ne_bytes(field(bytes, way::SLOW_PACKETS)),
             ends: is_recorded.then_some(Ends { from, to }),
-            // The field `ends` of `struct way` has the flags that end a connection, and is
-            // unrelated to the type `Ends`.
+            // The `ends` field of `struct way` holds the TCP flags that end a connection. It is
+            // unrelated to the `Ends` type.
             tcp_flags: bytes[way::ENDS],
             retransmissions: bytes[way::RETRANSMISSIONS],
             has_stray_reset: bytes[way::HAS_STRAY_RESET] != 0,
         }
     }
 
-    /// This entry with an expired path, so that the next packet takes the slow path.
+    /// Returns this entry with its path expired, so that the next packet takes the slow path.
     fn expired(mut self) -> Self {
         // The bytes before `first_learned` are the times `expires` and `learned`.
         self.0[..way::FIRST_LEARNED].fill(0);
         self
     }
 
-    /// This entry in another mode, expired, and without the mark of a stray reset. `direction` is 0
-    /// for the original direction, and 1 for the replies.
+    /// Returns this entry in the given mode, with its path expired and its stray reset flag
+    /// cleared. `direction` is 0 for the original direction and 1 for the replies.
     fn in_mode(self, mode: Mode, direction: usize) -> Self {
         let mut bytes = self.expired().0;
         bytes[way::IS_PERMITTED] = mode.is_fast().into();
@@ -265,13 +264,13 @@ impl FlowEntry {
 #[derive(Debug)]
 pub struct FlowTable {
     map: HashMap<MapData, [u8; flow::SIZE], [u8; way::SIZE]>,
-    /// The programs cache a path for packets from or to these addresses only if that end of it is
+    /// For packets to or from these addresses, the programs only cache a path if that end of it is
     /// a local pod or a WireGuard device.
     encrypted_cidrs: Vec<IpNetwork>,
 }
 
 impl FlowTable {
-    /// Adds both directions of a connection, in the mode [`Mode::Slow`].
+    /// Adds both directions of a connection in [`Mode::Slow`].
     pub fn add(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
         let [original, replies] = flows;
         let entries = [
@@ -304,8 +303,7 @@ impl FlowTable {
         self.set(flows, entries.map(FlowEntry::expired))
     }
 
-    /// The flow before and after NAT of each entry. An entry that cannot be read is logged and left
-    /// out.
+    /// Lists each entry's flow before and after NAT. Unreadable entries are logged and skipped.
     fn translations(&self) -> Vec<(Flow, Flow)> {
         let mut translations = Vec::new();
         for item in self.map.iter() {
@@ -324,7 +322,7 @@ impl FlowTable {
         ])
     }
 
-    /// Replaces both entries. What the programs have written to them since [`FlowTable::get`] is
+    /// Replaces both entries. Anything that the programs wrote to them since [`FlowTable::get`] is
     /// lost.
     fn set(&mut self, flows: &[Flow; 2], entries: [FlowEntry; 2]) -> Result<(), MapError> {
         for (flow, entry) in flows.iter().zip(entries) {
@@ -334,7 +332,7 @@ impl FlowTable {
     }
 }
 
-/// The flow table, shared by all clones. It is missing until the programs are loaded.
+/// The flow table, shared by all clones. It does not exist until the programs are loaded.
 #[derive(Clone, Debug, Default)]
 pub struct SharedFlowTable(Arc<Mutex<Option<FlowTable>>>);
 
@@ -356,9 +354,9 @@ impl SharedFlowTable {
         self.remove(|_, _| true);
     }
 
-    /// Removes the cached paths of packets that `is_refused` selects by protocol number, and by the
-    /// addresses and ports that the hook `forward` sees. The next packet takes the slow path, where
-    /// netfilter evaluates it. After a failure, a path still expires within a second.
+    /// Removes the cached paths that `is_refused` selects. It is given the protocol number, and the
+    /// addresses and ports as seen by the `forward` hook. The next packet takes the slow path,
+    /// where netfilter evaluates it. Even if removal fails, a path expires within a second.
     pub fn remove(&self, mut is_refused: impl FnMut(u8, &Tuple) -> bool) {
         let mut table = self.lock();
         let Some(table) = table.as_mut() else { return };

@@ -1,8 +1,8 @@
 //! Decides whether something on this node must see each packet of a connection.
 //!
 //! [`ObstacleFinder::refresh`] keeps a copy of the host's rules and queueing disciplines. nftables
-//! is read again when its generation has changed; the rest reports no changes, and is polled. The
-//! examinations work on that copy.
+//! is reread when its generation changes; everything else has no change notifications and is
+//! polled. The examinations work on that copy.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,12 +23,11 @@ use super::shortcut_maps::ShortcutConfig;
 use super::throttle::Throttle;
 use crate::system::ebpf::{TcxHook, tcx_programs};
 
-/// The minimum time between two reads of what the kernel reports no changes of.
+/// The minimum interval for polling state that has no change notifications.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// After a read, the next one waits for this multiple of its CPU time, so that large rulesets do
-/// not occupy the CPU.
+/// The pause after a poll, as a multiple of its CPU time, so that large rulesets don't hog the CPU.
 const POLL_PAUSE: u32 = 200;
-/// As [`POLL_PAUSE`], for a read of nftables and for an examination of the shortcut.
+/// Like [`POLL_PAUSE`], but for reading nftables and examining the shortcut.
 const NFTABLES_PAUSE: u32 = 20;
 /// The minimum time between two examinations of the shortcut.
 const MIN_SHORTCUT_INTERVAL: Duration = Duration::from_millis(400);
@@ -72,7 +71,7 @@ impl From<netlink::Error> for Obstacle {
     }
 }
 
-/// Finds obstacles in a copy of the rules and the bridge of this node.
+/// Finds obstacles, using a copy of this node's rules and bridge state.
 pub struct ObstacleFinder {
     route: Handle,
     nft: nft::Handle,
@@ -89,27 +88,27 @@ pub struct ObstacleFinder {
     /// content of a packet.
     guarded_ports: Vec<u16>,
     dns_clients: DnsClients,
-    /// The generation of nftables when the rules were read.
+    /// The nftables generation at which the rules were read.
     generation: Option<u32>,
     nftables_throttle: Throttle,
     poll_throttle: Throttle,
     shortcut_throttle: Throttle,
-    /// A counter of the changes of `rules`.
+    /// Incremented whenever `rules` changes.
     revision: u64,
-    /// Why the last read of nftables has failed.
+    /// Why the last nftables read failed.
     from_nftables: Option<Obstacle>,
-    /// What the last poll has found, or why it has failed.
+    /// The obstacle that the last poll found, or why it failed.
     from_poll: Option<Obstacle>,
 }
 
-/// A connection has no obstacle with these rules and links. The verdict holds until they change.
+/// The finding that a connection has no obstacle. It is valid until the rules or links change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffloadVerdict {
     /// The revision of the rules.
     pub revision: u64,
-    /// The links of the original direction, then those of the replies.
+    /// The links for the original direction, then for the replies.
     pub ends: [Ends; 2],
-    /// How the programs have to pass on the packets, in the same order.
+    /// How the programs must forward the packets, in the same order.
     pub transmissions: [Transmission; 2],
 }
 
@@ -120,7 +119,7 @@ struct Interfaces {
 }
 
 impl ObstacleFinder {
-    /// Opens the sockets. The nftables tables with the names in `own_tables` are not evaluated.
+    /// Opens the sockets. nftables tables named in `own_tables` are not evaluated.
     pub fn new(
         config: &Config,
         own_tables: Vec<&'static str>,
@@ -155,8 +154,8 @@ impl ObstacleFinder {
         })
     }
 
-    /// Reads what has changed. Returns false if nftables has changed, but must not be read again
-    /// yet.
+    /// Rereads whatever has changed. Returns false if nftables has changed but the throttle does
+    /// not allow another read yet.
     pub fn refresh(&mut self) -> bool {
         if let Some(start) = self.poll_throttle.start() {
             self.from_poll = self.poll().err();
@@ -186,8 +185,8 @@ impl ObstacleFinder {
         true
     }
 
-    /// Reads iptables-legacy, the bridge, IPsec and the queueing disciplines. Fails with an
-    /// obstacle for all connections.
+    /// Reads iptables-legacy, the bridge, IPsec and the queueing disciplines. An error is an
+    /// obstacle that affects all connections.
     fn poll(&mut self) -> Result<(), Obstacle> {
         let has_changed = self.rules.read_legacy()?;
         if has_changed {
@@ -211,8 +210,8 @@ impl ObstacleFinder {
         self.check_bridge()
     }
 
-    /// Fails if something must see the packets on the bridge, or moves them to another CPU than
-    /// that which has seen them arrive.
+    /// Fails if something on the bridge must see the packets, or moves them off the CPU on which
+    /// they arrived.
     fn check_bridge(&self) -> Result<(), Obstacle> {
         let Interface { index, name, .. } = &self.bridge;
         if self.qdiscs.are_on(*index) {
@@ -237,8 +236,8 @@ impl ObstacleFinder {
         self.from_nftables.as_ref().or(self.from_poll.as_ref())
     }
 
-    /// Examines the shortcut past the VXLAN devices; `None` if it is too early for another
-    /// examination.
+    /// Examines the shortcut past the VXLAN devices. Returns `None` if it is too early to do so
+    /// again.
     pub fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {
         let start = self.shortcut_throttle.start()?;
         if self.has_encryption {
@@ -259,8 +258,8 @@ impl ObstacleFinder {
         Some(shortcut)
     }
 
-    /// Looks for something that must see each packet of a connection. `ends` are in the directions
-    /// of `connection`, which its conntrack entry may have the other way round. The rules are
+    /// Looks for something that must see each packet of a connection. `ends` follows the direction
+    /// of `connection`, which may be the reverse of its conntrack entry's. The rule check is
     /// skipped if `earlier` is still valid.
     pub fn examine_connection(
         &mut self,
@@ -275,9 +274,9 @@ impl ObstacleFinder {
         self.check_entry(entry)?;
         let links = [self.interfaces(ends[0])?, self.interfaces(ends[1])?];
         for Interfaces { from, .. } in &links {
-            // A tcx program that follows ours, which is one of the count, would miss the packets.
-            // On the link of a pod (a port of the bridge), ours is a filter, which runs after all
-            // tcx programs.
+            // Any tcx program after ours would miss the packets; the count includes our own. On a
+            // pod's link (a bridge port), our program is a filter, and runs after all tcx programs
+            // anyway.
             if !from.is_port && count_programs(from, TcxHook::Ingress)? > 1 {
                 return Err(Obstacle::Program(from.name.clone()));
             }
@@ -353,7 +352,8 @@ impl ObstacleFinder {
         Ok(())
     }
 
-    /// Fails if a rule of the host must see each packet of either direction, at any stage of NAT.
+    /// Fails if one of the host's rules must see each packet, in either direction and at any stage
+    /// of NAT.
     fn check_rules(
         &mut self,
         connection: &Connection,
@@ -393,10 +393,10 @@ impl ObstacleFinder {
         Ok(())
     }
 
-    /// How the programs have to pass on the packets that arrive on a link. Those of a pod are
-    /// cloned if the host has a shaper, so that they do not fill the send buffer of their socket
-    /// while they wait in it. A VXLAN device leaves packets with several segments in a state that
-    /// only the slow path corrects, so these are not forwarded.
+    /// How the programs must forward packets that arrive on a link. If the host has a shaper, a
+    /// pod's packets are cloned, so that they don't fill their socket's send buffer while queued.
+    /// Multi-segment packets from a VXLAN device are not forwarded, because the device leaves them
+    /// in a state that only the slow path corrects.
     fn transmission(&self, from: &Interface) -> Transmission {
         if from.is_port && self.qdiscs.has_shaper {
             Transmission::Clone
@@ -419,7 +419,7 @@ impl ObstacleFinder {
     fn interface(&mut self, end: End) -> netlink::Result<Interface> {
         let name = match if_indextoname(end.index) {
             Ok(name) if !name.is_empty() => name.to_string_lossy().into_owned(),
-            // nix 0.31 returns an empty name after any failure. Netlink is slower, but tells a
+            // nix 0.31 returns an empty name on any failure. Netlink is slower, but distinguishes a
             // deleted link from an error.
             _ => {
                 let link = self.route.link_by_index(end.index)?;
@@ -434,7 +434,7 @@ impl ObstacleFinder {
     }
 }
 
-/// The number of tcx programs at a hook of a link. A failed query is an obstacle.
+/// The number of tcx programs on one of a link's hooks. A failed query counts as an obstacle.
 fn count_programs(link: &Interface, hook: TcxHook) -> Result<u32, Obstacle> {
     tcx_programs(link.index, hook).map_err(|error| {
         let name = &link.name;

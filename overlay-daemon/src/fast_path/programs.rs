@@ -27,8 +27,8 @@ const SHORTCUT_CONFIG: &str = ".bss";
 const PEERS: &str = "peers";
 /// The map through which the attached programs call the others.
 const CALLED: &str = "programs";
-/// The programs, in the order of their positions in the map [`CALLED`], on which `bpf/fast_path.c`
-/// relies.
+/// The programs, ordered by their index in the [`CALLED`] map. `bpf/fast_path.c` relies on this
+/// order.
 const PROGRAMS: [ProgramPair; 6] = [
     FROM_POD,
     TO_POD,
@@ -37,8 +37,8 @@ const PROGRAMS: [ProgramPair; 6] = [
     FROM_WIREGUARD,
     TO_WIREGUARD,
 ];
-/// The number of [`PROGRAMS`] that are loaded without encryption. The verifier's time for the
-/// others would delay each start.
+/// How many of the [`PROGRAMS`] are loaded without encryption. Verifying the rest would slow down
+/// every start.
 const PROGRAMS_WITHOUT_ENCRYPTION: usize = 4;
 const FROM_POD: ProgramPair = ProgramPair {
     caller: "heddle_from_pod",
@@ -64,16 +64,17 @@ const TO_WIREGUARD: ProgramPair = ProgramPair {
     caller: "heddle_to_wg",
     called: "learn_encrypted",
 };
-/// The priority of our filters. The filters of others come first.
+/// Our filters have the lowest priority, so that other filters run first.
 const PRIORITY: u16 = u16::MAX;
-/// "hedl" identifies our filters, which have no name: aya's test for the support of names requires
+/// "hedl" identifies our filters. They have no name, because aya's probe for name support requires
 /// CAP_PERFMON.
 const HANDLE: TcHandle = TcHandle::new(0x6865, 0x646c);
 
 /// The names of the two programs for one direction of a link.
 #[derive(Clone, Copy, Debug)]
 struct ProgramPair {
-    /// The program for a filter. A filter outlives the daemon, but its call then has no effect.
+    /// The stub that is attached as a filter, and calls `called`. A filter outlives the daemon, but
+    /// the call then has no effect.
     caller: &'static str,
     /// The program that does the work. tcx attaches it directly.
     called: &'static str,
@@ -92,10 +93,10 @@ pub enum LinkKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hook {
-    /// By tcx (Linux 6.6), which is faster, and of which nothing remains when the daemon ends. The
-    /// programs then run before the filters of others.
+    /// Attach with tcx (Linux 6.6), which is faster and leaves nothing behind when the daemon
+    /// exits. The programs then run before any filters.
     Tcx,
-    /// As the last `tc` filters.
+    /// Attach as the last `tc` filters.
     Filter,
 }
 
@@ -130,7 +131,7 @@ impl Programs {
         let relayed_ports = config.relayed_ports().map_or(0, |ports| ports.len());
         let wireguard_ports = (config.wireguard_ports().len() + relayed_ports) as u16;
         let mut loader: EbpfLoader = ebpf::loader();
-        // The programs compare the VXLAN port in network byte order. `true` makes a missing
+        // The programs compare the VXLAN port in network byte order. Passing `true` makes a missing
         // variable an error.
         let loaded = loader
             .override_global("vxlan_port", &vxlan_port, true)
@@ -237,15 +238,15 @@ fn register_called_programs(
     Ok(called)
 }
 
-/// Adds the filter, or replaces that of an earlier daemon.
+/// Adds the filter, or replaces the one left by a previous daemon.
 fn add_filter(
     program: &mut SchedClassifier,
     name: &str,
     link: &str,
     direction: TcAttachType,
 ) -> Result<SchedClassifierLinkId, ProgramError> {
-    // Removes the filter of a version with another handle. Usually there is none, which aya reports
-    // as an error. A filter that stays is harmless, because its call has no effect.
+    // Remove any filter left by a version that used a different handle. Usually there is none,
+    // which aya reports as an error. A leftover filter is harmless, because its call has no effect.
     let _ = qdisc_detach_program(link, direction, name);
     let options = NlOptions {
         priority: PRIORITY,
@@ -264,8 +265,8 @@ fn already_exists(error: &TcError) -> bool {
     matches!(error, TcError::NetlinkError(error) if error.raw_os_error() == Some(Errno::EEXIST as i32))
 }
 
-/// Enables filters in both directions on a link. If a filter is added within the next RCU grace
-/// period, the kernel waits for its end.
+/// Enables filters in both directions on a link. Adding a filter within the next RCU grace period
+/// blocks until that period ends.
 ///
 /// # Errors
 /// If the link does not exist, or the kernel does not support it.
@@ -276,8 +277,8 @@ pub fn prepare(link: &str) -> Result<(), Problem> {
     }
 }
 
-/// The result of a lookup in the object file as a `tc` program; an error if it is missing or of
-/// another type.
+/// Converts the result of an object file lookup to a `tc` program. Fails if the program is missing
+/// or has another type.
 fn classifier(program: Option<&mut Program>) -> Result<&mut SchedClassifier, ProgramError> {
     program
         .ok_or(ProgramError::UnexpectedProgramType)?
@@ -288,7 +289,7 @@ fn missing_map(name: &str) -> Problem {
     Problem::new("fast path", format!("the object file has no map {name}"))
 }
 
-/// A problem with the whole chain of causes: the errors of aya often contain the errno only in
+/// Builds a problem from the whole error chain, because aya's errors often have the errno only in
 /// their source.
 fn problem(error: &dyn std::error::Error) -> Problem {
     Problem::new("fast path", error_chain(error))

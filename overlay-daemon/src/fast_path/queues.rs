@@ -1,4 +1,4 @@
-//! Finds the queues of the host's links: they delay packets, or move them to another CPU.
+//! Finds queues on the host's links that delay packets or move them to another CPU.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use netlink::Handle;
 
-/// The files of a receive queue in sysfs that enable RPS and RFS, unless all their digits are zero.
+/// A receive queue's sysfs files for RPS and RFS. Any nonzero digit means that the feature is on.
 const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
 
 /// The queueing disciplines of all links.
@@ -14,7 +14,7 @@ const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
 pub struct Qdiscs {
     /// The indexes of the links that have a queueing discipline, even if it only holds filters.
     links: HashSet<u32>,
-    /// Whether a link has another queue than the kernel's default.
+    /// Whether any link has a queue other than the kernel's default.
     pub has_shaper: bool,
 }
 
@@ -35,8 +35,8 @@ impl Qdiscs {
     }
 }
 
-/// Whether a bridge or a VXLAN device, which have one receive queue, passes arriving packets to
-/// other CPUs. Netlink does not tell.
+/// Whether a link steers incoming packets to other CPUs. Meant for bridges and VXLAN devices, which
+/// have a single receive queue. Netlink does not expose this.
 pub fn has_steering(link: &str) -> io::Result<bool> {
     let queue = Path::new("/sys/class/net").join(link).join("queues/rx-0");
     for name in STEERING_FILES {

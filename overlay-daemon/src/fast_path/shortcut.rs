@@ -1,8 +1,8 @@
 //! Decides whether the packets of all connections may take the shortcut past the VXLAN devices.
 //!
-//! The programs repeat what a device did with one packet of a peer. That is exact only if all
-//! packets of the peer take one route, one queue and the same rules. [`examine`] looks for anything
-//! else, and its result goes to the programs as a [`ShortcutConfig`].
+//! The programs replay what the device did with one packet for a peer. That is only accurate if all
+//! of the peer's packets use the same route, queue and rules. [`examine`] looks for anything that
+//! breaks this assumption, and its result goes to the programs as a [`ShortcutConfig`].
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -28,7 +28,8 @@ const CHECKSUM_OFFLOAD: &str = "tx-checksum-ip-generic";
 /// Why packets have to pass the VXLAN devices.
 #[derive(Debug, thiserror::Error)]
 pub enum ShortcutObstacle {
-    /// Its decapsulation would precede the barrier for unencrypted packets.
+    /// The shortcut would decapsulate packets before they reach the barrier against unencrypted
+    /// traffic.
     #[error("encryption is on")]
     Encryption,
     #[error("no interface has the address of {}", DEVICES[0])]
@@ -51,7 +52,7 @@ pub enum ShortcutObstacle {
     Checksums(String),
     #[error("{0}")]
     Rule(PacketRule),
-    /// The text of an obstacle that keeps all connections of the node on the slow path.
+    /// Describes an obstacle that keeps all of the node's connections on the slow path.
     #[error("{0}")]
     OfNode(String),
     #[error("{0}")]
@@ -96,8 +97,7 @@ pub fn examine(
     })
 }
 
-/// Fails unless the uplink is an Ethernet link of a known kind, on which our program is the only
-/// one.
+/// Fails unless the uplink is an Ethernet link of a known kind, and ours is its only program.
 fn check_uplink(route: &mut Handle) -> Result<(), ShortcutObstacle> {
     let index = find_uplink(route)?.ok_or(ShortcutObstacle::NoUplink)?;
     let uplink = route
@@ -112,7 +112,7 @@ fn check_uplink(route: &mut Handle) -> Result<(), ShortcutObstacle> {
     check_only_program(index, &uplink.name, TcxHook::Ingress)
 }
 
-/// Fails unless the hook of a link has exactly one tcx program, which is taken to be ours.
+/// Fails unless the link's hook has exactly one tcx program, which we assume is ours.
 fn check_only_program(index: u32, name: &str, hook: TcxHook) -> Result<(), ShortcutObstacle> {
     let count = tcx_programs(index, hook).map_err(|error| {
         ShortcutObstacle::Unreadable(format!("cannot list the eBPF programs of {name}: {error}"))
@@ -123,7 +123,7 @@ fn check_only_program(index: u32, name: &str, hook: TcxHook) -> Result<(), Short
     Ok(())
 }
 
-/// Fails if a VXLAN device does more with a packet than the programs would repeat.
+/// Fails if a VXLAN device does more with a packet than the programs would replay.
 fn check_device(device: &Link, qdiscs: &Qdiscs) -> Result<(), ShortcutObstacle> {
     let name = device.name.clone();
     check_only_program(device.index, &name, TcxHook::Egress)?;
@@ -147,7 +147,7 @@ fn check_device(device: &Link, qdiscs: &Qdiscs) -> Result<(), ShortcutObstacle> 
     Ok(())
 }
 
-/// Fails if a rule must see each outer packet, of any peer and with any source port.
+/// Fails if a rule must see each outer packet, for any peer and any source port.
 fn check_rules(
     rules: &mut Ruleset,
     device: &Link,
@@ -158,7 +158,7 @@ fn check_rules(
         name: device.name.clone(),
         is_port: false,
     };
-    // With `Role::Tunnel`, only the family of the addresses and the destination port count.
+    // With `Role::Tunnel`, only the address family and the destination port matter.
     for any in [
         IpAddr::from(Ipv4Addr::UNSPECIFIED),
         Ipv6Addr::UNSPECIFIED.into(),

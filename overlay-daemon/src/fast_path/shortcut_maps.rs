@@ -1,5 +1,5 @@
-//! The maps of the shortcut past the VXLAN devices: the configuration that the daemon writes, and
-//! the headers that the programs cache.
+//! The maps for the shortcut past the VXLAN devices: the configuration written by the daemon, and
+//! the headers cached by the programs.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tracing::debug;
 use super::layout::{PEER_SIZE, permit};
 use super::maps::NO_FLAGS;
 
-/// How long a configuration is valid. The programs of a busy node ask for one each second.
+/// How long a configuration is valid. On a busy node, the programs ask for a new one every second.
 const VALIDITY: Duration = Duration::from_millis(1500);
 
 /// The devices that packets may bypass. The default disables the shortcut.
@@ -19,12 +19,12 @@ const VALIDITY: Duration = Duration::from_millis(1500);
 pub struct ShortcutConfig {
     /// The interface index of each VXLAN device; 0 if it does not exist.
     pub devices: [u32; DEVICES.len()],
-    /// The range of the source ports of VXLAN packets.
+    /// The source port range for VXLAN packets.
     pub first_port: u16,
     pub last_port: u16,
 }
 
-/// The variable `permit` of the programs, which is the only element of an array.
+/// The programs' `permit` variable, stored as the only element of an array map.
 pub struct ShortcutMap(Array<MapData, [u8; permit::SIZE]>);
 
 impl ShortcutMap {
@@ -32,17 +32,17 @@ impl ShortcutMap {
         map.try_into().map(Self)
     }
 
-    /// Replaces the programs' `struct permit` by one that is valid for [`VALIDITY`].
+    /// Replaces the programs' `struct permit` with one that is valid for [`VALIDITY`].
     pub fn write(&mut self, config: &ShortcutConfig) -> Result<(), MapError> {
-        // The time zero disables the shortcut, and spares the programs from reading VXLAN packets.
+        // A time of zero disables the shortcut, and saves the programs from parsing VXLAN packets.
         let until = if *config == ShortcutConfig::default() {
             0
         } else {
             end_of_validity()
         };
         let devices = config.devices.map(u32::to_ne_bytes);
-        // `struct permit` has the time `until`, the devices, the first source port, and the number
-        // of source ports without the last one.
+        // `struct permit` holds the `until` time, the devices, the first source port, and the
+        // number of source ports minus one.
         let ports_without_last = config.last_port.saturating_sub(config.first_port);
         let ports = [
             config.first_port.to_ne_bytes(),
@@ -56,16 +56,16 @@ impl ShortcutMap {
     }
 }
 
-/// The expiry of a configuration that is written now, in nanoseconds of the programs' clock.
+/// When a configuration written now expires, in nanoseconds on the programs' clock.
 fn end_of_validity() -> u64 {
     match ClockId::CLOCK_MONOTONIC.now() {
         Ok(now) => (Duration::from(now) + VALIDITY).as_nanos() as u64,
-        // This clock does not fail. If it did, the time zero would disable the shortcut.
+        // Reading this clock cannot fail. If it did, a time of zero would disable the shortcut.
         Err(_) => 0,
     }
 }
 
-/// The map `peers`: the cached VXLAN headers, by the MAC address of the peer's device.
+/// The `peers` map: the cached VXLAN headers, keyed by the MAC address of the peer's device.
 pub struct PeerCache(HashMap<MapData, u64, [u8; PEER_SIZE]>);
 
 impl PeerCache {
@@ -73,8 +73,8 @@ impl PeerCache {
         map.try_into().map(Self)
     }
 
-    /// Makes the next packets from and to each peer pass the device and its guards. After a
-    /// failure, an entry still expires within a second.
+    /// Makes the next packets to and from each peer go through the device and its guards. Even if
+    /// this fails, an entry expires within a second.
     pub fn clear(&mut self) {
         let keys: Vec<_> = self.0.keys().collect();
         for key in keys {

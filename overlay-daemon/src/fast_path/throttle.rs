@@ -1,10 +1,10 @@
-//! Limits the share of the CPU that a repeated read of the kernel's state takes.
+//! Limits the share of CPU time spent on rereading kernel state.
 
 use std::time::{Duration, Instant};
 
 use nix::time::ClockId;
 
-/// When a read may be repeated. Each read is enclosed by [`Self::start`] and [`Self::finish`].
+/// Decides when a read may be repeated. Wrap each read in [`Self::start`] and [`Self::finish`].
 #[derive(Debug)]
 pub struct Throttle {
     min_pause: Duration,
@@ -16,7 +16,7 @@ pub struct Throttle {
     next: Instant,
 }
 
-/// A reading of the two clocks by which a read is measured.
+/// A snapshot of the two clocks used to measure a read.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks {
     time: Instant,
@@ -34,7 +34,8 @@ impl Throttle {
         }
     }
 
-    /// The clocks at the start of a read, for [`Self::finish`]; `None` during the pause.
+    /// Starts a read, returning the clocks to pass to [`Self::finish`]. Returns `None` during the
+    /// pause.
     pub fn start(&self) -> Option<Clocks> {
         self.start_at(Instant::now())
     }
@@ -55,8 +56,8 @@ impl Throttle {
         self.next = start.time + self.record_cost(cost);
     }
 
-    /// Notes the CPU time of a read, and returns the pause. The cheaper one of the last two reads
-    /// counts: a thread's CPU time can include interrupts and the stalls of a virtual machine.
+    /// Records a read's CPU time and returns the pause. We use the cheaper of the last two reads,
+    /// because a thread's CPU time can include interrupts and virtual machine stalls.
     fn record_cost(&mut self, cost: Duration) -> Duration {
         let cheaper = cost.min(self.last_cost);
         self.last_cost = cost;
@@ -65,7 +66,7 @@ impl Throttle {
 }
 
 fn cpu_time() -> Duration {
-    // Linux always has this clock. Without it, each read would be followed by the minimum pause.
+    // Linux always has this clock. Without it, every read would just get the minimum pause.
     let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
     time.map_or(Duration::ZERO, Duration::from)
 }

@@ -110,7 +110,7 @@ impl AnswerTable {
     fn replace_with_any_queue(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
         match self.replace(pods, &Expr::queue(self.number)) {
             Err(error) if lacks_feature(&error) => {
-                // `nft` would list this target as the `queue` statement, which the kernel lacks.
+                // `nft` lists this target as a `queue` statement, which this kernel cannot load.
                 let queue = Expr::rest_is_not_saved().then(Expr::iptables_queue(self.number));
                 let fallback = self.replace(pods, &queue);
                 fallback.map_err(|fallback_error| {
