@@ -11,9 +11,9 @@ use crate::transit::{self, NodeId};
 /// Number of buckets into which records are hashed for comparison.
 pub const BUCKETS: usize = 64;
 
-/// The first [`Record::version`] of a session. It doubles as a capability indicator: we can't add a
-/// field for that, because older releases would find the signature invalid and reject the record.
-/// 0.1.0 build 2 starts at 0.
+/// The first [`Record::version`] of a session. It doubles as a capability indicator, because we
+/// can't add a signed field for that: older releases would fail to decode the record or to verify
+/// its signature. 0.1.0 build 2 starts at 0.
 pub const FIRST_VERSION: u32 = 1 << 28;
 /// The first [`Record::version`] of a session in release 0.2.0.
 pub const FIRST_VERSION_WITH_ROAMING: u32 = 3 << 26;

@@ -3,9 +3,9 @@
 //!
 //! An address only becomes a pod if its container is in a non-default network. All other addresses
 //! in the cluster CIDRs are in the default network, even those that no daemon has seen. Pods on
-//! other nodes share one chain, which stops local default-network addresses from reaching them.
-//! Both nodes therefore check each connection, and the number of chains depends only on the local
-//! containers.
+//! other nodes that are outside the default network share one chain, which stops local non-member
+//! addresses from reaching them. Both nodes therefore check each connection, and the number of
+//! chains depends only on the local containers.
 //!
 //! A *member* is an address that becomes a pod. The *topology* holds the cluster's address ranges
 //! and its nodes' addresses.

@@ -2,8 +2,9 @@
 //! servers.
 //!
 //! The client's address determines which networks it sees. The name is looked up in the container
-//! zone, then in the host's `/etc/hosts`. If neither has it, the query is forwarded to the
-//! container's chosen servers or to the host's.
+//! zone first. Other names go straight to the container's chosen servers, if it has any. Otherwise
+//! they are looked up in the host's `/etc/hosts`, and then forwarded to the host's servers. A
+//! container with only internal networks cannot resolve names outside the zone.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

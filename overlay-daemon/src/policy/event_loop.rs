@@ -259,8 +259,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
     }
 
-    /// Loads one kind's objects from `policy.json`, and returns their ids. This is the loop's only
-    /// read from disk.
+    /// Loads one kind's objects from `policy.json`, and returns their ids. This is the only place
+    /// where the loop itself reads API objects from disk.
     fn restore_former_copy(&mut self, source: WatchedKind) -> Vec<Arc<str>> {
         if self.progress.has(source) {
             return Vec::new();

@@ -56,7 +56,8 @@ const KINDS: [Kind; 4] = [
     Kind::OneWayProbe,
     Kind::DirectTest,
 ];
-/// A short queue is enough because the task reads promptly, and each probe can be 64 KiB.
+/// Kept small because a probe can be 64 KiB. A short queue is enough, since the task reads
+/// promptly.
 const MAX_QUEUED_DATAGRAMS: usize = 32;
 /// Payload size in bytes of a direct path test, and of a small probe before 0.3.0.
 const SMALL_PAYLOAD: u32 = 64;

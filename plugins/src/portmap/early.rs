@@ -5,9 +5,9 @@
 //! pointing to a different interface of the container, so our drivers for them request early ports.
 //! An early port is also listed in a set that two higher-priority base chains consult.
 //!
-//! A container that joins a second network gets early ports too. nerdctl and podman 4 publish ports
-//! on every network, and requests must enter through the last one, whose default route carries the
-//! replies.
+//! A container that joins a second network gets early ports too, if it may have a source check.
+//! nerdctl and podman 4 publish ports on every network, and requests must enter through the last
+//! one, whose default route carries the replies.
 
 use std::borrow::Cow;
 use std::num::NonZeroU8;
@@ -116,8 +116,8 @@ pub fn with_order(call: &Call) -> Cow<'_, Call> {
     })
 }
 
-/// Whether it is up to us to decide if the ports are early. Our own drivers say so explicitly, and
-/// with Kubernetes, Services always come first.
+/// Whether it is up to us to decide if the ports are early. Our Docker driver's ports always are,
+/// our podman driver passes [`EARLY_PORTS`], and with Kubernetes, Services always come first.
 fn is_undecided(call: &Call) -> bool {
     !call.attachment.container_id.starts_with(DOCKER_ID_PREFIX)
         && call.args.value(EARLY_PORTS).is_none()

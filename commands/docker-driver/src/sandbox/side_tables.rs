@@ -12,8 +12,8 @@ use crate::error::Error;
 pub const PARKED: u32 = 1998;
 /// Holds the routes of another driver's interface after we replace its default route.
 pub const DISPLACED: u32 = 1997;
-/// Same priority as the per-address rules of [`netlink::multihoming`]. Existing rules stay ahead of
-/// ours.
+/// Same priority as the per-address rules of [`netlink::multihoming`]. Existing rules with this
+/// priority stay ahead of ours.
 const PRIORITY: u32 = 32_000;
 
 impl Sandbox<'_> {

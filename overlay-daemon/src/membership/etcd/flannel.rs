@@ -40,8 +40,8 @@ struct Attributes {
 /// subnet reserved for its address. Safe to run more than once.
 ///
 /// # Errors
-/// If etcd does not answer, or if a subnet does not fit the configuration. Then nothing has
-/// changed.
+/// If a subnet does not fit the configuration, in which case nothing has changed, or if etcd does
+/// not answer, in which case some subnets may already be reserved.
 pub async fn import_flannel(
     config: &Config,
     flannel_prefix: &str,

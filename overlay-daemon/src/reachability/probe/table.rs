@@ -370,8 +370,8 @@ impl ProbeTable {
         }
     }
 
-    /// Records a lost probe. This brings the next probe forward, closes a filtered direct path, and
-    /// starts a test of both underlay addresses.
+    /// Records a lost probe, and brings the next one forward. Also closes the direct path if it is
+    /// filtered and, if the peer has two underlay addresses, starts a test of both.
     fn record_loss(&mut self, id: u64, name: &Arc<str>, now: Instant) {
         self.lost += 1;
         self.record_result(name, Outcome::Lost);

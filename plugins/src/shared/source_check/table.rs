@@ -269,8 +269,8 @@ fn ipv6_rules() -> Vec<Expr> {
     rules.extend([
         Expr::input_interface_vmap(RANGES),
         counted_drop(Expr::input_interface_in_set(STRICT_PORTS)),
-        // Allow opaque link-local addresses, such as RFC 7217's. They can't be used to impersonate
-        // other pods or the bridge, whose addresses are derived from their MACs.
+        // Allow opaque link-local addresses, such as RFC 7217's. This doesn't let a pod use the
+        // MAC-derived addresses of other pods or the bridge.
         check_target(
             ipv6()
                 .then(Expr::frame_mac_in_set(Ipv6, MACS))
