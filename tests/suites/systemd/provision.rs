@@ -4,7 +4,7 @@ mod interruptions;
 pub mod site;
 mod upgrades;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lab::releases::PREVIOUS;
 use lab::{Case, Need, Result, cases, wait};
 use serde_json::Value;
@@ -144,7 +144,8 @@ fn refusals_change_nothing() -> Result {
     // The facts need no daemon, and reveal no key.
     let facts = site.hosts[0].sh("heddle facts --json")?;
     let settings: toml::Table = site.hosts[0].sh("cat /etc/heddle/heddle.toml")?.parse()?;
-    assert!(!facts.contains(settings["keys"][0].as_str().unwrap()));
+    let key = settings["keys"][0].as_str().context("no gossip key")?;
+    assert!(!facts.contains(key));
     let facts: Value = serde_json::from_str(&facts)?;
     assert_eq!(facts["cluster"]["standing"], "member");
     assert_eq!(facts["daemon"], Value::Null);
