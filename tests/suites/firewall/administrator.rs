@@ -42,10 +42,11 @@ pub fn last_del_removes_only_the_chains_that_add_created() -> Result {
         let chain = Chain::new()?;
         let pods = [chain.attach("one")?, chain.attach("two")?];
         sh(chain.node.space(), preparation)?;
+        // Without the counters, which the node's own packets (IGMP, MLD) can change.
         let listed = || {
             sh(
                 chain.node.space(),
-                "nft list ruleset; iptables-legacy-save | sed /^#/d",
+                r"nft --stateless list ruleset; iptables-legacy-save | sed '/^#/d; s/ \[.*\]$//'",
             )
         };
         let before = listed()?;
