@@ -64,9 +64,7 @@ pub fn pods_follow_addresses_labels_and_selectors() -> Result {
     for node in 0..2 {
         bed.wait_for_source(&pods[node..=node], node_addresses(node))?;
     }
-    wait_for_echoes(&mut flows)?;
-    let of_nodes = [node_addresses(0), node_addresses(1)].concat();
-    bed.expect_only(&of_nodes, || wait_for_echoes(&mut flows))?;
+    bed.expect_masqueraded(&mut flows)?;
 
     bed.objects.set("services", service("shop", &SHOP));
     bed.wait_for_source(&pods, SHOP)?;

@@ -5,8 +5,7 @@ use lab::inspect::sh;
 
 use super::changes::{start_flows_to, wait_for_echoes};
 use super::testbed::{
-    LAN_CIDRS, LAN_SERVER, MAIL, SERVER, SHOP, Testbed, ensure_source, excluding, node_addresses,
-    service,
+    LAN_CIDRS, LAN_SERVER, MAIL, SERVER, SHOP, Testbed, ensure_source, excluding, service,
 };
 
 pub fn listed_networks_are_reached_like_from_any_pod() -> Result {
@@ -29,9 +28,8 @@ pub fn listed_networks_are_reached_like_from_any_pod() -> Result {
         )?;
     }
     // The open flows change their source too.
-    let of_nodes = [node_addresses(0), node_addresses(1)].concat();
     bed.until("the new source of the flows", || {
-        bed.expect_only(&of_nodes, || wait_for_echoes(&mut flows))
+        bed.expect_masqueraded(&mut flows)
     })?;
 
     // The exclusions need no egress address.

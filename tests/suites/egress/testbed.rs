@@ -7,10 +7,11 @@ use lab::failure::{Failure, ensure_fails};
 use lab::inspect::addresses;
 use lab::kubernetes::{FakeApiServer, FakeObjects};
 use lab::overlay::{Cluster, NODES, Placed};
-use lab::probe::{Capture, TcpEcho, UdpEcho, exchange};
+use lab::probe::{Capture, LossMeter, Packet, TcpEcho, UdpEcho, exchange};
 use lab::{Result, Space, wait};
 use serde_json::{Value, json};
 
+use super::changes::wait_for_echoes;
 use crate::network_policy::testbed::send_all_errors;
 use crate::services::testbed::at;
 
@@ -242,6 +243,17 @@ impl Testbed {
         recorder.expect_only(allowed)
     }
 
+    /// Fails unless the `flows` work, and use the nodes' addresses. TCP is ignored: a connection
+    /// may be open when its pod stops using an egress address, and masquerading skips its
+    /// retransmitted FIN, as for any pod.
+    pub fn expect_masqueraded(&self, flows: &mut [LossMeter]) -> Result {
+        wait_for_echoes(flows)?;
+        let recorder = Recorder::start(self.router())?;
+        wait_for_echoes(flows)?;
+        let of_nodes = [node_addresses(0), node_addresses(1)].concat();
+        recorder.expect_only_in(|packet| packet.protocol == "udp", &of_nodes)
+    }
+
     /// Waits for a Kubernetes Event on the Service `name` with a text in its message.
     pub fn wait_for_event(&self, name: &str, reason: &str, text: &str) -> Result {
         self.until(text, || {
@@ -274,17 +286,22 @@ impl Recorder {
 
     /// Fails if a packet to [`PORT`] has had another source than the `allowed` ones.
     pub fn expect_only(self, allowed: &[&str]) -> Result {
-        self.expect_only_except_to(&[], allowed)
+        self.expect_only_in(|_| true, allowed)
     }
 
     /// The same, but ignores packets to `excluded` servers. A connection to one may be open when
     /// the exclusion takes effect, and masquerading skips its retransmissions, as for any pod.
     pub fn expect_only_except_to(self, excluded: &[&str], allowed: &[&str]) -> Result {
+        let is_excluded = |(_, server): (_, IpAddr)| excluded.contains(&&*server.to_string());
+        self.expect_only_in(|packet| !packet.ips.is_some_and(is_excluded), allowed)
+    }
+
+    fn expect_only_in(self, is_checked: impl Fn(&Packet) -> bool, allowed: &[&str]) -> Result {
         let mut others = BTreeSet::new();
         for capture in self.0 {
             for packet in capture.stop()? {
-                if let (Some((source, server)), Some((port, PORT))) = (packet.ips, packet.ports)
-                    && !excluded.contains(&server.to_string().as_str())
+                if let (Some((source, _)), Some((port, PORT))) = (packet.ips, packet.ports)
+                    && is_checked(&packet)
                     && !allowed.contains(&source.to_string().as_str())
                 {
                     others.insert(SocketAddr::new(source, port));
