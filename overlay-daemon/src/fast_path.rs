@@ -138,9 +138,9 @@ pub enum PluginChain {
     Own,
 }
 
-/// Whether the fast path avoids whatever it might disturb but cannot examine: ebtables-legacy, XDP
-/// and other projects' plugins. Encrypted nodes had no fast path before 0.6.0, so those that rely
-/// on these have never had to turn it off.
+/// Whether the fast path avoids whatever it might disturb but cannot examine: ebtables-legacy, XDP,
+/// other projects' plugins and a VXLAN device's traffic. Encrypted nodes had no fast path before
+/// 0.6.0, so those that rely on these have never had to turn it off.
 pub fn is_cautious(config: &Config) -> bool {
     config.encryption != Encryption::Off && config.fast_path == FastPath::Auto
 }

@@ -32,6 +32,7 @@ pub fn cases() -> Vec<Case> {
         features::services_follow_their_endpoints,
         features::leaving_a_network_ends_connections,
         releases::previous_release_is_a_peer_and_returns: [Need::Release(PREVIOUS)],
+        releases::upgrade_leaves_room_for_an_ingress_qdisc: [Need::Release(PREVIOUS)],
     ]
 }
 
@@ -57,7 +58,7 @@ fn busy_connections_use_it() -> Result {
     expect_encrypted(capture, "busy connections")?;
     let state = &member.status()?["fast_path"];
     ensure!(state["obstacles"] == json!([]), "{state}");
-    ensure!(state["wireguard_obstacle"].is_null(), "{state}");
+    ensure!(state["link_obstacles"].is_null(), "{state}");
     ensure!(state["shortcut_obstacle"] == "encryption is on", "{state}");
     Ok(())
 }

@@ -180,11 +180,7 @@ fn internals(status: &Status) -> Vec<Line> {
         if let Some(problem) = &fast_path.problem {
             lines.push(("fast path", format!("not available: {problem}")));
         }
-        for obstacle in fast_path
-            .obstacles
-            .iter()
-            .chain(&fast_path.wireguard_obstacle)
-        {
+        for obstacle in fast_path.obstacles.iter().chain(&fast_path.link_obstacles) {
             lines.push(("slow path", obstacle.clone()));
         }
         if let Some(obstacle) = &fast_path.shortcut_obstacle {

@@ -121,10 +121,10 @@ impl Handle {
         tc::ingress_filters(&mut self.0, index)
     }
 
-    /// Whether a link has the queueing discipline `ingress` or `clsact`. Equivalent to
+    /// A link's `ingress` or `clsact` queueing discipline. Equivalent to
     /// `tc qdisc show dev NAME ingress`.
-    pub fn has_ingress_qdisc(&mut self, index: u32) -> Result<bool> {
-        tc::has_ingress_qdisc(&mut self.0, index)
+    pub fn filter_qdisc(&mut self, index: u32) -> Result<Option<tc::FilterQdisc>> {
+        tc::filter_qdisc(&mut self.0, index)
     }
 
     /// The queueing disciplines of all links. Equivalent to `tc qdisc show`, without `noqueue`.

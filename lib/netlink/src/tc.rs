@@ -288,18 +288,28 @@ pub(crate) fn token_bucket(socket: &mut Socket, index: u32) -> Result<Option<Tok
     Ok(buckets.into_iter().next())
 }
 
-pub(crate) fn has_ingress_qdisc(socket: &mut Socket, index: u32) -> Result<bool> {
+pub(crate) fn filter_qdisc(socket: &mut Socket, index: u32) -> Result<Option<FilterQdisc>> {
     Ok(qdiscs(socket)?
         .iter()
-        .any(|qdisc| qdisc.link == index && qdisc.is_for_filters))
+        .filter(|qdisc| qdisc.link == index)
+        .find_map(|qdisc| qdisc.for_filters))
+}
+
+/// A queueing discipline that has filters but no queue. A link can have only one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum FilterQdisc {
+    /// Runs all of its filters on incoming packets, even those that were added for egress.
+    Ingress,
+    /// Has separate filters for each direction.
+    Clsact,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Qdisc {
     /// The index of its link.
     pub link: u32,
-    /// Whether the kind is `ingress` or `clsact`, which have filters but no queue.
-    pub is_for_filters: bool,
+    /// `None` for a real queue.
+    pub for_filters: Option<FilterQdisc>,
     /// Whether this is the kernel's default queueing discipline. Only defaults have no handle.
     pub is_default: bool,
 }
@@ -310,9 +320,14 @@ pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
     let query = TcHeader::selecting(ANY, ANY).encode();
     socket.dump(RTM_GETQDISC, &query, QUEUES, |_, payload| {
         let QdiscReply { header, kind, .. } = parse(payload)?;
+        let for_filters = match header.parent {
+            INGRESS if kind == "clsact" => Some(FilterQdisc::Clsact),
+            INGRESS => Some(FilterQdisc::Ingress),
+            _ => None,
+        };
         Ok((kind != "noqueue").then_some(Qdisc {
             link: header.link,
-            is_for_filters: header.parent == INGRESS,
+            for_filters,
             is_default: header.handle == 0,
         }))
     })

@@ -46,6 +46,9 @@ catalog! {
     NODE_KEY = file("pod-announcements.key", "0.1.0 build 2");
     /// With `encryption`: the private keys of the WireGuard devices.
     WIREGUARD_KEY = file("wireguard.key", "0.1.0 build 2");
+    /// With `encryption`: an empty file, created when a WireGuard device has an `ingress` qdisc. It
+    /// keeps the fast path from taking that qdisc's place after a reboot.
+    WIREGUARD_INGRESS = file("wireguard-ingress", "0.6.0");
     /// With Kubernetes: the journal of the Nodes.
     NODES = file("nodes.jsonl", "0.2.0");
     /// With `network_policy`: the journal of the namespaces.

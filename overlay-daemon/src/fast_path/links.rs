@@ -11,6 +11,7 @@ use std::os::fd::AsFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use netlink::tc::FilterQdisc;
 use netlink::{Event, Handle, Link, Monitor};
 use node_api::config::{Config, Encryption};
 use node_api::names::{DEVICE, DEVICES, TUNNELS};
@@ -18,7 +19,9 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
-use super::{FastPathState, PluginChain, Publisher};
+use super::{FastPathState, PluginChain, Publisher, is_cautious};
+use crate::overlay::IngressRecord;
+use crate::system::ebpf::lacks_tcx;
 use crate::system::poll::wait_readable;
 
 /// How long until all plugins have probably run for a new pod. Third-party plugins, such as the
@@ -30,11 +33,20 @@ const MIN_UPDATE_GAP: Duration = Duration::from_millis(50);
 /// The pause after a failed read of the links.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+const HAS_INGRESS: &str = "has an ingress qdisc, which cannot hold the programs";
+const NEEDS_CONSENT: &str = "needs a clsact qdisc before Linux 6.6: set \"fast_path\" to true";
+const HAD_INGRESS: &str = "gets no clsact qdisc, because it once had an ingress qdisc: set \"fast_path\" to true and reboot";
+const SLOW_PODS: &str = "some veth links lack a clsact qdisc: they were created without the fast path, or with an egress limit or another project's plugin";
+const NEEDS_REBOOT: &str = "was created while the fast path was off; before Linux 6.6, connections through it stay slow until the next reboot";
+
 pub struct Links {
     bridge: String,
     /// Without encryption, leftover WireGuard devices from an earlier configuration get no
     /// programs.
-    has_encryption: bool,
+    encryption: Encryption,
+    /// See [`is_cautious`].
+    is_cautious: bool,
+    ingress_record: IngressRecord,
     chain: watch::Receiver<PluginChain>,
     route: Handle,
     events: Monitor,
@@ -62,6 +74,18 @@ enum AttachStage {
     },
     /// A step failed for this reason.
     Failed(String),
+    /// Attaching the programs could disturb this overlay device. The text follows its name in the
+    /// status.
+    Skipped(&'static str),
+}
+
+impl AttachStage {
+    fn skip_reason(&self) -> Option<&'static str> {
+        match self {
+            Self::Skipped(reason) => Some(reason),
+            _ => None,
+        }
+    }
 }
 
 /// The links that may have changed since they were read.
@@ -94,7 +118,9 @@ impl Links {
     ) -> netlink::Result<Self> {
         Ok(Self {
             bridge: config.bridge.clone(),
-            has_encryption: config.encryption != Encryption::Off,
+            encryption: config.encryption,
+            is_cautious: is_cautious(config),
+            ingress_record: IngressRecord::new(config),
             chain,
             route: Handle::new()?,
             events: Monitor::links_and_qdiscs()?,
@@ -136,7 +162,7 @@ impl Links {
         let mut wanted = BTreeMap::new();
         for link in self.read_links(&changed)? {
             let kind = kind_of(&link, uplink, bridge)
-                .filter(|kind| self.has_encryption || *kind != LinkKind::Wireguard);
+                .filter(|kind| self.encryption != Encryption::Off || *kind != LinkKind::Wireguard);
             if let Some(kind) = kind {
                 wanted.insert(link.index, (link.name, kind));
             }
@@ -160,7 +186,7 @@ impl Links {
         if self.links.contains_key(&index) && !changed.contains(index) {
             return Ok(Some(index));
         }
-        let has_filters = self.route.has_ingress_qdisc(index)?;
+        let has_filters = self.route.filter_qdisc(index)?.is_some();
         Ok(if has_filters { None } else { Some(index) })
     }
 
@@ -185,7 +211,8 @@ impl Links {
         if let Some(known) = self.links.get(&index) {
             // The plugin may have added the queueing discipline after the last attempt.
             let is_retried = kind == LinkKind::Pod && matches!(known.stage, AttachStage::Failed(_));
-            if known.hook == hook && !is_retried {
+            let is_same = known.hook == hook && known.stage.skip_reason() == stage.skip_reason();
+            if is_same && !is_retried {
                 return Ok(());
             }
         }
@@ -211,19 +238,37 @@ impl Links {
                 };
                 (Hook::Filter, AttachStage::Waiting(now + delay))
             }
-            // Existing filters must see the packets first, and tcx programs would run before them.
-            LinkKind::Vxlan if self.route.has_ingress_qdisc(index)? => {
-                (Hook::Filter, AttachStage::Waiting(now))
-            }
-            // On a kernel without tcx, the overlay adds `clsact` to a new WireGuard device. Adding
-            // it to one that is in use would drop packets.
-            LinkKind::Wireguard if self.route.has_ingress_qdisc(index)? => {
-                (Hook::Filter, AttachStage::Prepared)
-            }
-            LinkKind::Vxlan | LinkKind::Wireguard | LinkKind::Uplink => {
-                (Hook::Tcx, AttachStage::Prepared)
-            }
+            LinkKind::Vxlan | LinkKind::Wireguard => self.first_stage_of_device(index, kind)?,
+            LinkKind::Uplink => (Hook::Tcx, AttachStage::Prepared),
         })
+    }
+
+    /// The hook and the first stage for a VXLAN or WireGuard device.
+    fn first_stage_of_device(
+        &mut self,
+        index: u32,
+        kind: LinkKind,
+    ) -> netlink::Result<(Hook, AttachStage)> {
+        let is_wireguard = kind == LinkKind::Wireguard;
+        let reason = match self.route.filter_qdisc(index)? {
+            // Existing filters must see the packets first, and tcx programs would run before them.
+            Some(FilterQdisc::Clsact) => return Ok((Hook::Filter, AttachStage::Prepared)),
+            Some(FilterQdisc::Ingress) => {
+                if is_wireguard {
+                    self.ingress_record.create();
+                }
+                HAS_INGRESS
+            }
+            None if !lacks_tcx(index) => return Ok((Hook::Tcx, AttachStage::Prepared)),
+            // Adding `clsact` to a device that is in use drops packets, so a WireGuard device only
+            // gets it from the overlay, when it is created.
+            None if is_wireguard && self.ingress_record.forbids_clsact() => HAD_INGRESS,
+            None if is_wireguard => NEEDS_REBOOT,
+            None if self.is_cautious => NEEDS_CONSENT,
+            // This attempt fails, and `KnownLink::attach` then adds `clsact`.
+            None => return Ok((Hook::Tcx, AttachStage::Prepared)),
+        };
+        Ok((Hook::Filter, AttachStage::Skipped(reason)))
     }
 
     /// Writes the pod count and any problem to the status. Only failures on VXLAN devices count as
@@ -231,21 +276,41 @@ impl Links {
     fn describe(&self, state: &mut FastPathState) {
         state.links = 0;
         state.problem = None;
-        state.wireguard_obstacle = None;
         for link in self.links.values() {
             match (link.kind, &link.stage) {
                 (LinkKind::Pod, AttachStage::Attached { .. }) => state.links += 1,
                 (LinkKind::Vxlan, AttachStage::Failed(cause)) => {
                     state.problem = Some(cause.clone())
                 }
-                (LinkKind::Wireguard, AttachStage::Failed(cause)) => {
-                    state
-                        .wireguard_obstacle
-                        .get_or_insert_with(|| link.wireguard_obstacle(cause));
-                }
                 _ => {}
             }
         }
+        if self.encryption != Encryption::Off {
+            state.link_obstacles = self.link_obstacles();
+        }
+    }
+
+    /// Explains which links of an encrypted node lack the programs.
+    fn link_obstacles(&self) -> Vec<String> {
+        let mut obstacles = Vec::new();
+        let mut has_slow_pods = false;
+        for link in self.links.values() {
+            let name = &link.name;
+            match (link.kind, &link.stage) {
+                // It carries no traffic.
+                (LinkKind::Vxlan, _) if self.encryption == Encryption::Required => {}
+                (_, AttachStage::Skipped(reason)) => obstacles.push(format!("{name} {reason}")),
+                (LinkKind::Wireguard, AttachStage::Failed(cause)) => {
+                    obstacles.push(format!("cannot attach the programs to {name}: {cause}"));
+                }
+                (LinkKind::Pod, AttachStage::Failed(_)) => has_slow_pods = true,
+                _ => {}
+            }
+        }
+        if has_slow_pods {
+            obstacles.push(SLOW_PODS.to_owned());
+        }
+        obstacles
     }
 
     /// Waits for the next event, or until a link is due for its next stage.
@@ -253,7 +318,7 @@ impl Links {
         let due_times = self.links.values().filter_map(|link| match link.stage {
             AttachStage::Waiting(time) => Some(time),
             AttachStage::Prepared => Some(Instant::now()),
-            AttachStage::Attached { .. } | AttachStage::Failed(_) => None,
+            AttachStage::Attached { .. } | AttachStage::Failed(_) | AttachStage::Skipped(_) => None,
         });
         wait_readable([self.events.as_fd()], due_times.min());
         thread::sleep(MIN_UPDATE_GAP);
@@ -274,17 +339,6 @@ impl Links {
 }
 
 impl KnownLink {
-    /// Explains why the programs could not be attached to this WireGuard device.
-    fn wireguard_obstacle(&self, cause: &str) -> String {
-        let name = &self.name;
-        match self.hook {
-            Hook::Tcx => format!(
-                "{name} was created while the fast path was off; before Linux 6.6, connections through it stay slow until the next reboot"
-            ),
-            Hook::Filter => format!("cannot attach the programs to {name}: {cause}"),
-        }
-    }
-
     /// Takes the link to its next stage, if that is due.
     fn advance(&mut self, programs: &mut Programs) {
         match self.stage {

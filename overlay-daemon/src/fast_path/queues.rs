@@ -25,7 +25,7 @@ impl Qdiscs {
             links: all.iter().map(|qdisc| qdisc.link).collect(),
             has_shaper: all
                 .iter()
-                .any(|qdisc| !qdisc.is_for_filters && !qdisc.is_default),
+                .any(|qdisc| qdisc.for_filters.is_none() && !qdisc.is_default),
         })
     }
 

@@ -10,6 +10,7 @@ pub mod devices;
 pub(super) mod encryption;
 pub mod fail_closed;
 mod first_handshakes;
+pub(super) mod ingress_record;
 pub mod keys;
 pub mod pairs;
 mod removals;

@@ -26,18 +26,11 @@ pub fn previous_release_is_a_peer_and_returns() -> Result {
     let member = &mut cluster.members[0];
     if !has_tcx()? {
         member.wait_for("the reason for the slow path", |status| {
-            status["fast_path"]["wireguard_obstacle"].is_string()
+            status["fast_path"]["link_obstacles"].is_array()
         })?;
         let output = member.heddle("status --verbose").ok()?;
         ensure!(output.contains("reboot"), "{output}");
-        // As the reboot would.
-        member.stop(false)?;
-        sh(
-            member.node.space(),
-            "ip link delete wg.heddle; ip link delete wg.heddle2",
-        )?;
-        member.start()?;
-        cluster.ready()?;
+        reboot(&mut cluster)?;
     }
     let pods = cluster.pods()?;
     wait_for_links(&cluster.members[0], 1)?;
@@ -55,6 +48,45 @@ pub fn previous_release_is_a_peer_and_returns() -> Result {
         flow.ensure_slow(&cluster.members[0].node)?;
     }
     expect_encrypted(capture, "upgrade and return")
+}
+
+/// An administrator polices incoming traffic on wg.heddle, with a script that runs at each boot.
+pub fn upgrade_leaves_room_for_an_ingress_qdisc() -> Result {
+    const SCRIPT: &str = "tc qdisc add dev wg.heddle ingress";
+    let old = Programs::of_release(PREVIOUS)?;
+    let mut cluster = pair("encryption = \"preferred\"")?;
+    old.install(&cluster.members[0])?;
+    cluster.start()?;
+    cluster.ready()?;
+    sh(cluster.members[0].node.space(), SCRIPT)?;
+    cluster.members[0].stop(false)?;
+    start_with(&mut cluster, &Programs::current()?)?;
+    let member = &mut cluster.members[0];
+    member.wait_for("the reason for the slow path", |status| {
+        let obstacles = status["fast_path"]["link_obstacles"].to_string();
+        obstacles.contains("wg.heddle has an ingress qdisc")
+    })?;
+    let filters = sh(member.node.space(), "tc filter show dev wg.heddle ingress")?;
+    ensure!(filters.trim().is_empty(), "{filters}");
+    // Adding a qdisc to a VXLAN device that is in use would drop packets.
+    let qdiscs = sh(member.node.space(), "tc qdisc show")?;
+    ensure!(!qdiscs.contains("clsact"), "{qdiscs}");
+
+    reboot(&mut cluster)?;
+    sh(cluster.members[0].node.space(), SCRIPT)?;
+    Ok(())
+}
+
+/// Restarts n1's daemon without its WireGuard devices.
+fn reboot(cluster: &mut Cluster) -> Result {
+    let member = &mut cluster.members[0];
+    member.stop(false)?;
+    sh(
+        member.node.space(),
+        "ip link delete wg.heddle; ip link delete wg.heddle2",
+    )?;
+    member.start()?;
+    cluster.ready()
 }
 
 /// Starts n1 with these programs.

@@ -25,6 +25,6 @@ pub fn ingress_queue_is_deleted_while_its_filters_change() {
             thread::sleep(Duration::from_micros(20 * round));
             host.delete_ingress_qdisc(link).unwrap();
         });
-        assert!(!host.has_ingress_qdisc(link).unwrap());
+        assert_eq!(host.filter_qdisc(link).unwrap(), None);
     }
 }

@@ -50,9 +50,9 @@ pub struct FastPathState {
     /// Why packets could not take the shortcut past the VXLAN device when the node was last busy.
     #[serde(default)]
     pub shortcut_obstacle: Option<String>,
-    /// Why connections through WireGuard cannot use it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub wireguard_obstacle: Option<String>,
+    /// With encryption: why some pods or overlay devices cannot use the fast path.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub link_obstacles: Vec<String>,
     /// Why it is not available.
     pub problem: Option<String>,
 }

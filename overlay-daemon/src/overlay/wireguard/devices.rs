@@ -23,6 +23,7 @@ use tracing::{debug, info};
 use crate::overlay::stale::StaleObjects;
 use crate::overlay::sysctls;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
+use crate::overlay::wireguard::ingress_record::IngressRecord;
 use crate::overlay::wireguard::pairs::{Pair, TunnelDevice};
 use crate::overlay::wireguard::removals::Removals;
 use crate::overlay::wireguard::state::{Endpoint, TunnelPeer, TunnelState};
@@ -247,6 +248,7 @@ impl Tunnels {
         let created = self.read(route, name)?;
         if let Some(created) = &created
             && desired.config.fast_path != FastPath::Off
+            && !IngressRecord::new(desired.config).forbids_clsact()
         {
             prepare_for_fast_path(route, &created.link);
         }
