@@ -1,6 +1,6 @@
-//! Types and helpers that most crates share: address families, MAC addresses, transport protocols,
-//! errors with remedies, escaping of untrusted text, back-off, threads and lenient deserialization.
-//! The crate builds on any operating system.
+//! Types and helpers that most crates share: address families, IP networks, MAC addresses,
+//! transport protocols, errors with remedies, escaping of untrusted text, back-off, threads and
+//! lenient deserialization. The crate builds on any operating system.
 
 mod backoff;
 pub mod daemon_table;
@@ -8,6 +8,7 @@ mod escape;
 mod family;
 pub mod lenient;
 mod mac;
+mod network;
 mod nullable;
 mod problem;
 mod protocol;
@@ -18,6 +19,7 @@ pub use backoff::Backoff;
 pub use escape::escape;
 pub use family::IpFamily;
 pub use mac::{Mac, ParseMacError};
+pub use network::{all_addresses, subnet_of, with_prefix};
 pub use nullable::nullable;
 pub use problem::{Fatal, Problem, error_chain};
 pub use protocol::Protocol;
