@@ -106,7 +106,7 @@ fn has_bridge(config: &Config) -> bool {
     match netlink::Handle::new().and_then(|mut handle| handle.link(&config.bridge)) {
         Ok(bridge) => bridge.is_some(),
         Err(error) => {
-            warn!(%error, "cannot look up the bridge: BGP waits until the pod CIDR is confirmed");
+            warn!(%error, "cannot look up the bridge: BGP waits until the subnet is confirmed");
             false
         }
     }

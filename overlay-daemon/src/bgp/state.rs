@@ -76,7 +76,7 @@ pub(super) fn missing_routes(
     let address = &peer.address;
     if prefixes.is_empty() {
         return Some(MissingRoutes {
-            text: "gets no routes: this node has no pod CIDR, or cannot carry traffic".to_owned(),
+            text: "gets no routes: this node has no subnet, or cannot carry traffic".to_owned(),
             remedy: "correct the problems that `heddle status` shows".to_owned(),
         });
     }

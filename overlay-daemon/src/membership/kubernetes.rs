@@ -437,7 +437,7 @@ impl NodeWatcher<'_> {
     fn add_own_cidrs(&self, cidrs: Option<&[IpNetwork]>, membership: &mut Membership) {
         let name = &self.config.node_name;
         let problem = match cidrs {
-            Some([]) => Problem::new(format!("Node {name}"), "it has no pod CIDR").with_remedy(
+            Some([]) => Problem::new(format!("Node {name}"), "it has no subnet").with_remedy(
                 "run kube-controller-manager with --allocate-node-cidrs and --cluster-cidr, or set spec.podCIDRs of the Node yourself",
             ),
             Some(cidrs) => {

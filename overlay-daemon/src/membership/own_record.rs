@@ -36,17 +36,17 @@ pub(super) fn remove_cidrs_without_range(config: &Config, membership: &mut Membe
             membership.own_cidrs.push(cidr);
         }
         let effect = if !is_used {
-            "pods get no addresses from it"
+            "no addresses are assigned from it"
         } else if config.masquerades(cidr) {
-            "its packets to pods of other nodes are masqueraded"
+            "its packets to other nodes' subnets are masqueraded"
         } else {
             continue;
         };
         membership.warnings.push(Warning::new(
             About::ADDRESSES,
             Severity::Warning,
-            format!("\"cluster_cidrs\" has no range for the pod CIDR {cidr}, so {effect}"),
-            "add the range that contains the pod CIDRs of all nodes",
+            format!("\"cluster_cidrs\" has no range for the subnet {cidr}, so {effect}"),
+            "add the range that contains the subnets of all nodes",
         ));
     }
 }

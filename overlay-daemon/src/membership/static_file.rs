@@ -162,7 +162,7 @@ fn own_problem(own: &[Arc<Node>], path: &Path, config: &Config) -> Option<Proble
             own_record::rejection(subject, &reason)
         }
         [] => invalid(path, format!("it does not contain this node, {own_name}"))
-            .with_remedy("add it with its pod CIDRs, or set \"node_name\" to its name there"),
+            .with_remedy("add it with its subnets, or set \"node_name\" to its name there"),
         _ => invalid(path, format!("it contains {own_name} more than once"))
             .with_remedy("give each node its own name"),
     };

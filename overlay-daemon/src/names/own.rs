@@ -282,12 +282,12 @@ impl OwnNames {
             return Ok(());
         }
         if self.cidrs.is_empty() {
-            let problem = Problem::new(address, "this node has no CIDR yet");
+            let problem = Problem::new(address, "this node has no subnet yet");
             return Err(problem.with_remedy("see `heddle status`"));
         }
         let cidrs = self.cidrs.iter().join(" and ");
-        let cause = format!("not in the CIDRs of this node, {cidrs}");
-        let remedy = "add the name on the node whose CIDR contains the address";
+        let cause = format!("not in the subnets of this node, {cidrs}");
+        let remedy = "add the name on the node whose subnet contains the address";
         Err(Problem::new(address, cause).with_remedy(remedy))
     }
 
@@ -382,7 +382,7 @@ impl OwnNames {
         let mut warnings = Vec::from_iter(self.manual.warning());
         if let Some(Record { name, address, .. }) = foreign {
             let text = format!(
-                "the name {name} is not published, because {address} is not in the CIDRs of this node"
+                "the name {name} is not published, because {address} is not in the subnets of this node"
             );
             let remedy =
                 format!("restart its container, or run `heddle names remove {name} {address}`");

@@ -49,10 +49,10 @@ impl RefusedRecords {
     pub fn warning(&self) -> Option<Warning> {
         let (node, _) = self.0.first_key_value()?;
         let text =
-            format!("{node} publishes names for addresses outside its CIDRs, which are ignored");
+            format!("{node} publishes names for addresses outside its subnets, which are ignored");
         Some(warning(
             text,
-            "compare the CIDRs that `heddle nodes` shows on both nodes",
+            "compare the subnets that `heddle nodes` shows on both nodes",
         ))
     }
 }

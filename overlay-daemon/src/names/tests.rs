@@ -306,7 +306,7 @@ async fn only_addresses_in_the_own_cidrs_are_published() {
     assert!(node.published().is_empty());
     assert!(node.warnings().is_empty(), "the CIDRs are unknown");
     assert_eq!(node.local_members(), Some(vec![ip(2)]));
-    assert_fails_with(node.add("web", 2).await, "no CIDR yet");
+    assert_fails_with(node.add("web", 2).await, "no subnet yet");
 
     node.change_membership(|membership| membership.own_cidrs = vec![CIDR.parse().unwrap()])
         .await;
@@ -320,7 +320,7 @@ async fn only_addresses_in_the_own_cidrs_are_published() {
     assert_eq!(node.refused(), 1);
     assert_eq!(
         node.warnings(),
-        ["the name db.shop is not published, because 10.32.1.2 is not in the CIDRs of this node"]
+        ["the name db.shop is not published, because 10.32.1.2 is not in the subnets of this node"]
     );
 }
 
@@ -363,7 +363,10 @@ async fn invalid_commands_change_nothing() {
     assert_fails_with(without_address, "the address is missing");
     let foreign = Some(IpAddr::from([10, 32, 2, 2]));
     let on_other_node = node.command(NameAction::Add, "db", foreign).await;
-    assert_fails_with(on_other_node, "not in the CIDRs of this node, 10.32.1.0/24");
+    assert_fails_with(
+        on_other_node,
+        "not in the subnets of this node, 10.32.1.0/24",
+    );
     assert_fails_with(node.remove("db", None).await, "has no such name: run");
     assert_fails_with(
         node.remove("web", Some(3)).await,

@@ -110,7 +110,7 @@ fn unreachable_reason(probes: &ProbeTable, name: &str, path: PeerPath, now: Inst
             "no reply to probes on the direct path: check that {name} and its daemon are running"
         ),
         PeerPath::Native => format!(
-            "no reply to probes through the routers of the underlay: check that they have routes to the pod CIDRs of {name} and of this node"
+            "no reply to probes through the routers of the underlay: check that they have routes to the subnets of {name} and of this node"
         ),
         _ if probes.receives_from(name, now) => format!(
             "no reply to probes through the overlay, but probes of {name} arrive: packets from this node to UDP port {port} of {name} are lost"

@@ -89,7 +89,9 @@ async fn read_subnets(
         for cidr in cidrs {
             let mut ranges = config.cluster_cidrs.iter();
             if !ranges.any(|range| config.is_node_cidr(cidr, *range)) {
-                let cause = format!("the subnet {cidr} of {address} is not one of its node CIDRs");
+                let cause = format!(
+                    "the subnet {cidr} of {address} is not one of the subnets that it defines"
+                );
                 let remedy = format!(
                     "set \"cluster_cidrs\" to flannel's \"Network\", and the prefix length of the nodes to {}",
                     cidr.prefix()

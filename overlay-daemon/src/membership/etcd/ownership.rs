@@ -157,7 +157,7 @@ async fn write(path: &std::path::Path, content: &OwnershipFile) -> Result<(), Pr
     let written = async { state_files::write(path.to_owned(), serde_json::to_vec(content)?).await };
     written.await.map_err(|error| {
         let cause = format!("cannot write it: {error}");
-        let remedy = "free disk space; until then this node claims no pod CIDR";
+        let remedy = "free disk space; until then this node claims no subnet";
         Problem::new(path.display(), cause).with_remedy(remedy)
     })
 }

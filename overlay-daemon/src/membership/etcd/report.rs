@@ -107,22 +107,22 @@ impl EtcdDriver {
             }
             (Some(RegistrationObstacle::Exhausted), _) => {
                 let slots = self.config.slots();
-                let cause = format!("all {slots} pod CIDRs are owned by other nodes");
+                let cause = format!("all {slots} subnets are owned by other nodes");
                 let remedy =
                     "widen the range, or run `heddle forget` for nodes that will never return";
                 Problem::new("\"cluster_cidrs\"", cause).with_remedy(remedy)
             }
             (None, Some(FailureStreak { error, .. })) if !has_cidrs => {
-                Problem::new("this node", format!("it has no pod CIDR yet: {error}"))
+                Problem::new("this node", format!("it has no subnet yet: {error}"))
                     .with_remedy(error.remedy())
             }
             (None, Some(FailureStreak { error, .. })) if !self.ownership.is_valid() => {
                 let cause = format!(
-                    "it assigns no new addresses, because etcd has not confirmed its pod CIDR for too long: {error}"
+                    "it assigns no new addresses, because etcd has not confirmed its subnet for too long: {error}"
                 );
                 Problem::new("this node", cause).with_remedy(error.remedy())
             }
-            (None, None) if !has_cidrs => Problem::new("this node", "it has no pod CIDR yet"),
+            (None, None) if !has_cidrs => Problem::new("this node", "it has no subnet yet"),
             (None, _) => return None,
         };
         Some(problem)

@@ -44,7 +44,7 @@ impl Stranded {
         let leases = match spawn_blocking(move || leases(&network)).await {
             Ok(Ok(leases)) => leases,
             failure => {
-                tracing::debug!(?failure, "cannot look for stranded pods");
+                tracing::debug!(?failure, "cannot look for stranded containers");
                 return;
             }
         };
@@ -71,10 +71,10 @@ impl Stranded {
         let owner = claim.and_then(|(cidr, claim)| Some((cidr, &claim.value.as_ref()?.node)));
         let cidr = match owner {
             Some((cidr, node)) => format!(
-                "the pod CIDR {cidr}, which now belongs to {}",
+                "the subnet {cidr}, which now belongs to {}",
                 printable_name(node)
             ),
-            None => "a pod CIDR that this node no longer owns".to_owned(),
+            None => "a subnet that this node no longer owns".to_owned(),
         };
         Some(Warning::new(
             ABOUT_ETCD,

@@ -142,7 +142,7 @@ fn first_state(config: &Config, arrival: Arrival) -> Result<PersistentState, Pro
 fn slot_with_pods(config: &Config) -> Option<u32> {
     let leases = leases(&config.network)
         .inspect_err(|problem| {
-            tracing::warn!("cannot look for this host's former pod CIDR: {problem}")
+            tracing::warn!("cannot look for this host's former subnet: {problem}")
         })
         .ok()?;
     let address = leases.first()?.address;

@@ -285,12 +285,12 @@ fn claim_problem(
         ClaimState::Searching { tried, .. } => {
             if let Some(Warning { text, remedy, .. }) = translation {
                 return Some(
-                    Problem::new("this node", format!("it has no pod CIDR: {text}"))
+                    Problem::new("this node", format!("it has no subnet: {text}"))
                         .with_remedy(remedy),
                 );
             }
             let cause = format!(
-                "it has no pod CIDR yet: no majority of the electors has granted one ({tried} of {} were denied)",
+                "it has no subnet yet: no majority of the electors has granted one ({tried} of {} were denied)",
                 config.slots()
             );
             let remedy = evidence::searching_remedy(gossip, now);
@@ -301,7 +301,7 @@ fn claim_problem(
             Some(Problem::new("this node", cause))
         }
         ClaimState::Exhausted => {
-            let cause = format!("all {} pod CIDRs are owned by other nodes", config.slots());
+            let cause = format!("all {} subnets are owned by other nodes", config.slots());
             let remedy = "widen the range, or run `heddle forget` for nodes that will never return";
             Some(Problem::new("\"cluster_cidrs\"", cause).with_remedy(remedy))
         }

@@ -117,8 +117,7 @@ impl GossipFile {
         self.writer.finish(&written);
         let problem = written.err().map(|error| {
             let cause = format!("cannot write the gossip state: {error}");
-            let remedy =
-                "free disk space; until then this node neither claims nor grants pod CIDRs";
+            let remedy = "free disk space; until then this node neither claims nor grants subnets";
             Problem::new(self.path.display(), cause).with_remedy(remedy)
         });
         if let Some(problem) = &problem

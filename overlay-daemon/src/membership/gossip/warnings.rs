@@ -62,11 +62,11 @@ pub(super) fn missing_electors(electors: &Electors, config: &Config) -> Option<W
     let restore = "start the daemon there, or run `heddle doctor` there";
     let (verdict, text, remedy) = if !electors.have_majority() {
         let remedy = format!(
-            "{restore}; only if these electors are lost for good, replace them with `heddle electors set --force`: if they are merely cut off, two nodes can get the same CIDR"
+            "{restore}; only if these electors are lost for good, replace them with `heddle electors set --force`: if they are merely cut off, two nodes can get the same subnet"
         );
         (Severity::Error, format!("{down}: {effect}"), remedy)
     } else if electors.is_confirmation_overdue {
-        let text = format!("no majority of the electors confirms this node's CIDR: {effect}");
+        let text = format!("no majority of the electors confirms this node's subnet: {effect}");
         let remedy =
             "run `heddle status` on the electors, and set the same \"electors\" on all nodes";
         (Severity::Error, text, remedy.to_owned())
@@ -107,7 +107,7 @@ pub(super) fn scarce_cidrs(gossip: &Gossip, config: &Config) -> Option<Warning> 
     Some(Warning::new(
         ABOUT_GOSSIP,
         Severity::Warning,
-        format!("the pod CIDRs are running out: nodes own {owned} of {all}"),
+        format!("the subnets are running out: nodes own {owned} of {all}"),
         remedy,
     ))
 }

@@ -55,7 +55,7 @@ pub(super) fn check(
             .iter()
             .find(|cidr| cidr.prefix() + MIN_HOST_BITS > bits(cidr))
         {
-            let cause = format!("{cidr} has no address for a pod");
+            let cause = format!("{cidr} has no address to assign");
             return Err(wrong(&node.name, "pod_cidrs", cause)
                 .with_remedy("write a larger range, usually a /24 or a /64"));
         }

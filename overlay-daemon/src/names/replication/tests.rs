@@ -418,7 +418,7 @@ async fn records_with_foreign_addresses_are_counted_and_reported() {
     assert_eq!(refused.borrow().count(), 2);
     assert_eq!(
         refused.borrow_and_update().warning().unwrap().text,
-        "n2 publishes names for addresses outside its CIDRs, which are ignored"
+        "n2 publishes names for addresses outside its subnets, which are ignored"
     );
 
     // Membership catches up with the peer.
