@@ -100,7 +100,7 @@ impl Feature for Cni {
             // Reporting zero would wrongly suggest that all addresses are free.
             Err(problem) => debug!(%problem, "the number of leases is left out of the metrics"),
         }
-        let help = "Number of pod addresses in the IPv4 pod CIDR";
+        let help = "Number of pod addresses in the IPv4 subnet";
         metrics.gauge("leases_v4_limit", help, status.ipv4_capacity());
         let help = "Duration of plugin calls by plugin, command and result";
         metrics.add("cni_call_seconds", help, state.shared::<CallDurations>().0);

@@ -43,21 +43,36 @@ pub(super) fn has_pods(name: &str) -> netlink::Result<bool> {
 
 /// Deletes the bridge, and with it the old gateway address. Fails if it still has pods. The plugin
 /// will create a new bridge.
-pub(super) fn delete(name: &str, old: &[IpNetwork], new: &[IpNetwork]) -> Result<(), Problem> {
+pub(super) fn delete(
+    name: &str,
+    old: &[IpNetwork],
+    new: &[IpNetwork],
+    is_on_kubernetes: bool,
+) -> Result<(), Problem> {
     let mut handle = Handle::new()?;
     let Some(bridge) = handle.link(name)? else {
         return Ok(());
     };
     let pods = pod_names(&mut handle, &bridge)?;
     if !pods.is_empty() {
+        let (noun, remedy) = if is_on_kubernetes {
+            (
+                "pods",
+                "delete these pods, including DaemonSet pods, which draining leaves; `heddle pods` shows their names. New pods wait until then",
+            )
+        } else {
+            (
+                "containers",
+                "remove these containers; `heddle pods` shows their names. New containers wait until then",
+            )
+        };
         let cause = format!(
-            "the node's pod CIDRs changed from {} to {}, but {} pods use addresses of the old ones: {}",
+            "the node's subnets changed from {} to {}, but {} {noun} use addresses of the old ones: {}",
             old.iter().join(", "),
             new.iter().join(", "),
             pods.len(),
             pods.iter().take(LISTED_PODS).join(", ")
         );
-        let remedy = "delete these pods, on Kubernetes also those of DaemonSets, which draining leaves; `heddle pods` shows their names. New pods wait until then";
         return Err(Problem::new("conflist", cause).with_remedy(remedy));
     }
     match handle.execute(vec![link::delete(bridge.index)]) {

@@ -2,7 +2,7 @@
 
 use netlink::{Handle, link};
 use node_api::Problem;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_api::names::BRIDGE_ALIAS;
 use node_host::is_pod_port;
 use node_host::{leases, runtime};
@@ -18,10 +18,12 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     cleanup.record(&config.bridge, delete_bridge(config));
     // Restoring a saved ruleset may have brought back rules for former pods.
     let repaired = cni_plugins::repair::tables().map(|outcome| !outcome.restored.is_empty());
-    cleanup.record(
-        "rules of former pods",
-        repaired.map_err(|error| Problem::new("rules of former pods", error)),
-    );
+    let rules = if config.membership == MembershipKind::Kubernetes {
+        "rules of former pods"
+    } else {
+        "rules of former containers"
+    };
+    cleanup.record(rules, repaired.map_err(|error| Problem::new(rules, error)));
     match leases::leases(&config.network) {
         Ok(leases) if leases.is_empty() => remove_files_of_pods(&config.network, cleanup),
         Ok(_) => {}
@@ -59,9 +61,16 @@ pub(super) fn unused_bridge(config: &Config) -> Result<Option<u32>, Problem> {
     };
     let links = handle.links()?;
     if links.iter().any(|link| is_pod_port(link, bridge.index)) {
-        let cause = "it still has pods attached";
+        let (cause, first_step) = if config.membership == MembershipKind::Kubernetes {
+            ("it still has pods attached", "drain the node")
+        } else {
+            (
+                "it still has containers attached",
+                "remove the containers that `heddle pods` lists",
+            )
+        };
         return Err(Problem::new(&config.bridge, cause)
-            .with_remedy("drain the node, then run `heddle cleanup` again"));
+            .with_remedy(format!("{first_step}, then run `heddle cleanup` again")));
     }
     Ok(Some(bridge.index))
 }

@@ -163,7 +163,7 @@ impl Conflist {
             }
         }
         if old.iter().any(|old| replaces(pod_cidrs, *old)) {
-            bridge::delete(&self.bridge, &old, pod_cidrs)?;
+            bridge::delete(&self.bridge, &old, pod_cidrs, self.is_on_kubernetes)?;
         }
         Ok(())
     }

@@ -160,7 +160,7 @@ impl FileWriter {
         let cidrs = inputs.cidrs.clone();
         self.conflist.reveal()?;
         if cidrs.is_empty() {
-            return missing("not written yet: this node has no pod CIDR");
+            return missing("not written yet: this node has no subnet");
         }
         if !inputs.may_assign_addresses {
             // Keep the conflist, which the runtime needs for DEL. The status file already makes ADD

@@ -171,7 +171,7 @@ impl<T: ManagedTable> EgressLoop<T> {
         let may_start =
             |(_, since): &mut (WaitingPod, Instant)| are_current || since.elapsed() >= CATCH_UP;
         for (WaitingPod(reply), since) in self.waiting.extract_if(.., may_start) {
-            debug!(waited = ?since.elapsed(), are_current, "egress rules are in force for a new pod");
+            debug!(waited = ?since.elapsed(), are_current, "egress rules are applied for a new pod");
             // A plugin that has stopped waiting needs no reply.
             let _ = reply.send(());
         }

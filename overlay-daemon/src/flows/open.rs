@@ -31,7 +31,7 @@ pub(super) async fn flows(state: &State) -> (Vec<Flow>, bool) {
     let count = sightings.len();
     if count == MAX_FLOWS {
         warn!(
-            "the pods have more open connections than the {MAX_FLOWS} flows that a report can have"
+            "this node has more open connections than the {MAX_FLOWS} flows that a report can have"
         );
     }
     let mut flows = recorder::name(state, sightings).await;

@@ -24,7 +24,7 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     let rejecting = Handle::new()
         .and_then(|mut handle| reject_routes::replace(&mut handle, &[], OWN_CIDR_METRIC));
     cleanup.record(
-        "unreachable routes to the pod CIDRs",
+        "unreachable routes to the node's subnets",
         rejecting.map(|count| count > 0),
     );
     wireguard::cleanup(config, cleanup);

@@ -319,7 +319,7 @@ impl Desired {
                 .is_some_and(|state| state.has_ipv6);
             if cidr.is_ipv6() && !has_ipv6 {
                 return Err(NoPath(format!(
-                    "its pod CIDR {cidr} requires IPv6, which {TUNNEL} does not have: enable it by sysctl, and use an underlay with an MTU of 1360 or more"
+                    "its subnet {cidr} requires IPv6, which {TUNNEL} does not have: enable it by sysctl, and use an underlay with an MTU of 1360 or more"
                 )));
             }
             // WireGuard selects the peer by the destination. The gateway only has to be of the
@@ -348,7 +348,7 @@ impl Desired {
         let has_ipv6 = underlay.has_ipv6(vtep.device);
         if cidr.is_ipv6() && !has_ipv6 {
             return Err(NoPath(format!(
-                "its pod CIDR {cidr} requires IPv6, which {} does not have: enable it by sysctl, and use an underlay with an MTU of 1330 or more (1350 over IPv6)",
+                "its subnet {cidr} requires IPv6, which {} does not have: enable it by sysctl, and use an underlay with an MTU of 1330 or more (1350 over IPv6)",
                 DEVICES[vtep.device]
             )));
         }
@@ -533,12 +533,12 @@ fn usable_tunnel(
 fn conflict_with_own(cidr: IpNetwork, own: &Node, underlay: &Underlay) -> Option<String> {
     if let Some(ip) = underlay.endpoints.iter().find(|ip| cidr.contains(**ip)) {
         return Some(format!(
-            "its pod CIDR {cidr} contains this node's underlay address {ip}"
+            "its subnet {cidr} contains this node's underlay address {ip}"
         ));
     }
     let own_cidr = own.pod_cidrs.iter().find(|own| overlap(**own, cidr))?;
     Some(format!(
-        "its pod CIDR {cidr} overlaps this node's own {own_cidr}"
+        "its subnet {cidr} overlaps this node's own {own_cidr}"
     ))
 }
 

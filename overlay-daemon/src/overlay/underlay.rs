@@ -199,7 +199,7 @@ impl Underlay {
             MembershipKind::Gossip => {
                 "create the cluster with only an IPv4 range, as by `heddle init --cidr 10.32.0.0/12`"
             }
-            _ => "give the nodes only IPv4 pod CIDRs",
+            _ => "give the nodes only IPv4 subnets",
         };
         let remedy = format!(
             "raise that MTU to {}, or {without_ipv6}",

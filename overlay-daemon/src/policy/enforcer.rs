@@ -42,7 +42,7 @@ impl Enforcer {
                 Err(_elapsed) => {}
             }
             if let Some(cause) = self.obstacle(&pod).await {
-                let cause = format!("the policies for the pod are not in force: {cause}");
+                let cause = format!("the policies for the pod are not applied: {cause}");
                 return Err(Problem::new("NetworkPolicy", cause));
             }
         }

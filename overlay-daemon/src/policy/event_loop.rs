@@ -422,7 +422,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
         if !self.can_write() {
             let waiting = if self.progress.is_complete() {
-                "not enforced until this node has a pod CIDR and its overlay"
+                "not enforced until this node has a subnet and its overlay"
             } else {
                 "the API server has not sent all policies and pods yet"
             };

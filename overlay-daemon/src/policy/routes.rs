@@ -42,7 +42,7 @@ async fn admit(
     Json(request): Json<AdmissionRequest>,
 ) -> Result<StatusCode, Rejection> {
     let off =
-        "NetworkPolicy: the policies for the pod are not in force: \"network_policy\" is false";
+        "NetworkPolicy: the policies for the pod are not applied: \"network_policy\" is false";
     let addresses = request.pod.addresses.clone();
     let enforcer = enforcer(&state).ok_or_else(|| unavailable(off.to_owned()))?;
     enforcer
@@ -50,7 +50,7 @@ async fn admit(
         .await
         .map_err(|problem| unavailable(problem.to_string()))?;
     if enforcer.has_egress && !selection::wait_until_applied(&state).await {
-        let cause = "the egress addresses are not in force: `heddle status` shows why";
+        let cause = "the egress addresses are not applied: `heddle status` shows why";
         return Err(unavailable(cause.to_owned()));
     }
     // k3s's scripts leave the conflist behind, and the next cluster's pods use it while they wait
@@ -61,7 +61,7 @@ async fn admit(
             && !cidr.contains(address)
         {
             return Err(unavailable(format!(
-                "{address} is from an outdated conflist: this node's pod CIDR is {cidr}"
+                "{address} is from an outdated conflist: this node's subnet is {cidr}"
             )));
         }
     }

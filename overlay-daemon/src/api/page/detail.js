@@ -17,10 +17,10 @@ function pageOf(name, peer) {
   return [['page', [link(url.host), ' after ', html('code', {}, forwardCommand(url.port, peer.endpoint))]]];
 }
 function policies(state) {
-  return state ? state.problem || `in force for ${state.isolated_pods} pods` : null;
+  return state ? state.problem || `applied to ${state.isolated_pods} pods` : null;
 }
 function serviceCounts(state) {
-  return state && `${state.services} ${state.in_force ? '' : 'not '}in force, ${state.frontends} frontends, ${state.endpoints} endpoints`
+  return state && `${state.services} ${state.in_force ? '' : 'not '}applied, ${state.frontends} frontends, ${state.endpoints} endpoints`
     + (state.problems ? `, ${state.problems} problems` : '');
 }
 function serviceSummary({ ports, external_addresses, problems }) {

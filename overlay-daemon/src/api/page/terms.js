@@ -3,7 +3,7 @@
 const IS_KUBERNETES = document.body.dataset.kubernetes === '1';
 const HAS_NETWORKS = document.body.dataset.networks === '1';
 const TERMS = IS_KUBERNETES ? {
-  pod: 'pod', workload: 'workload', namespace: 'namespace', cidr: 'pod CIDR', service: 'Service',
+  pod: 'pod', workload: 'workload', namespace: 'namespace', cidr: 'subnet', service: 'Service',
   routine: 'probes and DNS', routineHidden: 'Probes and DNS are hidden.', searched: 'workload, port, Service, policy',
 } : {
   pod: 'container', workload: 'container', namespace: 'network', cidr: 'subnet', service: 'via',
