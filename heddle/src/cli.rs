@@ -125,7 +125,7 @@ enum Command {
     /// Show whether this node is ready and can reach its peers; exits with 0 if it is ready,
     /// otherwise 1
     Status(options::Status),
-    /// List the nodes that this node knows, with their state and pod CIDRs
+    /// List the nodes that this node knows, with their state and subnets
     Nodes {
         #[command(flatten)]
         format: Format,
@@ -191,7 +191,7 @@ enum Command {
         #[arg(default_value = ".")]
         directory: PathBuf,
     },
-    /// Remove a node from the cluster permanently, and release its pod CIDRs
+    /// Remove a node from the cluster permanently, and release its subnets
     Forget {
         /// Name of the node to remove
         node: String,
@@ -205,7 +205,7 @@ enum Command {
     },
     #[command(flatten)]
     Gossip(electors::GossipCommand),
-    /// Import the nodes' pod CIDRs from another network plugin
+    /// Import the nodes' subnets from another network plugin
     #[command(subcommand)]
     Import(ImportCommand),
     /// Rotate this node's WireGuard key without interrupting connections

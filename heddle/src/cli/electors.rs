@@ -42,7 +42,7 @@ const ROTATION: &str = "/gossip-key/rotation";
 
 #[derive(Debug, Subcommand)]
 pub enum GossipCommand {
-    /// Show the electors (the nodes that assign pod CIDRs), or change them for the whole cluster
+    /// Show the electors (the nodes that assign subnets), or change them for the whole cluster
     Electors {
         #[command(subcommand)]
         change: Option<Change>,
@@ -61,7 +61,7 @@ pub enum Change {
         /// Names or addresses of 1, 3 or 5 nodes
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
-        /// Rebuild the grants from the CIDRs that the nodes hold. Use this only if the quorum (a
+        /// Rebuild the grants from the subnets that the nodes hold. Use this only if the quorum (a
         /// majority of the electors) is lost permanently, not just unreachable
         #[arg(long)]
         force: bool,
@@ -227,7 +227,7 @@ async fn wait_for_handover(config: &Config) -> Result<ElectorsStatus> {
         }
         if started.elapsed() > HANDOVER_TIMEOUT {
             return Err(Failure::new(
-                "the change is not complete yet: keep the old and the new electors running until `heddle electors` shows that the list is in force",
+                "the change is not complete yet: keep the old and the new electors running until `heddle electors` shows that the list is applied",
             ));
         }
         sleep(POLL_INTERVAL).await;
@@ -270,8 +270,8 @@ fn text(status: &ElectorsStatus, columns: usize) -> String {
     }));
     let state = match status.change {
         ChangeState::Proposed => "is about to be replaced",
-        ChangeState::Handover => "is not in force yet: its electors are copying the grants",
-        ChangeState::Complete => "is in force",
+        ChangeState::Handover => "is not applied yet: its electors are copying the grants",
+        ChangeState::Complete => "is applied",
     };
     let version = match count_changes(status.number) {
         (0, 0) => "from the configuration".to_owned(),

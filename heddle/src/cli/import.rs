@@ -20,7 +20,7 @@ pub async fn flannel_etcd(config: &Config, flannel_prefix: &str, format: Format)
 }
 
 fn text(imported: &[Imported], columns: usize) -> String {
-    let header = ["POD CIDR", "NODE", "STATE"].map(str::to_owned);
+    let header = ["SUBNET", "NODE", "STATE"].map(str::to_owned);
     let rows = imported.iter().map(|subnet| {
         let state = match &subnet.owner {
             None => "reserved until its daemon starts".to_owned(),

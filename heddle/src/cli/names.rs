@@ -29,7 +29,7 @@ enum Change {
     Add {
         /// The name, with or without the domain
         name: String,
-        /// An address in one of this node's CIDRs, or a local container, which stands for its
+        /// An address in one of this node's subnets, or a local container, which stands for its
         /// current addresses
         address: String,
     },

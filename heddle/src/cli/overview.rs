@@ -21,7 +21,7 @@ const GROUPS: [Group; 7] = [
     ]),
     ("Inspect", &[
         ("status", "Show whether this node is ready and can reach its peers"),
-        ("nodes", "List all nodes with their state and pod CIDRs"),
+        ("nodes", "List all nodes with their state and subnets"),
         ("pods", "List the containers and pods on this node (alias: ps)"),
         ("names", "List, add or remove the DNS names of containers"),
         ("networks", "List the networks with their containers and hosts"),
@@ -52,11 +52,11 @@ const GROUPS: [Group; 7] = [
         ("uninstall", "Leave the cluster, and remove Heddle from this host"),
         ("config", "Show, change or check this host's settings"),
         ("facts", "Describe this host for provisioning tools"),
-        ("import", "Import the nodes' pod CIDRs from another network plugin"),
+        ("import", "Import the nodes' subnets from another network plugin"),
         ("completion", "Print a shell completion script"),
     ]),
     ("Maintain", &[
-        ("electors", "Show or change the nodes that assign pod CIDRs"),
+        ("electors", "Show or change the nodes that assign subnets"),
         ("gossip-key", "Show or rotate the cluster's shared secret"),
         ("rotate-key", "Rotate this node's WireGuard key"),
         ("gc", "Clean up leftover resources of deleted pods"),

@@ -25,14 +25,7 @@ pub fn peers(status: &Status, format: Format) -> Result {
 /// for any problems.
 pub fn peers_text(status: &Status, columns: usize) -> String {
     let header = [
-        "PEER",
-        "ENDPOINT",
-        "STATE",
-        "PATH",
-        "MTU",
-        "RTT",
-        "LOSS",
-        "POD CIDRS",
+        "PEER", "ENDPOINT", "STATE", "PATH", "MTU", "RTT", "LOSS", "SUBNETS",
     ];
     let mut rows = vec![header.map(str::to_owned)];
     rows.extend(status.peers.iter().map(|(name, peer)| row(name, peer)));
@@ -94,7 +87,7 @@ fn tunnel_rows(status: &Status) -> Vec<[String; 5]> {
 
 /// Renders `heddle nodes`: a row for this node and each peer, then when each down node went down.
 pub fn nodes_text(status: &Status, columns: usize) -> String {
-    let header = ["NODE", "STATE", "ENDPOINT", "POD CIDRS"].map(str::to_owned);
+    let header = ["NODE", "STATE", "ENDPOINT", "SUBNETS"].map(str::to_owned);
     let own = [
         status.node.clone(),
         "this node".to_owned(),

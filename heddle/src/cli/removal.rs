@@ -32,7 +32,7 @@ pub async fn forget(config: &Config, node: &str, force: bool) -> Result {
     let response = client::request(&config.run_dir, Method::POST, &path).await;
     match response.map_err(Failure::unavailable)? {
         (StatusCode::ACCEPTED, _) => {
-            print(&format!("released the node CIDRs of {node}"))?;
+            print(&format!("released the subnets of {node}"))?;
             Ok(ExitCode::SUCCESS)
         }
         (status, _) => Err(Failure::new(format!(
@@ -92,10 +92,10 @@ fn obstacle(status: &Status, node: &str, force: bool) -> Option<String> {
     match status.peers.get(node).map(|peer| peer.state) {
         Some(PeerState::Unreachable | PeerState::Down) => None,
         Some(state) => Some(format!(
-            "its state is {state}, and its pods would lose their connectivity: stop its daemon first, or use --force"
+            "its state is {state}, and its containers would lose their connectivity: stop its daemon first, or use --force"
         )),
         None => Some(
-            "heddle peers does not list this node: check the name; if it was removed and its node CIDR is still in use, use --force"
+            "heddle peers does not list this node: check the name; if it was removed and its subnet is still in use, use --force"
                 .into(),
         ),
     }

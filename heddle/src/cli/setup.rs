@@ -40,7 +40,7 @@ pub enum SetupCommand {
     /// Create, list or revoke join tokens
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Remove this node from its cluster, and release its node CIDRs
+    /// Remove this node from its cluster, and release its subnets
     Leave(Leave),
     /// Replace this host's Heddle with this binary, restart it, and check that it still reaches its
     /// peers

@@ -109,7 +109,7 @@ fn facts(status: &Status) -> Vec<Line> {
             format!("{} (heddle {})", status.node, status.version),
         ),
         ("state", readiness(status.ready).to_owned()),
-        ("pod CIDRs", list_or_none(&status.pod_cidrs)),
+        ("subnets", list_or_none(&status.pod_cidrs)),
         (
             "underlay",
             format!("{underlay}, {}", list_or_none(&status.endpoints)),

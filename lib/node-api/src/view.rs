@@ -62,7 +62,7 @@ pub enum Conflict {
         /// The node that keeps the value.
         owner: String,
     },
-    #[error("its pod CIDR {cidr} overlaps {other} of {owner}: give each node its own")]
+    #[error("its subnet {cidr} overlaps {other} of {owner}: give each node its own")]
     Overlap {
         cidr: IpNetwork,
         other: IpNetwork,

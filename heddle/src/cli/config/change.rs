@@ -183,12 +183,12 @@ impl Change {
         match daemon {
             Some(daemon) => match daemon.apply(new, text).await? {
                 Some(in_force) => self.compare(new, &in_force),
-                None => Ok("not in force yet: restart the daemon"),
+                None => Ok("not applied yet: restart the daemon"),
             },
             None if text.names_cluster() => {
-                Ok("not in force yet: no daemon is running with this file")
+                Ok("not applied yet: no daemon is running with this file")
             }
-            None => Ok("not in force yet: run `heddle init` or `heddle join`"),
+            None => Ok("not applied yet: run `heddle init` or `heddle join`"),
         }
     }
 
@@ -199,9 +199,9 @@ impl Change {
             .keys()
             .all(|key| key.find(&wanted) == key.find(in_force))
         {
-            return Ok("in force on this host");
+            return Ok("applied on this host");
         }
-        Ok("not in force: an option or an environment variable of the daemon overrides the file")
+        Ok("not applied: an option or an environment variable of the daemon overrides the file")
     }
 
     /// The values come from the parsed configuration, which redacts secrets.

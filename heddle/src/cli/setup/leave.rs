@@ -31,8 +31,8 @@ const PATIENCE: Duration = Duration::from_secs(12);
 Stops and disables the service, removes everything that `heddle cleanup` removes, and resets the \
 cluster's settings in the configuration file. The binaries stay installed.")]
 pub struct Leave {
-    /// Leave even if the daemon is not running, or if the electors (the nodes that assign pod
-    /// CIDRs) would lose their quorum
+    /// Leave even if the daemon is not running, or if the electors (the nodes that assign subnets)
+    /// would lose their quorum
     #[arg(long)]
     pub force: bool,
     /// `heddle uninstall` gives its own advice.
@@ -84,7 +84,7 @@ impl Leave {
         print(&format!("{name} has left the cluster"))?;
         if !is_released {
             print(&format!(
-                "next: run `heddle forget {name}` on another node to release this node's CIDRs"
+                "next: run `heddle forget {name}` on another node to release this node's subnets"
             ))?;
         }
         Ok(ExitCode::SUCCESS)

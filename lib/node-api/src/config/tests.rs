@@ -113,7 +113,7 @@ fn errors_name_key_value_and_remedy() {
         ),
         (
             "node_prefix_v4 = 12",
-            "\"node_prefix_v4\": a node CIDR of /12 does not fit into 10.32.0.0/16: write 16 to 30",
+            "\"node_prefix_v4\": a subnet of /12 does not fit into 10.32.0.0/16: write 16 to 30",
         ),
     ];
     for (line, expected) in cases {

@@ -109,14 +109,14 @@ impl Config {
         let key = family.choose("node_prefix_v4", "node_prefix_v6");
         let allowed = family.choose(16..=30, 48..=120);
         if range.prefix() > *allowed.end() {
-            let cause = format!("{range} is too small for a node CIDR");
+            let cause = format!("{range} is too small for a node's subnet");
             let remedy = "use a larger range, such as 10.32.0.0/12 or fd00:32::/48";
             return Err(invalid("cluster_cidrs", cause, remedy));
         }
         let cause = if prefix < range.prefix() {
-            format!("a node CIDR of /{prefix} does not fit into {range}")
+            format!("a subnet of /{prefix} does not fit into {range}")
         } else if !allowed.contains(&prefix) {
-            format!("a node CIDR cannot be a /{prefix}")
+            format!("a node's subnet cannot be a /{prefix}")
         } else {
             return Ok(());
         };
@@ -140,7 +140,7 @@ impl Config {
         let available = size - unusable;
         if u128::from(self.reserved_addresses) >= available {
             let cause = format!(
-                "{} leaves no other address in a node CIDR of /{prefix}",
+                "{} leaves no other address in a subnet of /{prefix}",
                 self.reserved_addresses
             );
             return Err(invalid(

@@ -35,7 +35,7 @@ impl fmt::Display for ServicesState {
         let state = if self.in_force { "" } else { "not " };
         write!(
             f,
-            "{} {state}in force, {} frontends, {} endpoints",
+            "{} {state}applied, {} frontends, {} endpoints",
             self.services, self.frontends, self.endpoints
         )?;
         if self.problems > 0 {

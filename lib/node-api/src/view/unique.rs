@@ -24,7 +24,7 @@ impl fmt::Display for UniqueValue {
             Self::Name(name) => write!(f, "name {name}"),
             Self::VtepMac(mac) => write!(f, "VTEP MAC {mac}"),
             Self::Endpoint(ip) => write!(f, "underlay address {ip}"),
-            Self::PodCidr(cidr) => write!(f, "pod CIDR {cidr}"),
+            Self::PodCidr(cidr) => write!(f, "subnet {cidr}"),
             Self::TunnelKey(key) => write!(f, "WireGuard key {}", encode_key(key)),
         }
     }

@@ -27,7 +27,7 @@ pub enum InvalidNode {
     )]
     ForeignEndpoint(IpAddr),
     /// The node publishes a CIDR that does not match its slot.
-    #[error("it claims the pod CIDR {0}, which the electors have not granted to it")]
+    #[error("it claims the subnet {0}, which the electors have not granted to it")]
     NotGranted(IpNetwork),
     #[error("its record in etcd is malformed")]
     MalformedRecord,
@@ -35,11 +35,11 @@ pub enum InvalidNode {
     EndpointInClusterCidr(IpAddr),
     #[error("it has more than one underlay address of the same address family")]
     SeveralEndpoints,
-    #[error("it has more than one pod CIDR of the same address family")]
+    #[error("it has more than one subnet of the same address family")]
     SeveralPodCidrs,
-    #[error("its pod CIDR {0} is not a range of unicast addresses")]
+    #[error("its subnet {0} is not a range of unicast addresses")]
     PodCidr(IpNetwork),
-    #[error("its pod CIDR {0} is not within \"cluster_cidrs\"")]
+    #[error("its subnet {0} is not within \"cluster_cidrs\"")]
     OutsideClusterCidr(IpNetwork),
 }
 
