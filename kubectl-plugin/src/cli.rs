@@ -1,11 +1,11 @@
 //! `kubectl heddle`: selects the nodes for a command, and runs it there.
 //!
-//! `arguments` parses the command line into a [`Call`]. A [`Session`] translates its names to nodes
-//! and addresses, and a [`Runner`] executes `heddle` there: in the daemon's container, or in a
-//! privileged pod.
+//! `arguments` parses the command line into an [`Invocation`]. A [`Session`] translates its names
+//! to nodes and addresses, and a [`Runner`] executes `heddle` there: in the daemon's container, or
+//! in a privileged pod.
 //!
-//! `Call::arguments` rebuilds the user's command and options for `heddle` on a node. It leaves out
-//! positional arguments, and any options that the caller lists.
+//! `Invocation::arguments` rebuilds the user's command and options for `heddle` on a node. It
+//! leaves out positional arguments, and any options that the caller lists.
 
 mod arguments;
 mod files;
@@ -26,7 +26,7 @@ use cli_common::output::{
     Failure, Result, block_on, is_reader_gone, print, print_error, terminal_columns, wrapped,
 };
 
-use self::arguments::{Call, OfPlugin, PROGRAM};
+use self::arguments::{Invocation, PROGRAM, PluginCommand};
 use self::runner::{Job, Runner};
 pub use self::takeover::CheckTakeover;
 use crate::cluster::{
@@ -46,14 +46,14 @@ pub fn is_called() -> bool {
 }
 
 pub fn run() -> ExitCode {
-    let call = Call::parse(env::args_os()).unwrap_or_else(|error| error.exit());
+    let call = Invocation::parse(env::args_os()).unwrap_or_else(|error| error.exit());
     block_on(execute(call))
 }
 
 /// Connects to the API server and finds the daemons, if the command needs them, then runs the
 /// command.
-async fn execute(call: Call) -> Result {
-    if let Some(OfPlugin::Version {
+async fn execute(call: Invocation) -> Result {
+    if let Some(PluginCommand::Version {
         client: true,
         format,
     }) = call.own
@@ -64,7 +64,7 @@ async fn execute(call: Call) -> Result {
     let options = &call.options;
     let client = options.login().client().await;
     let api = Api::new(client.map_err(Failure::configuration)?);
-    if let Some(OfPlugin::CheckTakeover(takeover)) = &call.own {
+    if let Some(PluginCommand::CheckTakeover(takeover)) = &call.own {
         return takeover
             .check(&api, options.heddle_namespace.as_deref(), None)
             .await;
@@ -105,7 +105,7 @@ fn failure(error: Error) -> Failure {
 
 /// A command line, and the cluster in which it runs.
 struct Session<'a> {
-    call: &'a Call,
+    call: &'a Invocation,
     daemons: &'a Daemons,
     resolver: Resolver<'a>,
     /// The namespace from `-n`, or else the context's namespace.
@@ -120,16 +120,16 @@ impl Session<'_> {
         let call = self.call;
         match &call.own {
             // With port 0, the kernel chooses a free one.
-            Some(OfPlugin::Ui { port }) => return self.serve_ui(port.unwrap_or(0)).await,
-            Some(OfPlugin::Report { directory }) => {
+            Some(PluginCommand::Ui { port }) => return self.serve_ui(port.unwrap_or(0)).await,
+            Some(PluginCommand::Report { directory }) => {
                 let daemon = self.daemon_with_notice().await?;
                 return report::run(self.daemons, &daemon, directory).await;
             }
-            Some(OfPlugin::Version { format, .. }) => {
+            Some(PluginCommand::Version { format, .. }) => {
                 return version::run(Some(self.daemons), self.node.as_deref(), *format).await;
             }
             // `execute` has handled `check-takeover`, which needs no daemon.
-            Some(OfPlugin::CheckTakeover(_)) | None => {}
+            Some(PluginCommand::CheckTakeover(_)) | None => {}
         }
         let names: Vec<&str> = call.names.iter().map(String::as_str).collect();
         match names[..] {
@@ -412,7 +412,7 @@ impl Session<'_> {
 
 /// The arguments of `heddle policy trace` for one question, whose port replaces the one on the
 /// command line.
-fn question_arguments(call: &Call, question: &Question) -> Vec<String> {
+fn question_arguments(call: &Invocation, question: &Question) -> Vec<String> {
     let mut arguments = call.arguments(&["port", "proto"]);
     arguments.push(format!("--proto={}", question.port.protocol));
     if let Some(number) = question.port.number {

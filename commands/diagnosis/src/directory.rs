@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn id_of_a_docker_endpoint_stands_for_all_its_leases() {
+    fn docker_endpoint_id_prefix_finds_its_records() {
         let directory = directory();
         let records = directory.records("db", "docker-sh").unwrap();
         assert_eq!(records.len(), 1);

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn outsiders_are_admitted_as_the_setting_says() {
+    fn openings_for_outside_hosts_follow_direct_access() {
         let everybody = "; connections to 10.32.0.0/12";
         assert!(described(|config| config.direct_access = None).ends_with(everybody));
         assert!(described(|config| config.routing = Routing::Native).ends_with(everybody));

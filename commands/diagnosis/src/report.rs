@@ -65,7 +65,7 @@ pub struct Responses {
 /// Writes `heddle-report-NODE-TIME.tar` to `directory` and returns its path. If something cannot be
 /// read, its file in the archive contains the reason.
 pub fn report(config: &Config, responses: Responses, directory: &Path) -> Result<PathBuf, Error> {
-    let stamp = Stamp::now(config);
+    let stamp = ArchiveStamp::now(config);
     let path = directory.join(format!("{}.tar", stamp.name));
     let file = File::options()
         .write(true)
@@ -85,19 +85,19 @@ pub fn stream(config: &Config, responses: Responses) -> io::Result<()> {
         config,
         responses,
         &mut io::stdout().lock(),
-        Stamp::now(config),
+        ArchiveStamp::now(config),
     )
 }
 
 /// The node name and time that identify an archive.
-struct Stamp {
+struct ArchiveStamp {
     /// `heddle-report-NODE-TIME`: the name of the archive, and of the directory in it.
     name: String,
     /// The modification time of the files, in seconds since the epoch.
     seconds: u64,
 }
 
-impl Stamp {
+impl ArchiveStamp {
     fn now(config: &Config) -> Self {
         // A clock before 1970 must not prevent a report.
         let seconds = SystemTime::now()
@@ -115,7 +115,7 @@ fn write(
     config: &Config,
     responses: Responses,
     to: &mut dyn Write,
-    stamp: Stamp,
+    stamp: ArchiveStamp,
 ) -> io::Result<()> {
     // After a rotation, the daemon's state has gossip keys that the configuration lacks.
     let rotated = keys_in_force(config);
@@ -240,7 +240,7 @@ fn run_command(command: &str) -> String {
 
 struct Archive<'a> {
     builder: Builder<&'a mut dyn Write>,
-    stamp: Stamp,
+    stamp: ArchiveStamp,
     /// The gossip keys, which no file may contain.
     secrets: Vec<String>,
 }

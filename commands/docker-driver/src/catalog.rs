@@ -18,7 +18,7 @@ use super::error::Error;
 use super::{network, stored};
 
 #[derive(Debug)]
-struct Known {
+struct CatalogState {
     /// Keyed by Docker's network id. Each value holds exactly one network.
     networks: BTreeMap<String, Networks>,
     has_write_failed: bool,
@@ -28,13 +28,13 @@ struct Known {
 pub struct Catalog {
     api: Api,
     path: PathBuf,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<CatalogState>>,
 }
 
 impl Catalog {
     pub fn new(config: &Config, api: Api) -> Self {
         let path = DOCKER_NETWORKS.path(&config.state_dir);
-        let known = Arc::new(Mutex::new(Known {
+        let known = Arc::new(Mutex::new(CatalogState {
             networks: stored::load(&path),
             has_write_failed: false,
         }));
@@ -72,7 +72,7 @@ impl Catalog {
         }
     }
 
-    async fn store(&self, known: &mut Known) {
+    async fn store(&self, known: &mut CatalogState) {
         let networks = known.networks.clone();
         let path = self.path.clone();
         let task = spawn_blocking(move || stored::store(&path, &networks, Durability::Fsync));

@@ -9,7 +9,7 @@ pub const LABEL: &str = "heddle.dev/healthy-name";
 
 /// Why the label has no effect.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unusable {
+pub enum LabelProblem {
     #[error("it is not a valid DNS name; use letters, digits and hyphens, as in \"shop-live\"")]
     Invalid,
     #[error("the container has that name regardless of its health; choose another one")]
@@ -19,16 +19,16 @@ pub enum Unusable {
 }
 
 /// Checks the label's value for a container that has the `permanent` names.
-pub fn check(name: &str, permanent: &[String]) -> Result<(), Unusable> {
+pub fn check(name: &str, permanent: &[String]) -> Result<(), LabelProblem> {
     let name = name.to_ascii_lowercase();
     if !NameStore::would_store([&name]).contains(&name) {
-        return Err(Unusable::Invalid);
+        return Err(LabelProblem::Invalid);
     }
     if NameStore::would_store(permanent).contains(&name) {
-        return Err(Unusable::Permanent);
+        return Err(LabelProblem::Permanent);
     }
     if !NameStore::would_store(permanent.iter().chain([&name])).contains(&name) {
-        return Err(Unusable::TooMany);
+        return Err(LabelProblem::TooMany);
     }
     Ok(())
 }
@@ -44,10 +44,14 @@ mod tests {
             assert_eq!(check(name, &permanent), Ok(()), "{name}");
         }
         for name in ["a b", "a,b", "a..b", "-a", "*", "é", &"a".repeat(64)] {
-            assert_eq!(check(name, &permanent), Err(Unusable::Invalid), "{name}");
+            assert_eq!(
+                check(name, &permanent),
+                Err(LabelProblem::Invalid),
+                "{name}"
+            );
         }
-        assert_eq!(check("web", &permanent), Err(Unusable::Permanent));
+        assert_eq!(check("web", &permanent), Err(LabelProblem::Permanent));
         let many: Vec<_> = (0..16).map(|number| format!("n{number}")).collect();
-        assert_eq!(check("live", &many), Err(Unusable::TooMany));
+        assert_eq!(check("live", &many), Err(LabelProblem::TooMany));
     }
 }

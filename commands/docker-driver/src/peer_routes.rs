@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn members_of_further_networks_get_routes() {
+    fn members_of_additional_networks_get_routes() {
         assert_eq!(
             described(&["front", "back"]),
             [
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn further_default_network_gets_all_other_addresses() {
+    fn default_network_on_second_interface_gets_the_cluster_routes() {
         assert_eq!(
             described(&["front", "heddle"]),
             [

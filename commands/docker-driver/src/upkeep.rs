@@ -39,11 +39,11 @@ pub struct Upkeep {
     wake: Arc<Notify>,
     /// The state of each container's inspection, by its id. The next pass reads a container that is
     /// missing here.
-    readings: Arc<Mutex<BTreeMap<String, Reading>>>,
+    readings: Arc<Mutex<BTreeMap<String, InspectionState>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reading {
+enum InspectionState {
     Running,
     /// An event has arrived during the inspection, which must therefore be repeated.
     Outdated,
@@ -124,13 +124,16 @@ impl Upkeep {
             }
             let id = event.container();
             let mut readings = self.readings.lock();
-            if matches!(readings.get(id), Some(Reading::Running | Reading::Outdated)) {
-                readings.insert(id.to_owned(), Reading::Outdated);
+            if matches!(
+                readings.get(id),
+                Some(InspectionState::Running | InspectionState::Outdated)
+            ) {
+                readings.insert(id.to_owned(), InspectionState::Outdated);
                 continue;
             }
             // Don't inspect containers that have exited, because dockerd may be shutting down.
             if event.is_join() || self.driver.has_container(id) {
-                readings.insert(id.to_owned(), Reading::Running);
+                readings.insert(id.to_owned(), InspectionState::Running);
                 tokio::spawn(self.clone().read_until_current(id.to_owned()));
             }
         }
@@ -187,7 +190,9 @@ impl Upkeep {
         if self.readings.lock().contains_key(id) {
             return Ok(());
         }
-        self.readings.lock().insert(id.to_owned(), Reading::Running);
+        self.readings
+            .lock()
+            .insert(id.to_owned(), InspectionState::Running);
         // Spawn a task, which completes even if dockerd's exit cancels this pass. Otherwise the
         // state would be stuck at `Running`.
         let reading = tokio::spawn(self.clone().read_until_current(id.to_owned()));
@@ -218,7 +223,7 @@ impl Upkeep {
     fn forget_readings(&self, is_meant: impl Fn(&String) -> bool) {
         self.readings
             .lock()
-            .retain(|id, reading| *reading != Reading::Done || !is_meant(id));
+            .retain(|id, reading| *reading != InspectionState::Done || !is_meant(id));
     }
 
     /// Inspects a container, and repeats if an event arrived in the meantime. There is at most one
@@ -228,14 +233,14 @@ impl Upkeep {
             let described = self.read(&id).await;
             let mut readings = self.readings.lock();
             let former = readings.remove(&id);
-            if former == Some(Reading::Outdated) {
+            if former == Some(InspectionState::Outdated) {
                 // The result, even a failure, is obsolete.
-                readings.insert(id.clone(), Reading::Running);
+                readings.insert(id.clone(), InspectionState::Running);
                 continue;
             }
             match described {
                 Ok(()) => {
-                    readings.insert(id, Reading::Done);
+                    readings.insert(id, InspectionState::Done);
                 }
                 Err(error) => {
                     warn!(container = id, %error, "cannot set the names and ports of a container")

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_ordered_by_number_and_follow_their_candidates() {
+    fn versions_sort_numerically_and_after_their_release_candidates() {
         for (newer, older) in [("0.10.0", "0.9.0"), ("1.0.0", "1.0.0-rc.1")] {
             assert!(is_newer(newer, older) && !is_newer(older, newer));
         }

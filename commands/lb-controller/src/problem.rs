@@ -44,7 +44,7 @@ pub enum AllocationProblem {
     InUse {
         address: IpAddr,
         holder: Key,
-        obstacle: Obstacle,
+        obstacle: SharingConflict,
     },
     #[error(
         "no pool that the Service may use has {0} addresses: add some to [[load_balancer.pools]], or request a pool that has them"
@@ -82,7 +82,7 @@ impl AllocationProblem {
 
 /// Why two Services cannot share an address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum SharingConflict {
     #[error(
         "which does not share it: use another address, or give both the same annotation allow-shared-ip"
     )]

@@ -6,6 +6,8 @@ use ipnetwork::IpNetwork;
 use node_api::config::{Encryption, MembershipKind};
 use serde::{Deserialize, Serialize};
 
+pub use self::MembershipState as Standing;
+
 /// What a provisioning tool needs to know about a host. It contains no secrets.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
@@ -44,7 +46,7 @@ pub struct Cluster {
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub membership: MembershipKind,
     /// The host's standing; null unless the membership is gossip.
-    pub standing: Option<Standing>,
+    pub standing: Option<MembershipState>,
     /// Fingerprints of the configured and the active gossip keys. Hosts of one cluster share one.
     pub key_fingerprints: Vec<String>,
     /// The `cluster_cidrs` setting.
@@ -60,9 +62,13 @@ pub struct Cluster {
 
 /// A host's standing in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(
+    feature = "schemas",
+    derive(schemars::JsonSchema),
+    schemars(rename = "Standing")
+)]
 #[serde(rename_all = "lowercase")]
-pub enum Standing {
+pub enum MembershipState {
     /// The host is configured, but has not met its cluster yet.
     New,
     /// The host was admitted, but has no subnet yet.
@@ -106,7 +112,7 @@ pub struct Daemon {
 }
 
 impl Facts {
-    pub(crate) fn standing(&self) -> Option<Standing> {
+    pub(crate) fn standing(&self) -> Option<MembershipState> {
         self.cluster.as_ref()?.standing
     }
 

@@ -10,12 +10,12 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::{Config, Encryption, MembershipKind};
 
-use crate::facts::{Cluster, Standing};
+use crate::facts::{Cluster, MembershipState};
 use crate::{Destination, Facts, Options, VERSION};
 
 /// A listed host, with the hashes of the binaries that it should run.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct SurveyedHost {
     pub name: Destination,
     pub facts: Facts,
     pub heddle_sha256: String,
@@ -40,7 +40,7 @@ pub enum Action {
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     #[error("{0}: {1}")]
-    Host(Destination, Obstacle),
+    Host(Destination, HostProblem),
     #[error("these hosts belong to different clusters ({0}): list the hosts of only one")]
     SeveralClusters(String),
     #[error(
@@ -53,7 +53,7 @@ pub enum Refusal {
 
 /// What is wrong with one host.
 #[derive(Debug, thiserror::Error)]
-pub enum Obstacle {
+pub enum HostProblem {
     #[error("the binaries for this host are version {0}, not {VERSION}: use those of one release")]
     OtherBinaries(String),
     #[error("it has Heddle {0}, which is newer than {VERSION}: run this command with that version")]
@@ -101,11 +101,11 @@ pub enum Obstacle {
 }
 
 /// Returns the steps in order: upgrades, cluster creation, then joins.
-pub fn plan(hosts: &[Survey], options: &Options) -> Result<Vec<Step>, Refusal> {
+pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refusal> {
     for host in hosts {
         host.blame(check_host(host))?;
     }
-    expect_one_cluster(hosts)?;
+    check_single_cluster(hosts)?;
     let (members, others): (Vec<_>, Vec<_>) = (0..hosts.len()).partition(|i| hosts[*i].is_member());
 
     // A host that failed its check in an earlier run goes first, so that it stops this run too.
@@ -140,10 +140,10 @@ pub fn plan(hosts: &[Survey], options: &Options) -> Result<Vec<Step>, Refusal> {
     Ok(steps)
 }
 
-fn check_host(host: &Survey) -> Result<(), Obstacle> {
+fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
     let facts = &host.facts;
     if facts.version != VERSION {
-        return Err(Obstacle::OtherBinaries(facts.version.clone()));
+        return Err(HostProblem::OtherBinaries(facts.version.clone()));
     }
     let is_unmanaged = match &facts.cluster {
         Some(cluster) => cluster.membership != MembershipKind::Gossip,
@@ -151,52 +151,53 @@ fn check_host(host: &Survey) -> Result<(), Obstacle> {
         None => facts.daemon.is_some(),
     };
     if is_unmanaged {
-        return Err(Obstacle::Unmanaged);
+        return Err(HostProblem::Unmanaged);
     }
     if let Some(newer) = host
         .versions()
         .find(|other| installer::is_newer(other, VERSION))
     {
-        return Err(Obstacle::Newer(newer.to_owned()));
+        return Err(HostProblem::Newer(newer.to_owned()));
     }
     if facts.package().is_some() && !host.is_current() {
-        return Err(Obstacle::OtherPackage);
+        return Err(HostProblem::OtherPackage);
     }
     match facts.standing() {
         // The host may have been locked out on purpose.
-        Some(Standing::Ended) => Err(Obstacle::Removed),
-        Some(Standing::Member) if facts.daemon.is_none() => Err(Obstacle::Stopped),
-        Some(Standing::Member) if host.is_current() => Ok(()),
-        _ if !facts.systemd => Err(Obstacle::NoSystemd),
+        Some(MembershipState::Ended) => Err(HostProblem::Removed),
+        Some(MembershipState::Member) if facts.daemon.is_none() => Err(HostProblem::Stopped),
+        Some(MembershipState::Member) if host.is_current() => Ok(()),
+        _ if !facts.systemd => Err(HostProblem::NoSystemd),
         _ => Ok(()),
     }
 }
 
-fn expect_one_cluster(hosts: &[Survey]) -> Result<(), Refusal> {
+fn check_single_cluster(hosts: &[SurveyedHost]) -> Result<(), Refusal> {
     // After a key rotation, two hosts may be linked only by a third that knows both keys.
-    let mut groups: Vec<Vec<&Survey>> = Vec::new();
+    let mut groups: Vec<Vec<&SurveyedHost>> = Vec::new();
     for host in hosts.iter().filter(|host| host.facts.cluster.is_some()) {
-        let is_linked = |group: &mut Vec<&Survey>| group.iter().any(|other| other.is_with(host));
+        let is_linked =
+            |group: &mut Vec<&SurveyedHost>| group.iter().any(|other| other.is_with(host));
         let mut merged = groups.extract_if(.., is_linked).flatten().collect_vec();
         merged.push(host);
         groups.push(merged);
     }
     if groups.len() > 1 {
-        let names = |group: &Vec<&Survey>| group.iter().map(|host| &host.name).join(", ");
+        let names = |group: &Vec<&SurveyedHost>| group.iter().map(|host| &host.name).join(", ");
         let list = groups.iter().map(names).sorted().join("; ");
         return Err(Refusal::SeveralClusters(list));
     }
     let members = hosts.iter().filter(|host| host.is_member());
     for [first, second] in members.array_combinations() {
         if first.facts.node == second.facts.node {
-            return second.blame(Err(Obstacle::Namesake(first.name.clone())));
+            return second.blame(Err(HostProblem::Namesake(first.name.clone())));
         }
     }
     Ok(())
 }
 
 /// Prefers a member that accepts connections, and then the one that reaches the most peers.
-fn choose_issuer(hosts: &[Survey], members: &[usize]) -> usize {
+fn choose_issuer(hosts: &[SurveyedHost], members: &[usize]) -> usize {
     let handicap = |index: &usize| {
         let host = &hosts[*index];
         let daemon = host.facts.daemon.as_ref();
@@ -207,13 +208,13 @@ fn choose_issuer(hosts: &[Survey], members: &[usize]) -> usize {
 }
 
 /// The host on which an earlier `init` was interrupted, or else the first one.
-fn choose_founder(hosts: &[Survey], options: &Options) -> Result<usize, Refusal> {
-    let is_begun = |host: &Survey| host.facts.standing() == Some(Standing::New);
+fn choose_founder(hosts: &[SurveyedHost], options: &Options) -> Result<usize, Refusal> {
+    let is_begun = |host: &SurveyedHost| host.facts.standing() == Some(MembershipState::New);
     let begun = hosts.iter().position(is_begun);
     if begun.is_none()
         && let Some(host) = hosts.iter().find(|host| host.facts.cluster.is_some())
     {
-        host.blame(Err(Obstacle::Orphaned))?;
+        host.blame(Err(HostProblem::Orphaned))?;
     }
     if !options.init || hosts.is_empty() {
         return Err(Refusal::NoMember);
@@ -223,8 +224,8 @@ fn choose_founder(hosts: &[Survey], options: &Options) -> Result<usize, Refusal>
 
 /// The cluster's ranges, and whether it requires encryption. `first` is its issuer or founder.
 fn cluster_settings(
-    hosts: &[Survey],
-    first: &Survey,
+    hosts: &[SurveyedHost],
+    first: &SurveyedHost,
     options: &Options,
 ) -> Result<(Vec<IpNetwork>, bool), Refusal> {
     if let Some(cluster) = &first.facts.cluster {
@@ -234,7 +235,7 @@ fn cluster_settings(
     }
     if !options.encrypt && options.underlay.is_none() {
         if let Some(address) = &options.public_address {
-            first.blame(Err(Obstacle::Public(address.to_string())))?;
+            first.blame(Err(HostProblem::Public(address.to_string())))?;
         }
         for host in hosts {
             host.blame(check_private(&host.facts.addresses))?;
@@ -245,53 +246,61 @@ fn cluster_settings(
         given => given,
     };
     if cidrs.is_empty() {
-        first.blame(Err(Obstacle::NoFreeRange))?;
+        first.blame(Err(HostProblem::NoFreeRange))?;
     }
     Ok((cidrs.to_vec(), options.encrypt))
 }
 
 /// The options of `--init` cannot change an existing cluster, so they must agree with it.
-fn check_options(cluster: &Cluster, hosts: &[Survey], options: &Options) -> Result<(), Obstacle> {
+fn check_options(
+    cluster: &Cluster,
+    hosts: &[SurveyedHost],
+    options: &Options,
+) -> Result<(), HostProblem> {
     if options.encrypt && cluster.encryption != Encryption::Required {
-        return Err(Obstacle::Differs("--encrypt"));
+        return Err(HostProblem::Differs("--encrypt"));
     }
     if options
         .cidrs
         .iter()
         .any(|cidr| !cluster.cidrs.contains(cidr))
     {
-        return Err(Obstacle::Differs("--cidr"));
+        return Err(HostProblem::Differs("--cidr"));
     }
     // Only the founder has this setting, and it need not be the issuer.
     let mut views = hosts.iter().filter_map(|host| host.facts.cluster.as_ref());
     let address = options.public_address.as_ref().map(ToString::to_string);
     if address.is_some() && !views.any(|view| view.public_address == address) {
-        return Err(Obstacle::Differs("--public-address"));
+        return Err(HostProblem::Differs("--public-address"));
     }
     Ok(())
 }
 
 /// Hosts in a LAN often have a global IPv6 address too, so only the first address counts.
-fn check_private(addresses: &[IpAddr]) -> Result<(), Obstacle> {
+fn check_private(addresses: &[IpAddr]) -> Result<(), HostProblem> {
     match addresses.first() {
-        Some(address) if !is_private(*address) => Err(Obstacle::Public(address.to_string())),
+        Some(address) if !is_private(*address) => Err(HostProblem::Public(address.to_string())),
         _ => Ok(()),
     }
 }
 
-fn check_newcomer(facts: &Facts, cidrs: &[IpNetwork], is_encrypted: bool) -> Result<(), Obstacle> {
+fn check_newcomer(
+    facts: &Facts,
+    cidrs: &[IpNetwork],
+    is_encrypted: bool,
+) -> Result<(), HostProblem> {
     if facts.addresses.is_empty() {
-        return Err(Obstacle::NoUplink);
+        return Err(HostProblem::NoUplink);
     }
     if is_encrypted && !facts.wireguard {
-        return Err(Obstacle::NoWireGuard);
+        return Err(HostProblem::NoWireGuard);
     }
     let config = Config {
         cluster_cidrs: cidrs.to_vec(),
         ..Config::default()
     };
     let result = config.validate_for_host(&facts.addresses, &facts.routes);
-    result.map_err(|problem| Obstacle::RangeInUse(problem.cause))
+    result.map_err(|problem| HostProblem::RangeInUse(problem.cause))
 }
 
 impl Action {
@@ -300,7 +309,7 @@ impl Action {
     }
 }
 
-impl Survey {
+impl SurveyedHost {
     /// Whether the wanted binaries are installed, and no daemon runs another one. Source builds
     /// share a version number, so only a package is judged by its version.
     pub fn is_current(&self) -> bool {
@@ -328,14 +337,14 @@ impl Survey {
     }
 
     fn is_member(&self) -> bool {
-        self.facts.standing() == Some(Standing::Member)
+        self.facts.standing() == Some(MembershipState::Member)
     }
 
     fn is_hidden(&self) -> bool {
         self.facts.cluster.iter().any(|cluster| cluster.hidden)
     }
 
-    fn is_with(&self, other: &Survey) -> bool {
+    fn is_with(&self, other: &SurveyedHost) -> bool {
         let clusters = self
             .facts
             .cluster
@@ -344,7 +353,7 @@ impl Survey {
         clusters.is_some_and(|(own, other)| own.shares_key_with(other))
     }
 
-    fn blame(&self, result: Result<(), Obstacle>) -> Result<(), Refusal> {
+    fn blame(&self, result: Result<(), HostProblem>) -> Result<(), Refusal> {
         result.map_err(|obstacle| Refusal::Host(self.name.clone(), obstacle))
     }
 }

@@ -10,12 +10,12 @@ use cli_common::output::{
 use itertools::Itertools;
 
 use crate::host::{Host, POLL_INTERVAL};
-use crate::plan::{Action, Step, Survey, plan};
+use crate::plan::{Action, Step, SurveyedHost, plan};
 use crate::shell::random_word;
 use crate::{Binaries, Destination, Options, report};
 
 /// A step that failed after the planning.
-struct Stop {
+struct FailedStep {
     host: usize,
     step: &'static str,
     cause: Failure,
@@ -25,7 +25,7 @@ struct Run<'a> {
     options: &'a Options,
     hosts: Vec<Host<'a>>,
     /// In the order of `hosts`.
-    surveys: Vec<Survey>,
+    surveys: Vec<SurveyedHost>,
 }
 
 /// Succeeds if all hosts end up as members that run the wanted binaries and reach each other.
@@ -76,7 +76,7 @@ impl<'a> Run<'a> {
         let mut surveys = Vec::new();
         for host in &mut hosts {
             let facts = host.inspect();
-            surveys.push(Survey {
+            surveys.push(SurveyedHost {
                 facts: facts.map_err(|cause| failure(host.name(), "inspect it", &cause))?,
                 name: host.name().clone(),
                 heddle_sha256: host.binaries.heddle.sha256.clone(),
@@ -90,7 +90,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    fn apply(&mut self, Step { host, action }: Step) -> std::result::Result<(), Stop> {
+    fn apply(&mut self, Step { host, action }: Step) -> std::result::Result<(), FailedStep> {
         let name = &self.surveys[host].name;
         match action {
             Action::Upgrade => {
@@ -113,13 +113,13 @@ impl<'a> Run<'a> {
         self.refresh(host)
     }
 
-    fn refresh(&mut self, host: usize) -> std::result::Result<(), Stop> {
+    fn refresh(&mut self, host: usize) -> std::result::Result<(), FailedStep> {
         self.surveys[host].facts = self.hosts[host].facts().map_err(stop(host, "inspect it"))?;
         Ok(())
     }
 
     /// Waits until each host works and reaches all other listed ones.
-    fn verify(&mut self) -> std::result::Result<(), Stop> {
+    fn verify(&mut self) -> std::result::Result<(), FailedStep> {
         let timeout = Duration::from_secs(self.options.wait.into());
         for host in 0..self.hosts.len() {
             let deadline = Instant::now() + timeout;
@@ -157,7 +157,8 @@ impl<'a> Run<'a> {
     }
 
     fn print_summary(&self, result: impl Fn(usize) -> &'static str) -> Result<()> {
-        let row = |(index, host): (usize, &Survey)| [host.name.to_string(), result(index).into()];
+        let row =
+            |(index, host): (usize, &SurveyedHost)| [host.name.to_string(), result(index).into()];
         let rows = self.surveys.iter().enumerate().map(row).collect_vec();
         print(table(UNLIMITED_COLUMNS, &rows).trim_end())
     }
@@ -187,8 +188,8 @@ fn outcome(steps: &[Step], done: &[Step], host: usize) -> &'static str {
     }
 }
 
-fn stop(host: usize, step: &'static str) -> impl Fn(Failure) -> Stop {
-    move |cause| Stop { host, step, cause }
+fn stop(host: usize, step: &'static str) -> impl Fn(Failure) -> FailedStep {
+    move |cause| FailedStep { host, step, cause }
 }
 
 fn failure(host: &Destination, step: &str, cause: &Failure) -> Failure {

@@ -22,7 +22,7 @@ const END: &str =
 
 /// The commands that `heddle` has on a node.
 #[derive(Subcommand)]
-enum OfNode {
+enum NodeCommand {
     /// Show the status of all nodes, or of one; exits with 0 if they are ready
     Status(options::Status),
     /// Check all nodes, or one, for known causes of lost connectivity; exits with 0 if it finds
@@ -43,7 +43,7 @@ enum OfNode {
 
 /// The commands that the plugin carries out itself.
 #[derive(Debug, Subcommand)]
-pub enum OfPlugin {
+pub enum PluginCommand {
     /// List what would change if Heddle replaced kube-proxy; exits with 0 if nothing needs fixing
     CheckTakeover(CheckTakeover),
     /// Write an archive for a bug report, with one node in detail and the state of all others;
@@ -106,23 +106,23 @@ impl Options {
 
 /// A valid command line.
 #[derive(Debug)]
-pub struct Call {
+pub struct Invocation {
     pub options: Options,
     /// The command and its subcommand.
     pub names: Vec<String>,
     /// The command, if the plugin runs it itself.
-    pub own: Option<OfPlugin>,
+    pub own: Option<PluginCommand>,
     matches: ArgMatches,
 }
 
-impl Call {
+impl Invocation {
     pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let matches = command().try_get_matches_from(words)?;
         Ok(Self {
             options: Options::from_arg_matches(&matches)?,
             // clap has validated the command line, so an error only means that the command runs on
             // a node.
-            own: OfPlugin::from_arg_matches(&matches).ok(),
+            own: PluginCommand::from_arg_matches(&matches).ok(),
             names: levels(&matches).map(|(name, _)| name.into()).collect(),
             matches,
         })
@@ -133,7 +133,7 @@ impl Call {
     pub fn arguments(&self, omitted: &[&str]) -> Vec<String> {
         // This definition lacks the options that only the plugin has, such as `--node`, so they are
         // not passed on.
-        let heddle = OfNode::augment_subcommands(Command::new(PROGRAM));
+        let heddle = NodeCommand::augment_subcommands(Command::new(PROGRAM));
         let mut definition = Some(&heddle);
         let mut arguments = Vec::new();
         for (name, matches) in levels(&self.matches) {
@@ -218,8 +218,8 @@ fn values<'a>(matches: &'a ArgMatches, id: &str) -> impl Iterator<Item = &'a OsS
 
 /// The definition of the whole command line.
 fn command() -> Command {
-    let commands = OfNode::augment_subcommands(Command::new(PROGRAM)).mut_subcommands(adapt);
-    Options::augment_args(OfPlugin::augment_subcommands(commands))
+    let commands = NodeCommand::augment_subcommands(Command::new(PROGRAM)).mut_subcommands(adapt);
+    Options::augment_args(PluginCommand::augment_subcommands(commands))
         .bin_name("kubectl heddle")
         .about("Diagnose the Heddle network of a Kubernetes cluster through its API server")
         .version(env!("CARGO_PKG_VERSION"))
@@ -259,9 +259,9 @@ fn adapt(command: Command) -> Command {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Call {
+    fn parse(line: &str) -> Invocation {
         let words = [PROGRAM].into_iter().chain(line.split(' '));
-        Call::parse(words.map(Into::into)).unwrap()
+        Invocation::parse(words.map(Into::into)).unwrap()
     }
 
     #[test]
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_recognised() {
+    fn follow_and_watch_make_a_command_endless() {
         assert!(parse("flows --follow").is_endless());
         assert!(parse("status --watch").is_endless());
         assert!(!parse("doctor").is_endless());

@@ -7,7 +7,7 @@ use cli_common::manifests::{self, read_each};
 use cli_common::output::Result;
 use itertools::Itertools;
 
-use super::arguments::Call;
+use super::arguments::Invocation;
 
 /// `heddle policy preview` as a node runs it.
 pub struct RemotePreview {
@@ -18,7 +18,7 @@ pub struct RemotePreview {
 
 /// Reads the user's files. Policies to delete are passed as arguments, and objects to apply are
 /// passed on standard input.
-pub fn preview(call: &Call, namespace: &str) -> Result<RemotePreview> {
+pub fn preview(call: &Invocation, namespace: &str) -> Result<RemotePreview> {
     let mut arguments = call.arguments(&["filename", "delete", "namespace", "recursive"]);
     arguments.push(format!("--namespace={namespace}"));
     let paths = |id| call.values(id).map(PathBuf::from).collect_vec();

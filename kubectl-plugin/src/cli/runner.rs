@@ -37,14 +37,14 @@ pub struct Job<'a> {
 /// Runs `heddle` commands on nodes.
 pub struct Runner<'a> {
     daemons: &'a Daemons,
-    place: Place,
+    place: ExecTarget,
     /// The width of the terminal, if the command prints text that it can wrap.
     columns: Option<usize>,
     has_printed: Cell<bool>,
 }
 
 /// Where on a node the commands run.
-enum Place {
+enum ExecTarget {
     DaemonContainer,
     /// `interrupted` becomes true with the first signal.
     HostPod {
@@ -54,7 +54,7 @@ enum Place {
 
 impl<'a> Runner<'a> {
     pub fn in_daemon(daemons: &'a Daemons) -> Self {
-        let place = Place::DaemonContainer;
+        let place = ExecTarget::DaemonContainer;
         Self {
             daemons,
             place,
@@ -70,7 +70,7 @@ impl<'a> Runner<'a> {
         // API server are reported when this runner creates or deletes its own pod.
         let _ = HostPod::delete_ended(daemons).await;
         let interrupted = signals::catch()?;
-        let place = Place::HostPod { interrupted };
+        let place = ExecTarget::HostPod { interrupted };
         Ok(Self {
             place,
             ..Self::in_daemon(daemons)
@@ -220,7 +220,7 @@ impl<'a> Runner<'a> {
         arguments: &[String],
         finish: impl AsyncFnOnce(Process) -> std::result::Result<T, Error>,
     ) -> std::result::Result<Option<T>, Error> {
-        let Place::HostPod { interrupted } = &self.place else {
+        let ExecTarget::HostPod { interrupted } = &self.place else {
             let process = self.daemons.exec(daemon, arguments).await?;
             return finish(process).await.map(Some);
         };

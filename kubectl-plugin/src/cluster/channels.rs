@@ -47,7 +47,7 @@ pub(super) struct Outgoing {
 pub(super) struct Incoming(SplitStream<Socket>);
 
 /// A chunk of the command's output.
-pub(super) enum Part {
+pub(super) enum OutputChunk {
     Stdout(Bytes),
     Stderr(Bytes),
     /// The last part: a Status in JSON.
@@ -155,7 +155,7 @@ impl Outgoing {
 
 impl Incoming {
     /// Returns the next non-empty part.
-    pub async fn next(&mut self) -> Result<Part, Error> {
+    pub async fn next(&mut self) -> Result<OutputChunk, Error> {
         // A WebSocket error and the end of the stream both mean that no Status arrived, which is
         // reported below.
         while let Some(Ok(message)) = self.0.next().await {
@@ -164,9 +164,9 @@ impl Incoming {
             };
             // The first byte names the stream, and at least one more must follow.
             match data[..] {
-                [STDOUT, _, ..] => return Ok(Part::Stdout(data.slice(1..))),
-                [STDERR, _, ..] => return Ok(Part::Stderr(data.slice(1..))),
-                [STATUS, _, ..] => return Ok(Part::Status(data.slice(1..))),
+                [STDOUT, _, ..] => return Ok(OutputChunk::Stdout(data.slice(1..))),
+                [STDERR, _, ..] => return Ok(OutputChunk::Stderr(data.slice(1..))),
+                [STATUS, _, ..] => return Ok(OutputChunk::Status(data.slice(1..))),
                 _ => {}
             }
         }

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::api::{Api, pods_path};
-use super::channels::{self, Incoming, Outgoing, Part};
+use super::channels::{self, Incoming, Outgoing, OutputChunk};
 use super::error::Error;
 use super::objects::{Pod, Status};
 
@@ -89,9 +89,9 @@ impl Process {
         let receive = async {
             loop {
                 match incoming.next().await? {
-                    Part::Stdout(data) => stdout.write(&data).await?,
-                    Part::Stderr(data) => stderr.write(&data).await?,
-                    Part::Status(json) => return exit_code(serde_json::from_slice(&json)?),
+                    OutputChunk::Stdout(data) => stdout.write(&data).await?,
+                    OutputChunk::Stderr(data) => stderr.write(&data).await?,
+                    OutputChunk::Status(json) => return exit_code(serde_json::from_slice(&json)?),
                 }
             }
         };

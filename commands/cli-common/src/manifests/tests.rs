@@ -20,7 +20,7 @@ fn numbers_are_read_as_kubectl_reads_them() {
 }
 
 #[test]
-fn files_are_read_as_people_save_them() {
+fn common_encodings_and_document_layouts_are_accepted() {
     let object = json!({"apiVersion": PolicyKind::Namespaced.api_version(), "kind": PolicyKind::Namespaced.name(), "metadata": {"name": "p"}});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"}});
     let typed = json!({"apiVersion": PolicyKind::Namespaced.api_version(), "kind": "NetworkPolicyList", "items": [{"metadata": {"name": "p"}}]});
@@ -56,7 +56,7 @@ fn files_are_read_as_people_save_them() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn errors_name_the_invalid_field() {
     let spec = |spec: &str| format!("{HEAD}spec: {spec}");
     let cluster = |rest: &str| {
         format!("{CLUSTER_HEAD}spec: {{tier: Admin, subject: {{namespaces: {{}}}}, {rest}}}")
@@ -154,7 +154,7 @@ fn ports_with_a_leading_zero_are_octal_as_for_kubectl() {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn names_and_labels_stay_data(
+    fn special_characters_survive_a_yaml_round_trip(
         text in "no|Y|null|~|1e3|0x1f|010|1_000|12:30|2026-01-01|<<|-|a: b #c|\n---\nkind: x|[ -~\n\r\t\u{85}\u{2028}\u{feff}é]{0,12}",
     ) {
         let selector = json!({"matchLabels": {&text: text}, "matchExpressions": [{"key": text, "operator": "In", "values": [text]}]});

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_opens_nothing() {
+    fn advice_never_weakens_security_settings() {
         assert_eq!(
             advice("encryption", &["preferred", "off", "off", "required"]),
             [

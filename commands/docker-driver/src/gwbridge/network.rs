@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn network_of_docker_itself_does_three_harms() {
+    fn gwbridge_created_by_docker_is_reported_as_harmful() {
         let network = json!({
             "Id": "1", "Name": GWBRIDGE, "Driver": "bridge",
             "Options": {ICC_OPTION: "false"}, "IPAM": {"Config": [{"Subnet": "172.18.0.0/16"}]},

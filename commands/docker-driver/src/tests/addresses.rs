@@ -126,7 +126,7 @@ fn restart_skips_the_address_of_a_job_that_has_long_ended() {
 }
 
 #[test]
-fn pools_of_release_0_3_open() {
+fn pool_file_of_release_0_3_round_trips() {
     let recorded = include_str!(
         "../../../../tests/fixtures/releases/0b3aa207/docker/var/lib/heddle/docker-addresses.json"
     );

@@ -192,7 +192,7 @@ async fn daemon_learns_of_services_with_a_writable_volume() {
 /// Counts the operations on the host, the files and links that they read, and the requests to
 /// Docker's API.
 #[tokio::test]
-async fn start_of_the_500th_container_costs_as_much_as_that_of_the_first() {
+async fn container_start_cost_does_not_grow_with_container_count() {
     let mut docker = with_shop().await;
     // The first container of a network also makes the driver ask for the network's name.
     docker.start("warm", "shop").await;

@@ -23,7 +23,7 @@ async fn refusal(docker: &FakeDocker, key: &str, value: &str) -> Option<String> 
 }
 
 #[test]
-fn each_name_of_docker_stands_for_its_own_network() {
+fn distinct_docker_names_map_to_distinct_valid_networks() {
     let long = "n".repeat(80);
     let longer = "n".repeat(81);
     let names = [

@@ -48,7 +48,7 @@ async fn wait_for_mappings(docker: &FakeDocker, expected: &[&str]) {
 }
 
 #[tokio::test]
-async fn only_a_container_without_ports_is_told_a_gateway() {
+async fn docker_gets_a_gateway_only_for_containers_without_ports() {
     let mut docker = FakeDocker::new();
     let response = docker.connect("job", "heddle", json!({})).await;
     assert_eq!(response["Gateway"], "10.32.0.1");

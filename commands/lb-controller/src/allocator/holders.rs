@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use base::IpFamily;
 use k8s_client::Key;
 
-use crate::problem::{AllocationProblem, Obstacle};
+use crate::problem::{AllocationProblem, SharingConflict};
 use crate::service::{Request, SharedPort, Sharing};
 
 /// How many addresses with a matching sharing key a Service tries before taking a free one.
@@ -91,7 +91,7 @@ impl<'a> Holders<'a> {
 
     pub fn check_unblocked(&self, address: IpAddr) -> Result<(), AllocationProblem> {
         match self.blocked.get(&address) {
-            Some(holder) => Err(in_use(address, holder, Obstacle::Unavailable)),
+            Some(holder) => Err(in_use(address, holder, SharingConflict::Unavailable)),
             None => Ok(()),
         }
     }
@@ -99,25 +99,25 @@ impl<'a> Holders<'a> {
 
 impl Holding<'_> {
     /// Why a Service with this request cannot join the holders; `None` if it can.
-    fn obstacle(&self, request: &Request) -> Option<Obstacle> {
+    fn obstacle(&self, request: &Request) -> Option<SharingConflict> {
         let (Some(held), Some(new)) = (self.sharing, &request.sharing) else {
-            return Some(Obstacle::Key);
+            return Some(SharingConflict::Key);
         };
         if held.key != new.key {
-            return Some(Obstacle::Key);
+            return Some(SharingConflict::Key);
         }
         // With `externalTrafficPolicy: Local`, both must have the same pods. Services without a
         // selector have unrelated endpoints.
         let is_local_without_selector = new.local_selector.as_ref().is_some_and(BTreeMap::is_empty);
         if held.local_selector != new.local_selector || is_local_without_selector {
-            return Some(Obstacle::Policy);
+            return Some(SharingConflict::Policy);
         }
         let taken = new.ports.iter().find(|port| self.ports.contains(port))?;
-        Some(Obstacle::Port(taken.port, taken.protocol.clone()))
+        Some(SharingConflict::Port(taken.port, taken.protocol.clone()))
     }
 }
 
-fn in_use(address: IpAddr, holder: &Key, obstacle: Obstacle) -> AllocationProblem {
+fn in_use(address: IpAddr, holder: &Key, obstacle: SharingConflict) -> AllocationProblem {
     AllocationProblem::InUse {
         address,
         holder: holder.clone(),

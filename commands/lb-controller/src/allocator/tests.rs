@@ -121,7 +121,7 @@ fn pending_service_waits_for_the_incumbent_even_if_it_is_older() {
 }
 
 #[test]
-fn older_service_keeps_a_duplicate() {
+fn older_service_keeps_an_address_assigned_twice() {
     let mut world = World::with_addresses("'192.0.2.1-192.0.2.2'");
     world.add("old").assigned = ips("192.0.2.2");
     world.add("new").assigned = ips("192.0.2.2");
@@ -133,7 +133,7 @@ fn older_service_keeps_a_duplicate() {
 }
 
 #[test]
-fn families_follow_the_policy() {
+fn address_families_follow_ip_family_policy() {
     let mut world = World::new(
         "{name = 'four', addresses = ['192.0.2.1-192.0.2.3']}, {name = 'six', addresses = ['fd00::1/128']}",
     );

@@ -2,7 +2,7 @@ use super::*;
 use crate::facts::{Daemon, Installed};
 
 /// A host from words that each change a fresh one, in order.
-fn host(number: usize, traits: &str) -> Survey {
+fn host(number: usize, traits: &str) -> SurveyedHost {
     let mut facts = Facts {
         version: VERSION.into(),
         node: format!("h{number}"),
@@ -16,7 +16,7 @@ fn host(number: usize, traits: &str) -> Survey {
     for word in traits.split(' ') {
         apply(&mut facts, word);
     }
-    Survey {
+    SurveyedHost {
         name: format!("h{number}").parse().unwrap(),
         facts,
         heddle_sha256: "heddle".into(),
@@ -66,7 +66,7 @@ fn apply(facts: &mut Facts, word: &str) {
 fn make_member(facts: &mut Facts) {
     facts.cluster = Some(Cluster {
         membership: MembershipKind::Gossip,
-        standing: Some(Standing::Member),
+        standing: Some(MembershipState::Member),
         key_fingerprints: vec!["a".into()],
         cidrs: cidrs("10.32.0.0/12"),
         encryption: Encryption::Off,
@@ -121,7 +121,7 @@ fn planned(option_words: &str, hosts: &str) -> Result<String, Refusal> {
 }
 
 #[test]
-fn plans() {
+fn plan_upgrades_creates_and_joins_in_order() {
     #[rustfmt::skip]
     let table = [
         ("init", "fresh | fresh | fresh", "create h1, join h2 via h1, join h3 via h1"),
@@ -160,7 +160,7 @@ fn plans() {
 }
 
 #[test]
-fn refusals() {
+fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
     #[rustfmt::skip]
     let table = [
         ("", "fresh | fresh", "no listed host is in a cluster"),

@@ -127,7 +127,7 @@ fn losses_on_all_paths_of_a_node_are_one_problem() {
 }
 
 #[test]
-fn nodes_without_a_report_are_one_problem_each_way() {
+fn silent_and_outdated_nodes_are_reported_separately() {
     let mut nodes = nodes();
     lose(&mut nodes, &["n3", "n4"], "n2", &BOTH);
     nodes[2].summary = None;
@@ -142,7 +142,7 @@ fn nodes_without_a_report_are_one_problem_each_way() {
 }
 
 #[test]
-fn incomplete_reports_are_no_success() {
+fn incomplete_reports_fail_the_check() {
     let mut nodes = nodes();
     let summaries = nodes.iter_mut().filter_map(|node| node.summary.as_mut());
     let [first, second, third, fourth] = &mut summaries.collect::<Vec<_>>()[..] else {

@@ -46,7 +46,7 @@ fn problem(files: &[(&str, Value)]) -> Option<NodeProblem> {
 }
 
 #[test]
-fn working_neighbours_are_accepted() {
+fn valid_multus_and_mesh_configurations_are_accepted() {
     let istio = appended(conflist(1450), "istio-cni");
     let mut other_version = conflist(1450);
     other_version["cniVersion"] = json!("0.3.1");
@@ -88,7 +88,7 @@ fn outdated_copy_is_named_with_its_owner() {
 }
 
 #[test]
-fn only_a_file_without_a_neighbour_is_to_be_moved_away() {
+fn remedy_never_moves_multus_or_mesh_files() {
     for (file, is_moved) in [
         (("05-flannel.conflist", flannel()), true),
         ((ISTIO, appended(flannel(), "istio-cni")), false),
