@@ -34,12 +34,12 @@ use std::sync::Arc;
 use node_api::status::Status;
 
 use self::event_loop::EventLoop;
-use self::status::Causes;
+use self::status::RelayCauses;
 use crate::core::conditions::Conditions;
 use crate::core::{Context, Error, Feature, State, produces};
 use crate::overlay::detours::Detours;
 
-produces!(Relays: Arc<Detours>, Causes);
+produces!(Relays: Arc<Detours>, RelayCauses);
 
 /// The entry point. The feature publishes the [`Detours`].
 #[derive(Debug)]

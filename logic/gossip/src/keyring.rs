@@ -84,11 +84,11 @@ impl Keyring {
             rotation.filter(|rotation| configured.iter().any(|key| replaces(rotation, key)));
         let mut keys = Vec::new();
         for configured_key in configured {
-            let in_force = match &rotation {
+            let applied = match &rotation {
                 Some(rotation) if replaces(rotation, configured_key) => rotation.keys.as_slice(),
                 _ => std::slice::from_ref(configured_key),
             };
-            for key in in_force {
+            for key in applied {
                 if !keys.contains(key) {
                     keys.push(key.clone());
                 }

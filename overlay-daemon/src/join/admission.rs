@@ -34,31 +34,31 @@ impl Admission {
         connection: Option<ConnectionEnds>,
         source: IpAddr,
     ) -> Result<Self, Problem> {
-        let mut in_force = state.watch::<GossipInForce>().borrow().clone();
-        if in_force.keys.is_empty() {
+        let mut applied = state.watch::<GossipInForce>().borrow().clone();
+        if applied.keys.is_empty() {
             return Err(Problem::new("this node", "it is not ready"));
         }
         let mut settings =
             toml::Table::try_from(config).map_err(|error| Problem::new("configuration", error))?;
         settings.retain(|key, _| CLUSTER_KEYS.contains(&key));
-        let keys: Vec<&str> = in_force.keys.iter().map(|key| key.reveal()).collect();
+        let keys: Vec<&str> = applied.keys.iter().map(|key| key.reveal()).collect();
         settings.insert("keys".into(), keys.into());
         // A host that dialed our underlay address rather than our public one is in the same site.
         let own = state.shared::<OwnNode>();
         let is_in_site = connection
             .is_some_and(|connection| own.endpoints.borrow().contains(&connection.dialed));
         let electors = if is_in_site {
-            in_force.site_electors
+            applied.site_electors
         } else {
-            in_force.electors
+            applied.electors
         };
         settings.insert("electors".into(), electors.into());
-        if in_force.has_sites && connection.is_none() {
+        if applied.has_sites && connection.is_none() {
             // 0.1.0 build 3 cannot reach nodes behind NAT. It refuses this key, and tells the
             // operator to upgrade.
             settings = toml::Table::from_iter([("public_address".into(), "auto".into())]);
         }
-        in_force.older_nodes.truncate(MAX_LISTED_NODES);
+        applied.older_nodes.truncate(MAX_LISTED_NODES);
         // The new node learns the number of running nodes: the peers that are up, and this one.
         let peers = state
             .watch::<Membership>()
@@ -79,8 +79,8 @@ impl Admission {
             direct_access: config.direct_access.clone(),
             prefer_ipv4: config.prefer_ipv4,
             nodes: peers + 1,
-            older_nodes: Some(in_force.older_nodes),
-            other_addresses: in_force.other_addresses,
+            older_nodes: Some(applied.older_nodes),
+            other_addresses: applied.other_addresses,
             ..Self::of_connection(connection, source)
         })
     }

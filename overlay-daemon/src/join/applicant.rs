@@ -9,7 +9,7 @@ use node_api::Problem;
 use super::messages::{AdmittedAs, JoinRequest, Refusal};
 use crate::core::State;
 use crate::membership::gossip::newcomers;
-use crate::membership::source::{KeyStanding, Membership};
+use crate::membership::source::{KeyStatus, Membership};
 
 /// Classifies the host that sent `request` from `source`. This can take a few seconds and has no
 /// side effects.
@@ -25,14 +25,14 @@ pub(super) async fn examine(
     };
     // Only a host that still has a node's state presents a key.
     if let Some(key) = request.node_key {
-        let standing = newcomers::identify(state, name, key)
+        let status = newcomers::identify(state, name, key)
             .await
             .map_err(failed)?;
-        match standing {
-            KeyStanding::Member => return Ok(AdmittedAs::Member),
-            KeyStanding::Unknown => return Err(Refusal::UnknownNode),
+        match status {
+            KeyStatus::Member => return Ok(AdmittedAs::Member),
+            KeyStatus::Unknown => return Err(Refusal::UnknownNode),
             // A node that has left or was removed can return, and is examined like any new host.
-            KeyStanding::Removed => {}
+            KeyStatus::Removed => {}
         }
     }
     // The predecessor is the member that has the host's name.

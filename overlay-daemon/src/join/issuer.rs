@@ -168,7 +168,7 @@ impl Issuer {
             .prune(|name| self.membership.borrow().states.contains_key(name));
         let mut store = self.store.clone();
         if store.count() > 0 {
-            store.follow_keys(&self.in_force().keys);
+            store.follow_keys(&self.applied_gossip().keys);
         }
         store.prune(Clocks::now(), |name| {
             self.membership.borrow().states.get(name) == Some(&PeerLiveness::Up)
@@ -219,7 +219,7 @@ impl Issuer {
             keys,
             public_address: public,
             ..
-        } = self.in_force();
+        } = self.applied_gossip();
         // `GossipInForce` has `Auto` only while the public address has not been discovered yet.
         if matches!(public, Some(PublicAddress::Hidden | PublicAddress::Auto)) {
             return Err(Problem::new(
@@ -274,7 +274,7 @@ impl Issuer {
         let name = request.node_name;
         let mut store = self.store.clone();
         // The keys may have changed while the pruned tokens were written.
-        store.follow_keys(&self.in_force().keys);
+        store.follow_keys(&self.applied_gossip().keys);
         if let Some(nonce) = request.dial_back.filter(|_| store.contains(&hash)) {
             if let Err(error) = dial_back::send(&self.config, address, &nonce).await {
                 warn!(%address, %error, "cannot send the datagrams that test the ports of a new node");
@@ -327,7 +327,7 @@ impl Issuer {
         Ok(admission)
     }
 
-    fn in_force(&self) -> GossipInForce {
+    fn applied_gossip(&self) -> GossipInForce {
         self.state.watch::<GossipInForce>().borrow().clone()
     }
 

@@ -16,21 +16,20 @@
 //!   nodes choose the electors themselves, and *forced* if it replaces the electors without their
 //!   consent. During a *handover*, new electors copy the previous list's grants.
 //! - A *seat* is an address in an elector list. An elector keeps its seat when its address changes.
-//! - An *order* is a request with a response channel. It comes from the operator, or from the token
-//!   issuer when a *newcomer* presents a token.
+//! - A *newcomer* is a host that presents a token to the token issuer.
 //! - The *arrival* records how an installation entered its cluster: through its configuration, with
 //!   a token, or after losing its state.
 
 pub(super) mod api;
+mod applied;
 mod dns_names;
 mod edited_ranges;
 mod evidence;
-mod in_force;
 mod installation;
 mod nat;
 pub mod newcomers;
-mod orders;
 mod report;
+mod requests;
 mod state_file;
 mod warnings;
 mod without_uplink;
@@ -52,7 +51,7 @@ use node_api::{Problem, TunnelKeys};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
-use self::api::Order;
+use self::api::GossipRequest;
 pub(crate) use self::api::retire;
 pub use self::dns_names::resolve_reach;
 use self::dns_names::{RESOLVE_INTERVAL, electors_at_start, reach_at_start};
@@ -73,7 +72,7 @@ const BUFFER_SIZE: usize = 64 * 1024;
 const MAX_BATCH: usize = 64;
 /// Minimum interval between log messages about rejected datagrams.
 const REJECTED_LOG_INTERVAL: Duration = Duration::from_secs(60);
-const MAX_QUEUED_ORDERS: usize = 8;
+const MAX_QUEUED_REQUESTS: usize = 8;
 
 /// The gossip keys that the daemon is using, or would use if started. The first one encrypts.
 pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
@@ -151,7 +150,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         started,
         gossip_counters,
         out,
-        in_force: daemon.output(),
+        applied: daemon.output(),
         lanes: own.lanes.subscribe(),
         config,
         rejections_logged_at: Instant::now(),
@@ -166,7 +165,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         reachable,
         confirmed: own.confirmed.subscribe(),
         commands,
-        orders: daemon.open_queue(MAX_QUEUED_ORDERS),
+        requests: daemon.open_queue(MAX_QUEUED_REQUESTS),
         exit: daemon.exit_guard(),
     };
     driver.carry_out(outputs).await;
@@ -267,7 +266,7 @@ struct GossipDriver {
     started: Duration,
     gossip_counters: watch::Sender<Counters>,
     out: watch::Sender<Membership>,
-    in_force: watch::Sender<GossipInForce>,
+    applied: watch::Sender<GossipInForce>,
     lanes: watch::Receiver<BTreeMap<NodeId, Lane>>,
     config: Config,
     rejections_logged_at: Instant,
@@ -285,7 +284,7 @@ struct GossipEvents {
     reachable: watch::Receiver<BTreeSet<String>>,
     confirmed: watch::Receiver<BTreeSet<String>>,
     commands: mpsc::Receiver<Command>,
-    orders: mpsc::Receiver<Order>,
+    requests: mpsc::Receiver<GossipRequest>,
     exit: ExitGuard,
 }
 
@@ -335,9 +334,9 @@ impl GossipDriver {
                     Input::Tick
                 }
                 Some(Command::Forget(name)) = events.commands.recv() => Input::Forget(name),
-                Some(order) = events.orders.recv() => {
+                Some(request) = events.requests.recv() => {
                     let obstacle = self.state_file.problem();
-                    let change = orders::input(order, &self.gossip, obstacle, self.now());
+                    let change = requests::input(request, &self.gossip, obstacle, self.now());
                     // Without a change, the state machine only learns the time.
                     change.unwrap_or(Input::Tick)
                 }
@@ -460,8 +459,8 @@ impl GossipDriver {
             &self.reachability,
             self.now(),
         );
-        let in_force = in_force::of(&self.gossip, &self.config, self.now());
-        publish(&self.in_force, in_force);
+        let applied = applied::of(&self.gossip, &self.config, self.now());
+        publish(&self.applied, applied);
         publish(&self.out, membership);
     }
 

@@ -142,7 +142,7 @@ pub struct GossipInForce {
 
 /// What the cluster knows about the key of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyStanding {
+pub enum KeyStatus {
     /// The key belongs to the member with the host's name.
     Member,
     /// The key's node has left or was removed.

@@ -71,7 +71,7 @@ impl ManualFile {
     }
 
     /// Fails while the file is unreadable.
-    pub fn expect_readable(&self) -> Result<(), Problem> {
+    pub fn check_readable(&self) -> Result<(), Problem> {
         match &self.error {
             None => Ok(()),
             Some(error) => {
@@ -83,7 +83,7 @@ impl ManualFile {
 
     /// The warning for the status, while the file is unreadable.
     pub fn warning(&self) -> Option<Warning> {
-        let problem = self.expect_readable().err()?;
+        let problem = self.check_readable().err()?;
         Some(Warning::new(
             ABOUT,
             Severity::Error,
@@ -94,7 +94,7 @@ impl ManualFile {
 
     /// Writes new content and waits until it is on disk. On failure, the old content still applies.
     pub async fn replace(&mut self, manual: ManualNames) -> Result<(), Problem> {
-        self.expect_readable()?;
+        self.check_readable()?;
         write(&self.path, &manual).await.map_err(|error| {
             Problem::new(self.path.display(), format!("cannot write it: {error}"))
         })?;

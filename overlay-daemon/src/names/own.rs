@@ -185,7 +185,7 @@ impl OwnNames {
         selection: &NameSelection,
     ) -> Result<(), Problem> {
         let name = self.relative_name(&selection.name)?;
-        self.manual.expect_readable()?;
+        self.manual.check_readable()?;
         let mut manual = self.manual.content().clone();
         match action {
             NameAction::Add => self.add_name(&mut manual, &name, selection.address)?,
@@ -203,7 +203,7 @@ impl OwnNames {
         address: Option<IpAddr>,
     ) -> Result<(), Problem> {
         let address = address.ok_or_else(|| Problem::new(name, "the address is missing"))?;
-        self.expect_own_address(address)?;
+        self.check_own_address(address)?;
         let member = match self.leases.members.get(&address) {
             Some(local) => local.member.clone(),
             None => Member::default(),
@@ -277,7 +277,7 @@ impl OwnNames {
         Err(Problem::new(format!("{typed:?}"), "not a valid name").with_remedy(remedy))
     }
 
-    fn expect_own_address(&self, address: IpAddr) -> Result<(), Problem> {
+    fn check_own_address(&self, address: IpAddr) -> Result<(), Problem> {
         if self.owns(address) {
             return Ok(());
         }

@@ -20,7 +20,7 @@ use tracing::debug;
 use super::message::{LENGTH, LaneMessage};
 use super::pair::ProbeSize;
 use super::paths::{LaneProbe, PathChoices, Paths};
-use super::status::Causes;
+use super::status::RelayCauses;
 use crate::core::cache::Cache;
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
@@ -238,7 +238,7 @@ impl EventLoop {
         publish(&self.state.shared::<OwnNode>().lanes, self.paths.lanes());
         publish(
             &self.state.output(),
-            Causes {
+            RelayCauses {
                 by_peer: self.paths.causes(),
                 port: self.config.wireguard_port,
             },

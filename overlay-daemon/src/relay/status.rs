@@ -11,7 +11,7 @@ use crate::overlay::OverlayReport;
 
 /// Why the probes have chosen a relay.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Causes {
+pub struct RelayCauses {
     pub(super) by_peer: BTreeMap<NodeId, RelayCause>,
     /// The UDP port of WireGuard, for messages.
     pub(super) port: u16,
@@ -21,7 +21,7 @@ pub struct Causes {
 /// why.
 pub(super) fn fill(state: &State, status: &mut Status) {
     let report = state.watch::<OverlayReport>();
-    let causes = state.watch::<Causes>();
+    let causes = state.watch::<RelayCauses>();
     let report = report.borrow();
     let causes = causes.borrow();
     let Some(tunnels) = &report.tunnels else {

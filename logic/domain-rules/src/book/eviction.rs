@@ -18,13 +18,13 @@ pub struct Candidate {
     /// The resolution's index in the entry for `address`.
     pub position: usize,
     pub size: usize,
-    worth: Worth,
+    rank: EvictionRank,
     received: Instant,
 }
 
 /// How valuable a resolution is to its pod. Earlier variants are evicted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Worth {
+enum EvictionRank {
     Expired,
     /// A changed rule may need the name for an open connection.
     ExpiredButOpen,
@@ -54,24 +54,24 @@ pub fn candidates(
                 continue;
             }
             // A resolution without an expiry has expired.
-            let worth = match resolution.expiry {
-                None if has_connection => Worth::ExpiredButOpen,
-                None => Worth::Expired,
-                Some(_) if is_granting => Worth::Granting,
+            let rank = match resolution.expiry {
+                None if has_connection => EvictionRank::ExpiredButOpen,
+                None => EvictionRank::Expired,
+                Some(_) if is_granting => EvictionRank::Granting,
                 Some(_) if lists.iter().any(|list| list.match_any(&resolution.names)) => {
-                    Worth::Redundant
+                    EvictionRank::Redundant
                 }
-                Some(_) => Worth::Unmatched,
+                Some(_) => EvictionRank::Unmatched,
             };
             candidates.push(Candidate {
                 address: *address,
                 position,
                 size: resolution.size(),
-                worth,
+                rank,
                 received: resolution.received,
             });
         }
     }
-    candidates.sort_by_key(|candidate| (candidate.worth, candidate.received));
+    candidates.sort_by_key(|candidate| (candidate.rank, candidate.received));
     candidates
 }

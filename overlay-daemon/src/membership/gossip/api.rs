@@ -14,15 +14,15 @@ use tokio::sync::oneshot;
 
 use crate::core::State;
 use crate::core::produces;
-use crate::membership::source::{KeyStanding, Membership};
+use crate::membership::source::{KeyStatus, Membership};
 
-produces!(crate::membership::MembershipFeature: Order);
+produces!(crate::membership::MembershipFeature: GossipRequest);
 
 pub(super) type Responder<T> = oneshot::Sender<Result<T, Problem>>;
 
-/// A request to the task that runs the protocol.
+/// A request to the task that runs the protocol, from the operator or the token issuer.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum GossipRequest {
     ShowElectors(Responder<ElectorsStatus>),
     ChangeElectors(Verb, Vec<String>, Responder<Vec<SocketAddr>>),
     /// Proposes an elector list without this node, which is about to leave. Only applies if the
@@ -40,7 +40,7 @@ pub(super) enum Order {
     /// Removes the node with this name, even while it runs.
     Expel(String, Responder<()>),
     /// Checks whether a key belongs to the member with this name.
-    Identify(String, PublicKey, Responder<KeyStanding>),
+    Identify(String, PublicKey, Responder<KeyStatus>),
     /// Starts testing whether the members that the newcomer would replace still answer.
     Examine(Newcomer, Responder<()>),
     /// The result of `Examine`; `None` while the test runs.
@@ -55,10 +55,11 @@ const NOT_STARTED: &str = "the daemon has not started to gossip: `heddle status`
 type Response<T> = Result<Json<T>, (StatusCode, String)>;
 
 pub(in crate::membership) fn routes() -> Router<State> {
-    let electors = |extract::State(state)| order(state, Order::ShowElectors);
-    let expel = |extract::State(state), Path(node)| order(state, |to| Order::Expel(node, to));
-    let resign = |extract::State(state)| order(state, Order::Resign);
-    let rotation = |extract::State(state)| order(state, Order::ShowRotation);
+    let electors = |extract::State(state)| serve(state, GossipRequest::ShowElectors);
+    let expel =
+        |extract::State(state), Path(node)| serve(state, |to| GossipRequest::Expel(node, to));
+    let resign = |extract::State(state)| serve(state, GossipRequest::Resign);
+    let rotation = |extract::State(state)| serve(state, GossipRequest::ShowRotation);
     Router::new()
         .route("/electors", get(electors))
         .route("/resign", post(resign))
@@ -75,7 +76,7 @@ async fn change_electors(
 ) -> Response<Vec<SocketAddr>> {
     let pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let nodes = pairs.map(|(_, node)| node.into_owned()).collect();
-    order(state, |to| Order::ChangeElectors(verb, nodes, to)).await
+    serve(state, |to| GossipRequest::ChangeElectors(verb, nodes, to)).await
 }
 
 /// The query says what happens to nodes that do not answer.
@@ -85,11 +86,11 @@ async fn rotate_key(extract::State(state): extract::State<State>, uri: Uri) -> R
         Some("defer") => AbsentNodes::Defer,
         _ => AbsentNodes::Wait,
     };
-    order(state, |to| Order::RotateKey(absent, to)).await
+    serve(state, |to| GossipRequest::RotateKey(absent, to)).await
 }
 
-/// Submits an order, and turns its result into the HTTP response.
-async fn order<T>(state: State, new: impl FnOnce(Responder<T>) -> Order) -> Response<T> {
+/// Submits a request, and turns its result into the HTTP response.
+async fn serve<T>(state: State, new: impl FnOnce(Responder<T>) -> GossipRequest) -> Response<T> {
     match submit(&state, new).await {
         Some(Ok(value)) => Ok(Json(value)),
         Some(Err(problem)) => Err((StatusCode::CONFLICT, problem.to_string())),
@@ -100,27 +101,27 @@ async fn order<T>(state: State, new: impl FnOnce(Responder<T>) -> Order) -> Resp
 /// Makes the peers forget this node, which then sends nothing more.
 pub(crate) async fn retire(state: &State) -> Result<(), Problem> {
     let is_alone = state.watch::<Membership>().borrow().nodes.is_empty();
-    let order = |responder| Order::Retire {
+    let request = |responder| GossipRequest::Retire {
         is_alone,
         responder,
     };
-    ask(state, order).await
+    ask(state, request).await
 }
 
-/// Submits an order from within the daemon and returns its result.
+/// Submits a request from within the daemon and returns its result.
 pub(super) async fn ask<T>(
     state: &State,
-    new: impl FnOnce(Responder<T>) -> Order,
+    new: impl FnOnce(Responder<T>) -> GossipRequest,
 ) -> Result<T, Problem> {
     let result = submit(state, new).await;
     result.unwrap_or_else(|| Err(Problem::new("this node", NOT_STARTED)))
 }
 
-/// Queues an order and waits for its result. Returns `None` if no task is handling orders, the only
-/// way that the channels can fail.
+/// Queues a request and waits for its result. Returns `None` if no task is handling requests, the
+/// only way that the channels can fail.
 async fn submit<T>(
     state: &State,
-    new: impl FnOnce(Responder<T>) -> Order,
+    new: impl FnOnce(Responder<T>) -> GossipRequest,
 ) -> Option<Result<T, Problem>> {
     let (responder, response) = oneshot::channel();
     state.queue().send(new(responder)).await.ok()?;

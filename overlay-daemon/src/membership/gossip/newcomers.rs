@@ -5,9 +5,9 @@ use std::time::Duration;
 use gossip::{Newcomer, Predecessor, PublicKey};
 use node_api::Problem;
 
-use super::api::{Order, ask};
+use super::api::{GossipRequest, ask};
 use crate::core::State;
-use crate::membership::source::KeyStanding;
+use crate::membership::source::KeyStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -15,8 +15,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// If gossip does not run.
-pub async fn identify(state: &State, name: &str, key: PublicKey) -> Result<KeyStanding, Problem> {
-    ask(state, |to| Order::Identify(name.to_owned(), key, to)).await
+pub async fn identify(state: &State, name: &str, key: PublicKey) -> Result<KeyStatus, Problem> {
+    ask(state, |to| {
+        GossipRequest::Identify(name.to_owned(), key, to)
+    })
+    .await
 }
 
 /// Tests whether the members that a newcomer would replace still answer, which takes up to five
@@ -25,9 +28,12 @@ pub async fn identify(state: &State, name: &str, key: PublicKey) -> Result<KeySt
 /// # Errors
 /// If gossip does not run.
 pub async fn examine(state: &State, newcomer: &Newcomer) -> Result<Predecessor, Problem> {
-    ask(state, |to| Order::Examine(newcomer.clone(), to)).await?;
+    ask(state, |to| GossipRequest::Examine(newcomer.clone(), to)).await?;
     loop {
-        let result = ask(state, |to| Order::ShowPredecessor(newcomer.clone(), to)).await?;
+        let result = ask(state, |to| {
+            GossipRequest::ShowPredecessor(newcomer.clone(), to)
+        })
+        .await?;
         if let Some(predecessor) = result {
             return Ok(predecessor);
         }
@@ -40,5 +46,5 @@ pub async fn examine(state: &State, newcomer: &Newcomer) -> Result<Predecessor, 
 /// # Errors
 /// If gossip does not run.
 pub async fn admit(state: &State, newcomer: Newcomer) -> Result<(), Problem> {
-    ask(state, |to| Order::Admit(newcomer, to)).await
+    ask(state, |to| GossipRequest::Admit(newcomer, to)).await
 }

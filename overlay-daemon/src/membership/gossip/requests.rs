@@ -1,4 +1,4 @@
-//! Validates the operator's orders against the gossip state and turns them into state machine
+//! Validates the operator's requests against the gossip state and turns them into state machine
 //! inputs.
 
 use std::net::{IpAddr, SocketAddr};
@@ -10,26 +10,26 @@ use gossip::{
 use node_api::Problem;
 use node_api::socket::electors::{ChangeState, ElectorsStatus, ListedElector, Verb};
 
-use super::api::{Order, Responder};
-use crate::membership::source::KeyStanding;
+use super::api::{GossipRequest, Responder};
+use crate::membership::source::KeyStatus;
 use crate::system::random::random;
 
-/// The response to an order, and the input that carries the order out, if anything is to change.
+/// The response to a request, and the input that carries the request out, if anything is to change.
 type Outcome<T> = Result<(T, Option<Input>), Problem>;
 
-/// Responds to an order, and returns the input that carries it out; `None` if nothing is to change.
+/// Responds to a request, and returns the input that carries it out; `None` if nothing changes.
 /// `obstacle` is the reason why this node cannot store a change.
 pub(super) fn input(
-    order: Order,
+    request: GossipRequest,
     gossip: &Gossip,
     obstacle: Option<&Problem>,
     now: Time,
 ) -> Option<Input> {
     let can_store = obstacle.cloned().map_or(Ok(()), Err);
-    match order {
-        Order::ShowElectors(to) => respond(to, Ok((status(gossip, now), None))),
-        Order::Resign(to) => respond(to, can_store.map(|()| ((), Some(Input::Resign)))),
-        Order::Retire {
+    match request {
+        GossipRequest::ShowElectors(to) => respond(to, Ok((status(gossip, now), None))),
+        GossipRequest::Resign(to) => respond(to, can_store.map(|()| ((), Some(Input::Resign)))),
+        GossipRequest::Retire {
             is_alone,
             responder,
         } => {
@@ -39,25 +39,31 @@ pub(super) fn input(
             };
             respond(responder, outcome)
         }
-        Order::ShowRotation(to) => respond(to, Ok((gossip.rotation_progress().clone(), None))),
-        Order::ChangeElectors(verb, nodes, to) => {
+        GossipRequest::ShowRotation(to) => {
+            respond(to, Ok((gossip.rotation_progress().clone(), None)))
+        }
+        GossipRequest::ChangeElectors(verb, nodes, to) => {
             let change = can_store.and_then(|()| change_electors(gossip, verb, &nodes, now));
             respond(to, change)
         }
-        Order::RotateKey(absent, to) => {
+        GossipRequest::RotateKey(absent, to) => {
             respond(to, can_store.and_then(|()| rotate_key(gossip, absent)))
         }
-        Order::Expel(node, to) => respond(to, can_store.and_then(|()| expel(gossip, node))),
-        Order::Identify(node, key, to) => respond(to, Ok((identify(gossip, &node, key), None))),
-        Order::Examine(newcomer, to) => respond(to, Ok(((), Some(Input::Examine(newcomer))))),
-        Order::ShowPredecessor(newcomer, to) => {
+        GossipRequest::Expel(node, to) => respond(to, can_store.and_then(|()| expel(gossip, node))),
+        GossipRequest::Identify(node, key, to) => {
+            respond(to, Ok((identify(gossip, &node, key), None)))
+        }
+        GossipRequest::Examine(newcomer, to) => {
+            respond(to, Ok(((), Some(Input::Examine(newcomer)))))
+        }
+        GossipRequest::ShowPredecessor(newcomer, to) => {
             respond(to, Ok((gossip.predecessor(&newcomer, now), None)))
         }
-        Order::Admit(newcomer, to) => respond(to, Ok(((), Some(Input::Admit(newcomer))))),
+        GossipRequest::Admit(newcomer, to) => respond(to, Ok(((), Some(Input::Admit(newcomer))))),
     }
 }
 
-/// Sends the response. Returns no input if the order failed or its client has gone away.
+/// Sends the response. Returns no input if the request failed or its client has gone away.
 fn respond<T>(to: Responder<T>, outcome: Outcome<T>) -> Option<Input> {
     let (response, input) = match outcome {
         Ok((value, input)) => (Ok(value), input),
@@ -224,14 +230,14 @@ fn expel(gossip: &Gossip, node: String) -> Outcome<()> {
     Ok(((), Some(Input::Forget(node))))
 }
 
-fn identify(gossip: &Gossip, node: &str, key: PublicKey) -> KeyStanding {
+fn identify(gossip: &Gossip, node: &str, key: PublicKey) -> KeyStatus {
     let is_member = |member: &Member| member.node.name == node && member.key == Some(key);
     if gossip.is_removed(key) {
-        KeyStanding::Removed
+        KeyStatus::Removed
     } else if gossip.nodes().any(is_member) {
-        KeyStanding::Member
+        KeyStatus::Member
     } else {
-        KeyStanding::Unknown
+        KeyStatus::Unknown
     }
 }
 

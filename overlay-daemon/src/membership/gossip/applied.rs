@@ -1,7 +1,7 @@
 //! What a new node has to know about the electors and the keys.
 //!
-//! Commands can change both without touching the configuration file, so the values in effect (*in
-//! force*) can differ from the configured ones.
+//! Commands can change both without touching the configuration file, so the applied values can
+//! differ from the configured ones.
 
 use std::net::{IpAddr, SocketAddr};
 
