@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_end_of_the_chain_has_addresses() {
+    fn addresses_are_taken_only_from_the_end_of_the_cname_chain() {
         let shuffled = [
             ("c.test", "192.0.2.1"),
             ("other.test", "192.0.2.2"),
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_and_cut_records_do_not_hide_the_others() {
+    fn damaged_and_truncated_records_do_not_hide_valid_ones() {
         let [first, second] = [1, 2].map(|host| record(RecordType::A, &[192, 0, 2, host]));
         for length in 0..second.len() {
             assert_eq!(hosts(2, 0, &[&first, &second[..length]]), [1], "{length}");

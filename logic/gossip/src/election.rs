@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn edit_after_a_command_counts_if_it_is_a_single_step() {
+    fn edited_electors_override_a_command_only_if_one_elector_changes() {
         let mut election = Election::default();
         assert_eq!(start(&mut election, &[7, 8]), addresses(&[7, 8]));
         assert_eq!(start(&mut election, &[1]), addresses(&[1]));

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_key_in_the_configuration_stands_for_its_successor() {
+    fn configured_key_is_replaced_by_its_rotated_successor() {
         let mut keyring = Keyring::new(&keys("old"), None);
         let key = Key::from_secret(b"new");
         for (phase, expected) in [

@@ -524,7 +524,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silent_member_is_missed_after_a_new_identity() {
+    fn silent_member_is_declared_down_after_own_identity_changes() {
         let identity = |id, generation| Identity {
             generation,
             id,

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_speaks_only_for_its_own_addresses() {
+    fn records_outside_a_nodes_own_subnets_are_ignored() {
         let mut index = Index::default();
         index.insert("n1", entry(1, &[("db.prod", 2, Container)]));
         assert!(index.addresses("db.prod").is_empty() && !index.has_descendants("prod"));

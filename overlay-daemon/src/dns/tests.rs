@@ -73,7 +73,7 @@ fn names_of_the_cluster_are_never_forwarded() {
 }
 
 #[test]
-fn denials_have_the_soa_record_of_their_zone() {
+fn negative_answers_carry_their_zones_soa_record() {
     for (name, records, code, apex) in [
         (
             "a.b.Heddle.internal.",
@@ -138,7 +138,7 @@ fn marked_queries_are_neither_truncated_nor_forwarded_with_the_mark() {
 }
 
 #[test]
-fn reverse_names_for_docker_are_those_of_its_own_resolver() {
+fn reverse_lookups_from_docker_omit_the_cluster_domain() {
     let zone = zone();
     let record = names::Record {
         name: "db.shop.-name",

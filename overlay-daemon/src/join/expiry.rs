@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn token_of_1970_survives_the_correction_of_the_clock_and_a_restart() {
+    fn token_created_with_the_clock_at_1970_survives_a_correction_and_a_restart() {
         let mut expiry = Expiry::new(100, at(5, 5));
         expiry.follow(at(TODAY, 15));
         assert_eq!(expiry.remaining(at(TODAY, 15)), 90);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn token_ends_also_after_a_boot_in_1970() {
+    fn token_expires_even_after_a_boot_with_the_clock_at_1970() {
         let expiry = restart(Expiry::new(100, at(TODAY, 5000)), at(0, 0));
         assert_eq!(expiry.remaining(at(100, 100)), 0);
         assert_eq!(expiry.remaining(at(TODAY + 60, 10)), 40);

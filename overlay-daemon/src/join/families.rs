@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn electors_get_the_family_that_works() {
+    fn elector_addresses_are_switched_to_a_reachable_family() {
         assert_eq!(
             adapted("192.0.2.1", |_| true),
             "192.0.2.1 192.0.2.2:1 192.0.2.3 name"

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn name_is_held_for_its_host_until_that_has_left() {
+    async fn name_stays_reserved_until_its_host_leaves_or_the_hold_expires() {
         let host = |number| Applicant {
             name: "ubuntu".into(),
             address: [192, 0, 2, 1].into(),

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_issuer_counts_as_a_member_only_beside_a_single_address() {
+    fn older_issuer_counts_as_a_vpn_member_only_if_the_vpn_has_a_host_address() {
         for (own, issuer, expected) in [
             ("100.90.1.2/32", "100.70.0.1", true),
             ("10.8.0.2/32", "10.8.0.1", true),

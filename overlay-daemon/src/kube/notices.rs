@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn namespaces_take_turns_and_lasting_problems_are_repeated() {
+    async fn events_alternate_between_namespaces_and_repeat_while_a_problem_lasts() {
         let (mut server, client) = Server::http2();
         let notice = |service: &str| Notice {
             object: service.into(),

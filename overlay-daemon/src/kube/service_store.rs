@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn slow_reader_delays_no_other_and_a_late_one_causes_no_list() {
+    async fn slow_reader_does_not_block_others_and_late_reader_causes_no_relist() {
         let (mut server, client) = Server::http2();
         let (store, config) = (ServiceStore::default(), Config::default());
         let slow = store.reader(&client, &config);

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn relay_has_a_family_of_each_end() {
+    fn relay_must_share_an_address_family_with_each_end() {
         use IpFamily::{Ipv4, Ipv6};
         let [own, peer, ipv4, ipv6, both] = [0, 1, 2, 3, 4].map(NodeId);
         let transit = Transit {

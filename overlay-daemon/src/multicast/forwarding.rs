@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_that_wants_all_gets_the_groups_of_others_too() {
+    fn peer_that_wants_all_groups_is_added_to_each_groups_entries() {
         let interests = Interests::from([
             (peer(1), Interest::of([group(1)].into())),
             (peer(2), Interest::All),

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_read_covers_the_events_behind_the_one_that_ended_the_wait() {
+    async fn a_read_includes_changes_queued_after_the_wakeup() {
         let root = TempDir::new().unwrap();
         let mut watch = LeaseWatch::new(root.path().join("heddle"));
         add(&watch, [10, 32, 0, 2].into(), "a");

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removal_ends_with_its_container() {
+    fn a_removed_name_returns_once_its_container_is_gone() {
         let address = IpAddr::from([10, 32, 1, 2]);
         let leases = LeaseNames::from([(address, vec!["web".into()])]);
         let mut manual = ManualNames::default();

@@ -460,7 +460,7 @@ async fn a_full_table_is_reported_and_takes_no_further_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_file_of_the_operator_is_read_again_every_two_seconds() {
+async fn a_damaged_manual_names_file_is_read_again_every_two_seconds() {
     let restored = r#"{"added": [["mail", "10.32.1.7"]], "removed": []}"#;
     for (content, expected) in [(Some(restored), &["mail", "web"][..]), (None, &["web"][..])] {
         let node = TestNode::with_web();
@@ -485,7 +485,7 @@ async fn a_damaged_file_of_the_operator_is_read_again_every_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_file_of_the_operator_is_noticed_at_the_next_read() {
+async fn a_missing_manual_names_file_is_noticed_at_the_next_read() {
     let node = TestNode::with_web();
     node.start().await;
     let content = r#"{"added": [["mail", "10.32.1.7"]], "removed": []}"#;
@@ -551,7 +551,7 @@ async fn without_names_the_stored_members_stand_in_for_unreadable_leases() {
 }
 
 #[test]
-fn either_file_shows_that_a_node_has_had_names() {
+fn names_file_or_admission_file_shows_that_peers_know_the_node() {
     let node = TestNode::new();
     let config = &node.config;
     fs::create_dir(&config.run_dir).unwrap();

@@ -166,7 +166,7 @@ fn retained_session_lasts_until_the_peer_ends_it() {
 
 /// The peer may ask for fewer packets, or for none.
 #[test]
-fn interval_depends_on_the_peer() {
+fn send_rate_follows_the_peers_receive_interval_and_demand_mode() {
     let count = |receive_interval: u64, has_demand_mode| {
         let now = Instant::now();
         let mut session = session(1, now);

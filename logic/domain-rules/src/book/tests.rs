@@ -47,7 +47,7 @@ fn later_answers_neither_shorten_nor_displace_a_grant() {
 }
 
 #[test]
-fn a_full_pod_keeps_its_open_connections_and_leaves_others_their_room() {
+fn pod_at_its_memory_limit_keeps_open_connections_and_does_not_affect_other_pods() {
     let (mut book, now) = (with_rule(Book::default(), "*.git.test"), Instant::now());
     let learned = (0..100_000)
         .take_while(|number| book.learn(POD, &answer("a.git.test", *number, 9), now))
@@ -94,7 +94,7 @@ fn each_name_of_an_address_lasts_for_its_ttl() {
 }
 
 #[test]
-fn countless_names_of_an_open_address_displace_no_grant() {
+fn many_names_for_an_address_in_use_evict_no_grant() {
     let mut book = with_rule(Book::default(), "*.git.test");
     let mut now = Instant::now();
     book.learn(POD, &answer("idle.git.test", 1, 600), now);
@@ -125,7 +125,7 @@ fn countless_names_of_an_open_address_displace_no_grant() {
 }
 
 #[test]
-fn flows_have_the_name_of_the_question_unless_it_is_one_of_the_cluster() {
+fn flows_show_the_queried_name_unless_it_is_a_cluster_name() {
     for (chain, expected) in [
         ("index.svc.vendor.test lb.cloud.test", 0),
         ("db.default.svc.vendor.test lb.cloud.test", 0),

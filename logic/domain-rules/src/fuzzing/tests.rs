@@ -13,7 +13,7 @@ targets! {
 }
 
 #[test]
-fn corpus_has_an_answer() {
+fn fuzz_corpus_contains_a_valid_answer() {
     assert!(
         corpus("answers")
             .iter()

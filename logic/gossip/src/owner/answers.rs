@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn kth_newest_confirmation_counts() {
+    fn confirmation_time_is_the_kth_newest_confirmation() {
         let mut answers = Answers::default();
         assert_eq!(answers.confirmed_by(1), None);
         answers.insert(address(1), "a", 5 * SECOND, true);

@@ -152,7 +152,7 @@ fn datagram_with_the_key_of_another_node_is_rejected() {
 
 /// Its sessions do not end those of the node.
 #[test]
-fn another_key_has_its_own_sessions() {
+fn sessions_are_tracked_per_node_key() {
     let (mut a, mut b) = (seal(&["k"], "a", 5), seal(&["k"], "b", 1));
     let mut other = seal(&["k"], "a", 9);
     other.private_key = private_key("c");

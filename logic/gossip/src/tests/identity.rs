@@ -52,7 +52,7 @@ fn renamed_node_keeps_its_slot() {
 }
 
 #[test]
-fn clone_is_told_and_the_original_is_not_affected() {
+fn clone_reports_a_name_conflict_and_the_original_is_not_affected() {
     for original in [0, 3] {
         let mut net = cluster(5);
         let (claim, name) = (net.nodes[&original].claim(), format!("node-{original}"));
@@ -87,7 +87,7 @@ fn clone_is_told_and_the_original_is_not_affected() {
 }
 
 #[test]
-fn clone_of_a_state_without_name_and_address_takes_nothing() {
+fn clone_without_a_stored_name_and_address_does_not_displace_the_original() {
     for name in ["node-3", "clone"] {
         let mut net = cluster(5);
         let claim = net.nodes[&3].claim();

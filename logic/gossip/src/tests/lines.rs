@@ -146,7 +146,7 @@ fn node_with_both_families_forms_a_cluster_with_one_that_has_only_ipv6() {
 }
 
 #[test]
-fn homes_with_the_same_private_address_use_ipv6() {
+fn sites_with_the_same_private_address_use_ipv6() {
     let home = |node| Settings {
         reach: Reach::Hidden,
         discovers_address: true,
@@ -157,7 +157,7 @@ fn homes_with_the_same_private_address_use_ipv6() {
 }
 
 #[test]
-fn node_returns_with_any_time_and_follows_the_correction() {
+fn node_rejoins_with_a_wrong_clock_and_survives_its_correction() {
     let right = 56 * YEAR;
     let wrong = [
         Duration::ZERO,
@@ -184,7 +184,7 @@ fn node_returns_with_any_time_and_follows_the_correction() {
 }
 
 #[test]
-fn new_node_joins_in_1970() {
+fn new_node_joins_with_its_clock_at_1970() {
     let mut hosts = Hosts::of([host(0, &[ipv4(0)], ipv4(0))]);
     hosts.boot(1, host(1, &[ipv4(1)], ipv4(0)), Duration::ZERO);
     hosts.run(SETTLE_SECONDS);
@@ -192,7 +192,7 @@ fn new_node_joins_in_1970() {
 }
 
 #[test]
-fn other_ranges_are_told_from_another_key() {
+fn cluster_mismatch_is_distinguished_from_key_mismatch() {
     let other_ranges = Settings {
         cluster: "other".into(),
         ..settings(1, &["k"])

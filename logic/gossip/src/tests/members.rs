@@ -164,7 +164,7 @@ fn stored_tombstone_is_not_replaced_by_an_older_record() {
 }
 
 #[test]
-fn time_of_an_outage_outlasts_a_restart() {
+fn outage_start_time_survives_a_restart() {
     let mut net = cluster(4);
     net.nodes.remove(&3);
     net.run(60);
@@ -179,7 +179,7 @@ fn time_of_an_outage_outlasts_a_restart() {
 }
 
 #[test]
-fn stolen_node_learns_no_key_and_an_absent_one_does() {
+fn rotated_key_reaches_an_absent_node_but_not_a_stolen_one() {
     let mut net = cluster(6);
     let (stolen, absent) = (2, 4);
     let copy = net.disks[&stolen].clone();

@@ -47,7 +47,7 @@ fn greeting(node: u8, reach: Reach, key: &str) -> (Gossip, Vec<u8>) {
 }
 
 #[test]
-fn source_gets_less_than_it_sent_until_it_has_returned_a_ping() {
+fn replies_are_not_amplified_until_the_source_answers_a_ping() {
     let (mut elector, _) = greeting(0, Reach::Local, "k");
     assert!(answers(&mut elector, ROUTER, &greeting(5, Reach::Hidden, "other").1).is_empty());
     let (mut hidden, digest) = greeting(5, Reach::Hidden, "k");
@@ -71,7 +71,7 @@ fn source_gets_less_than_it_sent_until_it_has_returned_a_ping() {
 }
 
 #[test]
-fn replies_to_a_new_public_address_are_no_unknown_key() {
+fn replies_to_a_new_public_address_are_not_reported_as_an_unknown_key() {
     let ((mut elector, _), now) = (greeting(0, Reach::Local, "k"), Net::new().time());
     let settings = Settings {
         reach: Reach::Public([203, 0, 113, 1].into()),

@@ -32,7 +32,7 @@ fn older(net: &Net) -> Vec<&str> {
 }
 
 #[test]
-fn peers_are_older_until_they_are_upgraded() {
+fn peers_are_listed_as_older_until_they_are_upgraded() {
     let mut net = upgraded(KEY);
     assert!(older(&net).is_empty());
     receive(&mut net, datagram());

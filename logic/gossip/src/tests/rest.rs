@@ -28,7 +28,7 @@ fn state(net: &Net, observer: u8, node: u8) -> Liveness {
 }
 
 #[test]
-fn resting_nodes_send_less_than_a_seventh() {
+fn resting_nodes_send_less_than_a_seventh_of_busy_nodes_traffic() {
     let [busy, resting] = [0, NODES].map(|resting| {
         let mut net = settled(resting);
         net.run(30);

@@ -150,7 +150,7 @@ proptest! {
     }
 
     #[test]
-    fn any_state_on_the_disk(text in ".{0,200}", instance in number(), session in number(), attempt in number(), known in proptest::collection::vec(record(), 0..4)) {
+    fn arbitrary_stored_state_does_not_panic(text in ".{0,200}", instance in number(), session in number(), attempt in number(), known in proptest::collection::vec(record(), 0..4)) {
         drop(serde_json::from_str::<PersistentState>(&text));
         let stored = PersistentState {
             instance,

@@ -122,7 +122,7 @@ fn nodes_agree_after_new_addresses_and_forced_recoveries() {
 
 #[test]
 #[ignore = "slow"]
-fn kept_slot_stays_with_its_owner_also_beside_the_previous_release() {
+fn kept_slot_stays_with_its_owner_in_a_mixed_version_cluster() {
     let summaries = run_seeds(COMMAND_SEEDS, kept::run);
     let seeds = summaries.len() as u64;
     let sum = |field: fn(&kept::Summary) -> u64| summaries.iter().map(field).sum::<u64>();
@@ -158,7 +158,7 @@ fn hosts_leave_at_once_in_any_order() {
 
 #[test]
 #[ignore = "slow"]
-fn seats_pass_among_namesakes_also_during_partitions() {
+fn seats_pass_between_hosts_with_the_same_name_even_during_partitions() {
     let changes = run_seeds(COMMAND_SEEDS, workers::run);
     let (seeds, sum) = (changes.len() as u64, changes.iter().sum::<u64>());
     println!("{seeds} seeds; {sum} lists were chosen during partitions");

@@ -304,7 +304,7 @@ async fn a_loopback_address_serves_only_a_family_without_a_gateway() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn everything_follows_another_cidr() {
+async fn sockets_redirection_and_registration_follow_a_subnet_change() {
     let node = TestNode::new();
     node.start().await;
     node.set_cidrs(&["10.32.2.0/24"]).await;
@@ -316,7 +316,7 @@ async fn everything_follows_another_cidr() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_same_cidr_or_none_restarts_nothing() {
+async fn an_unchanged_or_missing_subnet_does_not_restart_the_server() {
     let node = TestNode::new();
     node.start().await;
     node.host.lock().stored.clear();
@@ -446,7 +446,7 @@ async fn drift_is_repaired_when_the_monitor_reports_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_rules_for_docker_follow_its_start() {
+async fn docker_rules_are_updated_when_docker_starts() {
     let node = TestNode::new();
     node.start().await;
     let without_docker = node.host.table.content();

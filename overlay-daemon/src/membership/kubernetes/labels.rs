@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_share_labels_and_have_all_addresses() {
+    fn equal_labels_are_stored_once_and_all_node_addresses_are_listed() {
         let addresses =
             ["n1", "192.0.2.1", "2001:db8::1"].map(|address| json!({"address": address}));
         let object = json!({

@@ -318,7 +318,7 @@ async fn nothing_is_exchanged_with_a_peer_until_it_has_a_route() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn datagrams_of_other_nodes_than_peers_are_counted() {
+async fn datagrams_from_non_peers_are_counted() {
     let network = Network::default();
     let n1 = TestNode::start(1, "web", &network);
     let n2 = TestNode::start(2, "db", &network);

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_by_the_peer_starts_one() {
+    fn a_peers_test_of_a_closed_path_triggers_an_immediate_local_test() {
         let mut paths = DirectPaths::default();
         let start = Instant::now();
         paths.test_now(PEER.endpoint, start);

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn own_changes_are_announced() {
+    fn endpoint_tests_report_this_nodes_address_change() {
         let mut tests = EndpointTests::default();
         let now = Instant::now();
         let addresses = PeerAddresses {

@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_exact_limit_is_found_from_any_earlier_one() {
+    fn the_exact_mtu_is_found_from_any_previous_limit() {
         for full in [1440, 8950, 65_000] {
             for carried in [600, 1124, 1280, 1424, 1439] {
                 for earlier in [None, Some(576), Some(1438)] {

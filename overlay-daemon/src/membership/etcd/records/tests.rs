@@ -111,7 +111,7 @@ proptest! {
     /// The answer to an own write contains the state of a key before the watch reports the changes
     /// that led to it.
     #[test]
-    fn early_states_do_not_change_the_result(
+    fn key_states_that_arrive_before_the_watch_do_not_change_the_result(
         history in history(),
         early in prop::collection::vec((0..20_usize, 0..20_usize), 0..8),
     ) {

@@ -122,7 +122,7 @@ async fn the_exit_waits_for_the_last_condition_for_a_second_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rollout_and_a_removal_leave_the_condition() {
+async fn a_rollout_or_a_removal_leaves_the_node_condition_unchanged() {
     for pods in [vec![json!({})], vec![]] {
         let mut daemon = Daemon::start(("False", UP));
         daemon.expect_silence().await;

@@ -75,7 +75,7 @@ fn signs(network: PodNetwork, found: [Sign; 3], has: &[Has]) -> Signs {
 }
 
 #[test]
-fn the_signs_decide_if_another_file_sorts_first() {
+fn evidence_decides_the_role_if_another_conflist_sorts_first() {
     let network = PodNetwork::Other {
         file: "10-flannel.conflist".into(),
         plugin: "flannel".into(),
@@ -91,7 +91,7 @@ fn the_signs_decide_if_another_file_sorts_first() {
 }
 
 #[test]
-fn the_signs_do_not_matter_otherwise() {
+fn evidence_is_ignored_unless_another_conflist_sorts_first() {
     for (network, condition) in [
         (PodNetwork::Heddle, Health),
         (PodNetwork::HeddleByName, Health),
