@@ -49,7 +49,7 @@ pub fn encryption_table_is_repaired() -> Result {
     Ok(())
 }
 
-pub fn wireguard_key_opens() -> Result {
+pub fn wireguard_key_is_loaded() -> Result {
     Release::each_with("wireguard.key", |release| {
         let directory = tempfile::tempdir()?;
         let text = release.text("wireguard.key")?;

@@ -39,8 +39,8 @@ fn main() -> lab::Result<ExitCode> {
         encryption::encryption_table_is_repaired,
     );
     let key = Case::new(
-        "state::wireguard_key_opens",
-        encryption::wireguard_key_opens,
+        "state::wireguard_key_is_loaded",
+        encryption::wireguard_key_is_loaded,
     );
     lab::main_of_additions([
         ("compatibility", vec![key]),

@@ -25,37 +25,37 @@ pub fn cases() -> Vec<Case> {
     let both = || resolved::NEEDS.into_iter().chain([Release::NEED]);
     cases![
         needs.clone();
-        current_one_with_a_remote_resolver: [Release::NEED],
-        current_one_with_systemd_resolved: both(),
-        debians_with_a_remote_resolver,
-        debians_with_systemd_resolved: resolved::NEEDS,
-        networks::current_one_isolates_them: both(),
-        networks::debians_isolates_them,
-        healthy_name::follows_health_in_the_current_one: [Release::NEED],
-        healthy_name::debians_follows_health,
-        internal::debians_resolves_no_outside_name: resolved::NEEDS,
+        current_docker_works_with_a_remote_resolver: [Release::NEED],
+        current_docker_works_with_systemd_resolved: both(),
+        debian_docker_works_with_a_remote_resolver,
+        debian_docker_works_with_systemd_resolved: resolved::NEEDS,
+        networks::current_docker_isolates_networks: both(),
+        networks::debian_docker_isolates_networks,
+        healthy_name::current_docker_name_follows_health: [Release::NEED],
+        healthy_name::debian_docker_name_follows_health,
+        internal::debian_docker_resolves_no_outside_name: resolved::NEEDS,
         addresses::node_without_ipv4_has_containers: [Release::NEED],
         addresses::node_without_ipv6_has_containers: [Release::NEED],
-        preference::current_one_prefers_ipv4: [Release::NEED],
-        preference::debians_prefers_ipv4,
-        crowd::first_queries_succeed_with_the_current_one: both(),
-        crowd::first_queries_succeed_with_debians: resolved::NEEDS,
+        preference::current_docker_prefers_ipv4: [Release::NEED],
+        preference::debian_docker_prefers_ipv4,
+        crowd::first_queries_succeed_with_current_docker: both(),
+        crowd::first_queries_succeed_with_debian_docker: resolved::NEEDS,
     ]
 }
 
-fn current_one_with_a_remote_resolver() -> Result {
+fn current_docker_works_with_a_remote_resolver() -> Result {
     containers_use_the_overlay(Release::Current, Resolver::Remote)
 }
 
-fn current_one_with_systemd_resolved() -> Result {
+fn current_docker_works_with_systemd_resolved() -> Result {
     containers_use_the_overlay(Release::Current, Resolver::Resolved)
 }
 
-fn debians_with_a_remote_resolver() -> Result {
+fn debian_docker_works_with_a_remote_resolver() -> Result {
     containers_use_the_overlay(Release::Debians, Resolver::Remote)
 }
 
-fn debians_with_systemd_resolved() -> Result {
+fn debian_docker_works_with_systemd_resolved() -> Result {
     containers_use_the_overlay(Release::Debians, Resolver::Resolved)
 }
 

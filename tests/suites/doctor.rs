@@ -32,7 +32,7 @@ pub fn cases() -> Vec<Case> {
         first_steps::trace_shows_only_real_drops,
         first_steps::joins_leave_no_refused_flows,
         first_steps::containers_are_found_by_each_printed_form,
-        first_steps::operands_mean_what_they_look_like,
+        first_steps::shorthand_operands_are_understood,
         first_steps::token_is_read_from_several_lines,
         first_steps::forced_change_of_electors_asks_on_a_terminal: [Need::Program("script")],
         first_steps::missing_sudo_is_named: [Need::Program("setpriv")],

@@ -14,7 +14,7 @@ pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain(["dnsmasq", "dig"].map(Need::Program));
         rules::answers_open_their_addresses_for_the_pod_that_asked,
-        rules::only_trusted_resolvers_open_anything,
+        rules::only_answers_from_trusted_resolvers_allow_addresses,
         rules::changed_dns_service_is_trusted_before_its_first_answer,
         rules::connections_outlive_the_ttl_but_not_the_name,
         rules::address_stays_open_while_any_rule_allows_it,
@@ -24,7 +24,7 @@ pub fn cases() -> Vec<Case> {
         outages::exit_with_a_busy_thread_loses_no_query: [Need::Program("strace")],
         outages::twenty_restarts_lose_no_query,
         commands::unusable_rules_allow_nothing_and_get_events,
-        commands::flows_wait_for_the_answers_before_them,
+        commands::flows_get_names_from_queued_dns_answers,
         commands::observed_names_become_rules,
     ]
 }

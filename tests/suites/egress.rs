@@ -14,14 +14,14 @@ use lab::{Case, Need, cases};
 pub fn cases() -> Vec<Case> {
     cases![
         NEEDS;
-        sources::only_connections_of_selected_pods_to_the_outside_change,
+        sources::only_outbound_connections_of_selected_pods_get_the_address,
         sources::first_packets_have_the_address_beside_other_programs: [Need::Program("unshare")],
         sources::connections_that_clash_after_dnat_both_work,
         sources::pool_on_a_second_interface_works,
         sources::guides_routing_rule_selects_the_second_gateway,
         changes::pods_follow_addresses_labels_and_selectors,
         changes::address_survives_a_cordon_and_the_loss_of_its_holder,
-        changes::stopped_daemon_needs_a_cordon_and_never_causes_another_source,
+        changes::stopped_daemon_needs_a_cordon_and_leaks_no_other_source_address,
         exclusions::listed_networks_are_reached_like_from_any_pod: [Need::Program("unshare")],
         exclusions::invalid_list_exempts_nothing_and_commands_agree,
         lifecycle::starting_pod_connects_after_a_restart_of_the_holder,

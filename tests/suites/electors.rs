@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 pub fn cases() -> Vec<Case> {
     cases![
         NEEDS;
-        one_command_changes_them_while_a_node_is_absent,
+        one_command_changes_electors_while_a_node_is_absent,
         one_command_replaces_the_key: [Need::Program("tar")],
         older_node_prevents_changes_until_it_is_upgraded: [Need::Release(releases::OLDEST)],
     ]
 }
 
-fn one_command_changes_them_while_a_node_is_absent() -> Result {
+fn one_command_changes_electors_while_a_node_is_absent() -> Result {
     let mut cluster = start(cluster()?)?;
     let before = cidrs(&cluster)?;
     let [n1, n2, n3] = &mut cluster.members[..] else {

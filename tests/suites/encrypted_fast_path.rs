@@ -26,18 +26,18 @@ pub fn cases() -> Vec<Case> {
         leaks::faults_leak_nothing,
         leaks::changes_of_encryption_leak_nothing,
         leaks::plain_paths_are_not_cached_without_the_barriers,
-        busy_connections_use_it: [Need::BridgeNetfilter],
+        busy_connections_use_the_fast_path: [Need::BridgeNetfilter],
         features::host_rules_and_a_smaller_mtu_apply,
         features::new_policy_ends_connections,
         features::services_follow_their_endpoints,
         features::leaving_a_network_ends_connections,
-        releases::previous_release_is_a_peer_and_returns: [Need::Release(PREVIOUS)],
         releases::upgrade_leaves_room_for_an_ingress_qdisc: [Need::Release(PREVIOUS)],
+        releases::upgrade_and_rollback_work_beside_the_previous_release: [Need::Release(PREVIOUS)],
     ]
 }
 
 /// Between nodes, within a node and to the outside, with TCP and UDP in both families.
-fn busy_connections_use_it() -> Result {
+fn busy_connections_use_the_fast_path() -> Result {
     let (cluster, pods) = start_pair(&format!("{REQUIRED}\nfast_path = true"))?;
     let member = &cluster.members[0];
     let (client, outside) = (pods[0].pod.space(), cluster.fabric.space());

@@ -18,7 +18,7 @@ pub fn cases() -> Vec<Case> {
         claims::nodes_claim_cidrs_and_connect,
         claims::running_node_keeps_its_name_and_cidrs,
         claims::renamed_node_keeps_its_cidrs,
-        claims::clone_is_told_and_joins_with_another_name,
+        claims::clone_is_reported_and_joins_with_another_name,
         claims::claims_do_not_depend_on_clocks: [Need::TimeNamespace],
         failures::members_fail_one_after_the_other,
         failures::nodes_work_without_etcd,

@@ -16,7 +16,7 @@ pub fn cases() -> Vec<Case> {
         NEEDS;
         policy_advice::suggestions_and_previews_hold_for_packets,
         blind_spots::preview_that_passes_cuts_no_older_connection,
-        blind_spots::what_is_unknown_changes_the_exit_code,
+        blind_spots::incomplete_history_changes_the_exit_code,
         blind_spots::answers_through_ipvs_are_recorded: lab::ipvs::NEEDS,
         command::refusals_name_workloads_services_and_nodes,
         command::reused_addresses_are_not_attributed_to_their_previous_pods,

@@ -51,8 +51,8 @@ pub fn cases() -> Vec<Case> {
             .needs([&NEEDS[..], &[shipped, Need::Program("valgrind")]].concat()),
         Case::new("add_does_not_depend_on_the_number_of_leases", leases).needs(traced),
         Case::new(
-            "concurrent_adds_share_one_walk",
-            concurrent::concurrent_adds_share_one_walk,
+            "concurrent_adds_share_one_conntrack_scan",
+            concurrent::concurrent_adds_share_one_conntrack_scan,
         )
         .needs([&traced[..], &[Need::Program("conntrack")]].concat()),
         Case::new(

@@ -23,7 +23,7 @@ pub fn cases() -> Vec<Case> {
         cluster_from_files_admits_nodes_with_its_settings,
         output_is_in_order_and_fits_80_columns,
         snap_and_other_service_managers_are_named,
-        encryption_is_passed_on: [Need::Link("wireguard")],
+        joining_node_inherits_encryption: [Need::Link("wireguard")],
     ]
 }
 
@@ -305,7 +305,7 @@ fn snap_and_other_service_managers_are_named() -> Result {
 }
 
 /// A new node gets the setting, and names spread through the tunnel.
-fn encryption_is_passed_on() -> Result {
+fn joining_node_inherits_encryption() -> Result {
     let mut cluster = initialised("--encrypt")?;
     let [n1, _, n3] = &mut cluster.members[..] else {
         unreachable!()

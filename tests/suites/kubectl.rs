@@ -9,8 +9,8 @@ use lab::{Case, Need, cases};
 pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain(["kubectl", "openssl"].map(Need::Program));
-        kubeconfigs::plugin_and_daemon_present_what_kubectl_does,
-        kubeconfigs::plugin_presents_nothing_without_tls,
+        kubeconfigs::plugin_and_daemon_send_the_same_credentials_as_kubectl,
+        kubeconfigs::plugin_sends_no_credentials_without_tls,
         kubeconfigs::mistakes_reveal_no_secret,
         manifests::policies_are_those_that_kubectl_reads,
     ]

@@ -16,22 +16,22 @@ use crate::host::publishing_pod;
 pub fn cases() -> Vec<Case> {
     cases![
         NEEDS;
-        those_of_flannel_are_named,
-        those_of_calico_are_named,
-        those_of_cilium_are_named,
-        running_network::keeps_its_condition,
-        running_network::behind_multus_keeps_its_condition,
-        running_network::loses_the_taint_of_an_earlier_daemon,
-        running_network::in_another_directory_loses_the_taint,
-        running_network::in_another_directory_is_named_by_doctor,
-        running_network::of_podman_does_not_prevent_the_taint,
-        running_network::keeps_its_vxlan_port_after_a_boot,
-        running_network::with_our_vni_is_not_filtered,
-        running_network::with_our_vni_leaves_our_pods_guarded,
-        running_network::is_not_subject_to_policies_before_our_first_pod,
-        running_network::is_recognised_by_the_newest_pod,
+        flannel_leftovers_are_reported,
+        calico_leftovers_are_reported,
+        cilium_leftovers_are_reported,
+        running_network::node_condition_is_left_alone,
+        running_network::node_condition_is_left_alone_behind_multus,
+        running_network::taint_from_an_earlier_daemon_is_removed,
+        running_network::taint_is_removed_for_a_conflist_in_another_directory,
+        running_network::doctor_reports_a_network_in_another_directory,
+        running_network::podman_network_does_not_prevent_the_taint,
+        running_network::other_network_keeps_its_vxlan_port_after_a_boot,
+        running_network::network_with_our_vni_is_not_filtered,
+        running_network::network_with_our_vni_leaves_our_pods_guarded,
+        running_network::policies_do_not_apply_before_our_first_pod,
+        running_network::newest_pod_identifies_the_active_network,
         stray_conflist::taints_the_node_until_it_is_renamed,
-        stray_conflist::with_its_plugin_does_not_prevent_the_overlay,
+        stray_conflist::overlay_works_although_the_stray_plugin_is_installed,
         stray_conflist::keeps_the_taint_through_a_restart,
         stray_conflist::is_not_assumed_beside_a_daemon_set,
         stray_conflist::is_not_assumed_without_the_permission,
@@ -39,7 +39,7 @@ pub fn cases() -> Vec<Case> {
         stray_conflist::is_not_assumed_beside_a_tunnel,
         stray_conflist::is_not_assumed_with_addresses_from_the_pod_cidr,
         stray_conflist::does_not_taint_under_crio,
-        stray_conflist::leaves_pods_that_doctor_lists,
+        stray_conflist::doctor_lists_pods_of_the_stray_network,
         neighbours_and_later_routes_leave_the_node_ready,
         own_objects_do_not_hinder_other_pod_cidrs,
         conflist_with_former_pod_cidrs_adds_no_pod,
@@ -104,7 +104,7 @@ fn expect_repair(cluster: &Cluster, server: &FakeApiServer, commands: &[&str]) -
     expect_connected_pods(cluster)
 }
 
-fn those_of_flannel_are_named() -> Result {
+fn flannel_leftovers_are_reported() -> Result {
     expect_remedies(
         "ip link add cni0 up type bridge; ip address add 10.32.2.1/24 dev cni0
          ip link add flannel.1 up type vxlan id 1 dstport 8472 dev eth0 nolearning",
@@ -112,7 +112,7 @@ fn those_of_flannel_are_named() -> Result {
     )
 }
 
-fn those_of_calico_are_named() -> Result {
+fn calico_leftovers_are_reported() -> Result {
     expect_remedies(
         "ip route add blackhole 10.32.1.0/26 proto bird; ip route add 10.32.3.0/26 via 192.0.1.12 proto bird
          ip route add blackhole 10.32.99.0/26 proto bird",
@@ -121,7 +121,7 @@ fn those_of_calico_are_named() -> Result {
 }
 
 /// Its VXLAN device holds our port, and may stay.
-fn those_of_cilium_are_named() -> Result {
+fn cilium_leftovers_are_reported() -> Result {
     let file = "/etc/cni/net.d/05-cilium.conflist";
     let conflist = json!({"name": "cilium", "plugins": [{"type": "cilium-cni"}]});
     let script = format!(

@@ -40,8 +40,8 @@ pub fn cases() -> Vec<Case> {
         chain::masquerade_rules_in_nftables_are_deleted: chain,
         chain::attachment_added_by_the_reference_is_deleted_by_heddle: chain,
         chain::attachment_added_by_heddle_is_deleted_by_the_reference: chain,
-        previous_overlay::its_routes_have_precedence_until_they_are_deleted: [Need::Heddle, Need::Link("vxlan")],
-        previous_overlay::leases_of_pods_that_it_added_are_kept: [Need::Heddle, Need::Link("vxlan")],
+        previous_overlay::old_routes_take_precedence_until_they_are_deleted: [Need::Heddle, Need::Link("vxlan")],
+        previous_overlay::leases_of_existing_pods_are_kept: [Need::Heddle, Need::Link("vxlan")],
         weave::commands_replace_weave_net: [Need::Heddle, Need::Link("vxlan"), Need::Program("ipset")],
         guide::commands_replace_the_reference_plugins_of_running_pods: [
             Need::Reference("bridge"), Need::Reference("host-local"), Need::Reference("portmap"),

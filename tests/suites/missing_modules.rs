@@ -148,7 +148,7 @@ fn policies_work_without_the_modules_for_flows() -> Result {
     let _servers = testbed.serve(&server, &[80, 81])?;
     let spec = json!({"podSelector": {}, "ingress": [{"ports": [{"port": 80}]}]});
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     testbed.expect(&client, &server, 80, Outcome::Connected)?;
     testbed.expect(&client, &server, 81, Outcome::Refused)?;
 

@@ -27,7 +27,7 @@ pub fn cases() -> Vec<Case> {
         NEEDS.into_iter().chain(programs);
         groups_reach_the_nodes_with_listeners: [Need::BridgeNetfilter],
         restart_and_drift_on_an_ipv6_underlay,
-        key_is_switched_with_running_pods: [Need::BridgeNetfilter],
+        setting_is_toggled_with_running_pods: [Need::BridgeNetfilter],
     ]
 }
 
@@ -191,7 +191,7 @@ fn restart_and_drift_on_an_ipv6_underlay() -> Result {
     expect_nothing_left(&cluster.members[0])
 }
 
-fn key_is_switched_with_running_pods() -> Result {
+fn setting_is_toggled_with_running_pods() -> Result {
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "multicast = false"))?;
     // The devices of n2 use another port.
     let _held = cluster.members[1]

@@ -26,7 +26,7 @@ pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain(programs);
         containers_are_connected_from_installation_to_removal: podman::NEEDS_5,
-        networks::containers_have_several: podman::NEEDS_5,
+        networks::containers_join_several_networks: podman::NEEDS_5,
         upgrade::previous_ports_survive_upgrade_and_return: podman::NEEDS_5.into_iter().chain([Need::Release(PREVIOUS)]),
         upgrade::v0_4_ports_survive_upgrade_and_return: podman::NEEDS_5.into_iter().chain([Need::Release(V0_4)]),
         requests::failures_leave_nothing_behind,

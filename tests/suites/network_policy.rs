@@ -35,12 +35,11 @@ use self::attempt::Outcome;
 use self::cluster_policies::cluster_policies_decide_before_and_after_network_policies;
 use self::ipvs::policies_apply_to_the_backends_of_ipvs;
 use self::lifecycle::{
-    policies_that_are_not_in_force_keep_only_new_pods_away,
-    stored_policies_are_current_after_sigterm,
+    stored_policies_are_current_after_sigterm, unapplied_policies_keep_only_new_pods_away,
 };
 use self::many_selectors::selectors_that_share_a_set_have_their_own_results;
 use self::new_pods::{
-    first_connections_have_the_final_result,
+    policies_apply_to_the_first_connection_of_a_pod,
     released_addresses_are_unknown_until_the_next_admission, reused_addresses_have_no_old_policies,
 };
 use self::node_peers::node_peers_follow_labels_and_survive_a_restart;
@@ -77,7 +76,7 @@ pub fn cases() -> Vec<Case> {
         NEEDS;
         only_allowed_connections_are_accepted,
         policies_for_egress_apply_to_all_destinations,
-        blocks_contain_other_nodes_by_their_own_addresses,
+        ip_blocks_match_other_nodes_by_their_node_addresses,
         new_pods_are_isolated_from_the_start,
         revoked_connections_end,
         revoked_connections_end_on_the_fast_path,
@@ -106,7 +105,7 @@ pub fn cases() -> Vec<Case> {
         cluster_policies_decide_before_and_after_network_policies,
         node_peers_follow_labels_and_survive_a_restart,
         selectors_that_share_a_set_have_their_own_results,
-        first_connections_have_the_final_result,
+        policies_apply_to_the_first_connection_of_a_pod,
         crowd::waiting_pods_start_after_a_restart_of_the_daemon,
         crowd::full_node_starts_behind_a_slow_api_server,
         crowd::failed_add_names_its_cause,
@@ -115,7 +114,7 @@ pub fn cases() -> Vec<Case> {
         only_own_pods_are_requested_without_selector_peers,
         first_selector_policy_is_closed_until_all_pods_are_listed,
         first_cluster_policy_denies_before_all_pods_are_listed,
-        policies_that_are_not_in_force_keep_only_new_pods_away,
+        unapplied_policies_keep_only_new_pods_away,
         stored_policies_are_current_after_sigterm,
     ]
 }
@@ -200,7 +199,7 @@ fn policies_for_egress_apply_to_all_destinations() -> Result {
 }
 
 /// Packets of a node to a pod of another one have an address of the pod network as their source.
-fn blocks_contain_other_nodes_by_their_own_addresses() -> Result {
+fn ip_blocks_match_other_nodes_by_their_node_addresses() -> Result {
     let testbed = Testbed::new()?;
     let server = testbed.add(0, "server", "app=server")?;
     let _service = testbed.serve(&server, &[80])?;
@@ -228,7 +227,7 @@ fn blocks_contain_other_nodes_by_their_own_addresses() -> Result {
         let spec =
             json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": [{"from": from}]});
         testbed.objects.set("networkpolicies", policy("p", &spec));
-        testbed.wait_in_force()?;
+        testbed.wait_until_applied()?;
         for address in &server.addresses {
             let to = (*address, 80).into();
             let from_node = testbed::connect(testbed.members[1].node.space(), to)?;
@@ -253,7 +252,7 @@ fn new_pods_are_isolated_from_the_start() -> Result {
     let _service = testbed.serve(&server, &[80])?;
     let spec = json!({"podSelector": {"matchLabels": {"app": "job"}}, "policyTypes": ["Egress"]});
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     for number in 0..20 {
         let job = testbed.add(0, &format!("job-{number}"), "app=job")?;
         for address in &server.addresses {
@@ -285,7 +284,7 @@ fn rules_survive_a_restart_and_a_flush() -> Result {
     repeat_during(probe, || {
         testbed.members[0].start()?;
         testbed.members[0].wait_ready(1)?;
-        testbed.wait_in_force()
+        testbed.wait_until_applied()
     })?;
     refused()?;
     let space = testbed.members[0].node.space();

@@ -22,8 +22,8 @@ use crate::compatibility::programs::Programs;
 pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain(["ip", "nft"].map(Need::Program));
-        random_memberships_have_no_wrong_cell,
-        many_changes_have_no_wrong_cell,
+        random_memberships_give_the_expected_connectivity,
+        many_changes_give_the_expected_connectivity,
         packets_within_a_network_pass_one_chain,
         etcd_cluster_is_isolated: [Need::Program("etcd"), Need::Program("etcdctl")],
         older_node_has_only_the_default_network: [Need::Release(OLDER)],
@@ -38,7 +38,7 @@ pub fn cases() -> Vec<Case> {
         commands::mistakes_leave_nothing,
         addresses::udp_replies_come_from_the_asked_address,
         addresses::hosts_connect_from_each_of_their_addresses,
-        without_names::switching_them_off_closes_nothing,
+        without_names::disabling_dns_keeps_containers_connected,
         without_names::internal_container_reaches_no_other_server,
     ]
 }
@@ -63,11 +63,11 @@ fn started(mut cluster: Cluster) -> Result<Cluster> {
     Ok(cluster)
 }
 
-fn random_memberships_have_no_wrong_cell() -> Result {
+fn random_memberships_give_the_expected_connectivity() -> Result {
     change_randomly(1, 20)
 }
 
-fn many_changes_have_no_wrong_cell() -> Result {
+fn many_changes_give_the_expected_connectivity() -> Result {
     (2..6).try_for_each(|seed| change_randomly(seed, 60))
 }
 

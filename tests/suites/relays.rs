@@ -19,7 +19,7 @@ use lab::probe::{LossMeter, UdpEcho, ping_within};
 use lab::releases::{OLDER, PREVIOUS, V0_2};
 use lab::{Case, Need, Result, Space, cases, wait};
 
-use crate::compatibility::relay_paths::paths_of_releases_open;
+use crate::compatibility::relay_paths::direct_paths_stored_by_releases_are_loaded;
 use crate::compatibility::upgrade::{
     encrypted_cluster_is_upgraded_and_returns_without_loss,
     older_encrypted_cluster_is_upgraded_and_returns_without_loss,
@@ -32,27 +32,27 @@ const DATAGRAM_INTERVAL: Duration = Duration::from_millis(10);
 pub fn cases() -> Vec<Case> {
     cases![
         [&NEEDS[..], &nat::NEEDS, &[Need::Link("wireguard")]].concat();
-        hidden_hosts::relay_connects_them_and_reads_nothing: [Need::Program("ip6tables")],
+        hidden_hosts::relay_connects_hidden_hosts_and_sees_no_plaintext: [Need::Program("ip6tables")],
         hidden_hosts::neighbours_use_their_local_addresses,
         hidden_hosts::small_mtus_and_host_firewalls_are_no_obstacle,
         public_addresses_work_with_encryption,
         networks_are_isolated_through_a_relay,
-        fast_path::relayed_connections_use_it_and_stay_encrypted,
+        fast_path::relayed_connections_use_the_fast_path_and_stay_encrypted,
         changes::direct_path_loses_no_packet,
         changes::relayed_path_loses_no_packet,
-        failures::pair_outlives_its_relay_and_its_public_address,
+        failures::hosts_stay_connected_after_relay_loss_and_address_change,
         failures::ordinary_nodes_are_relayed_while_their_path_fails,
-        failures::narrow_line_without_fragments_carries_tcp,
+        failures::low_mtu_link_without_fragments_carries_tcp,
         failures::host_returns_elsewhere_after_all_keys_were_replaced,
-        lines::relay_connects_the_families,
-        lines::hidden_host_returns_with_an_old_time: [Need::Variable("HEDDLE_KERNEL")],
-        routers::hosts_of_one_router_are_direct_and_one_moves,
-        routers::router_without_an_input_filter_is_passed,
-        routers::pair_returns_after_a_crash_of_either_and_of_the_relay,
+        lines::relay_connects_ipv4_only_and_ipv6_only_hosts,
+        lines::hidden_host_reconnects_after_its_clock_is_set_back: [Need::Variable("HEDDLE_KERNEL")],
+        routers::hosts_behind_one_router_connect_directly_and_can_roam,
+        routers::direct_path_crosses_a_router_without_an_input_filter,
+        routers::hosts_reconnect_after_either_host_or_the_relay_crashes,
         encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(PREVIOUS)],
         v0_2_encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(V0_2)],
         older_encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(OLDER)],
-        paths_of_releases_open,
+        direct_paths_stored_by_releases_are_loaded,
     ]
 }
 

@@ -39,14 +39,14 @@ pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain([Need::Program("chromium")]);
         page_shows_the_peers_of_a_cluster,
-        page_with_200_nodes_interprets_no_name,
+        page_with_200_nodes_escapes_names,
         hosts::page_shows_containers_and_networks,
-        hosts::page_shows_no_unused_address_and_no_tick_without_an_answer,
+        hosts::page_hides_unused_addresses_and_marks_unanswered_connections,
         hosts::advised_command_opens_the_map_to_one_user: ["curl", "setpriv"].map(Need::Program),
         interaction::page_can_be_used_by_keyboard,
         interaction::texts_are_legible_in_both_colour_schemes,
         interaction::links_lead_to_the_pages_of_peers,
-        map::map_of_500_workloads_is_usable_and_interprets_no_name,
+        map::map_of_500_workloads_is_usable_and_escapes_names,
         map::shop_is_grouped_and_has_no_probes_or_dns,
         map::map_shows_real_connections_only_on_the_socket,
     ]
@@ -154,7 +154,7 @@ fn as_in_kubernetes(response: &str) -> String {
     response.replace(r#"data-kubernetes="0""#, r#"data-kubernetes="1""#)
 }
 
-fn page_with_200_nodes_interprets_no_name() -> Result {
+fn page_with_200_nodes_escapes_names() -> Result {
     with_200_nodes(|node, url| {
         let dom = open(node, url, "page-200", "1280,2400")?;
         ensure!(dom.matches("role=\"button\"").count() == PEERS + 1, "{dom}");

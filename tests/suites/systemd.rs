@@ -42,8 +42,8 @@ pub fn cases() -> Vec<Case> {
     ]);
     cases.extend(cases![
         [Need::Variable(runtimes::SYSTEM), Need::Variable(runtimes::CURRENT_DOCKER), Need::Link("vxlan")];
-        docker_units::current_one_and_heddle_stop_independently,
-        docker_units::debians_and_heddle_stop_independently,
+        docker_units::current_docker_and_heddle_stop_independently,
+        docker_units::debian_docker_and_heddle_stop_independently,
         docker_units::containers_survive_the_upgrade: [Need::Release(PREVIOUS)],
         docker_units::v0_3_containers_survive_the_upgrade: [Need::Release(V0_3)],
         docker_units::containers_survive_the_upgrade_of_the_package: [Need::Release(PREVIOUS), Need::Variable(host::RELEASE)],
@@ -51,7 +51,7 @@ pub fn cases() -> Vec<Case> {
     ]);
     cases.extend(cases![
         [Need::Variable(firewalls::SYSTEM), Need::Variable(host::RELEASE), Need::Link("wireguard")];
-        encryption::config_set_turns_it_on_behind_ufw,
+        encryption::config_set_enables_encryption_behind_ufw,
     ]);
     cases.extend(cases![
         [Need::Variable(runtimes::CURRENT_DOCKER), Need::Link("vxlan"), Need::Release(PREVIOUS)];
@@ -91,7 +91,7 @@ fn publishing_cases() -> Vec<Case> {
         publishing::downloads::temporary_directories_may_be_noexec,
         publishing::downloads::truncated_script_runs_nothing,
         publishing::downloads::unsuitable_machine_or_server_changes_nothing,
-        publishing::downloads::variable_selects_the_address,
+        publishing::downloads::release_url_variable_selects_the_server,
         publishing::joining::one_piped_command_installs_and_joins,
     ];
     // With an address, `heddle init` names no files.

@@ -30,9 +30,9 @@ pub fn cases() -> Vec<Case> {
         oracle::all_server_and_container_faults_agree_with_a_connection,
         oracle::all_host_and_path_faults_agree_with_a_connection,
         oracle::all_policy_service_and_egress_faults_agree_with_a_connection,
-        probe::neither_server_nor_flows_notice_it,
-        probe::it_tolerates_loss_and_says_what_it_has_not_tested: [Need::Program("setpriv")],
-        probe::previous_release_gets_none_that_it_would_record: [Need::Release(PREVIOUS)],
+        probe::probe_is_invisible_to_the_server_and_flows,
+        probe::probe_tolerates_loss_and_reports_untested_ports: [Need::Program("setpriv")],
+        probe::previous_release_gets_no_probe_that_it_would_record: [Need::Release(PREVIOUS)],
         scale::trace_is_fast_with_1000_peers,
         services::rules_of_every_proxy_mode_are_followed:
             [Need::Program("iptables-nft"), Need::Program("iptables-legacy"), Need::BridgeNetfilter],

@@ -10,7 +10,7 @@ use super::expect_connectivity;
 use crate::electors::wait_for_list;
 use crate::join::expect_refusal;
 
-pub fn seat_follows_the_node_and_not_its_address() -> Result {
+pub fn role_follows_the_node_when_its_address_changes() -> Result {
     let internet = Internet::new()?;
     let [mut n1, n2] = pair(&internet, "")?;
     let move_to = |member: &Member, number| {
@@ -100,7 +100,7 @@ pub fn lost_elector_is_replaced_and_returns() -> Result {
     Ok(())
 }
 
-pub fn nodes_choose_three_until_the_operator_does() -> Result {
+pub fn three_electors_are_chosen_automatically_until_set_by_hand() -> Result {
     let internet = Internet::new()?;
     let [n1, mut n2] = pair(&internet, "")?;
     let mut n3 = internet.server("n3", 13)?;

@@ -20,7 +20,7 @@ pub fn busy_port_is_not_taken_for_a_closed_one() -> Result {
     expect_refusal(&home, &command, "cannot open UDP port 8472")
 }
 
-pub fn stopped_elector_is_no_port_and_no_key() -> Result {
+pub fn stopped_elector_is_not_blamed_on_a_port_or_key() -> Result {
     let internet = Internet::new()?;
     let mut first = internet.server("first", 11)?;
     let mut second = internet.server("second", 12)?;
@@ -39,7 +39,7 @@ pub fn stopped_elector_is_no_port_and_no_key() -> Result {
 }
 
 /// The file of cloud-init is an imitation. The remedy of the warning works.
-pub fn private_token_of_a_cloud_server_is_named() -> Result {
+pub fn private_token_address_on_a_cloud_server_is_reported() -> Result {
     let internet = Internet::new()?;
     let (mut cloud, _site) = internet.home("cloud", 10, Nat::OneToOne)?;
     let mut server = internet.server("server", 11)?;

@@ -42,7 +42,7 @@ pub fn host(internet: &Internet, name: &str, number: u8, line: Line) -> Result<M
 
 /// The second host prefers another source address than the one that it publishes, as with temporary
 /// addresses.
-pub fn host_with_both_connects_those_with_one() -> Result {
+pub fn single_stack_hosts_join_a_dual_stack_host() -> Result {
     let internet = Internet::new()?;
     let mut both = host(&internet, "both", 11, Line::Both)?;
     let mut six = host(&internet, "six", 32, Line::Ipv6)?;
@@ -84,7 +84,7 @@ pub fn hosts_with_private_ipv4_use_ipv6() -> Result {
     home.heddle("token create").ok().map(drop)
 }
 
-pub fn missing_family_is_named_or_served_by_the_issuer() -> Result {
+pub fn missing_family_fails_join_unless_the_issuer_is_dual_stack() -> Result {
     let internet = Internet::new()?;
     let mut four = host(&internet, "four", 11, Line::Ipv4)?;
     let mut both = host(&internet, "both", 12, Line::Both)?;

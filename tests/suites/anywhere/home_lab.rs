@@ -7,7 +7,7 @@ use lab::overlay::{Internet, PROGRAM};
 use lab::{Result, wait};
 
 /// Docker runs its containers in a user namespace.
-pub fn driver_and_dns_option_are_named() -> Result {
+pub fn commands_suggest_the_docker_driver_and_dns_option() -> Result {
     let internet = Internet::new()?;
     let mut host = internet.server("nas", 11)?;
     let output = host.heddle("init --no-install --node-name nas").ok()?;
@@ -49,7 +49,7 @@ pub fn driver_and_dns_option_are_named() -> Result {
     })
 }
 
-pub fn early_barrier_is_named() -> Result {
+pub fn init_suggests_block_unencrypted_if_encryption_is_required() -> Result {
     let internet = Internet::new()?;
     let host = internet.server("nas", 11)?;
     let init = "init --no-install --node-name nas";

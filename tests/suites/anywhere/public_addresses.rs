@@ -66,7 +66,7 @@ pub fn sites_are_connected(options: &str) -> Result {
 }
 
 /// A token that was created before the change works after it.
-pub fn name_follows_the_router_of_the_first_host() -> Result {
+pub fn dns_name_follows_the_first_hosts_changing_address() -> Result {
     let internet = Internet::new()?;
     let (mut home, site) = internet.home("home", 10, Nat::Forwarded)?;
     let mut server = internet.server("server", 11)?;

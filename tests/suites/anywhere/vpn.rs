@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_millis(200);
 /// The mark of tailscaled's sockets.
 const BYPASS_MARK: u32 = 0x80000;
 
-pub fn traffic_stays_inside_and_a_boot_needs_no_vpn() -> Result {
+pub fn traffic_stays_in_the_vpn_and_hosts_boot_without_it() -> Result {
     let internet = Internet::new()?;
     let vpn = Vpn::new(Client::Tailscale)?;
     let mut server = internet.server("server", 11)?;
@@ -85,7 +85,7 @@ pub fn traffic_stays_inside_and_a_boot_needs_no_vpn() -> Result {
     Ok(())
 }
 
-pub fn single_address_is_confined_but_routes_of_others_work() -> Result {
+pub fn single_address_vpn_confines_traffic_but_allows_other_routes() -> Result {
     let internet = Internet::new()?;
     let vpn = Vpn::new(Client::SingleAddress)?;
     let mut server = internet.server("server", 11)?;
@@ -244,7 +244,7 @@ pub fn laptop_is_not_tied_to_its_vpn() -> Result {
         .map(drop)
 }
 
-pub fn ranges_avoid_that_of_tailscale() -> Result {
+pub fn init_avoids_the_tailscale_range() -> Result {
     let internet = Internet::new()?;
     let vpn = Vpn::new(Client::Tailscale)?;
     let server = internet.server("server", 11)?;

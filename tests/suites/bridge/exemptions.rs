@@ -110,7 +110,7 @@ pub fn requests_without_a_permission_are_rejected() -> Result {
 }
 
 /// A VPN router on n1 has the address of a client; the nodes route its network to the pod.
-pub fn exempt_pods_reach_other_nodes_and_commands_name_the_others() -> Result {
+pub fn exempt_pods_reach_other_nodes_and_dropped_pods_are_reported() -> Result {
     let exemptions = r#"source_exemptions = [{ranges = ["10.8.0.0/16", "10.32.0.0/16"]}]"#;
     let mut cluster = Cluster::with(|name, _| {
         format!(

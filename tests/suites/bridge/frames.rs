@@ -41,7 +41,7 @@ enum Header {
     ForeignMac,
 }
 
-pub fn protocols_work_without_opening_spoofing() -> Result {
+pub fn special_protocols_pass_without_allowing_spoofing() -> Result {
     use Content::{Arp, Icmp6, Igmp, Udp4, Udp6};
     use Header::{Broadcast, ForeignMac, ToGateway};
     let frames = [

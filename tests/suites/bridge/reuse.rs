@@ -178,7 +178,7 @@ pub fn connections_of_the_previous_pod_are_deleted() -> Result {
     Ok(())
 }
 
-pub fn clean_addresses_need_no_walk_through_the_connections() -> Result {
+pub fn unused_addresses_need_no_conntrack_scan() -> Result {
     let testbed = Testbed::new()?;
     let mut conf = network(true);
     conf["ipam"]["ranges"] = json!([[{"subnet": "10.88.0.0/29"}]]);

@@ -37,7 +37,7 @@ pub fn record() -> Result {
 /// The lease of the recorded endpoint is released, because Docker does not know its id. A network
 /// of Docker that gets the recorded id stands for the recorded network of the cluster, whatever
 /// Docker says about it.
-pub fn catalog_and_endpoints_open() -> Result {
+pub fn catalog_and_endpoints_are_loaded() -> Result {
     Release::each_with(RECORDING, |release| {
         let mut testbed = Testbed::restored_from(SETUP, release, RECORDING)?;
         testbed.first.start()?;

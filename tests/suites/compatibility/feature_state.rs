@@ -17,7 +17,7 @@ use super::usage::{BGP_ADDRESS, LAYER2_ADDRESS, wait_for_output};
 use crate::bgp::router::ASN;
 
 /// The names beside the leases, those that commands have added and removed, and those of the peer.
-pub fn names_open() -> Result {
+pub fn names_are_loaded() -> Result {
     Release::each_with("names", |release| {
         let testbed = start_in_the_same_boot("names", release)?;
         expect_recorded(&testbed, release, "names", "names", |names| {
@@ -31,7 +31,7 @@ pub fn names_open() -> Result {
 }
 
 /// The networks beside the leases, and those of the peer's containers.
-pub fn networks_open() -> Result {
+pub fn networks_are_loaded() -> Result {
     Release::each_with("networks", |release| {
         let testbed = start_in_the_same_boot("networks", release)?;
         expect_recorded(&testbed, release, "networks", "networks", |_| {})
@@ -57,7 +57,7 @@ pub fn tokens_admit_a_node() -> Result {
 }
 
 /// The configuration file has the former electors and the former key.
-pub fn changed_electors_and_keys_open() -> Result {
+pub fn changed_electors_and_keys_are_loaded() -> Result {
     Release::each_with("names", |release| {
         let testbed = start_from_files("names", release)?;
         expect_recorded(&testbed, release, "names", "electors", |list| {
@@ -87,7 +87,7 @@ pub fn node_keeps_its_name() -> Result {
 }
 
 /// Allowed and refused flows, with their pods, policies, networks and domain names.
-pub fn flows_open() -> Result {
+pub fn flows_are_loaded() -> Result {
     for setup in WITH_FLOW_HISTORY {
         Release::each_with(setup, |release| {
             let testbed = start_from_files(setup, release)?;
@@ -103,7 +103,7 @@ pub fn flows_open() -> Result {
     Ok(())
 }
 
-pub fn services_and_their_owners_open() -> Result {
+pub fn services_and_their_owners_are_loaded() -> Result {
     Release::each_with("services", |release| {
         let testbed = start_from_files("services", release)?;
         expect_recorded(&testbed, release, "services", "services", |services| {
@@ -168,7 +168,7 @@ pub fn api_servers_are_contacted() -> Result {
     })
 }
 
-pub fn discovered_cluster_cidrs_open() -> Result {
+pub fn discovered_cluster_cidrs_are_loaded() -> Result {
     Release::each_with("services", |release| {
         let testbed = Testbed::restored("services", release)?;
         let config: toml::Table = testbed.first.heddle("config check").ok()?.parse()?;

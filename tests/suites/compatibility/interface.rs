@@ -20,39 +20,39 @@ pub fn commands_keys_and_schemas_remain() -> Result {
     })
 }
 
-pub fn gossip_node_offers_everything() -> Result {
+pub fn gossip_node_keeps_the_released_interface() -> Result {
     node_offers_everything("gossip")
 }
 
-pub fn kubernetes_node_offers_everything() -> Result {
+pub fn kubernetes_node_keeps_the_released_interface() -> Result {
     node_offers_everything("kubernetes")
 }
 
-pub fn policy_node_offers_everything() -> Result {
+pub fn policy_node_keeps_the_released_interface() -> Result {
     node_offers_everything("policy")
 }
 
-pub fn etcd_node_offers_everything() -> Result {
+pub fn etcd_node_keeps_the_released_interface() -> Result {
     node_offers_everything("etcd")
 }
 
-pub fn names_node_offers_everything() -> Result {
+pub fn names_node_keeps_the_released_interface() -> Result {
     node_offers_everything("names")
 }
 
-pub fn services_node_offers_everything() -> Result {
+pub fn services_node_keeps_the_released_interface() -> Result {
     node_offers_everything("services")
 }
 
-pub fn networks_node_offers_everything() -> Result {
+pub fn networks_node_keeps_the_released_interface() -> Result {
     node_offers_everything("networks")
 }
 
-pub fn domains_node_offers_everything() -> Result {
+pub fn domains_node_keeps_the_released_interface() -> Result {
     node_offers_everything("domains")
 }
 
-pub fn egress_node_offers_everything() -> Result {
+pub fn egress_node_keeps_the_released_interface() -> Result {
     node_offers_everything("egress")
 }
 

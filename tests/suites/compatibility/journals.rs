@@ -21,7 +21,7 @@ use crate::network_policy::testbed::connect;
 /// The NetworkPolicy of the pod refuses each connection that the ClusterNetworkPolicy does not
 /// accept. Only the journal of the Nodes has the label of n2, and only `resolvers.json` the trusted
 /// resolver.
-pub fn cluster_policies_nodes_and_domain_resolvers_open() -> Result {
+pub fn cluster_policies_nodes_and_domain_resolvers_are_loaded() -> Result {
     Release::each_with("domains", |release| {
         let (testbed, pod) = start_with_recorded_pod("domains", release)?;
         let node = SocketAddr::from(([192, 0, 1, 12], 80));
@@ -40,7 +40,7 @@ pub fn cluster_policies_nodes_and_domain_resolvers_open() -> Result {
 }
 
 /// No Service has these addresses, so only the ServiceCIDR distinguishes them.
-pub fn service_cidrs_open() -> Result {
+pub fn service_cidrs_are_loaded() -> Result {
     Release::each_with("services/var/lib/heddle/servicecidrs.jsonl", |release| {
         let testbed = start_from_files("services", release)?;
         for (address, is_inside) in [("10.96.0.99", true), ("10.97.0.99", false)] {
@@ -58,7 +58,7 @@ pub fn service_cidrs_open() -> Result {
 }
 
 /// Only the journal has the Service's annotation and selector.
-pub fn egress_services_open() -> Result {
+pub fn egress_services_are_loaded() -> Result {
     Release::each_with("egress", |release| {
         let (testbed, _pod) = start_with_recorded_pod("egress", release)?;
         let is_restored = |status: &Value| {

@@ -15,7 +15,7 @@ const CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
 /// Its conflist has all plugins.
 const SETUP: &str = "kubernetes";
 
-pub fn check_and_doctor_accept_them() -> Result {
+pub fn check_and_doctor_accept_older_pods() -> Result {
     Release::each_with(SETUP, |release| {
         let (testbed, _, old) = upgraded(release)?;
         old.pod.cnitool("check", "heddle").ok()?;

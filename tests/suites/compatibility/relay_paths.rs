@@ -36,7 +36,7 @@ pub fn record() -> Result {
 
 /// Neither the relay nor the peer runs. Without the file, the host would know no address of its
 /// hidden peer.
-pub fn paths_of_releases_open() -> Result {
+pub fn direct_paths_stored_by_releases_are_loaded() -> Result {
     Release::each_with(RECORDING, |release| {
         let internet = Internet::new()?;
         let (mut a, _site) = internet.home("a", 10, Nat::Preserving)?;

@@ -81,7 +81,7 @@ pub fn random_frames_are_dropped_as_before() -> Result {
     Ok(())
 }
 
-pub fn releases_work_on_the_table_of_each_other() -> Result {
+pub fn previous_release_works_on_the_same_table() -> Result {
     share_the_table_with(PREVIOUS)
 }
 

@@ -14,7 +14,7 @@ use super::release::{BOOT_ID, Release, read_files};
 use super::testbed::{TIMEOUT, Testbed, json_of, knowledge, read_text};
 
 /// The file that the daemon writes at its start has everything that the release stored.
-pub fn gossip_state_opens() -> Result {
+pub fn gossip_state_is_loaded() -> Result {
     Release::each_with("gossip", |release| {
         let testbed = start_from_files("gossip", release)?;
         let old = release.json("gossip/var/lib/heddle/gossip.json")?;
@@ -38,13 +38,13 @@ pub fn gossip_state_opens() -> Result {
     })
 }
 
-pub fn kubernetes_cache_opens() -> Result {
+pub fn kubernetes_cache_is_loaded() -> Result {
     Release::each_with("kubernetes", |release| {
         start_from_files("kubernetes", release).map(drop)
     })
 }
 
-pub fn policies_and_their_key_open() -> Result {
+pub fn policies_and_their_key_are_loaded() -> Result {
     Release::each_with("policy", |release| {
         let (testbed, _pod) = start_with_recorded_pod("policy", release)?;
         let recorded = release.json("policy/policy.json")?;
@@ -60,7 +60,7 @@ pub fn policies_and_their_key_open() -> Result {
 }
 
 /// With the keys in etcd but without its cache, the node gets its CIDRs again and finds its peer.
-pub fn etcd_cache_and_keys_open() -> Result {
+pub fn etcd_cache_and_keys_are_loaded() -> Result {
     Release::each_with("etcd", |release| {
         let mut testbed = start_from_files("etcd", release)?;
         testbed.first.stop(false)?;
@@ -96,7 +96,7 @@ pub fn etcd_cache_and_keys_open() -> Result {
 }
 
 /// The addresses of the recorded pod stay reserved until GC finds that its namespace is gone.
-pub fn leases_and_cached_results_open() -> Result {
+pub fn leases_and_cached_results_are_loaded() -> Result {
     Release::each_with("gossip", |release| {
         let testbed = start_from_files("gossip", release)?;
         let member = &testbed.first;

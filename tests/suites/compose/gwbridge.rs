@@ -8,7 +8,7 @@ use lab::{Result, wait};
 use super::site::Site;
 
 /// Its link is called `br-ID`, and it has IPv6.
-pub fn ports_answer_with_a_hand_made_one() -> Result {
+pub fn published_ports_work_with_a_user_created_gwbridge() -> Result {
     let site = Site::new(1)?;
     let host = &site.hosts[0];
     let docker = &host.docker;

@@ -19,7 +19,7 @@ const PORT: &str = "-p 8080:80";
 const IN_THE_LAN: &str =
     "-o parent=eth0 --subnet 192.0.1.0/24 --gateway 192.0.1.1 --ip-range 192.0.1.128/28";
 
-pub fn containers_look_as_on_the_bridge() -> Result {
+pub fn containers_look_the_same_as_with_the_bridge_driver() -> Result {
     let mut stories = Vec::new();
     for ports in ["", PORT] {
         stories.push(format!("{ports} --network @a, connect @b, disconnect @a"));
@@ -28,15 +28,15 @@ pub fn containers_look_as_on_the_bridge() -> Result {
     compare(&Site::new(1)?, &stories)
 }
 
-pub fn bridge_is_served_as_beside_the_bridge() -> Result {
+pub fn extra_bridge_network_works_as_with_the_bridge_driver() -> Result {
     compare_beside("bridge", "")
 }
 
-pub fn macvlan_is_served_as_beside_the_bridge() -> Result {
+pub fn extra_macvlan_network_works_as_with_the_bridge_driver() -> Result {
     compare_beside("macvlan", IN_THE_LAN)
 }
 
-pub fn ipvlan_is_served_as_beside_the_bridge() -> Result {
+pub fn extra_ipvlan_network_works_as_with_the_bridge_driver() -> Result {
     compare_beside("ipvlan", IN_THE_LAN)
 }
 

@@ -13,11 +13,11 @@ use super::site::{Resolver, Site};
 const AT_ONCE: usize = 8;
 const ROUNDS: usize = 125;
 
-pub fn first_queries_succeed_with_the_current_one() -> Result {
+pub fn first_queries_succeed_with_current_docker() -> Result {
     first_queries_succeed(Release::Current)
 }
 
-pub fn first_queries_succeed_with_debians() -> Result {
+pub fn first_queries_succeed_with_debian_docker() -> Result {
     first_queries_succeed(Release::Debians)
 }
 

@@ -14,12 +14,12 @@ const LABEL: &str = "--label heddle.dev/healthy-name";
 /// The check passes while the file `/run/health/up` of the host exists.
 const CHECK: &str = "--volume /run/health:/health --health-cmd </health/up --health-interval 200ms --health-retries 1";
 
-pub fn follows_health_in_the_current_one() -> Result {
+pub fn current_docker_name_follows_health() -> Result {
     follows_health(Release::Current)?.name_is_right_after_restarts()
 }
 
 /// Without the restarts: after a live restore, Docker 20.10 keeps reporting the former health.
-pub fn debians_follows_health() -> Result {
+pub fn debian_docker_name_follows_health() -> Result {
     follows_health(Release::Debians).map(drop)
 }
 

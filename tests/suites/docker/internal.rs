@@ -9,7 +9,7 @@ use lab::{Result, Space, wait};
 use super::networks::CREATE;
 use super::site::{Resolver, SERVER, Site};
 
-pub fn debians_resolves_no_outside_name() -> Result {
+pub fn debian_docker_resolves_no_outside_name() -> Result {
     let mut site = Site::new(Release::Debians, Resolver::Resolved)?;
     for words in [
         format!("{CREATE} --internal back"),

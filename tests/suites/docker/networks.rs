@@ -16,11 +16,11 @@ use crate::networks::containers::{Containers, Party, wait_for_matrix};
 
 pub const CREATE: &str = "network create -d heddle --ipam-driver heddle";
 
-pub fn current_one_isolates_them() -> Result {
+pub fn current_docker_isolates_networks() -> Result {
     networks_are_isolated(Site::new(Release::Current, Resolver::Resolved)?)
 }
 
-pub fn debians_isolates_them() -> Result {
+pub fn debian_docker_isolates_networks() -> Result {
     networks_are_isolated(Site::new(Release::Debians, Resolver::Remote)?)
 }
 

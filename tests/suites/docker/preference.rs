@@ -13,7 +13,7 @@ use crate::host::preference::set_preference;
 
 const FETCH: &str = "busybox wget -qO- http://app/hostname";
 
-pub fn current_one_prefers_ipv4() -> Result {
+pub fn current_docker_prefers_ipv4() -> Result {
     let site = site_with_app(Release::Current)?;
     // From version 28 on, the container's program waits for the driver.
     for options in ["", "--publish 81", "--network bridged"] {
@@ -23,7 +23,7 @@ pub fn current_one_prefers_ipv4() -> Result {
     site.ipv6_works_beside_other_networks()
 }
 
-pub fn debians_prefers_ipv4() -> Result {
+pub fn debian_docker_prefers_ipv4() -> Result {
     site_with_app(Release::Debians)?.ipv6_works_beside_other_networks()
 }
 

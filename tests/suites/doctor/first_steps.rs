@@ -243,7 +243,7 @@ fn pair(internet: &Internet) -> Result<(Member, Member)> {
     Ok((first, second))
 }
 
-pub fn operands_mean_what_they_look_like() -> Result {
+pub fn shorthand_operands_are_understood() -> Result {
     let cluster = lab::overlay::Cluster::fixed("")?;
     let member = &cluster.members[0];
     let _client = member.add_pod_with_args("client", "IgnoreUnknown=1;K8S_POD_NAME=client")?;

@@ -63,7 +63,7 @@ pub fn unusable_rules_allow_nothing_and_get_events() -> Result {
 
 /// When the daemon continues, it finds one connection, and many answers that precede the one for
 /// this connection.
-pub fn flows_wait_for_the_answers_before_them() -> Result {
+pub fn flows_get_names_from_queued_dns_answers() -> Result {
     let site = Site::new(1, "flow_history = true")?;
     site.wait_for_resolver(RESOLVERS[0])?;
     let dns = site.dns()?;
@@ -124,7 +124,7 @@ pub fn observed_names_become_rules() -> Result {
             },
             object,
         );
-        site.testbed.wait_in_force()?;
+        site.testbed.wait_until_applied()?;
     }
     assert_eq!(echo(&open), Connected);
     expect(

@@ -38,7 +38,7 @@ pub fn dns_and_learned_addresses_do_not_need_the_daemon() -> Result {
     site.testbed.members[0].stop(true)?;
     without_daemon(&site, 4)?;
     site.testbed.members[0].start()?;
-    site.testbed.wait_in_force()?;
+    site.testbed.wait_until_applied()?;
     expect(&site.client, &learned, Connected)?;
     wait::until(TIMEOUT, "the resolver", || site.open(&host(5)))?;
     ensure!(
@@ -132,7 +132,7 @@ pub fn twenty_restarts_lose_no_query() -> Result {
             testbed.members[0].stop(false)?;
             testbed.members[0].start()?;
             testbed.members[0].wait_ready(1)?;
-            testbed.wait_in_force()?;
+            testbed.wait_until_applied()?;
         }
         Ok(())
     })

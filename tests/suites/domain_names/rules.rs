@@ -82,7 +82,7 @@ pub fn answers_open_their_addresses_for_the_pod_that_asked() -> Result {
     expect(client, &learned, Refused).context("a new sandbox with the same address")
 }
 
-pub fn only_trusted_resolvers_open_anything() -> Result {
+pub fn only_answers_from_trusted_resolvers_allow_addresses() -> Result {
     const CACHE: &str = "169.254.20.10";
     let site = Site::new(0, "")?;
     let (client, node) = (&site.client, site.node().node.space());
@@ -194,7 +194,7 @@ pub fn connections_outlive_the_ttl_but_not_the_name() -> Result {
     )?;
     site.testbed.members[0].stop(true)?;
     site.testbed.members[0].start()?;
-    site.testbed.wait_in_force()?;
+    site.testbed.wait_until_applied()?;
     expect(&site.client, &addresses, Refused)?;
     for _ in 0..500 {
         assert_eq!([&kept, &removed].map(echo), [Connected; 2]);

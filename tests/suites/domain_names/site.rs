@@ -92,7 +92,7 @@ impl Site {
         );
         let ports = json!([{"port": 53}, {"port": 53, "protocol": "UDP"}]);
         objects.set("networkpolicies", policy("p", &json!({"podSelector": clients, "policyTypes": ["Egress"], "egress": [{"ports": ports}]})));
-        self.testbed.wait_in_force()
+        self.testbed.wait_until_applied()
     }
 
     /// Waits until the daemon reads the answers of a resolver.

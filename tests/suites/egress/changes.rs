@@ -115,7 +115,7 @@ pub fn address_survives_a_cordon_and_the_loss_of_its_holder() -> Result {
 }
 
 /// The guide's two statements about a daemon that stays down.
-pub fn stopped_daemon_needs_a_cordon_and_never_causes_another_source() -> Result {
+pub fn stopped_daemon_needs_a_cordon_and_leaks_no_other_source_address() -> Result {
     let mut bed = Testbed::new("")?;
     bed.add_service("mail", MAIL)?;
     let pods = bed.add_pods("mail")?;

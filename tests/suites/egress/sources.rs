@@ -64,7 +64,7 @@ ip rule add fwmark 0xff000000/0xff000000 lookup 100 priority 1000
 ip -6 route add default via fd00:9::1 table 100
 ip -6 rule add fwmark 0xff000000/0xff000000 lookup 100 priority 1000";
 
-pub fn only_connections_of_selected_pods_to_the_outside_change() -> Result {
+pub fn only_outbound_connections_of_selected_pods_get_the_address() -> Result {
     let bed = Testbed::new("services = true")?;
     bed.add_service("mail", MAIL)?;
     bed.add_service("shop", SHOP)?;

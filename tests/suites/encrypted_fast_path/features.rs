@@ -69,7 +69,7 @@ pub fn new_policy_ends_connections() -> Result {
         let mut spec = select("server");
         spec["ingress"] = json!([{"from": [select(app)]}]);
         testbed.objects.set("networkpolicies", policy("p", &spec));
-        testbed.wait_in_force()
+        testbed.wait_until_applied()
     };
     for address in &server.addresses {
         allow("client")?;

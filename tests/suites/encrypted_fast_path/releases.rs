@@ -12,7 +12,7 @@ use crate::encryption::expect_encrypted;
 use crate::fast_path::traffic::{Flow, RoundTrips, wait_for_links};
 
 /// n1 is upgraded, and returns with the filters that the new daemon has left on its links.
-pub fn previous_release_is_a_peer_and_returns() -> Result {
+pub fn upgrade_and_rollback_work_beside_the_previous_release() -> Result {
     let old = Programs::of_release(PREVIOUS)?;
     let mut cluster = pair(REQUIRED)?;
     for member in &cluster.members {

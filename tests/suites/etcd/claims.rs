@@ -133,7 +133,7 @@ pub fn renamed_node_keeps_its_cidrs() -> Result {
 
 /// A host with a copy of a running node's state uses none of its CIDRs, and gets its own with
 /// another name.
-pub fn clone_is_told_and_joins_with_another_name() -> Result {
+pub fn clone_is_reported_and_joins_with_another_name() -> Result {
     let (mut cluster, _store) = cluster(1, "")?;
     let [original, clone, _] = &mut cluster.members[..] else {
         anyhow::bail!("a cluster has three members");

@@ -54,7 +54,7 @@ struct Side {
     _server: FakeApiServer,
 }
 
-pub fn histories_end_as_on_the_slow_path() -> Result {
+pub fn random_connections_behave_as_on_the_slow_path() -> Result {
     compare(&connections(&mut Random::from_environment()?))
 }
 

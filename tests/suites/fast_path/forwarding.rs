@@ -186,7 +186,7 @@ impl RoundTrips for Forgery {
 }
 
 /// Before Linux 6.6, direct paths use the slow path.
-pub fn direct_paths_use_it_unless_the_uplink_has_filters() -> Result {
+pub fn direct_routes_use_the_fast_path_unless_the_uplink_has_filters() -> Result {
     let (cluster, pods) = start_cluster()?;
     let node = &cluster.members[0].node;
     let has_tcx = has_tcx()?;
@@ -212,7 +212,7 @@ pub fn direct_paths_use_it_unless_the_uplink_has_filters() -> Result {
 }
 
 /// Bridged packets keep their hop limit.
-pub fn pods_of_one_node_use_it() -> Result {
+pub fn pods_on_one_node_use_the_fast_path() -> Result {
     let (cluster, pods) = start_cluster()?;
     let node = cluster.members[0].node.space();
     let near = cluster.members[0].add_pod("near")?;

@@ -276,7 +276,7 @@ fn restore(program: &str, rules: &str) -> String {
 
 /// A rule that is added later takes a connection off the fast path, and its removal brings the
 /// connection back.
-pub fn usual_firewalls_leave_it_on() -> Result {
+pub fn common_firewalls_keep_the_fast_path_enabled() -> Result {
     let testbed = Testbed::new()?;
     let script = format!(
         "nft '{USUAL_NFTABLES}'\n{}",
@@ -315,7 +315,7 @@ pub fn usual_firewalls_leave_it_on() -> Result {
 }
 
 /// VXLAN packets inherit both, for policy routing and for the queueing discipline of the uplink.
-pub fn marks_and_priorities_are_those_of_the_slow_path() -> Result {
+pub fn marks_and_priorities_match_the_slow_path() -> Result {
     let mut testbed = Testbed::new()?;
     let rules = "nft 'table inet t { counter right {};
         chain c { type filter hook forward priority 0; udp dport 5004 meta mark set 0x10 meta priority set \"1:2\"; };

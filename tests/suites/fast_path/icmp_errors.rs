@@ -31,7 +31,7 @@ const QUERIES: usize = 20;
 const ERRORS: usize = 3;
 
 /// With NetworkPolicies, the pods of a node reach each other through their gateway.
-pub fn neighbours_with_policies_use_up_none() -> Result {
+pub fn local_traffic_with_policies_does_not_suppress_errors() -> Result {
     let objects = FakeObjects::default();
     objects.set("namespaces", json!({"metadata": {"name": "default"}}));
     let (mut cluster, _server) = Cluster::on_kubernetes("network_policy = true", &objects, |_| {})?;
@@ -62,7 +62,7 @@ pub fn neighbours_with_policies_use_up_none() -> Result {
 ///
 /// Routed packets may use up the errors of IPv6, whose limit the daemon lifts only with
 /// `network_policy` or `services`.
-pub fn services_on_the_same_node_use_up_none() -> Result {
+pub fn local_service_traffic_does_not_suppress_errors() -> Result {
     let (cluster, pods) = start_cluster()?;
     let member = &cluster.members[0];
     let _load = BusyFlow::start(member, &pods[0], &pods[2])?;

@@ -27,7 +27,7 @@ fn translate(node: &Node, endpoint: SocketAddr) -> Result<SocketAddr> {
     Ok(service.parse()?)
 }
 
-pub fn bridge_rules_and_source_check_see_each_one() -> Result {
+pub fn bridge_rules_and_source_check_see_each_connection() -> Result {
     let (cluster, pods) = start_cluster()?;
     let _load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
     let (client, server) = (&pods[0].pod, &pods[2].pod);
@@ -106,7 +106,7 @@ pub fn live_traces_find_no_loss() -> Result {
 
 /// br_netfilter bridges the requests, so they keep their hop limit. The second client is the
 /// endpoint itself.
-pub fn translated_ones_reach_pods_of_the_same_node() -> Result {
+pub fn translated_connections_reach_pods_on_the_same_node() -> Result {
     let (cluster, pods) = start_cluster()?;
     let member = &cluster.members[0];
     let load = BusyFlow::start(member, &pods[0], &pods[2])?;

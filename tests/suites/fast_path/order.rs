@@ -50,7 +50,7 @@ pub fn fragments_keep_their_place_in_a_burst() -> Result {
 }
 
 /// A counter keeps the connection from the fast path.
-pub fn shortcut_keeps_it_for_connections_that_are_not_offloaded() -> Result {
+pub fn shortcut_keeps_packet_order_without_offloading() -> Result {
     let (cluster, pods) = start_cluster()?;
     for member in &cluster.members {
         sh(

@@ -108,7 +108,7 @@ pub fn short_bursts_are_not_offloaded() -> Result {
     Ok(())
 }
 
-pub fn idle_connections_leave_it_and_return() -> Result {
+pub fn idle_connections_leave_the_fast_path_and_return() -> Result {
     let (cluster, pods) = start_cluster()?;
     let (member, streams) = (&cluster.members[0], open_fast(&cluster, &pods, PORT)?);
     for _ in 0..2 {

@@ -41,11 +41,11 @@ const CHECKSUM_FIELDS: [&str; 3] = [
 
 type Fields = BTreeMap<&'static str, String>;
 
-pub fn packets_over_ipv4_equal_those_of_the_device() -> Result {
+pub fn packets_over_ipv4_match_the_vxlan_device() -> Result {
     compare_with_the_device(start_cluster()?)
 }
 
-pub fn packets_over_ipv6_equal_those_of_the_device() -> Result {
+pub fn packets_over_ipv6_match_the_vxlan_device() -> Result {
     compare_with_the_device(with_pods(Cluster::on_ipv6()?)?)
 }
 
@@ -241,7 +241,7 @@ pub fn rules_for_outer_packets_keep_their_effect() -> Result {
 }
 
 /// Limits, filters and captures on the host end of a pod's link rely on this.
-pub fn ports_see_each_packet() -> Result {
+pub fn bridge_ports_see_each_packet() -> Result {
     let (cluster, pods) = start_cluster()?;
     let node = &cluster.members[0].node;
     let echo = UdpEcho::start(pods[2].pod.space(), (pods[2].addresses[0], PORT).into())?;

@@ -29,7 +29,7 @@ pub fn add(chain: &Chain, variant: &str, conf: &Value, pod: &Attached) -> Result
         .done()
 }
 
-pub fn check_accepts_its_pods_until_a_rule_is_lost() -> Result {
+pub fn check_accepts_reference_pods_until_a_rule_is_lost() -> Result {
     for variant in VARIANTS {
         let chain = Chain::new()?;
         let pod = chain.attach("pod")?;
@@ -66,7 +66,7 @@ pub fn check_accepts_its_pods_until_a_rule_is_lost() -> Result {
 }
 
 /// Our ADD rejects such a policy, but the pod is running.
-pub fn check_accepts_its_policy_without_a_host_link() -> Result {
+pub fn check_accepts_a_reference_policy_without_a_host_link() -> Result {
     let chain = Chain::new()?;
     let mut pod = chain.attach("pod")?;
     pod.result = without_host_links(&pod);
@@ -74,7 +74,7 @@ pub fn check_accepts_its_policy_without_a_host_link() -> Result {
     chain.check(&configuration(), &pod)
 }
 
-pub fn its_leftovers_do_not_hide_the_loss_of_our_rules() -> Result {
+pub fn leftover_reference_rules_do_not_hide_lost_rules() -> Result {
     for damage in [
         "iptables -F HEDDLE-HOSTPORTS",
         "nft delete table inet heddle_cni",

@@ -97,7 +97,7 @@ pub fn interfaces_without_a_sandbox_are_accepted() -> Result {
     Ok(())
 }
 
-pub fn open_policy_leaves_nothing() -> Result {
+pub fn open_ingress_policy_leaves_no_rules() -> Result {
     let chain = Chain::new()?;
     let pod = chain.attach("pod")?;
     let before = chain.snapshot()?;

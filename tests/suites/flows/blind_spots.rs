@@ -58,7 +58,7 @@ pub fn preview_that_passes_cuts_no_older_connection() -> Result {
 
     let apply = |object: Value| {
         testbed.objects.set("networkpolicies", object);
-        testbed.wait_in_force()
+        testbed.wait_until_applied()
     };
     let output = heddle(&testbed, PREVIEW, &suggested)?;
     ensure!(output.status.success(), "{output:?}");
@@ -100,7 +100,7 @@ fn random_policy(random: &mut Random) -> Value {
     )
 }
 
-pub fn what_is_unknown_changes_the_exit_code() -> Result {
+pub fn incomplete_history_changes_the_exit_code() -> Result {
     let testbed = Testbed::with(24, "flow_history = true")?;
     let (client, near, far) = (
         testbed.add(0, "client", "app=client")?,

@@ -24,7 +24,7 @@ pub fn cases() -> Vec<Case> {
         connections_between_nodes_count_once,
         refusals_have_the_names_of_both_nodes_without_history,
         stopped_and_filtered_nodes_are_reported,
-        strangers_and_pods_get_nothing,
+        non_members_and_pods_cannot_read_flows,
         members_of_etcd_know_each_other: [Need::Program("etcd"), Need::Program("etcdctl")],
     ]
 }
@@ -40,7 +40,7 @@ fn connections_between_nodes_count_once() -> Result {
     let into = json!({"podSelector": select("server"), "ingress": [{"ports": ports}]});
     testbed.objects.set("networkpolicies", policy("out", &out));
     testbed.objects.set("networkpolicies", policy("in", &into));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     // As kube-proxy does with `masqueradeAll`.
     let address = server.addresses[0];
     let service = format!(
@@ -72,7 +72,7 @@ fn refusals_have_the_names_of_both_nodes_without_history() -> Result {
     let server = testbed.add(1, "server", "app=server")?;
     let spec = json!({"podSelector": {}, "policyTypes": ["Ingress"]});
     testbed.objects.set("networkpolicies", policy("in", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     attempts(
         &client,
         (server.addresses[1], 80).into(),
@@ -116,7 +116,7 @@ fn stopped_and_filtered_nodes_are_reported() -> Result {
 }
 
 /// n3 has the addresses of a member and knows the keys of the others, but they do not know its key.
-fn strangers_and_pods_get_nothing() -> Result {
+fn non_members_and_pods_cannot_read_flows() -> Result {
     let cluster = Cluster::fixed("")?;
     let [n1, n2, n3] = &cluster.members[..] else {
         unreachable!()

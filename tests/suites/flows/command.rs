@@ -59,7 +59,7 @@ fn knock(client: &Placed, server: IpAddr, port: u16) -> Result {
 fn isolate_server(testbed: &Testbed) -> Result {
     let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": [{"ports": [{"port": 80}]}]});
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()
+    testbed.wait_until_applied()
 }
 
 /// With the default keys, which record refusals and watch only the node's own pods.
@@ -185,7 +185,7 @@ pub fn reused_addresses_are_not_attributed_to_their_previous_pods() -> Result {
         Ok(())
     };
     let first = testbed.start(1, "first", pod("first"))?;
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     knock(&first, server, 1)?;
     expect(near, 1, Some("uid-first"))?;
     testbed.stop(&first)?;
@@ -211,7 +211,7 @@ pub fn reused_addresses_are_not_attributed_to_their_previous_pods() -> Result {
     // A pod that is being deleted may have lost its address.
     object["metadata"]["deletionTimestamp"] = "2026-01-02T00:00:00Z".into();
     testbed.report(object, &second.addresses);
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     knock(&second, server, 4)?;
     expect(near, 4, None)?;
     expect(far, 4, Some("uid-second"))?;
@@ -220,7 +220,7 @@ pub fn reused_addresses_are_not_attributed_to_their_previous_pods() -> Result {
     testbed.objects.delete("pods", "default/second");
     end_job(&testbed, "uid-first");
     let third = testbed.start(1, "third", pod("second"))?;
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     knock(&third, server, 5)?;
     for member in [near, far] {
         expect(member, 5, Some("uid-third"))?;

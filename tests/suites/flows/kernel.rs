@@ -22,7 +22,7 @@ pub fn cases() -> Vec<Case> {
         NEEDS.into_iter().chain([Need::LimitedLog]);
         floods_are_counted_and_hide_no_other_pod,
         each_attempt_has_one_verdict_and_its_original_destination,
-        guards_are_recorded_once_the_group_is_free,
+        guard_drops_are_recorded_once_the_nflog_group_is_free,
         connections_that_a_paused_daemon_misses_are_counted,
     ]
 }
@@ -41,7 +41,7 @@ fn floods_are_counted_and_hide_no_other_pod() -> Result {
         "networkpolicies",
         policy("closed", &json!({"podSelector": {}})),
     );
-    bed.wait_in_force()?;
+    bed.wait_until_applied()?;
     let to = server.addresses[0];
 
     let outside = bed.fabric.space();
@@ -88,7 +88,7 @@ fn each_attempt_has_one_verdict_and_its_original_destination() -> Result {
     );
     let egress = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"ports": [{"port": 80}]}]});
     bed.objects.set("networkpolicies", policy("web", &egress));
-    bed.wait_in_force()?;
+    bed.wait_until_applied()?;
     let own = bed.node_addresses(0);
     let _servers = (bed.serve(&server, &[80])?, bed.serve_in(node, &own, 80)?);
     let services: [IpAddr; 2] = ["10.96.0.1", "fd96::1"].map(|text| text.parse().unwrap());
@@ -157,7 +157,7 @@ fn each_attempt_has_one_verdict_and_its_original_destination() -> Result {
     Ok(())
 }
 
-fn guards_are_recorded_once_the_group_is_free() -> Result {
+fn guard_drops_are_recorded_once_the_nflog_group_is_free() -> Result {
     let config = Config::default();
     let mut cluster = Cluster::fixed("")?;
     cluster.members[0].stop(false)?;

@@ -181,7 +181,7 @@ fn changes(output: &Output, field: &str) -> Result<Connections> {
 
 /// Attempts each connection once.
 fn connected(testbed: &Testbed, pods: &[Placed]) -> Result<Connections> {
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     let mut connections = Connections::new();
     for client in pods {
         for server in pods.iter().filter(|server| name(server) != name(client)) {

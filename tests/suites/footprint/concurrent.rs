@@ -10,7 +10,7 @@ use lab::{Call, Effect, Fault, Node, Plugins, Reply, Result, conf, send_all};
 use serde_json::json;
 
 /// All pods have their leases before the first of them walks through the conntrack entries.
-pub fn concurrent_adds_share_one_walk() -> Result {
+pub fn concurrent_adds_share_one_conntrack_scan() -> Result {
     const PODS: usize = 8;
     let node = Node::new("node")?;
     let plugins = Plugins::heddle(&node)?;

@@ -146,7 +146,7 @@ pub fn advice_opens_no_published_port() -> Result {
     Ok(())
 }
 
-pub fn new_cluster_gets_the_setting_unless_a_port_is_taken() -> Result {
+pub fn new_cluster_sets_direct_access_unless_a_port_is_taken() -> Result {
     let internet = Internet::new()?;
     let (mut first, mut second) = (internet.server("n1", 11)?, internet.server("n2", 12)?);
     let expect_refusal = |member: &lab::overlay::Member, command: &str, text: &str| -> Result {

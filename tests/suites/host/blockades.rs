@@ -113,7 +113,7 @@ pub fn doctor_names_the_rule_of_its_own_host() -> Result {
     cluster.ready()
 }
 
-pub fn unreadable_rules_are_no_success() -> Result {
+pub fn doctor_fails_if_rules_are_unreadable() -> Result {
     let cluster = Cluster::fixed("")?;
     let mut command = cluster.members[0].node.command("setpriv");
     let output = command

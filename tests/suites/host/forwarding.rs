@@ -39,7 +39,7 @@ fn node_with_second_network() -> Result<(Cluster, Pod)> {
     Ok((cluster, inner))
 }
 
-pub fn neighbours_get_no_further_until_another_program_enables_it() -> Result {
+pub fn lan_traffic_is_not_forwarded_until_another_program_enables_forwarding() -> Result {
     let (mut cluster, inner) = node_with_second_network()?;
     start(&mut cluster)?;
     let (node, neighbour) = (cluster.members[0].node.space(), cluster.fabric.space());

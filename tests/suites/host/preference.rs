@@ -62,7 +62,7 @@ pub fn host_without_ipv4_keeps_ipv6_first() -> Result {
 }
 
 /// A host joins a cluster of the other release, in both directions. 0.5.0 rejects unknown keys.
-pub fn previous_release_never_gets_the_key() -> Result {
+pub fn mixed_release_join_omits_prefer_ipv4() -> Result {
     for older in 0..2 {
         let internet = Internet::new()?;
         let mut hosts = [internet.server("n1", 11)?, internet.server("n2", 12)?];

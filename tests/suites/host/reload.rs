@@ -116,7 +116,7 @@ pub fn daemon_restores_the_rules_of_the_plugins() -> Result {
     Ok(())
 }
 
-pub fn one_command_restores_them_without_a_daemon() -> Result {
+pub fn one_command_restores_plugin_rules_without_a_daemon() -> Result {
     let chain = Chain::new()?;
     let node = chain.node.space();
     let options = json!({"ipMasq": true, "macspoofchk": true, "sourceCheck": true, "isDefaultGateway": true, "ipam": conf::dual_stack()});
@@ -188,7 +188,7 @@ fn expect_restored_containers(release: &str) -> Result {
     expect_source_check(node, &web)
 }
 
-pub fn saved_rules_of_deleted_containers_hold_nothing() -> Result {
+pub fn saved_rules_of_deleted_containers_block_no_port() -> Result {
     let mut cluster = single_node("")?;
     start(&mut cluster)?;
     let node = cluster.members[0].node.space().clone();

@@ -54,7 +54,7 @@ const USERS: [&str; 16] = [
     "exec: {API, command: ./informed, provideClusterInfo: true}, extensions: [{name: a, extension: null}]",
 ];
 
-pub fn plugin_and_daemon_present_what_kubectl_does() -> Result {
+pub fn plugin_and_daemon_send_the_same_credentials_as_kubectl() -> Result {
     let (_fabric, member) = machine()?;
     let mut compared = 0;
     for (number, user) in USERS
@@ -86,7 +86,7 @@ pub fn plugin_and_daemon_present_what_kubectl_does() -> Result {
     Ok(())
 }
 
-pub fn plugin_presents_nothing_without_tls() -> Result {
+pub fn plugin_sends_no_credentials_without_tls() -> Result {
     let (_fabric, member) = machine()?;
     let text = kubeconfig(&member, "", "token: SECRET")?.replace("https:", "http:");
     member.node.run(|| fs::write(FILE, text))?;

@@ -137,8 +137,8 @@ fn create_policy(kubectl: &Kubectl, number: usize) -> Result<u64> {
 fn expect_version(member: &Member, version: u64) -> Result {
     wait::until(TIMEOUT, "rules for the last change", || {
         let description: Value = serde_json::from_str(&member.heddle("policy --json").ok()?)?;
-        let in_force = description["versions"]["network_policies"].as_u64();
-        ensure!(in_force >= Some(version), "{in_force:?}");
+        let applied = description["versions"]["network_policies"].as_u64();
+        ensure!(applied >= Some(version), "{applied:?}");
         Ok(())
     })
 }

@@ -90,7 +90,7 @@ pub fn commands_run_on_the_right_nodes() -> Result {
     })
 }
 
-pub fn further_commands_and_forms_work() -> Result {
+pub fn remaining_commands_and_output_formats_work() -> Result {
     fixture::with(|cluster| {
         let operator = Operator::new(cluster)?;
         contains(&operator.expect("version", 0)?, " on n1, n2, n3")?;

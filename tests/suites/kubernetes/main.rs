@@ -108,7 +108,7 @@ fn groups() -> Vec<Group> {
                 NEEDS.into_iter().chain(HELM);
                 services::all_types_work,
                 dns::names_resolve_on_every_node: COREDNS,
-                service_proxy::problem_is_an_event_and_a_finding_of_the_check,
+                service_proxy::service_problem_is_reported_by_an_event_and_the_check,
                 service_proxy::rolling_update_of_backends_loses_nothing,
             ],
         },
@@ -138,7 +138,7 @@ fn groups() -> Vec<Group> {
                 advice::suggested_policies_allow_only_what_was_observed,
                 kubectl_plugin::map_in_a_browser_shows_the_refusing_policy: CHROMIUM,
                 kubectl_plugin::access_needs_only_a_kubeconfig_and_the_documented_roles,
-                kubectl_plugin::further_commands_and_forms_work,
+                kubectl_plugin::remaining_commands_and_output_formats_work,
                 diagnosis::doctor_reports_faults_of_the_cluster,
             ],
         },
@@ -153,8 +153,8 @@ fn groups() -> Vec<Group> {
             cases: cases![
                 NEEDS.into_iter().chain(domain_names::NEEDS);
                 domain_names::no_connection_after_an_answer_is_refused,
-                domain_names::answers::of_every_form_open_their_addresses: [Need::Program("dig")],
-                domain_names::changes::spare_what_is_still_allowed,
+                domain_names::answers::every_form_of_answer_allows_its_addresses: [Need::Program("dig")],
+                domain_names::changes::policy_changes_keep_allowed_connections,
             ],
         },
         Group {
@@ -188,7 +188,7 @@ fn groups() -> Vec<Group> {
             cases: cases![
                 NEEDS.into_iter().chain(takeover::NEEDS);
                 takeover::nodes_take_over_without_loss,
-                service_proxy::rebooted_node_needs_no_translation,
+                service_proxy::rebooted_node_reaches_the_api_server_without_its_cluster_ip,
                 services::all_types_work,
                 dns::names_resolve_on_every_node: COREDNS,
                 ingress::rules_select_the_service: TRAEFIK,
@@ -243,8 +243,8 @@ fn groups() -> Vec<Group> {
                 NEEDS.into_iter().chain(HELM);
                 trial::leaves_calico_working: calico::NEEDS,
                 trial::leaves_flannel_working: flannel::NEEDS,
-                other_networks::guide_leads_to_heddle_and_back: calico::NEEDS,
-                stray_conflist::repels_new_pods_until_it_is_renamed: stray_conflist::NEEDS,
+                other_networks::migration_guide_works_in_both_directions: calico::NEEDS,
+                stray_conflist::node_gets_no_new_pods_until_the_conflist_is_renamed: stray_conflist::NEEDS,
             ],
         },
         Group {
@@ -260,7 +260,7 @@ fn groups() -> Vec<Group> {
             start: None,
             cases: cases![
                 lab::kubernetes::kubeadm::needs().chain(HELM);
-                reset::nodes_with_a_past_need_no_reboot,
+                reset::flannel_leftovers_and_kubeadm_reset_need_no_reboot,
             ],
         },
         Group {

@@ -10,7 +10,7 @@ use crate::calico;
 use crate::shared_cluster::{NODES, SharedCluster, TIMEOUT, daemon_set};
 use crate::trial::expect_new_pods;
 
-pub fn guide_leads_to_heddle_and_back() -> Result {
+pub fn migration_guide_works_in_both_directions() -> Result {
     let mut cluster = calico::start_cluster()?;
     follow_guide(&mut cluster).with_context(|| cluster.diagnostics())
 }

@@ -17,7 +17,7 @@ const FLANNEL: &str = r#"ip link add cni0 up type bridge; ip address add 10.244.
     ip route add 10.244.0.0/24 via 10.244.0.0 dev flannel.1 onlink
     echo '{"cniVersion": "1.0.0", "name": "cbr0", "plugins": [{"type": "flannel"}]}' >/etc/cni/net.d/10-flannel.conflist"#;
 
-pub fn nodes_with_a_past_need_no_reboot() -> Result {
+pub fn flannel_leftovers_and_kubeadm_reset_need_no_reboot() -> Result {
     let machines = Machines::boot()?;
     live(&machines).with_context(|| diagnostics(&machines))
 }

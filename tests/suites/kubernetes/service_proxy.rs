@@ -21,7 +21,7 @@ pub fn network_tests_pass() -> Result {
 
 /// Also shows that the chart grants the right to create Events. Without kube-proxy's configuration,
 /// the check is incomplete.
-pub fn problem_is_an_event_and_a_finding_of_the_check() -> Result {
+pub fn service_problem_is_reported_by_an_event_and_the_check() -> Result {
     fixture::with(|cluster| {
         let (kubectl, node) = (cluster.kubectl(), cluster.kubernetes.worker("n1").address());
         let mut service = echo_service(&json!({"app": "web"}));
@@ -104,7 +104,7 @@ fn replace_backend(cluster: &SharedCluster) -> Result {
 
 /// Without `api_servers`, the daemons use the endpoints of `default/kubernetes`. After a reboot, n3
 /// knows only the stored ones.
-pub fn rebooted_node_needs_no_translation() -> Result {
+pub fn rebooted_node_reaches_the_api_server_without_its_cluster_ip() -> Result {
     fixture::with(|cluster| {
         cluster
             .kubernetes

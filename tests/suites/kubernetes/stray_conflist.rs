@@ -17,7 +17,7 @@ const FILE: &str = "/etc/cni/net.d/10-containerd-net.conflist";
 const NODE: &str = "n2";
 const REPLICAS: usize = 6;
 
-pub fn repels_new_pods_until_it_is_renamed() -> Result {
+pub fn node_gets_no_new_pods_until_the_conflist_is_renamed() -> Result {
     let mut cluster = SharedCluster::without_heddle(Setup::Default)?;
     let worker = cluster.kubernetes.worker(NODE);
     worker.install_reference_plugins(&["bridge", "host-local", "loopback"])?;

@@ -16,7 +16,7 @@ const FLANNEL_DEVICE: &str =
 const POD_ARGS: &str = "IgnoreUnknown=1;K8S_POD_NAMESPACE=default;K8S_POD_NAME=web";
 
 /// Without a pod CIDR, each daemon has a problem from its start.
-pub fn keeps_its_condition() -> Result {
+pub fn node_condition_is_left_alone() -> Result {
     let (mut cluster, server) = without_pod_cidrs("False", "CalicoIsUp")?;
     configure(&cluster.members[1], CALICO, &json!({"type": "calico"}))?;
     configure(
@@ -40,7 +40,7 @@ pub fn keeps_its_condition() -> Result {
 }
 
 /// Both daemons are healthy. On n1, Multus can delegate only to Heddle.
-pub fn behind_multus_keeps_its_condition() -> Result {
+pub fn node_condition_is_left_alone_behind_multus() -> Result {
     let (mut cluster, server) = Cluster::on_kubernetes("", &FakeObjects::default(), |node| {
         set_condition(node, "True", "CalicoIsDown");
     })?;
@@ -60,7 +60,7 @@ pub fn behind_multus_keeps_its_condition() -> Result {
     Ok(())
 }
 
-pub fn loses_the_taint_of_an_earlier_daemon() -> Result {
+pub fn taint_from_an_earlier_daemon_is_removed() -> Result {
     let (mut cluster, server) = without_pod_cidrs("True", "HeddleIsWaiting")?;
     configure(&cluster.members[0], CALICO, &json!({"type": "calico"}))?;
     cluster.members[0].start()?;
@@ -68,7 +68,7 @@ pub fn loses_the_taint_of_an_earlier_daemon() -> Result {
 }
 
 /// k3s keeps the conflist of its flannel to itself.
-pub fn in_another_directory_loses_the_taint() -> Result {
+pub fn taint_is_removed_for_a_conflist_in_another_directory() -> Result {
     let (mut cluster, server) = without_pod_cidrs("True", "HeddleIsWaiting")?;
     let member = &mut cluster.members[0];
     let _pod = add_foreign_pod(member)?;
@@ -78,7 +78,7 @@ pub fn in_another_directory_loses_the_taint() -> Result {
 }
 
 /// Deleting the pods would not help: they would return to k3s' flannel.
-pub fn in_another_directory_is_named_by_doctor() -> Result {
+pub fn doctor_reports_a_network_in_another_directory() -> Result {
     let (cluster, _server) = started_after("true")?;
     cluster.ready()?;
     let member = &cluster.members[0];
@@ -90,7 +90,7 @@ pub fn in_another_directory_is_named_by_doctor() -> Result {
 }
 
 /// Without the taint, pods would start on a bridge that has neither policies nor other nodes.
-pub fn of_podman_does_not_prevent_the_taint() -> Result {
+pub fn podman_network_does_not_prevent_the_taint() -> Result {
     let (mut cluster, server) = without_pod_cidrs("False", "HeddleIsUp")?;
     let member = &mut cluster.members[0];
     let conflist = json!({"name": "podman", "plugins": [{"type": "bridge"}]});
@@ -103,7 +103,7 @@ pub fn of_podman_does_not_prevent_the_taint() -> Result {
 }
 
 /// The daemon starts before flannel does. The table is that of an earlier release.
-pub fn keeps_its_vxlan_port_after_a_boot() -> Result {
+pub fn other_network_keeps_its_vxlan_port_after_a_boot() -> Result {
     let file = "/etc/cni/net.d/10-flannel.conflist";
     let conflist = json!({"name": "cbr0", "plugins": [{"type": "flannel"}]});
     let (cluster, _server) = started_after(&format!(
@@ -121,7 +121,7 @@ pub fn keeps_its_vxlan_port_after_a_boot() -> Result {
     expect_connected_pods(&cluster)
 }
 
-pub fn with_our_vni_is_not_filtered() -> Result {
+pub fn network_with_our_vni_is_not_filtered() -> Result {
     let (cluster, _server) = started_after(FLANNEL_DEVICE)?;
     let member = &cluster.members[0];
     expect_problem(member, "flannel.1")?;
@@ -129,7 +129,7 @@ pub fn with_our_vni_is_not_filtered() -> Result {
     Ok(())
 }
 
-pub fn with_our_vni_leaves_our_pods_guarded() -> Result {
+pub fn network_with_our_vni_leaves_our_pods_guarded() -> Result {
     let (mut cluster, _server) = started_after("true")?;
     cluster.ready()?;
     let member = &mut cluster.members[0];
@@ -145,7 +145,7 @@ pub fn with_our_vni_leaves_our_pods_guarded() -> Result {
     Ok(())
 }
 
-pub fn is_not_subject_to_policies_before_our_first_pod() -> Result {
+pub fn policies_do_not_apply_before_our_first_pod() -> Result {
     let (mut cluster, _server) =
         Cluster::on_kubernetes("network_policy = true", &FakeObjects::default(), |_| ())?;
     cluster.start()?;
@@ -165,7 +165,7 @@ pub fn is_not_subject_to_policies_before_our_first_pod() -> Result {
 }
 
 /// cnitool selects the network by name, as CRI-O can.
-pub fn is_recognised_by_the_newest_pod() -> Result {
+pub fn newest_pod_identifies_the_active_network() -> Result {
     let (cluster, server) = started_after("true")?;
     cluster.ready()?;
     let member = &cluster.members[0];

@@ -28,7 +28,7 @@ pub fn taints_the_node_until_it_is_renamed() -> Result {
 }
 
 /// As after `kubeadm reset`. A control plane needs the overlay to reach webhooks.
-pub fn with_its_plugin_does_not_prevent_the_overlay() -> Result {
+pub fn overlay_works_although_the_stray_plugin_is_installed() -> Result {
     let (mut cluster, server) = cluster_of_heddle(&FakeObjects::default(), |_| ())?;
     install_flannel(&cluster.members[0])?;
     cluster.start()?;
@@ -111,7 +111,7 @@ pub fn does_not_taint_under_crio() -> Result {
     expect_overlay(&cluster)
 }
 
-pub fn leaves_pods_that_doctor_lists() -> Result {
+pub fn doctor_lists_pods_of_the_stray_network() -> Result {
     let (mut cluster, _server) = cluster_of_heddle(&FakeObjects::default(), |_| ())?;
     cluster.start()?;
     cluster.ready()?;

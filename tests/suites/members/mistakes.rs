@@ -17,7 +17,7 @@ pub const AS_NAMESAKE: [&str; 6] = [
     "sh",
 ];
 
-pub fn namesake_gets_a_suffix() -> Result {
+pub fn duplicate_hostname_gets_a_suffix() -> Result {
     let internet = Internet::new()?;
     let mut first = internet.server("n1", 11)?;
     first.init("")?;

@@ -75,7 +75,7 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
         .map(drop)
 }
 
-pub fn unset_says_what_it_opens() -> Result {
+pub fn unset_warns_of_its_consequences() -> Result {
     let [host] = hosts("")?;
     let unset = || {
         host.member()?
@@ -119,7 +119,7 @@ pub fn failed_change_leaves_the_file_and_the_firewall() -> Result {
     Ok(())
 }
 
-pub fn stopped_node_is_protected_under_any_path() -> Result {
+pub fn stopped_node_refuses_unsafe_changes_under_any_file_path() -> Result {
     let [mut host] = hosts("")?;
     host.stop(false)?;
     let member = host.member()?;
@@ -144,7 +144,7 @@ pub fn stopped_node_is_protected_under_any_path() -> Result {
     Ok(())
 }
 
-pub fn older_daemon_blocks_only_its_own_file() -> Result {
+pub fn older_daemon_blocks_changes_only_to_its_own_file() -> Result {
     let [mut host] = hosts("")?;
     host.stop(false)?;
     Programs::of_release(V0_4)?.install(host.member()?)?;

@@ -16,7 +16,7 @@ const CONFIG: &str =
 
 /// Packets use the other overlay until a node deletes its routes. Pods are connected at each step,
 /// also with a strict reverse path filter on all nodes.
-pub fn its_routes_have_precedence_until_they_are_deleted() -> Result {
+pub fn old_routes_take_precedence_until_they_are_deleted() -> Result {
     let mut cluster = Cluster::new(CONFIG)?;
     cluster.write_nodes(&NODES)?;
     for (index, member) in cluster.members.iter().enumerate() {
@@ -54,7 +54,7 @@ pub fn its_routes_have_precedence_until_they_are_deleted() -> Result {
 
 /// `heddle gc` keeps the leases while the bridge has a pod of another plugin, because it cannot
 /// know which one belongs to it.
-pub fn leases_of_pods_that_it_added_are_kept() -> Result {
+pub fn leases_of_existing_pods_are_kept() -> Result {
     let cluster = Cluster::fixed("")?;
     let member = &cluster.members[0];
     let pod = member.add_pod("pod")?;

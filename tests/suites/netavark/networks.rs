@@ -10,7 +10,7 @@ use super::{HOST, cluster_with_podman, expect_no_container, free_addresses};
 use crate::networks::boundaries::expect_datagram;
 use crate::networks::containers::{Containers, Party, wait_for_matrix};
 
-pub fn containers_have_several() -> Result {
+pub fn containers_join_several_networks() -> Result {
     let (cluster, podman) = cluster_with_podman()?;
     let run = |words: &str| podman.run(&Vec::from_iter(words.split(' ')));
     let (mut remote, outside) = (Containers::default(), cluster.fabric.space());

@@ -43,7 +43,7 @@ pub fn trace_names_each_cause_of_a_refusal() -> Result {
     ] {
         let spec = json!({"podSelector": {"matchLabels": {"app": app}}, "policyTypes": [kind], direction: [{"ports": [{"port": 80}]}]});
         testbed.objects.set("networkpolicies", policy("p", &spec));
-        testbed.wait_in_force()?;
+        testbed.wait_until_applied()?;
         for server in [&near, &far] {
             for (port, outcome, verb) in [
                 (80, Outcome::Connected, "allowed"),
@@ -90,7 +90,7 @@ pub fn trace_names_each_cause_of_a_refusal() -> Result {
         KIND,
         cluster_policy("Admin", 1, &[("Deny", "server", Some(80))]),
     );
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     testbed.expect(&near, &far, 80, Outcome::TimedOut)?;
     expect(
         &testbed,
@@ -141,7 +141,7 @@ pub fn refused_client_of_another_node_has_its_name() -> Result {
     testbed
         .objects
         .set("networkpolicies", policy("p", &json!({"podSelector": {}})));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     let member = &testbed.members[1];
     for member in &testbed.members {
         wait::until(TIMEOUT, "the keys of both nodes", || {

@@ -65,7 +65,7 @@ pub fn cluster_policies_decide_before_and_after_network_policies() -> Result {
     };
     admin(&[("Deny", "client", None)]);
     wait::until(DEFINITION_TIMEOUT, "the new kind of policies", || {
-        testbed.wait_in_force()
+        testbed.wait_until_applied()
     })?;
     // The API requires that denied packets are dropped.
     for client in [&client, &near] {
@@ -108,7 +108,7 @@ pub fn cluster_policies_decide_before_and_after_network_policies() -> Result {
     // The other tier applies only to pods without NetworkPolicy.
     let baseline = cluster_policy("Baseline", 0, &[("Deny", "other", Some(80))]);
     testbed.objects.set(KIND, baseline);
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     testbed.expect(&client, &server, 80, Connected)?;
     testbed.objects.delete("networkpolicies", "default/p");
     testbed.expect(&client, &server, 81, Connected)?;

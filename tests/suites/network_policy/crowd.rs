@@ -60,7 +60,7 @@ pub fn full_node_starts_behind_a_slow_api_server() -> Result {
         testbed.members[0].start()?;
         if !has_restarted {
             testbed.members[0].wait_ready(1)?;
-            testbed.wait_in_force()?;
+            testbed.wait_until_applied()?;
         }
         let start = Instant::now();
         report(&testbed, &pods);
@@ -89,7 +89,7 @@ fn isolated_server(testbed: &Testbed) -> Result<Placed> {
         let spec = json!({"podSelector": app(name), "policyTypes": ["Egress"], "egress": egress});
         testbed.objects.set("networkpolicies", policy(name, &spec));
     }
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     Ok(server)
 }
 

@@ -32,7 +32,7 @@ pub fn policies_apply_to_the_backends_of_ipvs() -> Result {
     testbed
         .objects
         .set("networkpolicies", policy("out", &egress));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
 
     let (node, outside) = (testbed.members[0].node.space(), testbed.fabric.space());
     let (mut servers, mut wrong) = (Vec::new(), Vec::new());

@@ -13,7 +13,7 @@ use crate::overlay::observability::bridge_conf;
 
 /// CNI STATUS must succeed, because kubelet would otherwise take the running pods out of their
 /// Services.
-pub fn policies_that_are_not_in_force_keep_only_new_pods_away() -> Result {
+pub fn unapplied_policies_keep_only_new_pods_away() -> Result {
     let mut testbed = Testbed::new()?;
     let expect_unavailable = |testbed: &Testbed, expected: &str| {
         wait::until(TIMEOUT, &format!("NetworkUnavailable={expected}"), || {
@@ -54,7 +54,7 @@ pub fn stored_policies_are_current_after_sigterm() -> Result {
     testbed
         .objects
         .set("networkpolicies", policy("last", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     testbed.members[0].stop(false)?;
     let stored = sh(
         testbed.members[0].node.space(),

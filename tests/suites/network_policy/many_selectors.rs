@@ -30,7 +30,7 @@ pub fn selectors_that_share_a_set_have_their_own_results() -> Result {
         "ingress": [{"from": from.collect::<Vec<_>>()}],
     });
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     for (client, outcome) in [(&near, Connected), (&far, Connected), (&stranger, Refused)] {
         testbed.expect(client, &server, 81, outcome)?;
     }
@@ -43,7 +43,7 @@ pub fn selectors_that_share_a_set_have_their_own_results() -> Result {
         "policyTypes": ["Egress"], "egress": [{"to": to, "ports": [{"port": "http"}]}],
     });
     testbed.objects.set("networkpolicies", policy("q", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     testbed.expect(&near, &server, 80, Connected)?;
     testbed.expect(&near, &server, 81, Refused)?;
     // The elements of a new pod.

@@ -25,7 +25,7 @@ const LATE_REPORTS: usize = 50;
 const CLOSED_PORT: u16 = 9;
 
 /// A pod whose first instruction is to connect, one after the other and many at once.
-pub fn first_connections_have_the_final_result() -> Result {
+pub fn policies_apply_to_the_first_connection_of_a_pod() -> Result {
     let testbed = Testbed::new()?;
     let servers = [
         testbed.add(0, "near", "app=server")?,
@@ -41,7 +41,7 @@ pub fn first_connections_have_the_final_result() -> Result {
         let spec = json!({"podSelector": selector, "policyTypes": ["Egress"], "egress": egress});
         testbed.objects.set("networkpolicies", policy(label, &spec));
     }
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     // The outcomes of a new pod; `None` if they are as expected.
     let unexpected = |label: &str, number: usize| -> Result<Option<String>> {
         let pod = testbed.add(0, &format!("{label}-{number}"), &format!("app={label}"))?;
@@ -105,7 +105,7 @@ pub fn reused_addresses_have_no_old_policies() -> Result {
     for (name, spec) in [("server", server), ("closed", closed)] {
         testbed.objects.set("networkpolicies", policy(name, &spec));
     }
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     let count = if soak::is_on() { 10_000 } else { 100 };
     let (mut live, mut reported) = (VecDeque::new(), VecDeque::new());
     for number in 0..count {

@@ -20,7 +20,7 @@ pub fn peers_allow_new_pods_before_the_api_server_reports_them() -> Result {
     let from = json!([{"from": [{"podSelector": {"matchLabels": {"app": "client"}}}]}]);
     let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": from});
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     let labels = json!({"app": "client"});
     let metadata = json!({"name": "client", "namespace": "default", "labels": labels});
     let (client, object) =
@@ -44,7 +44,7 @@ pub fn new_sandboxes_take_over_the_permissions_of_their_pods() -> Result {
     let from = json!([{"from": [{"podSelector": {"matchLabels": {"app": "client"}}}]}]);
     let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": from});
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     let start = |testbed: &Testbed, sandbox: &str, pod: &str| {
         let args = format!("IgnoreUnknown=1;K8S_POD_UID=uid-{pod}");
         testbed.members[0].add_pod_with_args(sandbox, &args)
@@ -88,7 +88,7 @@ pub fn new_sandboxes_take_over_the_permissions_of_their_pods() -> Result {
     for pod in testbed.objects.all("pods") {
         testbed.objects.set("pods", pod);
     }
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     expect(&testbed, &swapped[0], Outcome::Refused)?;
     expect(&testbed, &swapped[1], Outcome::Connected)
 }

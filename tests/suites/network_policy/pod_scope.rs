@@ -26,7 +26,7 @@ pub fn only_own_pods_are_requested_without_selector_peers() -> Result {
     let _services = testbed.serve(&server, &[80, 81])?;
     let spec = json!({"podSelector": {}, "ingress": [{"ports": [{"port": 80}]}]});
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     testbed.expect(&client, &server, 80, Outcome::Connected)?;
     testbed.expect(&client, &server, 81, Outcome::Refused)?;
     let mut requests = testbed.objects.requests();
@@ -96,7 +96,7 @@ fn apply_with_a_late_list(plural: &str, policy: Value, revocation: Failure) -> R
     };
     repeat_during(stranger_stays_out, || {
         testbed.objects.release("pods");
-        testbed.wait_in_force()
+        testbed.wait_until_applied()
     })?;
     stranger_stays_out()?;
     allowed.iter().try_for_each(echo_byte)?;

@@ -41,7 +41,7 @@ fn end_revoked_connections(config: &str) -> Result {
     wait_for_fast_path(&testbed, config, [2, 2])?;
     // Pods and policies have separate watches, so the policy could overtake the addresses of the
     // friend.
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     // A new IPv6 address is reachable only after the kernel has joined its solicited-node multicast
     // group.
     for address in &server.addresses {
@@ -87,7 +87,7 @@ fn end_revoked_connections(config: &str) -> Result {
     let allowed = json!([{"from": [{"podSelector": {"matchLabels": {"app": "friend"}}}]}]);
     let spec = json!({"podSelector": {"matchLabels": {"app": "server"}}, "ingress": allowed});
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     for (address, socket) in sockets {
         let echo = socket
             .send(b"x")
@@ -157,7 +157,7 @@ fn cut_off_udp_servers(config: &str) -> Result {
         }
         let all = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
         testbed.objects.set("networkpolicies", policy("p", &all));
-        testbed.wait_in_force()?;
+        testbed.wait_until_applied()?;
         for socket in &sockets {
             socket.set_read_timeout(Some(SILENCE))?;
             let start = Instant::now();

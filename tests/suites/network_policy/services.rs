@@ -49,7 +49,7 @@ fn refused_services_are_reset(testbed: &Testbed) -> Result {
     let egress = |label| json!({"podSelector": app(label), "policyTypes": ["Egress"]});
     let set = |name, spec: &Value| {
         testbed.objects.set("networkpolicies", policy(name, spec));
-        testbed.wait_in_force()
+        testbed.wait_until_applied()
     };
     set("in", &ingress)?;
     let ports = [Port::new(80, &[&near]), Port::new(81, &[&far])];
@@ -96,7 +96,7 @@ fn only_cluster_policies_apply_to_hairpins(testbed: &Testbed) -> Result {
             .set(KIND, json!({"metadata": {"name": "deny"}, "spec": spec}));
     };
     let check = |mode, expected| {
-        testbed.wait_in_force()?;
+        testbed.wait_until_applied()?;
         with_rules(member.node.space(), mode, &[Port::new(80, &[&pod])], || {
             // A denied attempt takes its whole time limit, so both families run at once.
             std::thread::scope(|scope| {
@@ -152,7 +152,7 @@ pub fn trace_resolves_services_to_their_endpoints() -> Result {
     testbed
         .objects
         .set("networkpolicies", policy("in", &ingress));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     let ports = [
         Port::new(80, &[&near]),
         Port {
@@ -289,7 +289,7 @@ pub fn node_local_dns_is_allowed_by_its_address() -> Result {
         ] {
             let spec = json!({"podSelector": app("client"), "egress": [{"to": [peer]}]});
             testbed.objects.set("networkpolicies", policy("p", &spec));
-            testbed.wait_in_force()?;
+            testbed.wait_until_applied()?;
             expect(&client, to, expected)?;
             let trace = format!("policy trace default/client {ip} --port 53 --proto udp");
             let output = member.heddle(&trace).output()?;

@@ -43,7 +43,7 @@ pub fn static_pods_do_not_depend_on_their_mirror_pods() -> Result {
         testbed.expect(&pod, &near, 80, outcome)
     };
     let expect = |testbed: &Testbed, outcome| {
-        testbed.wait_in_force()?;
+        testbed.wait_until_applied()?;
         probe(testbed, outcome)
     };
     expect(&testbed, Refused)?;
@@ -82,7 +82,7 @@ pub fn static_pods_start_with_the_stored_policies() -> Result {
     let client = testbed.add(0, "client", "app=client")?;
     let spec = json!({"podSelector": {}, "ingress": [{"ports": [{"port": 80}]}]});
     testbed.objects.set("networkpolicies", policy("p", &spec));
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     let member = &mut testbed.members[0];
     wait::until(TIMEOUT, "stored Nodes", || {
         sh(

@@ -172,7 +172,7 @@ impl Testbed {
     }
 
     /// Waits until the rules of all nodes contain all changes of objects.
-    pub fn wait_in_force(&self) -> Result {
+    pub fn wait_until_applied(&self) -> Result {
         for member in &self.members {
             wait::until(TIMEOUT, "rules for the last change", || {
                 let description = member.heddle("policy --json").ok()?;

@@ -129,7 +129,7 @@ impl NinePods {
             }
             objects.set("networkpolicies", policy);
         }
-        self.testbed.wait_in_force()
+        self.testbed.wait_until_applied()
     }
 
     /// Replaces an `ipBlock`: in the cases, the pods have the addresses 192.168.1.1 to 192.168.1.9.
@@ -227,7 +227,7 @@ impl NinePods {
                     let mut changed = object.clone();
                     changed["metadata"]["labels"][key] = value.clone();
                     objects.set(plural, changed);
-                    self.testbed.wait_in_force()?;
+                    self.testbed.wait_until_applied()?;
                     let wrong = self.wrong_cells(step)?;
                     objects.set(plural, object.clone());
                     if wrong.is_empty() {

@@ -18,7 +18,7 @@ use crate::dns::testbed::{CONFIG, OUTSIDE, Testbed};
 const PODMANS_SERVER: [u8; 4] = [169, 254, 53, 32];
 const SWITCH_OFF: &str = "s/^names = true/names = false/";
 
-pub fn switching_them_off_closes_nothing() -> Result {
+pub fn disabling_dns_keeps_containers_connected() -> Result {
     let mut cluster = cluster("")?;
     let [n1, n2, n3] = &mut cluster.members[..] else {
         unreachable!()

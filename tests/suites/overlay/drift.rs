@@ -42,7 +42,7 @@ pub fn policy_table_is_repaired() -> Result {
         .set("networkpolicies", policy("server", &spec));
     testbed.add(0, "server", "app=server")?;
     testbed.add(0, "client", "app=client")?;
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     let member = &testbed.members[0];
     // The table is the result of patches. A notification without a difference makes the monitor
     // compare it.
@@ -71,7 +71,7 @@ pub fn changes_without_a_daemon_are_repaired_at_its_start() -> Result {
 }
 
 /// Neither do pods, elements of dynamic sets, or a transaction that overruns the monitor's queue.
-pub fn other_tables_cause_no_pass() -> Result {
+pub fn changes_to_other_tables_cause_no_resync() -> Result {
     let cluster = single_daemon()?;
     let member = &cluster.members[2];
     let space = member.node.space();

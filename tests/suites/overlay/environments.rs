@@ -21,7 +21,7 @@ pub fn cases() -> Vec<Case> {
         node_address::node_that_its_peers_reject_is_not_ready,
         cluster_cidrs::missing_ranges_are_discovered_and_grow,
         cluster_cidrs::family_without_a_range_is_not_used,
-        chained_plugins::appended_plugins_stay_and_configured_ones_follow_the_key,
+        chained_plugins::appended_plugins_stay_and_configured_plugins_follow_the_setting,
     ]
 }
 

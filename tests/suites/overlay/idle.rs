@@ -17,7 +17,7 @@ const WINDOW: Duration = Duration::from_secs(5);
 /// Gossip rests after 10 s, and a node of 0.2.0 misses large probes after 14 s.
 const SETTLING: Duration = Duration::from_secs(25);
 
-pub fn cluster_falls_quiet_and_still_misses_a_dead_node() -> Result {
+pub fn idle_cluster_goes_quiet_and_still_detects_a_dead_node() -> Result {
     // With the lab's short quarantine, each node would confirm its claim every second.
     let config = format!("electors = {ALL_NODES:?}\nkeys = [\"{GOSSIP_KEY}\"]");
     let mut cluster = Cluster::new(&config)?;
@@ -42,7 +42,7 @@ pub fn cluster_falls_quiet_and_still_misses_a_dead_node() -> Result {
     Ok(())
 }
 
-pub fn v0_2_misses_nothing_of_quiet_nodes() -> Result {
+pub fn v0_2_stays_connected_to_quiet_nodes() -> Result {
     let mut cluster = Cluster::new(&gossip_config(&ALL_NODES, ""))?;
     Programs::of_release(V0_2)?.install(&cluster.members[0])?;
     cluster.start()?;

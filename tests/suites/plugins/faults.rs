@@ -34,7 +34,7 @@ pub fn cases() -> Vec<Case> {
         needs;
         bridge_add_is_undone_when_a_system_call_fails,
         host_local_add_is_undone_when_a_system_call_fails,
-        add_starts_no_process_and_del_one,
+        add_starts_no_process_and_del_starts_one,
         external_ipam_is_released_when_add_fails,
         chain::add_is_undone_when_an_operation_fails: NEEDS,
         chain::del_is_completed_by_a_retry: NEEDS,
@@ -151,7 +151,7 @@ fn snapshot(node: &Node) -> Result<Snapshot> {
         .without(&["forwarding", "ip_forward"]))
 }
 
-fn add_starts_no_process_and_del_one() -> Result {
+fn add_starts_no_process_and_del_starts_one() -> Result {
     let node = Node::new("node")?;
     let plugins = Plugins::heddle(&node)?;
     let conf = conf::bridge(

@@ -11,7 +11,7 @@ use crate::portmap::{portmap, serve, socket_address, source_seen};
 
 /// kube-proxy's modes `iptables` and `nftables` have this priority. Only the Service's backend
 /// listens.
-pub fn translated_ones_come_first() -> Result {
+pub fn dnat_services_precede_host_ports() -> Result {
     let chain = Chain::new()?;
     let (pod, backend) = (chain.attach("pod")?, chain.attach("backend")?);
     let _servers = serve(&backend, 8443)?;
@@ -34,7 +34,7 @@ pub fn translated_ones_come_first() -> Result {
     Ok(())
 }
 
-pub fn those_of_iptables_come_first() -> Result {
+pub fn iptables_services_precede_host_ports() -> Result {
     for iptables in ["iptables-nft", "iptables-legacy"] {
         let chain = Chain::new()?;
         let (pod, backend) = (chain.attach("pod")?, chain.attach("backend")?);
@@ -67,7 +67,7 @@ pub fn address_of_kube_ipvs0_is_exempt() -> Result {
 }
 
 /// A ClusterIP, and load balancers at the node's addresses, whose other host ports keep working.
-pub fn those_of_ipvs_come_first() -> Result {
+pub fn ipvs_services_precede_host_ports() -> Result {
     let chain = Chain::new()?;
     let (pod, backend) = (chain.attach("pod")?, chain.attach("backend")?);
     let _servers = (serve(&backend, 8443)?, serve(&pod, 80)?);

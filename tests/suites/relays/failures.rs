@@ -9,7 +9,7 @@ use super::{Homes, Traffic, block, expect_output, lose_tunnels};
 use crate::anywhere::expect_connectivity;
 use crate::overlay::mtu::{drop_fragments, expect_transfers};
 
-pub fn pair_outlives_its_relay_and_its_public_address() -> Result {
+pub fn hosts_stay_connected_after_relay_loss_and_address_change() -> Result {
     let mut homes = Homes::new(Nat::Random)?;
     homes.form_cluster()?;
     let mut traffic = Traffic::start(&homes.a, &homes.b)?;
@@ -74,7 +74,7 @@ pub fn ordinary_nodes_are_relayed_while_their_path_fails() -> Result {
 }
 
 /// A mobile line leaves too little for IPv6 in two tunnels.
-pub fn narrow_line_without_fragments_carries_tcp() -> Result {
+pub fn low_mtu_link_without_fragments_carries_tcp() -> Result {
     let mut homes = Homes::new(Nat::Random)?;
     let internet = homes.internet.fabric.space();
     sh(internet, "ip link set sw2 mtu 1400")?;

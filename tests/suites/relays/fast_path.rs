@@ -9,7 +9,7 @@ use lab::{Result, wait};
 use super::Homes;
 use crate::fast_path::traffic::{Flow, RoundTrips};
 
-pub fn relayed_connections_use_it_and_stay_encrypted() -> Result {
+pub fn relayed_connections_use_the_fast_path_and_stay_encrypted() -> Result {
     const SECRET: [u8; 64] = [7; 64];
     let mut homes = Homes::new(Nat::Random)?;
     homes.form_cluster()?;

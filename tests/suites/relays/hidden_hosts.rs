@@ -16,7 +16,7 @@ use crate::anywhere::expect_connectivity;
 use crate::flows::cluster::expect_nodes;
 use crate::join::expect_refusal;
 
-pub fn relay_connects_them_and_reads_nothing() -> Result {
+pub fn relay_connects_hidden_hosts_and_sees_no_plaintext() -> Result {
     let mut homes = Homes::new(Nat::Random)?;
     // As Docker and ufw set it.
     sh(homes.server.node.space(), "ip6tables -P FORWARD DROP")?;

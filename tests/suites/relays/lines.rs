@@ -11,7 +11,7 @@ use crate::anywhere::expect_connectivity;
 use crate::anywhere::families::{Line, host};
 
 /// The host with only IPv6 lets only answers in, and two of the three electors have only IPv4.
-pub fn relay_connects_the_families() -> Result {
+pub fn relay_connects_ipv4_only_and_ipv6_only_hosts() -> Result {
     let internet = Internet::new()?;
     let mut both = host(&internet, "both", 11, Line::Both)?;
     let mut a = host(&internet, "a", 12, Line::Ipv4)?;
@@ -43,7 +43,7 @@ pub fn relay_connects_the_families() -> Result {
 
 /// Sets the clock of the whole machine, so it runs only in a virtual one. The router chooses a new
 /// port after the boot.
-pub fn hidden_host_returns_with_an_old_time() -> Result {
+pub fn hidden_host_reconnects_after_its_clock_is_set_back() -> Result {
     let internet = Internet::new()?;
     let mut server = internet.server("server", 11)?;
     let (mut pi, site) = internet.home("pi", 10, Nat::Random)?;

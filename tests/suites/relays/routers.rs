@@ -13,7 +13,7 @@ const RESYNC_DATAGRAMS: usize = 3200;
 
 /// Only one of two hosts can keep its port at their router. One of them then sleeps, and wakes up
 /// in the other site.
-pub fn hosts_of_one_router_are_direct_and_one_moves() -> Result {
+pub fn hosts_behind_one_router_connect_directly_and_can_roam() -> Result {
     let mut homes = Homes::new(Nat::Preserving)?;
     homes.form_cluster()?;
     // Linux would choose another port for each destination, as soon as one is taken.
@@ -47,7 +47,7 @@ pub fn hosts_of_one_router_are_direct_and_one_moves() -> Result {
 
 /// The router of the following node tracks the packet that arrives first, and then gives its own
 /// host another port.
-pub fn router_without_an_input_filter_is_passed() -> Result {
+pub fn direct_path_crosses_a_router_without_an_input_filter() -> Result {
     let mut homes = Homes::new(Nat::Preserving)?;
     homes.server.init("--encrypt")?;
     sh(
@@ -77,7 +77,7 @@ pub fn router_without_an_input_filter_is_passed() -> Result {
 }
 
 /// The relay is behind 1:1 NAT. It rewrites no endpoint that the kernel has learned.
-pub fn pair_returns_after_a_crash_of_either_and_of_the_relay() -> Result {
+pub fn hosts_reconnect_after_either_host_or_the_relay_crashes() -> Result {
     let internet = Internet::new()?;
     let (mut relay, _cloud) = internet.home("relay", 10, Nat::OneToOne)?;
     let ((mut a, _first), (mut b, _second)) = (

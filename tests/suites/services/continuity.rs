@@ -99,7 +99,7 @@ pub fn table_survives_restarts_drift_and_a_missing_api_server() -> Result {
 }
 
 /// The client has a single port, so each connection meets the conntrack entry of the first attempt.
-pub fn early_attempts_do_not_block_their_ports() -> Result {
+pub fn stale_conntrack_entries_do_not_block_new_services() -> Result {
     const EXTERNAL_IP: &str = "203.0.113.1";
     let mut bed = Testbed::new("")?;
     bed.set_endpoints(&[1]);

@@ -27,7 +27,7 @@ fn balancer(name: &str, cluster_ip: &str) -> Value {
     })
 }
 
-pub fn its_load_balancer_is_served_and_cannot_be_captured() -> Result {
+pub fn api_server_load_balancer_is_served_and_cannot_be_captured() -> Result {
     let bed = Testbed::new(&format!(
         "api_servers = ['http://{API_SERVER}:{API_PORT}', 'http://{ENDPOINT}:{API_PORT}']"
     ))?;

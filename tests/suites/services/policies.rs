@@ -63,7 +63,7 @@ fn policies_see_the_endpoint(br_netfilter: u8) -> Result {
         service(&json!({"externalTrafficPolicy": "Local"})),
     );
     set_slices(&bed.objects, &[ready(&server.addresses, "n1")]);
-    bed.wait_in_force()?;
+    bed.wait_until_applied()?;
     for to in CLUSTER_IPS.map(|address| at(address, PORT)) {
         for client in allowed.iter().chain([&server]) {
             expect(client, to, Connected)?;

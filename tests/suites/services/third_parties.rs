@@ -18,7 +18,7 @@ const ROUTER: &str = "192.0.1.1";
 const OTHER_PORT: u16 = 2222;
 
 /// The router has an address of the pool, one of the ServiceCIDR, a ClusterIP, and the API server.
-pub fn hosts_keep_what_no_service_names() -> Result {
+pub fn unrelated_host_addresses_are_not_captured() -> Result {
     let [in_pool, unallocated, cluster_ip] = ["192.0.1.200", "10.96.0.9", "192.0.1.77"];
     let bed =
         Testbed::new(r#"load_balancer.pools = [{name = "lan", addresses = ["192.0.1.200/30"]}]"#)?;

@@ -66,7 +66,7 @@ pub fn page_shows_containers_and_networks() -> Result {
     })
 }
 
-pub fn page_shows_no_unused_address_and_no_tick_without_an_answer() -> Result {
+pub fn page_hides_unused_addresses_and_marks_unanswered_connections() -> Result {
     let cluster = Cluster::fixed("flow_history = true")?;
     let member = &cluster.members[0];
     let add = |name: &str| {

@@ -18,7 +18,7 @@ const MAP_REQUESTS: &str =
 const OVERLAPS: &str = "[...document.querySelectorAll('#map-diagram .fill')].map(item => item.getBoundingClientRect())
     .filter((a, _, all) => all.some(b => a !== b && a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom)).length";
 
-pub fn map_of_500_workloads_is_usable_and_interprets_no_name() -> Result {
+pub fn map_of_500_workloads_is_usable_and_escapes_names() -> Result {
     with_200_nodes(|node, url| {
         let markup = MALICIOUS_NAMES[0];
         let mut browser = Browser::open(node, url)?;
@@ -125,7 +125,7 @@ pub fn map_shows_real_connections_only_on_the_socket() -> Result {
         json!({"podSelector": app("db"), "ingress": [{"from": [{"podSelector": app("web")}]}]});
     let only_web = policy("only-web", &spec);
     testbed.objects.set("networkpolicies", only_web);
-    testbed.wait_in_force()?;
+    testbed.wait_until_applied()?;
     testbed.expect(&web, &db, 5432, Outcome::Connected)?;
     testbed.expect(&batch, &db, 5432, Outcome::Refused)?;
 

@@ -31,7 +31,7 @@ pub fn cases() -> Vec<Case> {
             projects_find_each_other_after_a_reboot,
         )
         .needs(needs),
-        Case::new("compose::networks_equal_those_of_the_bridge_driver", || {
+        Case::new("compose::networks_behave_as_with_the_bridge_driver", || {
             projects::equal_those_of_the_bridge_driver(&mut cluster()?.1)
         })
         .needs(needs),

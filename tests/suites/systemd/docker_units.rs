@@ -34,11 +34,11 @@ enum Method {
     Package,
 }
 
-pub fn current_one_and_heddle_stop_independently() -> Result {
+pub fn current_docker_and_heddle_stop_independently() -> Result {
     stop_independently(CURRENT_DOCKER)
 }
 
-pub fn debians_and_heddle_stop_independently() -> Result {
+pub fn debian_docker_and_heddle_stop_independently() -> Result {
     stop_independently(SYSTEM)
 }
 

@@ -10,7 +10,7 @@ use super::host::{DEB, Host, TIMEOUT};
 
 const GUIDE: &str = include_str!("../../../docs/guides/encrypt.md");
 
-pub fn config_set_turns_it_on_behind_ufw() -> Result {
+pub fn config_set_enables_encryption_behind_ufw() -> Result {
     let fabric = Fabric::new()?;
     let host = |number: u8| {
         fabric.switch(number)?;

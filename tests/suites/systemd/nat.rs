@@ -25,15 +25,15 @@ pub fn cases() -> Vec<Case> {
     ];
     vec![
         Case::new(
-            "nat::each_pair_of_routers_is_passed",
-            each_pair_of_routers_is_passed,
+            "nat::hosts_connect_behind_each_pair_of_routers",
+            hosts_connect_behind_each_pair_of_routers,
         )
         .needs(needs.into_iter().chain(nat::NEEDS)),
     ]
 }
 
 /// The machines boot once, and the routers change their behaviour between the clusters.
-fn each_pair_of_routers_is_passed() -> Result {
+fn hosts_connect_behind_each_pair_of_routers() -> Result {
     let internet = Internet::new()?;
     let mut sites = [
         Site::new(&internet.fabric, 10, Nat::Preserving)?,

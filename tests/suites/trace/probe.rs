@@ -19,7 +19,7 @@ use crate::services::testbed::at;
 /// Only probes are sent to this port.
 const PROBED: u16 = 9000;
 
-pub fn neither_server_nor_flows_notice_it() -> Result {
+pub fn probe_is_invisible_to_the_server_and_flows() -> Result {
     let site = Site::new()?;
     let mut listeners = Vec::new();
     for place in [Place::NearServer, Place::FarServer, Place::ClientHost] {
@@ -53,7 +53,7 @@ pub fn neither_server_nor_flows_notice_it() -> Result {
     expect_no_flow(&site, far.port() + 1)
 }
 
-pub fn it_tolerates_loss_and_says_what_it_has_not_tested() -> Result {
+pub fn probe_tolerates_loss_and_reports_untested_ports() -> Result {
     let site = Site::new()?;
     let [far, _] = site.addresses(Target::Far(OPEN));
     let to = far.to_string();
@@ -105,7 +105,7 @@ pub fn it_tolerates_loss_and_says_what_it_has_not_tested() -> Result {
     })
 }
 
-pub fn previous_release_gets_none_that_it_would_record() -> Result {
+pub fn previous_release_gets_no_probe_that_it_would_record() -> Result {
     let mut site = Site::new()?;
     let to = site.addresses(Target::Far(PROBED))[0].to_string();
     let _server = listen(&site, Place::FarServer)?;

@@ -18,7 +18,7 @@ const LONG: [&str; 3] = ["0-0.many", "fragments", "segments"];
 /// lab's CoreDNS lacks that plugin.
 const SEARCHED: &str = "path.cdn.test.default.svc.cluster.local.";
 
-pub fn of_every_form_open_their_addresses() -> Result {
+pub fn every_form_of_answer_allows_its_addresses() -> Result {
     fixture::consume(|cluster| {
         let rules = [
             accept(&["*.git.test", "0-0.Mixed.CDN.test", "0-0._a.cdn.test"]),

@@ -16,7 +16,7 @@ use crate::shared_cluster::TIMEOUT;
 /// More addresses than a pod keeps.
 const ROTATING: u32 = 3_000;
 
-pub fn spare_what_is_still_allowed() -> Result {
+pub fn policy_changes_keep_allowed_connections() -> Result {
     fixture::consume(|cluster| {
         let site = Site::start(cluster, &[accept(&["*.git.test", "*.old.test"])], "")?;
         let pod = &site.pods[0];

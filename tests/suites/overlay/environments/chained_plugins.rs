@@ -32,7 +32,7 @@ fn wait_for_chain(member: &Member, mtu: u32, further: &[&Value]) -> Result<Value
     })
 }
 
-pub fn appended_plugins_stay_and_configured_ones_follow_the_key() -> Result {
+pub fn appended_plugins_stay_and_configured_plugins_follow_the_setting() -> Result {
     let mut cluster = Cluster::new(&format!("membership = \"static\"\n{KEY}"))?;
     cluster.write_nodes(&NODES)?;
     let member = &mut cluster.members[0];

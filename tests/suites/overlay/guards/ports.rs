@@ -49,7 +49,7 @@ fn add_service(member: &Member, service: &str, backend: SocketAddr, more: &str) 
     sh(member.node.space(), &script).map(drop)
 }
 
-pub fn ports_of_pods_and_other_hosts_are_ordinary() -> Result {
+pub fn ports_of_pods_and_other_hosts_are_not_guarded() -> Result {
     let cluster = cluster("")?;
     let (first, outside) = (&cluster.members[0], cluster.fabric.space());
     let client = first.add_pod("client")?;

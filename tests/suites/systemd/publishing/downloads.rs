@@ -75,7 +75,7 @@ pub fn temporary_directories_may_be_noexec() -> Result {
 }
 
 /// The script of the source tree has no address of its own.
-pub fn variable_selects_the_address() -> Result {
+pub fn release_url_variable_selects_the_server() -> Result {
     let (_network, machine) = machine_with_script()?;
     machine.write(SCRIPT, fs::read(find::workspace().join("install.sh"))?)?;
     expect_refusal(&machine, "sh", "set HEDDLE_RELEASE_URL")?;
