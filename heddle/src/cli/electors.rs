@@ -32,11 +32,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for the handover of the grants.
 pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Printed after a forced change of the electors.
-const FORCE_WARNING: &str = "warning: the grants are rebuilt from what the nodes hold, and the CIDRs of absent nodes stay \
-reserved. If the lost electors still run elsewhere, both parts can give away the same CIDR; when they reconnect, one node loses it, \
+const FORCE_WARNING: &str = "warning: the grants are rebuilt from what the nodes hold, and the subnets of absent nodes stay \
+reserved. If the lost electors still run elsewhere, both parts can give away the same subnet; when they reconnect, one node loses it, \
 and its containers have to be recreated.";
 const FORCE_QUESTION: &str = "--force is only for electors that are lost for good. If they are merely switched off or cut off from this \
-node, two nodes can get the same CIDR. Are the electors lost for good? Type yes to continue:";
+node, two nodes can get the same subnet. Are the electors lost for good? Type yes to continue:";
 /// The daemon's route for starting a gossip key rotation (POST) and reading its progress (GET).
 const ROTATION: &str = "/gossip-key/rotation";
 

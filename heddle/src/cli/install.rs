@@ -87,8 +87,8 @@ impl Install {
                 .as_deref()
                 .is_some_and(installer::is_installed);
         if removes_daemon {
-            for removed in remove_daemon_objects(settings).await? {
-                print(&format!("removed {removed}"))?;
+            for line in remove_daemon_objects(settings).await? {
+                print(&line)?;
             }
         }
         // The installer's advice only applies to a host in a cluster, and must be printed last.
@@ -129,21 +129,28 @@ impl Install {
     }
 }
 
-/// Removes Docker's network and what the daemon created on this node. Returns what was removed.
+/// Removes Docker's network and what the daemon created on this node. Returns a line for each
+/// object that was removed or restored.
 pub(super) async fn remove_daemon_objects(settings: &Settings) -> Result<Vec<String>> {
     let config = settings.load_optional()?;
     removal::expect_stopped_daemon(&config).await?;
     removal::check_cleanup(&config)?;
     systemd::stop_docker_driver(settings);
-    let mut removed = Vec::new();
+    let mut lines = Vec::new();
     if installer::has_docker() {
         let was_removed = docker_driver::remove(&config).await?;
         if was_removed {
-            removed.push("Docker's network \"heddle\"".to_owned());
+            lines.push("removed Docker's network \"heddle\"".to_owned());
         }
     }
-    removed.extend(removal::clean_node(&config)?);
-    Ok(removed)
+    let report = removal::clean_node(&config)?;
+    for object in report.removed {
+        lines.push(format!("removed {object}"));
+    }
+    for object in report.restored {
+        lines.push(format!("restored {object}"));
+    }
+    Ok(lines)
 }
 
 /// Installs whatever this machine needs to be a node, printing only changes and problems. Used by

@@ -10,6 +10,7 @@ use itertools::Itertools;
 use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::status::{PeerState, Status};
 use node_api::view::printable_name;
+use overlay_daemon::commands::CleanupReport;
 
 use super::{Settings, electors, firewall, status, systemd};
 
@@ -112,11 +113,15 @@ pub async fn cleanup(settings: &Settings, force: bool) -> Result {
         return Err(Failure::new(format!("{failure}, or use --force")));
     }
     stop_unused_driver(settings, config).await;
-    let removed = clean_node(config)?;
-    if removed.is_empty() {
+    let CleanupReport { removed, restored } = clean_node(config)?;
+    if removed.is_empty() && restored.is_empty() {
         print("nothing to remove")?;
-    } else {
+    }
+    if !removed.is_empty() {
         print(&format!("removed: {}", removed.join(", ")))?;
+    }
+    if !restored.is_empty() {
+        print(&format!("restored: {}", restored.join(", ")))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -140,11 +145,11 @@ pub async fn expect_stopped_daemon(config: &Config) -> Result<()> {
 }
 
 /// Removes everything that the daemon created, and our rules in the host's firewall. Returns what
-/// was removed.
-pub fn clean_node(config: &Config) -> Result<Vec<String>> {
-    let mut removed = overlay_daemon::commands::cleanup(config).map_err(Failure::new)?;
-    removed.extend(firewall::close(config)?);
-    Ok(removed)
+/// was removed or restored.
+pub fn clean_node(config: &Config) -> Result<CleanupReport> {
+    let mut report = overlay_daemon::commands::cleanup(config).map_err(Failure::new)?;
+    report.removed.extend(firewall::close(config)?);
+    Ok(report)
 }
 
 #[cfg(test)]

@@ -81,8 +81,8 @@ impl Uninstall {
         if binary.is_some() {
             systemd::disable_units()?;
             service::terminate(&config).await?;
-            for removed in install::remove_daemon_objects(settings).await? {
-                self.listing.print(&format!("removed {removed}"))?;
+            for line in install::remove_daemon_objects(settings).await? {
+                self.listing.print(&line)?;
             }
             if has_default_path && !self.keep_config {
                 self.remove_configuration(&settings.config, &text)?;
