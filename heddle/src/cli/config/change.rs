@@ -11,7 +11,8 @@ use cli_common::output::{Failure, Result, print, print_error};
 use itertools::Itertools;
 use node_api::config::{Config, ConfigText, MembershipKind, SettingKey};
 use node_api::host::identity::StoredIdentity;
-use node_api::state_files;
+use node_api::status::About;
+use node_api::{ports, state_files};
 use node_host::host_addresses;
 use overlay_daemon::commands::check_change_offline;
 use toml::Table;
@@ -217,15 +218,15 @@ impl Change {
         Ok(())
     }
 
-    /// Prints the daemon's warnings about the changed keys. A valid value may still not work on
-    /// this host, e.g. a port that another program holds.
+    /// Prints the daemon's warnings on the subjects that the changed keys affect. A valid value may
+    /// still not work on this host, e.g. a port that another program holds.
     async fn print_daemon_warnings(&self, new: &Config) {
         let Ok(status) = status::request(new).await else {
             return;
         };
+        let subjects = self.keys().filter_map(warning_subject).collect_vec();
         for warning in status.warnings {
-            let is_named = |key| warning.text.contains(&format!("\"{key}\""));
-            if self.keys().any(is_named) {
+            if subjects.contains(&warning.about) {
                 print_error(&format!("warning: {}: {}", warning.text, warning.remedy));
             }
         }
@@ -250,6 +251,18 @@ impl Change {
             print(&format!("note: {note}"))?;
         }
         Ok(())
+    }
+}
+
+/// The subject under which the daemon warns that a setting's value doesn't work. Subjects never
+/// change once released, so this also holds for a daemon of another version.
+fn warning_subject(key: &SettingKey) -> Option<About> {
+    match key.to_string().as_str() {
+        "cluster_cidrs" => Some(About::ADDRESSES),
+        "electors" => Some(About::new("gossip")),
+        "network_policy" | "trusted_resolvers" => Some(About::new("policy")),
+        name if ports::ALL.iter().any(|(port, _)| port.key == name) => Some(About::PORTS),
+        _ => None,
     }
 }
 
