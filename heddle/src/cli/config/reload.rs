@@ -146,7 +146,9 @@ async fn status(run_dir: &Path) -> Option<Status> {
     client::get(run_dir, "/status").await.ok()
 }
 
-/// Waits until a daemon runs with `text`, and is ready if the previous one was. Returns its settings.
+/// Waits until the daemon has applied `text`, and returns its settings, or `None` after
+/// [`START_TIMEOUT`]. If the node was ready before the change, also waits up to [`READY_TIMEOUT`]
+/// for it to be ready again, and warns if it isn't.
 async fn await_start(run_dir: &Path, text: &ConfigText, was_ready: bool) -> Option<Table> {
     let start = Instant::now();
     while start.elapsed() < START_TIMEOUT {
