@@ -21,7 +21,7 @@
 
 mod connections;
 mod event_loop;
-mod inside;
+mod exempt_destinations;
 mod kernel;
 mod report;
 mod routes;
@@ -41,7 +41,7 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use self::event_loop::EgressLoop;
-use self::inside::Inside;
+use self::exempt_destinations::ExemptDestinations;
 use self::kernel::NetlinkKernel;
 use self::report::EgressReport;
 pub use self::routes::gateway_link;
@@ -140,13 +140,13 @@ fn open_event_loop(
 fn remove(config: &Config) -> netlink::Result<bool> {
     let mut table = KernelTable::unmonitored(table::TABLE)?;
     let pods = table::installed_pods(&mut table)?;
-    let inside = Inside {
+    let exempt = ExemptDestinations {
         nodes: table::installed_nodes(&mut netlink::nft::Handle::new()?)?,
-        ..Inside::new(config)
+        ..ExemptDestinations::new(config)
     };
     let had_table = table.delete()?;
     let had_routes = routes::write(&mut netlink::Handle::new()?, config, &BTreeMap::new())?;
     let released = pods.into_iter().map(|pod| (pod, None)).collect();
-    connections::end_outdated(config, &released, &inside)?;
+    connections::end_outdated(config, &released, &exempt)?;
     Ok(had_table || had_routes)
 }

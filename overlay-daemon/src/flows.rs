@@ -21,6 +21,7 @@
 //!   learn its addresses, and these drops are not recorded.
 
 mod cluster;
+mod cluster_facts;
 mod containers;
 mod kernel;
 mod naming;
@@ -32,7 +33,6 @@ mod records;
 mod routes;
 mod service_names;
 mod stored;
-mod surroundings;
 mod turnover;
 
 use axum::Router;
@@ -112,7 +112,7 @@ impl Feature for Flows {
         routes::router()
             .merge(cluster::router())
             .merge(page::router())
-            .merge(surroundings::router())
+            .merge(cluster_facts::router())
     }
 
     fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {

@@ -19,7 +19,8 @@
 //!   learn whether this node is cut off.
 //! - *term*: the number of times an address has been taken over
 //! - *rank*: a hash that orders the nodes for an address
-//! - *standing*: how well suited a node is as a holder. A *handicap*, such as a cordon, lowers it.
+//! - *suitability*: how well suited a node is as a holder. A *handicap*, such as a cordon, lowers
+//!   it.
 
 mod announcement;
 mod election;
@@ -31,7 +32,7 @@ pub mod lans;
 mod leases;
 mod report;
 mod segment;
-mod standing;
+mod suitability;
 mod wanted;
 
 use netlink::nft::Table;

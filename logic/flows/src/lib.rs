@@ -10,8 +10,8 @@
 //!   `replay` and `decision` compute the verdicts
 //! - `basis`: [`Basis`], the period that the records cover, and their gaps; `wording`: phrases for
 //!   its messages
-//! - `objects`: [`Objects`], the current namespaces, policies and nodes; `surroundings`:
-//!   [`Surroundings`], the other inputs that suggestions need
+//! - `objects`: [`Objects`], the current namespaces, policies and nodes; `cluster_facts`:
+//!   [`ClusterFacts`], the other inputs that suggestions need
 //! - `question`: [`Question`], a connection that `heddle trace` asks about
 //! - `map`: [`Map`], the flows grouped by workload
 //! - `workload`: [`Group`], clients or servers that belong together
@@ -27,6 +27,7 @@
 //! - `sighting`: [`Sighting`], a connection as the kernel reports it
 
 mod basis;
+mod cluster_facts;
 mod decision;
 mod end;
 mod filter;
@@ -44,13 +45,13 @@ mod replay;
 mod sighting;
 mod subject;
 mod suggestion;
-mod surroundings;
 mod tenancy;
 mod text;
 mod wording;
 mod workload;
 
 pub use basis::{Basis, MIN_PERIOD};
+pub use cluster_facts::{ClusterFacts, ClusterFacts as Surroundings, Entrance};
 pub use end::{End, Pod, Workload};
 pub use filter::{Filter, InvalidFilter};
 pub use flow::{Flow, Reason, Service, Verdict};
@@ -66,6 +67,5 @@ pub use question::{Answer, Question};
 pub use sighting::{Outcome, Sighting};
 pub use subject::{InvalidSubject, Subject};
 pub use suggestion::{SuggestedPolicy, Suggestion};
-pub use surroundings::{Entrance, Surroundings};
 pub use tenancy::Tenancy;
 pub use workload::Group;

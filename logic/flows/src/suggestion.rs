@@ -32,11 +32,11 @@ use self::needs::{DNS_LABEL, DNS_NAMESPACE, Learner, is_dns_server};
 pub use self::writer::SuggestedPolicy;
 use self::writer::Writer;
 use crate::basis::{Basis, MIN_PERIOD};
+use crate::cluster_facts::ClusterFacts;
 use crate::end::{End, Pod};
 use crate::flow::{Flow, Verdict};
 use crate::listing::Listing;
 use crate::objects::{CurrentPods, Objects};
-use crate::surroundings::Surroundings;
 use crate::wording::count;
 
 /// The policies for one namespace.
@@ -61,7 +61,7 @@ impl Suggestion {
         objects: &Objects,
         pods: &[Arc<Pod>],
         listing: &Listing,
-        surroundings: &Surroundings,
+        facts: &ClusterFacts,
     ) -> Self {
         let current = CurrentPods::new(pods);
         let is_own = |end: &End| {
@@ -89,8 +89,8 @@ impl Suggestion {
         let mut learner = Learner::new(
             namespace,
             &current,
-            Hosts::new(objects, surroundings),
-            Catalog::new(known_pods(), surroundings),
+            Hosts::new(objects, facts),
+            Catalog::new(known_pods(), facts),
         );
         for flow in &allowed {
             learner.learn(flow);
@@ -103,7 +103,7 @@ impl Suggestion {
         let mut writer = Writer::new(
             namespace,
             objects,
-            needs::dns(&surroundings.dns_caches),
+            needs::dns(&facts.dns_caches),
             &mut notes,
         );
         // The policies are listed by the names of their workloads.
@@ -133,7 +133,7 @@ impl Suggestion {
             ));
         }
         let mut basis = Basis::new(objects, listing, MIN_PERIOD);
-        basis.problems.extend_from_slice(&surroundings.problems);
+        basis.problems.extend_from_slice(&facts.problems);
         Self {
             cluster_policies,
             policies,

@@ -34,27 +34,27 @@ pub(crate) fn check_directories(config: &Config) -> Result<(), Problem> {
     // Treat an unreadable directory as empty, which makes write access mandatory below.
     let has_state = fs::read_dir(&config.state_dir).is_ok_and(|mut files| files.next().is_some());
     let has_conflist = Conflist::new(config).exists();
-    check_directory("\"run_dir\"", &config.run_dir, Writing::Required)?;
+    check_directory("\"run_dir\"", &config.run_dir, WriteAccess::Required)?;
     check_directory(
         "\"state_dir\"",
         &config.state_dir,
-        Writing::optional_if(has_state),
+        WriteAccess::optional_if(has_state),
     )?;
     check_directory(
         "\"cni_conf_dir\"",
         &config.cni_conf_dir,
-        Writing::optional_if(has_conflist),
+        WriteAccess::optional_if(has_conflist),
     )
 }
 
 /// Whether the daemon can start without write access to a directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Writing {
+enum WriteAccess {
     Required,
     Optional,
 }
 
-impl Writing {
+impl WriteAccess {
     fn optional_if(has_files: bool) -> Self {
         if has_files {
             Self::Optional
@@ -65,10 +65,10 @@ impl Writing {
 }
 
 /// Checks the directory that the setting `key` names.
-fn check_directory(key: &str, directory: &Path, writing: Writing) -> Result<(), Problem> {
+fn check_directory(key: &str, directory: &Path, access: WriteAccess) -> Result<(), Problem> {
     files::reject_foreign_links(directory).map_err(|error| Problem::new(key, error))?;
     match access::check_writable(key, directory) {
-        Err(problem) if writing == Writing::Optional => {
+        Err(problem) if access == WriteAccess::Optional => {
             warn!("{problem}");
             Ok(())
         }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 
-use super::inside::Inside;
+use super::exempt_destinations::ExemptDestinations;
 
 /// Each pod's new handling, or `None` if it no longer has one.
 pub(super) type ChangedPods = BTreeMap<IpAddr, Option<Handling>>;
@@ -25,16 +25,16 @@ pub(super) type ChangedPods = BTreeMap<IpAddr, Option<Handling>>;
 /// conntrack scan are batched into the next scan.
 pub(super) async fn run(
     config: Config,
-    mut changes: UnboundedReceiver<(ChangedPods, Inside)>,
+    mut changes: UnboundedReceiver<(ChangedPods, ExemptDestinations)>,
 ) -> Infallible {
-    while let Some((mut pods, mut inside)) = changes.recv().await {
-        while let Ok((later_pods, later_inside)) = changes.try_recv() {
+    while let Some((mut pods, mut exempt)) = changes.recv().await {
+        while let Ok((later_pods, later_exempt)) = changes.try_recv() {
             pods.extend(later_pods);
-            inside = later_inside;
+            exempt = later_exempt;
         }
         let config = config.clone();
         // The task fails only if it panics, and the panic is already printed.
-        if let Ok(Err(error)) = spawn_blocking(move || end_outdated(&config, &pods, &inside)).await
+        if let Ok(Err(error)) = spawn_blocking(move || end_outdated(&config, &pods, &exempt)).await
         {
             warn!(%error, "cannot close the connections that do not use their egress address");
         }
@@ -45,7 +45,7 @@ pub(super) async fn run(
 pub(super) fn end_outdated(
     config: &Config,
     pods: &ChangedPods,
-    inside: &Inside,
+    exempt: &ExemptDestinations,
 ) -> netlink::Result<()> {
     if pods.is_empty() {
         return Ok(());
@@ -62,7 +62,7 @@ pub(super) fn end_outdated(
         masquerades: config.masquerade,
     };
     let mut handle = conntrack::Handle::new()?;
-    let outdated = handle.entries(|entry| node.is_outdated(entry, pods, inside))?;
+    let outdated = handle.entries(|entry| node.is_outdated(entry, pods, exempt))?;
     debug!(
         pods = pods.len(),
         entries = outdated.len(),
@@ -82,12 +82,17 @@ struct NodeSources {
 }
 
 impl NodeSources {
-    fn is_outdated(&self, entry: &Addresses, pods: &ChangedPods, inside: &Inside) -> bool {
+    fn is_outdated(
+        &self,
+        entry: &Addresses,
+        pods: &ChangedPods,
+        exempt: &ExemptDestinations,
+    ) -> bool {
         let pod = entry.initiator;
         let Some(handling) = pods.get(&pod) else {
             return false;
         };
-        if inside.contains(entry.responder) || self.local.contains(&entry.responder) {
+        if exempt.contains(entry.responder) || self.local.contains(&entry.responder) {
             return false;
         }
         let source = entry.reply_destination;
@@ -157,7 +162,7 @@ mod tests {
                     is_closed: false,
                     is_unanswered: false,
                 };
-                !node.is_outdated(&entry, &pods, &Inside::new(&Config::default()))
+                !node.is_outdated(&entry, &pods, &ExemptDestinations::new(&Config::default()))
             });
             assert_eq!(kept, expected, "{treatment:?} to {server}");
         }

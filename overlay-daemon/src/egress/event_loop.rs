@@ -21,7 +21,7 @@ use tracing::debug;
 
 use super::SUBJECT;
 use super::connections::ChangedPods;
-use super::inside::Inside;
+use super::exempt_destinations::ExemptDestinations;
 use super::kernel::EgressKernel;
 use super::report::{EgressReport, TreatmentCounts};
 use super::table::{EgressTable, TableContent};
@@ -142,9 +142,9 @@ impl<T: ManagedTable> EgressLoop<T> {
         };
         self.has_treatments = true;
         content.pods.clone_from(&plan.pods);
-        let inside = Inside {
+        let exempt = ExemptDestinations {
             nodes: content.nodes.clone(),
-            ..Inside::new(&self.config)
+            ..ExemptDestinations::new(&self.config)
         };
         let written = self.table.write(content);
         self.write_routes(kernel, plan.gateways);
@@ -166,7 +166,7 @@ impl<T: ManagedTable> EgressLoop<T> {
             changed_pods.insert(pod, handling);
         }
         if !changed_pods.is_empty() {
-            kernel.end_connections(changed_pods, inside);
+            kernel.end_connections(changed_pods, exempt);
         }
         let may_start =
             |(_, since): &mut (WaitingPod, Instant)| are_current || since.elapsed() >= CATCH_UP;

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::connections::{self, ChangedPods};
-use super::inside::Inside;
+use super::exempt_destinations::ExemptDestinations;
 use super::routes;
 use crate::system::readiness::Readiness;
 
@@ -25,7 +25,7 @@ pub(super) trait EgressKernel {
     async fn route_drift(&mut self, gateways: Option<&BTreeMap<IpAddr, Gateway>>);
 
     /// Starts deleting the conntrack entries whose source does not fit their pod's new handling.
-    fn end_connections(&mut self, pods: ChangedPods, inside: Inside);
+    fn end_connections(&mut self, pods: ChangedPods, exempt: ExemptDestinations);
 }
 
 pub(super) struct NetlinkKernel {
@@ -34,7 +34,7 @@ pub(super) struct NetlinkKernel {
     monitor: Monitor,
     /// `None` if the runtime cannot poll the monitor.
     readiness: Option<Readiness>,
-    changes: mpsc::UnboundedSender<(ChangedPods, Inside)>,
+    changes: mpsc::UnboundedSender<(ChangedPods, ExemptDestinations)>,
 }
 
 impl NetlinkKernel {
@@ -97,8 +97,8 @@ impl EgressKernel for NetlinkKernel {
         std::future::pending().await
     }
 
-    fn end_connections(&mut self, pods: ChangedPods, inside: Inside) {
+    fn end_connections(&mut self, pods: ChangedPods, exempt: ExemptDestinations) {
         // The receiver lives as long as this thread.
-        let _ = self.changes.send((pods, inside));
+        let _ = self.changes.send((pods, exempt));
     }
 }

@@ -12,7 +12,7 @@ use node_api::config::Config;
 use node_api::names::{EGRESS_MARK_MASK, egress_mark};
 use sha2::{Digest, Sha256};
 
-use super::inside::Inside;
+use super::exempt_destinations::ExemptDestinations;
 use crate::overlay::firewall::overlay_ports::POD_SOURCE_PORTS;
 
 /// The set of links that connect to the pools' LANs.
@@ -95,7 +95,7 @@ pub(super) fn node_set(family: IpFamily) -> &'static str {
 #[derive(Debug)]
 pub(super) struct Layout {
     cluster_cidrs: Vec<IpNetwork>,
-    inside_networks: Vec<IpNetwork>,
+    exempt_networks: Vec<IpNetwork>,
     /// The UDP ports of the guard `overlay_ports`.
     guarded_ports: Vec<u16>,
 }
@@ -105,7 +105,7 @@ impl Layout {
         let guarded_ports = config.guarded_ports().into_iter();
         Self {
             cluster_cidrs: config.cluster_cidrs.clone(),
-            inside_networks: Inside::new(config).networks,
+            exempt_networks: ExemptDestinations::new(config).networks,
             guarded_ports: guarded_ports.map(|(_, port)| port).collect(),
         }
     }
@@ -160,7 +160,7 @@ impl Layout {
 
     fn inside_rules(&self) -> Vec<Expr> {
         let mut packets = vec![Expr::ct_direction_reply()];
-        for network in &self.inside_networks {
+        for network in &self.exempt_networks {
             packets.push(Expr::destination(*network, Op::Equal));
         }
         for family in IpFamily::ALL {

@@ -9,7 +9,7 @@ use netlink::nft::{Element, Family, Handle, IpFamily, Key, Table, Transaction, V
 use node_api::config::Config;
 use tracing::debug;
 
-use super::inside::Inside;
+use super::exempt_destinations::ExemptDestinations;
 use super::rules::{LANS, Layout, Stage, node_set};
 use crate::nft::ManagedTable;
 
@@ -173,11 +173,11 @@ pub fn installed_handling(
     let Some(Value::Jump(chain)) = element.and_then(|element| element.value) else {
         return Ok(None);
     };
-    let inside = Inside {
+    let exempt = ExemptDestinations {
         nodes: installed_nodes(nft)?,
-        ..Inside::new(config)
+        ..ExemptDestinations::new(config)
     };
-    if inside.contains(destination) {
+    if exempt.contains(destination) {
         return Ok(None);
     }
     let rules = nft.rule_handles(TABLE, &chain)?.into_iter();

@@ -17,7 +17,7 @@
 //! Only nodes with a claim send heartbeats, and each node decides only for itself, so the nodes
 //! need not agree on membership. A silent holder may just be restarting its daemon, in which case
 //! its kernel still answers, so a successor probes the address first. A holder is only preempted if
-//! it has a worse [`Standing`]. If there are two holders, the one with the higher term stays. That
+//! its [`Suitability`] is lower. If there are two holders, the one with the higher term stays. That
 //! is the more recent one, unless it was cut off when it took the address.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::holders::Holder;
-use super::standing::{Handicap, Standing};
+use super::suitability::{Handicap, Suitability};
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Ticks between heartbeats.
@@ -119,7 +119,7 @@ pub(super) struct Actions {
 /// One node's view of a segment's elections.
 #[derive(Debug)]
 pub(super) struct Election {
-    pub standing: Standing,
+    pub suitability: Suitability,
     node: String,
     /// The number of ticks so far.
     now: u64,
@@ -174,7 +174,7 @@ impl Election {
         Self {
             node: node.to_owned(),
             now: 0,
-            standing: Standing::default(),
+            suitability: Suitability::default(),
             candidacies: BTreeMap::new(),
             last_claims: Vec::new(),
         }
@@ -217,7 +217,7 @@ impl Election {
         };
         // Treat a less suitable holder as leaving. Its successor will get a higher term, which
         // makes the holder yield.
-        let is_less_suited = handicap > self.standing.as_successor;
+        let is_less_suited = handicap > self.suitability.as_successor;
         if claim.phase == Phase::Holding && is_less_suited && !candidacy.is_answering() {
             claim.phase = Phase::Leaving;
         }

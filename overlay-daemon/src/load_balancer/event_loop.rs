@@ -24,7 +24,7 @@ use super::lans::Lans;
 use super::leases::{self, AddressLeases, LIFETIME, SOLE_LIFETIME};
 use super::report::{self, BalancerReport};
 use super::segment::Segment;
-use super::standing::{Contact, ContactHistory, Handicap, Standing};
+use super::suitability::{Contact, ContactHistory, Handicap, Suitability};
 use super::wanted::{Wanted, WantedAddresses};
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
@@ -124,10 +124,10 @@ impl BalancerLoop {
         if must_read || self.have_inputs_changed() {
             self.configure_elections();
         }
-        let standing = self.update_standing();
+        let suitability = self.update_suitability();
         let mut actions = Vec::new();
         for segment in &mut self.segments {
-            actions.push(segment.tick(&mut self.handle, standing));
+            actions.push(segment.tick(&mut self.handle, suitability));
         }
         // The kernel must answer for an address before we announce it. A failed write must not stop
         // the heartbeats, so its error is returned last.
@@ -159,8 +159,8 @@ impl BalancerLoop {
         changes.iter().any(|change| matches!(change, Ok(true)))
     }
 
-    /// Records the contact with the API server, and returns the standing that follows from it.
-    fn update_standing(&mut self) -> Standing {
+    /// Records the contact with the API server, and returns the suitability that follows from it.
+    fn update_suitability(&mut self) -> Suitability {
         let wanted = self.wanted.borrow();
         let membership = self.membership.borrow();
         let contact = match wanted.problem {

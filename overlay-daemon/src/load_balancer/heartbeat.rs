@@ -15,7 +15,7 @@ use socket2::{Domain, Socket, Type};
 use tracing::debug;
 
 use super::election::AddressClaim;
-use super::standing::Handicap;
+use super::suitability::Handicap;
 
 pub(super) const PORT: u16 = node_api::ports::HEARTBEAT.fixed_number();
 /// Identifies the protocol and its version.

@@ -16,7 +16,7 @@ use super::announcement::Announcer;
 use super::election::{Actions, Election, ProbeResults};
 use super::heartbeat::{HeartbeatSocket, PORT};
 use super::interfaces::SegmentInterface;
-use super::standing::Standing;
+use super::suitability::Suitability;
 
 /// How many routers, and how many nodes, are probed to check whether this node is cut off.
 const WITNESSES: usize = 2;
@@ -69,8 +69,8 @@ impl Segment {
 
     /// Feeds the received heartbeats and probe results to the election, and advances it by one
     /// tick.
-    pub fn tick(&mut self, handle: &mut Handle, standing: Standing) -> Actions {
-        self.election.standing = standing;
+    pub fn tick(&mut self, handle: &mut Handle, suitability: Suitability) -> Actions {
+        self.election.suitability = suitability;
         self.socket
             .receive(|node, handicap, claim| self.election.receive(node, handicap, claim));
         let answers = self.collect_answers(handle);
@@ -115,7 +115,7 @@ impl Segment {
     /// Sends the heartbeat, the announcements and the probes of a tick.
     pub fn send(&mut self, handle: &mut Handle, announcer: Option<&Announcer>, actions: Actions) {
         self.socket
-            .send(self.election.standing.as_holder, &actions.heartbeat);
+            .send(self.election.suitability.as_holder, &actions.heartbeat);
         if let Some(announcer) = announcer {
             for address in actions.announcements {
                 announcer.announce(self.interface.index, self.interface.mac, address);

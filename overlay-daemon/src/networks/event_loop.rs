@@ -26,7 +26,7 @@ use super::kernel::Kernel;
 use super::ledger::Ledger;
 use super::limits::{self, Refusal};
 use super::peer_file::PeerFile;
-use super::table::Surroundings;
+use super::table::FixedRuleInputs;
 use crate::core::{State, publish};
 use crate::membership::Membership;
 use crate::membership::source::OwnNode;
@@ -254,7 +254,7 @@ impl<H: Host> EventLoop<H> {
             return self.ledger.commit(|| Ok(()));
         }
         let topology = self.topology();
-        let surroundings = self.surroundings(&topology);
+        let fixed_inputs = self.fixed_rule_inputs(&topology);
         let changes = self.compilation.take_changes(topology);
         let kernel = match &mut self.kernel {
             Some(kernel) => kernel,
@@ -265,7 +265,7 @@ impl<H: Host> EventLoop<H> {
         };
         let isolation = &self.compilation.isolation;
         self.ledger.commit(|| {
-            kernel.write_rules(surroundings, isolation.rules(), &changes)?;
+            kernel.write_rules(fixed_inputs, isolation.rules(), &changes)?;
             kernel.write_ports(self.compilation.ports(), isolation)?;
             Ok(())
         })?;
@@ -307,9 +307,9 @@ impl<H: Host> EventLoop<H> {
 
     /// The inputs to this node's fixed rules. The pod CIDRs are empty until the topology includes
     /// this node.
-    fn surroundings(&self, topology: &Topology) -> Surroundings {
+    fn fixed_rule_inputs(&self, topology: &Topology) -> FixedRuleInputs {
         let own_cidrs = topology.node_cidrs.get(&self.config.node_name);
-        Surroundings {
+        FixedRuleInputs {
             cluster_cidrs: self.config.cluster_cidrs.clone(),
             pod_cidrs: own_cidrs.cloned().unwrap_or_default(),
             endpoints: self.endpoints.borrow().clone(),

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::connections::ConnectionSweeper;
 use super::host::Host;
 use super::segment::{self, BridgePorts, Segment};
-use super::table::{self, Surroundings};
+use super::table::{self, FixedRuleInputs};
 use crate::nft::ManagedTable;
 
 /// This feature's kernel objects.
@@ -21,7 +21,7 @@ pub(super) struct Kernel<H: Host> {
     /// The table `inet heddle_networks`.
     rules_table: H::Table,
     /// The inputs from which the fixed part of `rules_table` was written.
-    surroundings: Option<Surroundings>,
+    fixed_inputs: Option<FixedRuleInputs>,
     /// The table `bridge heddle_networks`.
     segment_table: H::Table,
     /// The content of `segment_table`, or `None` if the table is missing or the last write failed.
@@ -48,7 +48,7 @@ impl<H: Host> Kernel<H> {
         };
         Ok(Self {
             rules_table: manage(NETWORKS_TABLE)?,
-            surroundings: None,
+            fixed_inputs: None,
             segment_table: manage(segment::TABLE)?,
             segment: None,
             log_group,
@@ -61,19 +61,19 @@ impl<H: Host> Kernel<H> {
     /// table.
     pub fn write_rules(
         &mut self,
-        surroundings: Surroundings,
+        fixed_inputs: FixedRuleInputs,
         rules: &RuleSet,
         changes: &Changes,
     ) -> netlink::Result<()> {
         // `known` holds the addresses of all members, on any node.
         let has_members = !rules.known.is_empty();
         if !has_members {
-            self.surroundings = None;
+            self.fixed_inputs = None;
             self.rules_table.delete()?;
             return Ok(());
         }
         let can_patch =
-            self.rules_table.is_intact() && self.surroundings.as_ref() == Some(&surroundings);
+            self.rules_table.is_intact() && self.fixed_inputs.as_ref() == Some(&fixed_inputs);
         if can_patch && changes.is_empty() {
             return Ok(());
         }
@@ -86,10 +86,10 @@ impl<H: Host> Kernel<H> {
         if !is_patched {
             self.rules_table
                 .replace_with_log(self.log_group, |transaction, log_group| {
-                    table::fill(transaction, &surroundings, rules, log_group);
+                    table::fill(transaction, &fixed_inputs, rules, log_group);
                 })?;
         }
-        self.surroundings = Some(surroundings);
+        self.fixed_inputs = Some(fixed_inputs);
         self.connections.follow_rules(rules);
         Ok(())
     }

@@ -52,7 +52,7 @@ const LINK_SCOPES: [Ipv6Network; 2] = [
 
 /// What the fixed rules depend on.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Surroundings {
+pub(super) struct FixedRuleInputs {
     pub cluster_cidrs: Vec<IpNetwork>,
     /// The pod CIDRs of this node.
     pub pod_cidrs: Vec<IpNetwork>,
@@ -65,7 +65,7 @@ pub(super) struct Surroundings {
 /// packets.
 pub(super) fn fill(
     transaction: &mut Transaction,
-    node: &Surroundings,
+    node: &FixedRuleInputs,
     rules: &RuleSet,
     log_group: Option<u16>,
 ) {
@@ -112,7 +112,7 @@ fn add_jumps(transaction: &mut Transaction, pod_cidrs: &[IpNetwork]) {
 }
 
 /// Fills the chain for the packets that the compiled rules deny, and the one that logs them.
-fn add_deny_rules(transaction: &mut Transaction, node: &Surroundings, log_group: Option<u16>) {
+fn add_deny_rules(transaction: &mut Transaction, node: &FixedRuleInputs, log_group: Option<u16>) {
     for packets in exceptions(node) {
         transaction.add_rule(DENY, packets.then(Expr::accept()), None);
     }
@@ -163,7 +163,7 @@ fn change_members(
 
 /// Adds the rules for DNS. `prerouting` lets queries to the name server's port 53 through. They are
 /// evaluated later, and only if they were not redirected.
-fn add_query_rules(transaction: &mut Transaction, node: &Surroundings) {
+fn add_query_rules(transaction: &mut Transaction, node: &FixedRuleInputs) {
     let may_be_query = Expr::destination_port(DNS_PORT);
     transaction.add_rule(PREROUTING, may_be_query.then(Expr::jump(QUERIES)), None);
     for server in gateways(node).chain([NAME_SERVERS.into()]) {
@@ -207,7 +207,7 @@ fn host_source_rule(pod_cidr: IpNetwork, endpoints: &[IpAddr]) -> Expr {
 
 /// The packets that are allowed regardless of networks: related packets such as ICMP errors,
 /// neighbour discovery, and queries to the daemon's DNS server.
-fn exceptions(node: &Surroundings) -> Vec<Expr> {
+fn exceptions(node: &FixedRuleInputs) -> Vec<Expr> {
     let mut exceptions = vec![Expr::ct_state_related()];
     // Neighbour discovery passes only on the link: a routed message could carry data out of an
     // internal network.
@@ -225,7 +225,7 @@ fn exceptions(node: &Surroundings) -> Vec<Expr> {
 }
 
 /// This node's gateway addresses, each as a single-address network.
-fn gateways(node: &Surroundings) -> impl Iterator<Item = IpNetwork> {
+fn gateways(node: &FixedRuleInputs) -> impl Iterator<Item = IpNetwork> {
     node.pod_cidrs.iter().map(|cidr| gateway(*cidr).into())
 }
 

@@ -124,7 +124,8 @@ impl Host for FakeHost {
     }
 }
 
-/// The surroundings of the loop. Its methods play the feature `names` and the HTTP routes.
+/// The environment that the loop runs in. Its methods simulate the feature `names` and the HTTP
+/// routes.
 struct TestNode {
     config: Config,
     state: State,

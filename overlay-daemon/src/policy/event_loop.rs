@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!          all kinds are              a policy needs remote pods
-//! Starting ───────────────▶ In force ─────────────────────────────────▶ Provisional
+//! Starting ───────────────▶ Applied ──────────────────────────────────▶ Provisional
 //!          listed or cached          ◀─────────────────────────────────
 //!                                     the list of all pods is complete
 //! ```
@@ -70,8 +70,8 @@ pub(super) struct EventLoop<T, H> {
     /// The path of `policy.json`.
     former_copy: PathBuf,
     /// The object versions and the pod scope that the kernel's rules reflect.
-    in_force: Versions,
-    scope_in_force: PodScope,
+    applied_versions: Versions,
+    applied_scope: PodScope,
     write_error: Option<netlink::Error>,
     unprotected_pods: usize,
     /// Requests that are answered at the end of the round.
@@ -113,8 +113,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             network: state.watch(),
             adopts_pods: !config.previous_devices.is_empty(),
             former_copy: node_api::state_files::POLICY.path(&config.state_dir),
-            in_force: Versions::default(),
-            scope_in_force: PodScope::Cluster,
+            applied_versions: Versions::default(),
+            applied_scope: PodScope::Cluster,
             write_error: None,
             unprotected_pods: 0,
             description_requests: Vec::new(),
@@ -354,11 +354,11 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
         if self.is_provisional() {
             // A local pod's version says nothing about earlier changes to remote pods.
-            self.in_force.pods = 0;
-            self.scope_in_force = PodScope::Cluster;
+            self.applied_versions.pods = 0;
+            self.applied_scope = PodScope::Cluster;
         } else {
-            self.in_force = self.progress.versions();
-            self.scope_in_force = scope;
+            self.applied_versions = self.progress.versions();
+            self.applied_scope = scope;
         }
         // Publish after the write, so that the table already drops a pod's packets when it stops
         // being selected. Publish before confirming, because the plugins next wait for `egress/` to
@@ -469,8 +469,8 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         Description {
             pods: self.inventory.running_pods(),
             rules: self.inventory.rules().clone(),
-            versions: self.in_force,
-            pod_scope: self.scope_in_force,
+            versions: self.applied_versions,
+            pod_scope: self.applied_scope,
         }
     }
 }

@@ -22,7 +22,7 @@ use policy::{
 };
 use tokio::time::Instant;
 
-use self::owners::Doubts;
+use self::owners::OwnerUncertainty;
 use super::admitted::AdmittedPods;
 use super::new_pod::{AdmissionRequest, NewPod};
 use super::remote_pods::RemotePods;
@@ -45,7 +45,7 @@ pub(super) struct Inventory {
     local: BTreeSet<Arc<str>>,
     pub admitted: AdmittedPods,
     remote: RemotePods,
-    doubts: Doubts,
+    uncertainty: OwnerUncertainty,
     /// The removal deadlines, by UID, of remote static pods whose mirror pod has been deleted.
     missing_mirrors: HashMap<Arc<str>, Instant>,
     /// The name of this node.
@@ -68,7 +68,7 @@ impl Inventory {
             local: BTreeSet::new(),
             admitted,
             remote: RemotePods::default(),
-            doubts: Doubts::default(),
+            uncertainty: OwnerUncertainty::default(),
             missing_mirrors: HashMap::new(),
             node: config.node_name.clone(),
             cluster_cidrs: config.cluster_cidrs.clone(),

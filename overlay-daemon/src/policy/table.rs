@@ -151,7 +151,7 @@ pub(super) fn change_unselected(
 
 /// Prefilters that match the forwarded packets which the [`PODS`] chain might stop. Any other
 /// packet only costs one lookup per local pod involved.
-fn screens(network: &LocalNetwork) -> Vec<Expr> {
+fn prefilters(network: &LocalNetwork) -> Vec<Expr> {
     if network.has_stray_pods {
         return vec![Expr::default()];
     }
@@ -180,7 +180,7 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     for chain in [PODS, INPUT] {
         rules.push((chain, Expr::ct_state_related().then(Expr::accept())));
     }
-    for packets in screens(network) {
+    for packets in prefilters(network) {
         rules.push((FORWARD, packets.then(Expr::goto(PODS))));
     }
     for sets in &FIXED_SETS {

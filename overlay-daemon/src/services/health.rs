@@ -115,8 +115,8 @@ fn node_health(state: &State, question: Question) -> Response {
     let answers = answers.borrow();
     let is_eligible = !answers.is_node_leaving;
     let is_healthy = match question {
-        Question::IsAlive => is_in_force(state),
-        Question::IsEligible => is_in_force(state) && is_eligible,
+        Question::IsAlive => is_table_applied(state),
+        Question::IsEligible => is_table_applied(state) && is_eligible,
     };
     let mut body = json!({
         "lastUpdated": answers.last_update,
@@ -139,23 +139,23 @@ fn service_health(state: &State, port: u16) -> Response {
     };
     // A Service's key always contains a slash.
     let (namespace, name) = check.service.split_once('/').unwrap_or_default();
-    let is_in_force = is_in_force(state);
+    let is_applied = is_table_applied(state);
     let body = json!({
         "service": {"namespace": namespace, "name": name},
         "localEndpoints": check.local_pods,
-        "serviceProxyHealthy": is_in_force,
+        "serviceProxyHealthy": is_applied,
     });
     let headers = [(
         "X-Load-Balancing-Endpoint-Weight",
         check.local_pods.to_string(),
     )];
-    let is_healthy = is_in_force && check.local_pods > 0;
+    let is_healthy = is_applied && check.local_pods > 0;
     (status(is_healthy), headers, Json(body)).into_response()
 }
 
 /// Whether the last table write succeeded. The ports don't open until the table has been written
 /// once.
-fn is_in_force(state: &State) -> bool {
+fn is_table_applied(state: &State) -> bool {
     state
         .watch::<TableProgress>()
         .borrow()

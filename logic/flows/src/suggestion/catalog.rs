@@ -10,8 +10,8 @@ use policy::Labels;
 
 use super::labels::{JOB_NAMES, stable};
 use super::selector::Selector;
+use crate::cluster_facts::ClusterFacts;
 use crate::end::{Pod, Workload};
-use crate::surroundings::Surroundings;
 use crate::wording::list;
 
 /// The distinct sets of stable labels among a workload's pods.
@@ -34,9 +34,9 @@ pub struct Catalog {
 
 impl Catalog {
     /// Builds a catalog of these pods' workloads. `pods` may contain duplicates.
-    pub fn new<'a>(pods: impl Iterator<Item = &'a Arc<Pod>>, surroundings: &Surroundings) -> Self {
+    pub fn new<'a>(pods: impl Iterator<Item = &'a Arc<Pod>>, facts: &ClusterFacts) -> Self {
         let mut catalog = Self::default();
-        for (namespace, workload, selector) in &surroundings.selectors {
+        for (namespace, workload, selector) in &facts.selectors {
             catalog.declared.insert(
                 (namespace.clone(), workload.clone()),
                 Selector::declared(selector),

@@ -7,15 +7,15 @@ use std::net::{IpAddr, SocketAddr};
 use ipnetwork::IpNetwork;
 
 use super::permissions::Peer;
+use crate::cluster_facts::ClusterFacts;
 use crate::end::{End, Pod};
 use crate::flow::Flow;
 use crate::objects::Objects;
-use crate::surroundings::Surroundings;
 
 #[derive(Debug)]
 pub struct Hosts<'a> {
     pod_cidrs: &'a [IpNetwork],
-    surroundings: &'a Surroundings,
+    facts: &'a ClusterFacts,
     /// The addresses of all nodes outside of the pod network.
     nodes: Peer,
     api_servers: Peer,
@@ -24,7 +24,7 @@ pub struct Hosts<'a> {
 }
 
 impl<'a> Hosts<'a> {
-    pub fn new(objects: &'a Objects, surroundings: &'a Surroundings) -> Self {
+    pub fn new(objects: &'a Objects, facts: &'a ClusterFacts) -> Self {
         let is_in_pod_network =
             |address: &IpAddr| objects.pod_cidrs.iter().any(|cidr| cidr.contains(*address));
         let nodes = objects
@@ -32,10 +32,10 @@ impl<'a> Hosts<'a> {
             .iter()
             .flat_map(|node| node.addresses.iter().copied())
             .filter(|address| !is_in_pod_network(address));
-        let api_servers = surroundings.api_servers.iter().map(SocketAddr::ip);
+        let api_servers = facts.api_servers.iter().map(SocketAddr::ip);
         Self {
             pod_cidrs: &objects.pod_cidrs,
-            surroundings,
+            facts,
             nodes: Peer::Addresses(nodes.collect()),
             api_servers: Peer::Addresses(api_servers.collect()),
             notes: BTreeSet::new(),
@@ -53,7 +53,7 @@ impl<'a> Hosts<'a> {
     pub fn choose_servers(&mut self, flow: &Flow) -> Vec<Peer> {
         let address = flow.server.address;
         let is_api_endpoint = |port| {
-            self.surroundings
+            self.facts
                 .api_servers
                 .contains(&SocketAddr::new(address, port))
         };
@@ -72,7 +72,7 @@ impl<'a> Hosts<'a> {
     /// May add a note.
     pub fn choose_clients(&mut self, flow: &Flow, source: &End, server: &Pod) -> Vec<Peer> {
         let entrances = || {
-            self.surroundings.entrances.iter().filter(|entrance| {
+            self.facts.entrances.iter().filter(|entrance| {
                 flow.port
                     .is_some_and(|port| entrance.leads_to(server, port))
             })
@@ -102,7 +102,7 @@ impl<'a> Hosts<'a> {
             peers.push(self.use_all_nodes());
         }
         let is_api_server = self
-            .surroundings
+            .facts
             .api_servers
             .iter()
             .any(|server| server.ip() == source.address);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flows::{End, Entrance, Flow, Suggestion, Surroundings, Workload};
+use flows::{ClusterFacts, End, Entrance, Flow, Suggestion, Workload};
 use policy::{LabeledNode, PortValue};
 use serde_json::json;
 
@@ -10,10 +10,7 @@ use crate::fixtures::{allows, cluster, flow, labels, listing, node, outside, tcp
 use crate::suggestion::{NAMESPACES, objects, pod_at};
 
 /// Whether the suggested policies allow a connection.
-fn suggest(
-    flows: Vec<Flow>,
-    surroundings: &Surroundings,
-) -> impl FnMut(&End, &End, u16) -> bool + use<> {
+fn suggest(flows: Vec<Flow>, facts: &ClusterFacts) -> impl FnMut(&End, &End, u16) -> bool + use<> {
     let mut cluster = cluster(&NAMESPACES);
     cluster.nodes = [1, 2, 3]
         .map(|host| {
@@ -23,7 +20,7 @@ fn suggest(
             })
         })
         .into();
-    let suggestion = Suggestion::new("x", &cluster, &[], &listing(flows), surroundings);
+    let suggestion = Suggestion::new("x", &cluster, &[], &listing(flows), facts);
     let mut applied = objects(&suggestion, suggestion.policies.len());
     move |client, server, port| allows(&mut applied, client, server, tcp(port))
 }
@@ -57,9 +54,9 @@ fn workloads_have_their_own_selectors() {
             &release("web", 2, 2),
             tcp(80),
         )],
-        &Surroundings {
+        &ClusterFacts {
             selectors: selectors.into(),
-            ..Surroundings::default()
+            ..ClusterFacts::default()
         },
     );
     assert!(allows(&release("worker", 3, 3), &release("web", 4, 4), 80));
@@ -85,7 +82,7 @@ fn jobs_are_selected_by_labels_that_they_have() {
             .as_mut()
             .unwrap()
             .kind = kind.into();
-        let mut allows = suggest(vec![flow(&job, &db, tcp(5432))], &Surroundings::default());
+        let mut allows = suggest(vec![flow(&job, &db, tcp(5432))], &ClusterFacts::default());
         assert_eq!(
             [next, stranger].map(|labels| allows(&pod_at("x", "new", labels, 3), &db, 5432)),
             [true, false],
@@ -109,12 +106,12 @@ fn entrances_api_servers_and_nodes_are_not_pinned() {
         port: PortValue::Number(port),
         is_behind_ingress,
     });
-    let surroundings = Surroundings {
+    let facts = ClusterFacts {
         entrances: entrances.into(),
         api_servers: [&api, &other_api]
             .map(|end| (end.address, 6443).into())
             .into(),
-        ..Surroundings::default()
+        ..ClusterFacts::default()
     };
     let observed = [
         (&n2, &web, 80),
@@ -127,7 +124,7 @@ fn entrances_api_servers_and_nodes_are_not_pinned() {
         observed
             .map(|(client, server, port)| flow(client, server, tcp(port)))
             .into(),
-        &surroundings,
+        &facts,
     );
     for (client, server, port, expected) in [
         (&unseen, &web, 80, true),

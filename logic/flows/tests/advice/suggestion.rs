@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use flows::{End, Flow, Suggestion, Surroundings, Verdict};
+use flows::{ClusterFacts, End, Flow, Suggestion, Verdict};
 use policy::{Labels, Protocol};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -93,16 +93,16 @@ fn parties() -> impl Strategy<Value = Vec<Party>> {
 
 fn suggest(namespace: &str, existing: &[End], flows: Vec<Flow>) -> (Suggestion, Objects) {
     let pods: Vec<_> = existing.iter().filter_map(|end| end.pod.clone()).collect();
-    let surroundings = Surroundings {
+    let facts = ClusterFacts {
         dns_caches: vec![[169, 254, 20, 10].into()],
-        ..Surroundings::default()
+        ..ClusterFacts::default()
     };
     let suggestion = Suggestion::new(
         namespace,
         &cluster(&NAMESPACES),
         &pods,
         &listing(flows),
-        &surroundings,
+        &facts,
     );
     let objects = objects(&suggestion, suggestion.policies.len());
     assert_eq!(

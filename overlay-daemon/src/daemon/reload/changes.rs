@@ -271,16 +271,16 @@ fn excludes_pod_cidr(old: &Config, new: &Config, pod_cidrs: &[IpNetwork]) -> boo
         .any(|cidr| admits(old, *cidr) && !admits(new, *cidr))
 }
 
-/// Whether this node, using the keys in `new`, and the other nodes, using the `in_force` keys,
+/// Whether this node, using the keys in `new`, and the other nodes, using the `applied` keys,
 /// could decrypt each other's gossip. A node encrypts with its first key and decrypts with any of
 /// them.
-fn keys_fit(old: &Config, new: &Config, in_force: &[String]) -> bool {
-    let in_force: Vec<&str> = in_force.iter().map(String::as_str).collect();
+fn keys_fit(old: &Config, new: &Config, applied: &[String]) -> bool {
+    let applied: Vec<&str> = applied.iter().map(String::as_str).collect();
     let mut keys = Vec::new();
     for key in &new.keys {
         // A configured key that a rotation has since replaced stands for the currently active keys.
-        if old.keys.contains(key) && !in_force.contains(&key.reveal()) {
-            keys.extend(&in_force);
+        if old.keys.contains(key) && !applied.contains(&key.reveal()) {
+            keys.extend(&applied);
         } else {
             keys.push(Secret::reveal(key));
         }
@@ -288,7 +288,7 @@ fn keys_fit(old: &Config, new: &Config, in_force: &[String]) -> bool {
     let encrypts_for = |sender: &[&str], receiver: &[&str]| {
         sender.first().is_some_and(|key| receiver.contains(key))
     };
-    encrypts_for(&keys, &in_force) && encrypts_for(&in_force, &keys)
+    encrypts_for(&keys, &applied) && encrypts_for(&applied, &keys)
 }
 
 /// Builds the error that refuses a change to `key`, showing the old and new values.

@@ -61,7 +61,7 @@ impl EgressKernel for FakeKernel {
         self.route_drift.notified().await;
     }
 
-    fn end_connections(&mut self, pods: ChangedPods, _: Inside) {
+    fn end_connections(&mut self, pods: ChangedPods, _: ExemptDestinations) {
         self.state.lock().ended.extend(pods);
     }
 }
@@ -101,7 +101,7 @@ impl Node {
     }
 
     /// A node that forwards its pod to the holder.
-    async fn in_force() -> Self {
+    async fn with_rules_applied() -> Self {
         let node = Self::start(FakeTable::new(TABLE)).await;
         node.select(&[LOCAL, REMOTE], "").await;
         assert_eq!(node.table.writes(), [Write::Replace, Write::Patch]);
@@ -184,7 +184,7 @@ impl Node {
 
 #[tokio::test(start_paused = true)]
 async fn restart_keeps_the_table_and_new_pods_wait_for_a_plan() {
-    let node = Node::in_force().await.restart().await;
+    let node = Node::with_rules_applied().await.restart().await;
     let mut reply = node.add_pod().await;
     sleep(CATCH_UP * 2).await;
     assert!(reply.try_recv().is_err());
@@ -198,7 +198,7 @@ async fn restart_keeps_the_table_and_new_pods_wait_for_a_plan() {
 
 #[tokio::test(start_paused = true)]
 async fn pod_deselected_during_a_restart_loses_its_connections() {
-    let node = Node::in_force().await.restart().await;
+    let node = Node::with_rules_applied().await.restart().await;
     node.select(&[], "").await;
     assert_eq!(node.table.writes(), [Write::Replace]);
     assert_eq!(node.ended(), [(LOCAL, None)]);
@@ -206,7 +206,7 @@ async fn pod_deselected_during_a_restart_loses_its_connections() {
 
 #[tokio::test(start_paused = true)]
 async fn failover_changes_treatments_routes_and_counts() {
-    let node = Node::in_force().await;
+    let node = Node::with_rules_applied().await;
     let counts = |translated, forwarded| TreatmentCounts {
         translated,
         forwarded,
@@ -229,7 +229,7 @@ async fn failover_changes_treatments_routes_and_counts() {
 
 #[tokio::test(start_paused = true)]
 async fn changed_exclusions_are_patched_and_leave_nothing_behind() {
-    let node = Node::in_force().await;
+    let node = Node::with_rules_applied().await;
     let original = node.content();
     for exclusions in ["172.20.0.0/24", "172.21.0.0/24", ""] {
         node.select(&[LOCAL, REMOTE], exclusions).await;
@@ -241,7 +241,7 @@ async fn changed_exclusions_are_patched_and_leave_nothing_behind() {
 
 #[tokio::test(start_paused = true)]
 async fn new_pod_waits_until_a_failed_write_is_repeated() {
-    let node = Node::in_force().await;
+    let node = Node::with_rules_applied().await;
     node.table.drift();
     // Both the rewrite in place and the replacement fail.
     node.table.fail_writes(2);
@@ -255,7 +255,7 @@ async fn new_pod_waits_until_a_failed_write_is_repeated() {
 
 #[tokio::test(start_paused = true)]
 async fn new_pod_waits_a_limited_time_for_outdated_services() {
-    let node = Node::in_force().await;
+    let node = Node::with_rules_applied().await;
     let services = node.state.output::<AnnotatedServices>();
     services.send_modify(|services| services.are_current = false);
     let mut reply = node.add_pod().await;
@@ -267,7 +267,7 @@ async fn new_pod_waits_a_limited_time_for_outdated_services() {
 
 #[tokio::test(start_paused = true)]
 async fn flushed_table_is_restored_and_connections_are_checked() {
-    let node = Node::in_force().await;
+    let node = Node::with_rules_applied().await;
     let original = node.content();
     node.table.drift();
     node.table_drift.notify_one();
@@ -278,7 +278,7 @@ async fn flushed_table_is_restored_and_connections_are_checked() {
 
 #[tokio::test(start_paused = true)]
 async fn rejected_route_is_retried_and_delays_no_pod() {
-    let node = Node::in_force().await;
+    let node = Node::with_rules_applied().await;
     *node.kernel.state.lock() = KernelState {
         rejects_routes: true,
         ..KernelState::default()

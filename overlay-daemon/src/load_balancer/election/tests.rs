@@ -95,7 +95,7 @@ impl Segment {
         let handicap = self.nodes[index]
             .election
             .as_ref()
-            .map(|election| election.standing.as_holder)
+            .map(|election| election.suitability.as_holder)
             .unwrap_or_default();
         let is_near = |node: &Node| node.side == side && node.name != name;
         let is_answered = |address: &&IpAddr| {
@@ -202,7 +202,7 @@ fn restart_moves_nothing_and_a_dead_daemon_is_replaced() {
 }
 
 #[test]
-fn addresses_move_without_a_gap_only_to_a_node_with_a_better_standing() {
+fn addresses_move_without_a_gap_only_to_a_node_with_a_better_suitability() {
     use Handicap::{Cordoned, None, WithoutApiServer};
     let mut segment = Segment::new(3, 20);
     segment.run(50);
@@ -219,7 +219,7 @@ fn addresses_move_without_a_gap_only_to_a_node_with_a_better_standing() {
             .flat_map(|node| &mut node.election)
             .zip(handicaps)
         {
-            election.standing = Standing {
+            election.suitability = Suitability {
                 as_holder: handicap,
                 as_successor: handicap,
             };

@@ -34,7 +34,7 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 5] = [
 
 impl Firewall {
     pub(super) fn add_source_checks(&self, rules: &mut FirewallRules) {
-        self.add_screens(rules);
+        self.add_prefilters(rules);
         self.add_dispatch(rules);
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
@@ -43,9 +43,9 @@ impl Firewall {
         rules.add_for_port(OUTPUT, self.vxlan_port, self.vxlan(), untracked);
     }
 
-    /// Fills the base chain with cheap prefilters (screens). Without encryption, the first rule
-    /// accepts nearly all VXLAN packets.
-    fn add_screens(&self, rules: &mut FirewallRules) {
+    /// Fills the base chain with cheap prefilters. Without encryption, the first rule accepts
+    /// nearly all VXLAN packets.
+    fn add_prefilters(&self, rules: &mut FirewallRules) {
         if self.is_port_replaced() {
             // Packets sent straight to the replacement port would bypass the rules for the
             // configured port.

@@ -8,7 +8,7 @@
 //! The table also confines the transit addresses to the tunnels, and to the node ports that need
 //! them.
 //!
-//! A *screen* is a cheap prefilter rule that lets most packets skip the full checks.
+//! A *prefilter* is a cheap rule that lets most packets skip the full checks.
 
 use gossip::transit;
 use ipnetwork::IpNetwork;
@@ -25,7 +25,7 @@ use crate::overlay::rule_comment::rule_comment;
 
 const POSTROUTING: &str = "postrouting";
 const PREROUTING: &str = "prerouting";
-/// Ordinary pod traffic is accepted in these two chains, and so skips the remaining screens.
+/// Ordinary pod traffic is accepted in these two chains, and so skips the remaining prefilters.
 const TO_PODS: &str = "to-pods";
 const FROM_PODS: &str = "from-pods";
 const SENT: &str = "sent";
@@ -119,8 +119,8 @@ fn fill(transaction: &mut Transaction, config: &Config) {
 fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
-    let mut rules = sent_screens(config);
-    rules.extend(received_screens(config));
+    let mut rules = sent_prefilters(config);
+    rules.extend(received_prefilters(config));
     rules.extend(transit_rules(config));
     // Packets on the tunnels, the bridge and the loopback interface pass.
     rules.push((
@@ -160,7 +160,7 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
 }
 
 /// The prefilters for [`SENT`]. They select every packet that it might drop, and few others.
-fn sent_screens(config: &Config) -> Vec<(&'static str, Expr)> {
+fn sent_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
     for &cidr in &config.cluster_cidrs {
         let to_pods = Expr::may_go_to(cidr).then(Expr::goto(TO_PODS));
@@ -176,27 +176,27 @@ fn sent_screens(config: &Config) -> Vec<(&'static str, Expr)> {
 /// The prefilters for [`RECEIVED`].
 ///
 /// [`FROM_PODS`] accepts everything from the tunnels and the bridge, so packets with a transit
-/// address must not reach it. Transit addresses are IPv6, which lets IPv4 skip their screens.
-fn received_screens(config: &Config) -> Vec<(&'static str, Expr)> {
+/// address must not reach it. Transit addresses are IPv6, which lets IPv4 skip their prefilters.
+fn received_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
     let (ipv4, ipv6): (Vec<IpNetwork>, Vec<IpNetwork>) =
         config.cluster_cidrs.iter().partition(|cidr| cidr.is_ipv4());
-    let mut screens = Vec::new();
+    let mut prefilters = Vec::new();
     for cidr in ipv4 {
         let from_pods = Expr::may_come_from(cidr).then(Expr::may_be_of(IpFamily::Ipv4));
-        screens.push((from_pods, FROM_PODS));
+        prefilters.push((from_pods, FROM_PODS));
     }
-    screens.push((Expr::destination_port(config.vxlan_port), RECEIVED));
+    prefilters.push((Expr::destination_port(config.vxlan_port), RECEIVED));
     if config.relayed_ports().is_some() {
-        screens.push((Expr::may_go_to(transit::PREFIX), RECEIVED));
-        screens.push((Expr::may_come_from(transit::PREFIX), RECEIVED));
+        prefilters.push((Expr::may_go_to(transit::PREFIX), RECEIVED));
+        prefilters.push((Expr::may_come_from(transit::PREFIX), RECEIVED));
     }
     for cidr in ipv6 {
-        screens.push((Expr::may_come_from(cidr), FROM_PODS));
+        prefilters.push((Expr::may_come_from(cidr), FROM_PODS));
     }
 
-    let mut rules: Vec<_> = screens
+    let mut rules: Vec<_> = prefilters
         .into_iter()
-        .map(|(screen, target)| (PREROUTING, screen.then(Expr::goto(target))))
+        .map(|(prefilter, target)| (PREROUTING, prefilter.then(Expr::goto(target))))
         .collect();
     let exposed = Expr::input_interface_prefix(TUNNEL, Op::NotEqual).nor_named(&config.bridge);
     rules.push((FROM_PODS, exposed.then(Expr::goto(RECEIVED))));

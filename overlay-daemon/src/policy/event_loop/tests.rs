@@ -105,7 +105,7 @@ impl Daemon {
     }
 
     /// With one local pod and no policy.
-    async fn in_force() -> Self {
+    async fn with_rules_applied() -> Self {
         let daemon = Self::start();
         daemon.sync_policies();
         daemon.set_pod("server", "n1", SERVER, Some(5));
@@ -265,7 +265,7 @@ async fn the_policies_choose_the_first_scope_and_nothing_is_written_before_the_p
 
 #[tokio::test(start_paused = true)]
 async fn a_missing_overlay_is_not_blamed_on_the_api_server() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.enforcer.send(PolicyInput::PodCidrs(Vec::new()));
     let problem = daemon.state().await.problem.unwrap();
     assert!(problem.contains("overlay"), "{problem}");
@@ -273,7 +273,7 @@ async fn a_missing_overlay_is_not_blamed_on_the_api_server() {
 
 #[tokio::test(start_paused = true)]
 async fn pods_of_another_network_do_not_count_as_isolated() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.set_policy(json!([]));
     assert_eq!(daemon.state().await.isolated_pods, 1);
     publish(&daemon.context.state.output(), PodNetwork::Delegated);
@@ -282,7 +282,7 @@ async fn pods_of_another_network_do_not_count_as_isolated() {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_selector_policy_is_provisional_until_all_pods_are_listed() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     let before = daemon.describe().await;
     assert_eq!(
         (before.pod_scope, before.versions.pods),
@@ -316,7 +316,7 @@ async fn the_first_selector_policy_is_provisional_until_all_pods_are_listed() {
 
 #[tokio::test(start_paused = true)]
 async fn remote_pods_are_incomplete_from_the_start_of_a_narrow_list() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.list_all_pods();
     daemon.send(WatchedKind::Pods, WatchEvent::Listing(PodScope::Node));
     daemon.allow_client();
@@ -325,7 +325,7 @@ async fn remote_pods_are_incomplete_from_the_start_of_a_narrow_list() {
 
 #[tokio::test(start_paused = true)]
 async fn drift_is_repaired_to_the_content_that_the_patches_gave() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.allow_client();
     daemon.describe().await;
     daemon.list_all_pods();
@@ -342,7 +342,7 @@ async fn drift_is_repaired_to_the_content_that_the_patches_gave() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_write_is_a_problem_and_is_repeated_without_an_input() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.table.fail_writes(3);
     daemon.set_policy(json!([]));
     let description = daemon.describe().await;
@@ -356,7 +356,7 @@ async fn a_failed_write_is_a_problem_and_is_repeated_without_an_input() {
 
 #[tokio::test(start_paused = true)]
 async fn a_kernel_that_cannot_change_or_log_packets_gets_other_rules() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     let complete = daemon.table.content();
     for errno in [Errno::EPERM, Errno::ENOENT] {
         daemon.table.fail_writes_with(1, errno);
@@ -369,7 +369,7 @@ async fn a_kernel_that_cannot_change_or_log_packets_gets_other_rules() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_admitted_after_its_report_and_a_successful_write() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     let admit = || daemon.enforcer.admit(request("new", "10.0.1.3"));
     let error = admit().await.unwrap_err().to_string();
     assert!(error.contains("has not reported this pod"), "{error}");
@@ -391,7 +391,7 @@ async fn a_pod_is_admitted_after_its_report_and_a_successful_write() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_lasting_rejection_of_the_pod_watch_stops_new_pods() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.fail(WatchedKind::Namespaces, ErrorKind::Forbidden, 10);
     daemon.fail(WatchedKind::Pods, ErrorKind::Unreachable, 100);
     daemon.fail(WatchedKind::Pods, ErrorKind::Forbidden, 2);
@@ -423,7 +423,7 @@ async fn forbidden_cluster_policies_do_not_stop_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_etcd_lowers_the_versions() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.send(WatchedKind::Pods, WatchEvent::Restored);
     daemon.sync(WatchedKind::Pods, PodScope::Node);
     assert_eq!(daemon.describe().await.versions.pods, 1);
@@ -477,7 +477,7 @@ async fn the_former_copy_does_not_override_the_api_server_and_is_deleted_after_t
 
 #[tokio::test(start_paused = true)]
 async fn only_the_node_of_a_pod_can_notify_its_new_sandbox() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.allow_client();
     daemon.list_all_pods();
     for (node, is_accepted) in [("n3", false), ("n2", true)] {
@@ -493,7 +493,7 @@ async fn only_the_node_of_a_pod_can_notify_its_new_sandbox() {
 #[tokio::test(start_paused = true)]
 async fn a_remote_static_pod_outlasts_its_mirror_pod_only_for_a_while() {
     const UID: &str = "0f3c6a1e9b7d4c2a8e5f0a1b2c3d4e5f";
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.allow_client();
     daemon.sync(WatchedKind::Pods, PodScope::Cluster);
     for addresses in [json!([{"ip": CLIENT}]), json!([])] {
@@ -515,7 +515,7 @@ async fn a_remote_static_pod_outlasts_its_mirror_pod_only_for_a_while() {
 
 #[tokio::test(start_paused = true)]
 async fn pod_bypasses_the_rules_only_until_a_policy_selects_it() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     let bypasses = || daemon.table.has_element("unselected4", &ip(SERVER).into());
     assert!(bypasses());
     daemon.set_policy(json!([]));
@@ -523,7 +523,7 @@ async fn pod_bypasses_the_rules_only_until_a_policy_selects_it() {
     assert_eq!(daemon.table.writes(), [Write::Patch]);
     assert!(!bypasses());
 
-    // The screens would miss a pod outside the node's range.
+    // The prefilters would miss a pod outside the node's range.
     daemon.set_pod("stray", "n1", "10.9.0.2", Some(6));
     daemon.describe().await;
     assert_eq!(daemon.table.writes(), [Write::Replace]);
@@ -531,7 +531,7 @@ async fn pod_bypasses_the_rules_only_until_a_policy_selects_it() {
 
 #[tokio::test(start_paused = true)]
 async fn only_invalid_rules_of_cluster_policies_become_notices() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     daemon.set_policy(json!([{"ports": [{"port": 0}]}]));
     let spec = json!({"tier": "Other", "subject": {"namespaces": {}}});
     let policy = json!({"metadata": {"name": "c"}, "spec": spec});
@@ -548,7 +548,7 @@ async fn only_invalid_rules_of_cluster_policies_become_notices() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_write_of_the_admitted_pods_is_repeated_without_an_input() {
-    let daemon = Daemon::in_force().await;
+    let daemon = Daemon::with_rules_applied().await;
     let file = daemon.directory.path().join("pods.json");
     std::fs::remove_file(&file).unwrap();
     std::fs::create_dir(&file).unwrap();
@@ -566,7 +566,7 @@ async fn a_failed_write_of_the_admitted_pods_is_repeated_without_an_input() {
 #[tokio::test(start_paused = true)]
 async fn a_notification_is_repeated_until_the_status_has_the_address() {
     const NEW: &str = "10.0.1.3";
-    let mut daemon = Daemon::in_force().await;
+    let mut daemon = Daemon::with_rules_applied().await;
     daemon.set_pod("stray", "n1", "10.9.0.2", Some(6));
     // The status of each pod still has the address of its previous sandbox.
     for (uid, address) in [("server", NEW), ("stray", "10.9.0.3")] {

@@ -28,7 +28,7 @@ const MAX_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// What makes the owner of an address uncertain.
 #[derive(Debug, Default)]
-pub(super) struct Doubts {
+pub(super) struct OwnerUncertainty {
     handovers: HashMap<IpAddr, Handover>,
     /// The UIDs of the pods that are being deleted.
     terminating: HashSet<Arc<str>>,
@@ -71,14 +71,14 @@ impl Inventory {
 
     /// Who had the address at `time`, if that is certain.
     fn owner(&self, address: IpAddr, time: Timestamp, scope: PodScope) -> Owner {
-        let handover = self.doubts.handovers.get(&address);
+        let handover = self.uncertainty.handovers.get(&address);
         if let Some(handover) = handover.filter(|handover| time < handover.time) {
             return handover.previous.clone().map_or(Owner::Unknown, Owner::Pod);
         }
         // Our data on remote pods is only current while we watch all pods in the cluster.
         let is_certain = |pod: &Pod| {
             pod.is_local
-                || (scope == PodScope::Cluster && !self.doubts.terminating.contains(&pod.uid))
+                || (scope == PodScope::Cluster && !self.uncertainty.terminating.contains(&pod.uid))
         };
         match self.only_claimant(address) {
             Some(pod) if is_certain(pod) => Owner::Pod(self.flow_pod(pod)),
@@ -90,7 +90,7 @@ impl Inventory {
     /// The pod with this address; `None` if there is none or several. Pods that have lost the
     /// address do not count.
     fn only_claimant(&self, address: IpAddr) -> Option<&Pod> {
-        let handover = self.doubts.handovers.get(&address);
+        let handover = self.uncertainty.handovers.get(&address);
         let outdated = handover.map_or(&[][..], |handover| &handover.outdated);
         let claimants = self.compiler.claimants(address);
         let uid = claimants
@@ -127,16 +127,16 @@ impl Inventory {
             self.store.workloads.remove(uid);
         }
         if is_terminating {
-            self.doubts.terminating.insert(uid.clone());
+            self.uncertainty.terminating.insert(uid.clone());
         } else {
-            self.doubts.terminating.remove(uid);
+            self.uncertainty.terminating.remove(uid);
         }
     }
 
     /// Removes what [`Self::set_details`] has stored.
     pub(super) fn forget_details(&mut self, uid: &str) {
         self.store.workloads.remove(uid);
-        self.doubts.terminating.remove(uid);
+        self.uncertainty.terminating.remove(uid);
     }
 
     /// Records the previous owners of `addresses`. Must be called before a local sandbox gets them.
@@ -159,7 +159,7 @@ impl Inventory {
             if is_contested {
                 self.hand_over(*address, uid);
             } else {
-                self.doubts.handovers.remove(address);
+                self.uncertainty.handovers.remove(address);
             }
         }
     }
@@ -182,7 +182,7 @@ impl Inventory {
     fn hand_over(&mut self, address: IpAddr, uid: &str) {
         let owner = self.only_claimant(address).filter(|pod| pod.is_local);
         // If the previous pod has already ended, `retire` has recorded it in the last handover.
-        let retired = || self.doubts.handovers.get(&address)?.previous.clone();
+        let retired = || self.uncertainty.handovers.get(&address)?.previous.clone();
         let others = self
             .compiler
             .claimants(address)
@@ -192,14 +192,14 @@ impl Inventory {
             previous: owner.map(|pod| self.flow_pod(pod)).or_else(retired),
             outdated: others.cloned().collect(),
         };
-        self.doubts.handovers.insert(address, handover);
+        self.uncertainty.handovers.insert(address, handover);
     }
 
     /// Removes handovers that are older than any pending sighting, unless an outdated status still
     /// shows the address.
     pub(super) fn forget_handovers(&mut self) {
         let now = Timestamp::now();
-        self.doubts.handovers.retain(|address, handover| {
+        self.uncertainty.handovers.retain(|address, handover| {
             let mut claimants = self.compiler.claimants(*address);
             now.duration_since(handover.time).abs() < MAX_DELAY
                 || claimants.any(|uid| handover.outdated.contains(uid))

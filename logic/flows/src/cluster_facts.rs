@@ -11,7 +11,7 @@ use crate::end::{Pod, Workload};
 
 /// What suggestions need to know about a cluster besides its flows.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Surroundings {
+pub struct ClusterFacts {
     /// Each workload's namespace, identity and `spec.selector`, which is immutable.
     pub selectors: Vec<(Arc<str>, Workload, LabelSelector)>,
     /// The ports that are open to clients outside of the cluster.

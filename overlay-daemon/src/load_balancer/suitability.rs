@@ -28,7 +28,7 @@ pub(super) enum Handicap {
 
 /// The handicap of this node in its two roles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct Suitability {
     /// The handicap advertised in our heartbeats.
     pub as_holder: Handicap,
     /// The handicap that we compare with other nodes' heartbeats.
@@ -44,7 +44,7 @@ pub(super) enum Contact {
     Failing,
 }
 
-/// Derives the [`Standing`] from how the [`Contact`] changes over time.
+/// Derives the [`Suitability`] from how the [`Contact`] changes over time.
 #[derive(Debug, Default)]
 pub(super) struct ContactHistory {
     /// When contact was lost, or `None` while it works.
@@ -53,9 +53,9 @@ pub(super) struct ContactHistory {
 }
 
 impl ContactHistory {
-    /// Records the current contact and returns the standing. `other` is any handicap unrelated to
-    /// the API server.
-    pub fn update(&mut self, contact: Contact, other: Handicap, now: Instant) -> Standing {
+    /// Records the current contact and returns the suitability. `other` is any handicap unrelated
+    /// to the API server.
+    pub fn update(&mut self, contact: Contact, other: Handicap, now: Instant) -> Suitability {
         if contact == Contact::Working {
             self.missing_since = None;
         } else if self.missing_since.is_none() {
@@ -67,17 +67,17 @@ impl ContactHistory {
         let is_recent = |time: Instant| now < time + SETTLING_TIME;
         let is_long_missing = self.missing_since.is_some_and(|time| !is_recent(time));
         let is_unsettled = self.missing_since.is_some() || self.last_failure.is_some_and(is_recent);
-        let mut standing = Standing {
+        let mut suitability = Suitability {
             as_holder: other,
             as_successor: other,
         };
         if is_long_missing {
-            standing.as_holder = Handicap::WithoutApiServer;
+            suitability.as_holder = Handicap::WithoutApiServer;
         }
         if is_unsettled {
-            standing.as_successor = Handicap::WithoutApiServer;
+            suitability.as_successor = Handicap::WithoutApiServer;
         }
-        standing
+        suitability
     }
 }
 

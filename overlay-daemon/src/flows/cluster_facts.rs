@@ -1,8 +1,8 @@
 //! `GET /policy/surroundings`: lists workloads, Services and Ingresses once, for
 //! `heddle policy suggest`.
 //!
-//! The *surroundings* are facts that these objects declare but that flows don't reveal. An
-//! *entrance* is a pod port that clients outside the cluster can reach.
+//! The *cluster facts* are what these objects declare but flows don't reveal. An *entrance* is
+//! a pod port that clients outside the cluster can reach.
 
 mod objects;
 
@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router, extract};
-use flows::{Entrance, Surroundings, Workload};
+use flows::{ClusterFacts, Entrance, Workload};
 use k8s_client::{ApiError, Client, ErrorKind, Kind, Resource};
 use policy::PortValue;
 use serde::Deserialize;
@@ -50,13 +50,13 @@ pub(super) fn router() -> Router<State> {
     Router::new().route("/policy/surroundings", get(respond))
 }
 
-/// Collects what it can. Failed requests are in [`Surroundings::problems`], except for kinds and
+/// Collects what it can. Failed requests are in [`ClusterFacts::problems`], except for kinds and
 /// objects that do not exist.
 async fn respond(
     extract::State(state): extract::State<State>,
-) -> Result<Json<Surroundings>, StatusCode> {
+) -> Result<Json<ClusterFacts>, StatusCode> {
     let client = kube::existing_client(&state).ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
-    let mut found = Surroundings::default();
+    let mut found = ClusterFacts::default();
     let mut results = Vec::new();
     for (kind, path) in WORKLOADS {
         results.push(add_selectors(&client, kind, path, &mut found).await);
@@ -79,7 +79,7 @@ async fn add_selectors(
     client: &Client,
     kind: &str,
     path: Kind,
-    found: &mut Surroundings,
+    found: &mut ClusterFacts,
 ) -> Result<(), ApiError> {
     list(client, path, |namespace, name, spec: &WorkloadSpec| {
         let workload = Workload {
@@ -107,7 +107,7 @@ async fn add_backends(
 async fn add_entrances(
     client: &Client,
     backends: &HashSet<IngressTarget>,
-    found: &mut Surroundings,
+    found: &mut ClusterFacts,
 ) -> Result<(), ApiError> {
     list(client, ApiService::KIND, |namespace, name, spec| {
         found
@@ -118,7 +118,7 @@ async fn add_entrances(
 }
 
 /// Adds the endpoints of the Service `default/kubernetes`.
-async fn add_api_servers(client: &Client, found: &mut Surroundings) -> Result<(), ApiError> {
+async fn add_api_servers(client: &Client, found: &mut ClusterFacts) -> Result<(), ApiError> {
     let slice = client
         .get::<ApiSlice>(ApiSlice::KIND, "default", "kubernetes")
         .await?;

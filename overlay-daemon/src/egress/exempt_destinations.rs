@@ -11,14 +11,14 @@ use node_api::config::Config;
 const IPV4_LINK_LOCAL: &str = "169.254.0.0/16";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Inside {
+pub(super) struct ExemptDestinations {
     /// The pods, `masquerade_exclude`, and link-local and multicast addresses.
     pub networks: Vec<IpNetwork>,
     /// The addresses of all nodes.
     pub nodes: BTreeSet<IpAddr>,
 }
 
-impl Inside {
+impl ExemptDestinations {
     /// Creates the destinations with an empty set of nodes.
     pub fn new(config: &Config) -> Self {
         let excluded = config.excluded_destinations();
