@@ -200,7 +200,7 @@ fn there_is_no_plan_until_the_pods_of_each_service_are_known() {
 }
 
 #[test]
-fn name_identifies_a_treatment() {
+fn treatment_is_parsed_back_from_its_name() {
     let address = ip("2001:db8::c8");
     for treatment in [
         Treatment::Translate(ip(ADDRESS)),

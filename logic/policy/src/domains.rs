@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_stands_for_whole_labels() -> Result<(), Reason> {
+    fn wildcard_matches_whole_labels() -> Result<(), Reason> {
         let domains = Domains::new(["*.Git.test.", "_a_b.example.test"])?;
         for (name, matches) in [
             ("a.git.test", true),

@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn firewall_script_gets_its_pause_after_a_failed_repair() {
+    fn firewall_change_is_debounced_even_after_a_failed_repair() {
         let (sender, changes) = mpsc::channel();
         sender.send(Change::HostFirewall).unwrap();
         let start = Instant::now();

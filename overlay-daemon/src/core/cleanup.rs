@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directory_that_other_programs_use_stays() {
+    fn directory_shared_with_other_programs_is_kept() {
         let shared = tempfile::tempdir().unwrap();
         let own = shared.path().join("heddle");
         fs::create_dir(&own).unwrap();

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn short_problems_do_not_add_up() {
+    fn repeated_short_problems_keep_the_node_healthy() {
         let (mut tracker, start) = (HealthTracker::default(), Instant::now());
         let healthy = tracker.update(&Conditions::default(), start);
         for round in 0..10 {
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_starting_feature_leaves_only_its_own_verdicts_open() {
+    fn starting_feature_leaves_only_its_own_verdicts_unknown() {
         let mut conditions = with(Impact::NoAddresses);
         conditions.wait(Impact::NoAddresses);
         let expected = Health {

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_hurried_write_starts_at_once() {
+    async fn write_is_delayed_unless_hurried() {
         let writes = PendingWrites::default();
         tokio::spawn(writes.clone().run());
         for delay in [Duration::ZERO, WRITE_DELAY] {

@@ -61,7 +61,7 @@ mod tests {
     use crate::core::conditions::{Condition, Impact};
 
     #[test]
-    fn a_reason_cannot_add_an_assignment() {
+    fn newline_in_a_problem_cannot_inject_a_systemd_assignment() {
         let health = Verdict::Failing(Condition {
             impact: Impact::NoTraffic,
             problem: Problem::new("n2\nMAINPID=1", "broken"),

@@ -347,7 +347,7 @@ async fn a_cluster_without_members_has_no_tables() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_boot_the_rules_are_in_force_before_the_loop_runs() {
+async fn after_a_boot_the_rules_are_applied_before_the_loop_runs() {
     let node = TestNode::new();
     node.set_local(&[(2, "shop")]);
     let event_loop = node.event_loop();
@@ -364,7 +364,7 @@ async fn after_a_boot_the_rules_are_in_force_before_the_loop_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changes_are_patches_with_the_result_of_a_replacement() {
+async fn patches_produce_the_same_table_as_a_replacement() {
     let node = TestNode::running_with(&[(2, "shop")]).await;
     let steps: [&[MemberSpec]; 4] = [
         &[(2, "shop"), (3, "shop")],
@@ -383,7 +383,7 @@ async fn changes_are_patches_with_the_result_of_a_replacement() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tables_and_file_end_with_the_last_member() {
+async fn tables_and_ledger_are_removed_with_the_last_member() {
     let node = TestNode::running_with(&[(2, "shop")]).await;
     assert_eq!(node.ledger_file().unwrap(), r#"{"10.32.1.2":[]}"#);
 
@@ -399,7 +399,7 @@ async fn tables_and_file_end_with_the_last_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ports_reach_those_of_their_networks() {
+async fn bridge_ports_reach_only_ports_in_a_shared_network() {
     let members = [(2, "shop"), (3, "shop"), (4, "blog"), (5, "wiki,heddle")];
     let node = TestNode::running_with(&members).await;
     let hosts_in = |set: &str| -> Vec<u8> {
@@ -536,7 +536,7 @@ async fn drift_is_repaired_in_the_changed_table_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_own_endpoint_replaces_the_fixed_rules() {
+async fn changed_underlay_address_replaces_the_fixed_rules() {
     let node = TestNode::running_with(&[(2, "shop")]).await;
     let before = node.host.rules.content();
     let own = node.state.shared::<OwnNode>();
@@ -794,7 +794,7 @@ async fn a_failed_write_of_the_peer_file_is_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_refused_connections_and_paths_are_ended() {
+async fn sweep_ends_only_refused_connections_and_paths() {
     let node = TestNode::new();
     let allowed = [
         connection(ip(1, 2), ip(1, 3)),
@@ -822,7 +822,7 @@ async fn only_refused_connections_and_paths_are_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sweeps_keep_their_distance_but_paths_are_removed_at_once() {
+async fn connection_sweeps_are_rate_limited_but_paths_are_removed_at_once() {
     let start = Instant::now();
     let node = TestNode::running_with(&[(2, "shop")]).await;
     let record_path = || node.host.rest.lock().paths.push((ip(2, 9), ip(1, 3)));

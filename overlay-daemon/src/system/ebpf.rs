@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_thread_of_the_loader_cannot_open_files() {
+    fn file_access_is_blocked_only_in_the_loader_thread() {
         let attempt = || {
             (
                 File::open("/").err().map(|error| error.kind()),

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_table_of_ipv6_may_be_missing() {
+    fn only_the_ipv6_socket_table_may_be_missing() {
         let missing = || Err(ProcError::NotFound(None));
         let denied = Err(ProcError::PermissionDenied(None));
         assert_eq!(both_families(Ok(vec![4]), Ok(vec![6])).unwrap(), [4, 6]);

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn single_addresses_stand_for_a_range() {
+    fn host_address_is_widened_to_its_vpn_range() {
         for (address, expected) in [
             ("10.8.0.2/24", "10.8.0.0/24"),
             ("10.8.0.2/32", "10.8.0.0/24"),

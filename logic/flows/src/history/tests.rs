@@ -125,7 +125,7 @@ fn a_flood_from_many_addresses_displaces_no_flow_of_a_pod_and_no_refusal() {
 }
 
 #[test]
-fn pods_count_for_the_size_and_go_with_their_last_flow() {
+fn pods_count_towards_the_size_and_are_dropped_with_their_last_flow() {
     let mut history = History::default();
     for number in 0..10_000 {
         let job = pod(1, &format!("job-{number}"));

@@ -234,7 +234,7 @@ fn refusals_do_not_extend_the_period_of_allowed_connections() {
 }
 
 #[test]
-fn shift_aligns_a_clock() {
+fn shifting_a_report_compensates_for_clock_skew() {
     let mut reports = record(
         &[ATTEMPT],
         &[

@@ -27,7 +27,7 @@ proptest! {
     /// Between the connections, pods change their labels, are deleted, and get the addresses of
     /// others.
     #[test]
-    fn changes_are_those_that_the_oracle_finds(
+    fn previewed_changes_match_the_oracle(
         history in vec((change(), vec(any::<[Index; 3]>(), 0..6)), 20..60),
         proposed in vec(change(), 1..12),
     ) {
@@ -213,7 +213,7 @@ fn own_nodes_hairpins_and_guards_are_not_affected() {
 }
 
 #[test]
-fn missing_records_are_stated() {
+fn preview_reports_missing_records() {
     let mut listing = listing(Vec::new());
     listing.nodes.push(listing.nodes[0].clone());
     (listing.nodes[0].history, listing.nodes[1].evicted) = (false, 7);
@@ -230,7 +230,7 @@ fn missing_records_are_stated() {
 }
 
 #[test]
-fn proposals_that_would_not_have_their_effect_are_invalid() {
+fn ineffective_proposals_are_rejected() {
     let mut objects = cluster(&["x"]);
     objects.policies.push(policy(
         "x",

@@ -64,7 +64,7 @@ fn workloads_have_their_own_selectors() {
 }
 
 #[test]
-fn jobs_are_selected_by_labels_that_they_have() {
+fn job_selectors_match_later_runs_but_not_other_pods() {
     let db = pod_at("x", "db", "app=shop,tier=db", 1);
     for (kind, first, next, stranger) in [
         ("Job", "job-name=setup", "job-name=setup", "job-name=other"),
@@ -92,7 +92,7 @@ fn jobs_are_selected_by_labels_that_they_have() {
 }
 
 #[test]
-fn entrances_api_servers_and_nodes_are_not_pinned() {
+fn suggestions_allow_unobserved_clients_api_servers_and_nodes() {
     let (web, stranger) = (
         pod_at("x", "web", "app=web", 1),
         pod_at("y", "other", "", 2),

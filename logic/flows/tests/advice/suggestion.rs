@@ -184,7 +184,7 @@ pub fn pod_at(namespace: &str, deployment: &str, text: &str, host: u8) -> End {
 }
 
 #[test]
-fn selectors_are_short_and_weak_ones_are_named() {
+fn selectors_are_short_and_weak_ones_are_reported() {
     let web = pod_at(
         "x",
         "web",
@@ -255,7 +255,7 @@ fn selectors_are_short_and_weak_ones_are_named() {
 
 /// Also while the policies are created, and for pods that have not used DNS.
 #[test]
-fn dns_works_by_udp_and_tcp() {
+fn suggestions_allow_dns_over_udp_and_tcp() {
     let dns = pod_at("kube-system", "coredns", "k8s-app=kube-dns", 1);
     let [web, db, idle] = [("web", 2), ("db", 3), ("idle", 4)]
         .map(|(name, host)| pod_at("x", name, &format!("app={name}"), host));

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn cidr_is_read_like_by_the_api_server() {
+fn cidr_parsing_matches_the_api_server() {
     let valid = [
         ("10.0.0.7/8", "10.0.0.0/8"),
         ("010.0.0.0/08", "10.0.0.0/8"),
@@ -35,7 +35,7 @@ fn cidr_is_read_like_by_the_api_server() {
 }
 
 #[test]
-fn whole_families_have_one_network() {
+fn two_halves_merge_into_the_whole_address_space() {
     let block = |cidr: &str| (cidr.parse().unwrap(), Vec::new());
     let halves = ["0.0.0.0/1", "128.0.0.0/1", "::/1", "8000::/1"].map(block);
     let networks = union(&halves).into_iter();

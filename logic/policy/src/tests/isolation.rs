@@ -105,7 +105,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn one_node_alone_decides_by_common_networks(steps in prop::collection::vec([1..16_u8, 1..16, 1..16, 1..16, 1..3, 1..3], 3)) {
+    fn single_node_enforces_isolation_by_shared_networks(steps in prop::collection::vec([1..16_u8, 1..16, 1..16, 1..16, 1..3, 1..3], 3)) {
         let mut isolation = Isolation::default();
         for containers in steps {
             let oracle = oracle(&members(&containers));

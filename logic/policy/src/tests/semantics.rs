@@ -17,7 +17,7 @@ fn absent_types_isolate_for_egress_only_with_an_egress_rule() {
 }
 
 #[test]
-fn types_decide_which_rules_count() {
+fn policy_types_select_the_enforced_directions() {
     let world = with_policy(json!({ "policyTypes": ["Egress"], "ingress": [] }));
     check(&world, &["y/a>x/a TCP/80"], &["x/a>y/a TCP/80"]);
     let world = with_policy(json!({ "policyTypes": ["Ingress"], "egress": [{ "to": [] }] }));
@@ -25,7 +25,7 @@ fn types_decide_which_rules_count() {
 }
 
 #[test]
-fn empty_rule_allows_everything_but_no_rule_nothing() {
+fn empty_rule_allows_all_and_empty_rule_list_denies_all() {
     let world = with_policy(json!({ "ingress": [{}] }));
     check(
         &world,
@@ -43,7 +43,7 @@ fn empty_rule_allows_everything_but_no_rule_nothing() {
 }
 
 #[test]
-fn policies_add_up() {
+fn allow_rules_of_several_policies_are_combined() {
     let mut world = with_policy(json!({ "ingress": [{ "ports": [{ "port": 80 }] }] }));
     let other = json!({
         "podSelector": { "matchLabels": { "pod": "a" } },
@@ -130,7 +130,7 @@ fn block_matches_pods_and_ignores_bits_after_the_prefix() {
 }
 
 #[test]
-fn exception_belongs_to_its_own_block() {
+fn exception_applies_only_to_its_own_ip_block() {
     let except = |other: serde_json::Value| {
         let block = json!({ "cidr": "192.168.1.0/24", "except": ["192.168.1.4/32"] });
         with_policy(json!({ "ingress": [{ "from": [{ "ipBlock": block }, other] }] }))
@@ -267,7 +267,7 @@ fn set_pod(world: &mut World, pod: Pod) {
 }
 
 #[test]
-fn host_network_pods_are_addresses_only() {
+fn host_network_pods_match_only_by_address() {
     let mut world = with_policy(json!({ "ingress": [{ "from": [{ "namespaceSelector": {} }] }] }));
     let node = "10.0.0.1";
     set_pod(
@@ -333,7 +333,7 @@ fn address_belongs_to_the_newest_pod_that_has_not_ended() {
 }
 
 #[test]
-fn of_equally_old_pods_the_greater_uid_has_the_address() {
+fn greater_uid_wins_an_address_between_pods_of_equal_age() {
     let mut world = with_policy(json!({ "ingress": [{ "from": [{ "podSelector": {} }] }] }));
     let address = "192.168.1.100".parse().unwrap();
     set_pod(&mut world, pod("y", "p", address));

@@ -219,7 +219,7 @@ fn node_with_one_family_has_no_sets_for_the_other() {
 
 /// A new version with other names would replace all sets of a running node.
 #[test]
-fn names_stay_the_same() {
+fn chain_and_set_names_are_stable_across_versions() {
     let mut spec = allow("a", json!("serve-80-tcp"));
     spec["egress"] = json!([
         { "to": [{ "namespaceSelector": { "matchLabels": { "ns": "y" } } }], "ports": [{ "port": "web" }] },

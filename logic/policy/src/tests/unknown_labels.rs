@@ -61,7 +61,7 @@ fn cluster_policies_that_may_select_the_pod_only_deny() {
 }
 
 #[test]
-fn as_a_peer_it_meets_no_requirement() {
+fn peer_with_unknown_labels_matches_only_the_empty_selector() {
     let absent = json!({"matchExpressions": [{"key": "untrusted", "operator": "DoesNotExist"}]});
     for (selector, expected) in [(json!({}), true), (absent, false)] {
         let mut world = world();

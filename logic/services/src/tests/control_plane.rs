@@ -59,7 +59,7 @@ fn load_balancer_leads_only_to_api_servers() {
 }
 
 #[test]
-fn no_other_service_gets_the_address() {
+fn other_services_cannot_claim_the_control_plane_address() {
     let external = json!({"spec": {"clusterIP": "10.96.0.9", "externalIPs": [ENDPOINT], "ports": [{"port": PORT}]}});
     for (service, address, endpoints) in [
         (external, ENDPOINT, &[NODE][..]),

@@ -63,7 +63,7 @@ fn only_the_largest_services_of_the_largest_namespaces_are_refused() {
 }
 
 #[test]
-fn small_changes_overtake_large_ones() {
+fn small_services_are_compiled_before_large_ones() {
     let mut world = World::new();
     world.update();
     for number in 1..=4 {
@@ -104,7 +104,7 @@ fn external_ips_follow_the_ranges_and_never_take_an_api_server() {
 }
 
 #[test]
-fn node_with_an_address_of_a_service_keeps_its_other_ports_and_takes_nothing_away() {
+fn service_address_on_a_node_disrupts_neither_node_nor_service() {
     let mut world = World::new();
     let mut balancer = with_external_ips(&[]);
     balancer["status"] = json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}});

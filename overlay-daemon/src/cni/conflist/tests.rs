@@ -18,7 +18,7 @@ fn networks(cidrs: &[&str]) -> Vec<IpNetwork> {
 /// The recordings `kubernetes` and `services` are left out: their conflists depend on the host's
 /// sysctls, and on CIDRs that the daemon has discovered.
 #[test]
-fn conflists_of_a_release_keep_their_bytes() {
+fn conflists_from_earlier_releases_are_rendered_unchanged() {
     for recording in [
         "docker", "domains", "etcd", "gossip", "names", "networks", "policy",
     ] {

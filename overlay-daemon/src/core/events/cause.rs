@@ -111,7 +111,7 @@ mod tests {
     use Severity::{Error, Ok, Warning};
 
     #[test]
-    fn failure_of_a_peer_is_one_cause() {
+    fn events_from_one_peer_failure_share_a_cause() {
         let failure = [
             (0, PeerState, Error, "n2", "suspect"),
             (0, PeerPath, Warning, "n2", "path changed"),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn recovered_peer_fails_for_another_reason() {
+    fn failure_after_a_recovery_is_not_linked_to_the_earlier_cause() {
         let events = [
             (0, PeerState, Error, "n2", "unreachable"),
             (9, PeerState, Ok, "n2", "established"),

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_certain_offset_counts() {
+    fn clock_offset_within_the_round_trip_is_ignored() {
         let time = |milliseconds| Timestamp::from_millisecond(milliseconds).unwrap();
         let offsets = [1_000, 9_500, 12_000, 15_900, 75_000]
             .map(|other| clock_offset(time(10_000), time(other), time(15_000)).as_secs());

@@ -169,7 +169,7 @@ impl Node {
 }
 
 #[test]
-fn node_that_is_cut_off_is_replaced_and_takes_nothing_when_it_returns() {
+fn isolated_holder_is_replaced_and_does_not_preempt_on_return() {
     for cut in 0..3 {
         let mut segment = Segment::new(3, 200);
         segment.run(50);

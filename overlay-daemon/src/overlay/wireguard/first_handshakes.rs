@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lower_key_repeats_a_crossed_handshake_once() {
+    fn node_with_the_lower_key_retries_a_crossed_handshake_once() {
         let endpoint = "192.0.2.1:7950".parse().unwrap();
         let crossed = Peer {
             endpoint: Some(endpoint),

@@ -142,7 +142,7 @@ mod tests {
     };
 
     #[test]
-    fn forwarding_of_the_bridge_is_followed_but_not_that_of_pods() {
+    fn forwarding_changes_are_tracked_for_the_bridge_but_not_for_pods() {
         assert!(concerns_host(Event::Forwarding(Some(4)), LINKS));
         assert!(!concerns_host(Event::Forwarding(Some(9)), LINKS));
     }

@@ -430,7 +430,7 @@ async fn a_restored_etcd_lowers_the_versions() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stored_objects_are_enforced_as_far_as_their_scope_goes() {
+async fn cached_objects_are_enforced_within_their_pod_scope() {
     for scope in [PodScope::Cluster, PodScope::Node] {
         let daemon = Daemon::start();
         daemon.allow_client();
@@ -449,7 +449,7 @@ async fn stored_objects_are_enforced_as_far_as_their_scope_goes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_former_copy_does_not_override_the_api_server_and_is_deleted_after_the_lists() {
+async fn legacy_cache_yields_to_the_api_server_and_is_deleted_after_the_lists() {
     let daemon = Daemon::start();
     let pod = |uid: &str, address: &str| {
         json!({

@@ -228,7 +228,7 @@ async fn changes_are_patched_and_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_the_first_write_is_not_divided_into_portions() {
+async fn all_writes_but_the_first_are_split_into_batches() {
     let directory = tempdir().unwrap();
     let node = Node::start(directory.path());
     let pods: Vec<u16> = (1..).take(PORTION).collect();

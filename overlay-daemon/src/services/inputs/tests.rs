@@ -172,7 +172,7 @@ async fn failed_list_is_the_problem() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn former_copy_stands_in_until_the_api_server_answers() {
+async fn legacy_cache_is_used_until_the_api_server_answers() {
     let mut node = Node::start();
     node.write_former_copy();
     node.set_addresses();

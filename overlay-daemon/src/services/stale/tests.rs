@@ -60,7 +60,7 @@ fn only_changes_that_can_leave_something_stale_cause_a_search() {
 }
 
 #[test]
-fn flows_end_with_their_endpoint_or_their_service() {
+fn flows_are_deleted_with_their_endpoint_or_service() {
     let mut node = Node::default();
     node.change(&TestService::udp(1, &[1, 2]));
     node.kernel.lock().flows = vec![flow(1, 1), flow(1, 2), flow(9, 2)];
@@ -71,7 +71,7 @@ fn flows_end_with_their_endpoint_or_their_service() {
 }
 
 #[test]
-fn affinities_end_with_their_endpoint_their_service_or_the_setting() {
+fn affinities_are_deleted_with_their_endpoint_service_or_setting() {
     let mut node = Node::default();
     node.change(&TestService::sticky(1, &[1, 2]));
     let other_form = nft::Element {
@@ -107,7 +107,7 @@ fn only_untranslated_handshakes_with_a_service_are_deleted() {
 }
 
 #[test]
-fn unknown_table_makes_everything_suspect_and_a_failure_stays_pending() {
+fn unknown_table_forces_a_full_search_that_stays_pending_on_failure() {
     let mut node = Node::default();
     node.change(&TestService::udp(1, &[1]));
     node.kernel.lock().flows = vec![flow(1, 1), flow(1, 2), flow(2, 1), flow(3, 1)];

@@ -129,7 +129,7 @@ fn documented_steps_are_accepted() {
 }
 
 #[test]
-fn keys_are_compared_with_those_in_force() {
+fn new_keys_are_compared_with_the_applied_keys() {
     let with_keys = |keys: &[&str]| Usage {
         keys: keys.iter().map(|key| (*key).to_owned()).collect(),
         ..in_use(PeerPath::Vxlan)
