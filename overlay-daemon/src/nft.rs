@@ -147,7 +147,6 @@ fn replacement(table: Table, fill: impl FnOnce(&mut Transaction)) -> Transaction
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use nix::errno::Errno;
 

@@ -342,7 +342,6 @@ fn is_routine(flow: &Flow, names_port: Option<u16>) -> bool {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::net::Ipv4Addr;
 

@@ -1,5 +1,4 @@
 //! Tests of the compiler through its interface.
-#![allow(clippy::unwrap_used)]
 
 mod cluster_oracle;
 mod cluster_properties;

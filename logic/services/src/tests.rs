@@ -1,6 +1,5 @@
 //! The elements are compared with an oracle that reads the API's JSON, and shares no code with the
 //! compiler.
-#![allow(clippy::unwrap_used)]
 
 mod conflicts;
 mod control_plane;

@@ -89,7 +89,6 @@ fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use node_api::config::Config;
     use tokio::time::sleep;

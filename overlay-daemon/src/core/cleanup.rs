@@ -75,7 +75,6 @@ fn foreign_subdirectory(directory: &Path) -> io::Result<Option<OsString>> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

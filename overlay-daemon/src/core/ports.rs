@@ -128,7 +128,6 @@ fn warning(binding: Binding, error: &io::Error) -> Warning {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::net::TcpListener;
 

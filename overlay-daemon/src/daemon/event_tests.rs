@@ -1,5 +1,4 @@
 //! Which differences cause which events.
-#![allow(clippy::unwrap_used)]
 
 use bgp::SessionState;
 use node_api::config::{BgpPeer, Config};

@@ -1,5 +1,4 @@
 //! The metrics agree with their documentation, the dashboard, and the alerts.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -135,7 +135,6 @@ fn decode(bytes: &[u8]) -> Option<Heartbeat<'_>> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::election::Phase;
     use super::*;

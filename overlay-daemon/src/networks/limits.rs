@@ -104,7 +104,6 @@ fn check_networks_of_cluster(new: &Admission, directory: &Content) -> Result<(),
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
 
     use names::{NodeTable, Origin, Record, Table};
 

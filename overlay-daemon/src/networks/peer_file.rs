@@ -80,7 +80,6 @@ fn content(
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::names::members::Member;

@@ -1,6 +1,5 @@
 //! The event loop with a fake host and a paused clock. The loop runs on `n1`; the node `nN` has
 //! 10.32.N.0/24.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

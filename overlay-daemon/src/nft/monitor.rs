@@ -355,7 +355,6 @@ impl Subject {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::os::unix::net::UnixDatagram;
 

@@ -1,6 +1,5 @@
 //! The kernel state depends only on the final set of nodes, not on the order of membership changes,
 //! passes and external changes. The kernel is a model here; the lab tests use the real one.
-#![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

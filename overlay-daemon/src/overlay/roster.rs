@@ -98,7 +98,6 @@ impl Roster for RoutedNodes {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use gossip::PrivateKey;
 

@@ -1,5 +1,4 @@
 //! A kernel and Services for unit tests.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,4 @@
 //! Random connections, recorded as the nodes do, and merged.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

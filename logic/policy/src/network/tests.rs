@@ -1,5 +1,4 @@
 //! Tests of the arithmetic with CIDRs.
-#![allow(clippy::unwrap_used)]
 
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,5 +1,4 @@
 //! Tests of the names of sets.
-#![allow(clippy::unwrap_used)]
 
 use super::*;
 use crate::definition::PodSelector;

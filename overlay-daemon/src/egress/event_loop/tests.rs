@@ -1,5 +1,4 @@
 //! The loop with a fake table, a fake kernel and a paused clock.
-#![allow(clippy::unwrap_used)]
 
 use std::mem::take;
 use std::net::Ipv4Addr;

@@ -182,7 +182,6 @@ fn clock_offset(before: Timestamp, other: Timestamp, after: Timestamp) -> Signed
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -207,7 +207,6 @@ fn decode<T: DeserializeOwned>(line: &[u8]) -> io::Result<T> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -191,7 +191,6 @@ fn opens_connection(packet: &Headers) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     const NOW: u64 = 1_800_000_000;

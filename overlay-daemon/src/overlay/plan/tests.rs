@@ -1,5 +1,4 @@
 //! Nodes whose underlay addresses have different families.
-#![allow(clippy::unwrap_used)]
 
 use super::*;
 use crate::overlay::underlay::{ProbeFindings, UplinkRoute};

@@ -1,5 +1,4 @@
 //! The loop with a fake table and a paused clock.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

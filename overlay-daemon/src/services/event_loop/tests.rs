@@ -1,5 +1,4 @@
 //! The loop with fake inputs, a fake table, a fake kernel and a paused clock.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,5 +1,4 @@
 //! The inputs with an API server in memory and a paused clock.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::HashMap;
 use std::net::IpAddr;

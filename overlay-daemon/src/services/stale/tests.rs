@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use std::net::IpAddr;
 
 use netlink::nft::IpFamily::{Ipv4, Ipv6};

@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use netlink::nft::Fingerprint;
 use node_host::tables::SERVICES_TABLE;
 use services::Protocol;

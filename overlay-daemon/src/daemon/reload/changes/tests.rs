@@ -1,5 +1,4 @@
 //! Which changes are refused, on a node that is in use and on one that is not.
-#![allow(clippy::unwrap_used)]
 
 use node_api::status::Peer;
 
