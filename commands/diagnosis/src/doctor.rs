@@ -110,7 +110,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "connections",
         run: connections::check,
-        ok_text: "no pod has reached the limit",
+        ok_text: "the connection limit is not reached",
     },
     LEASES,
     DISKS,
@@ -245,12 +245,12 @@ const PLUGIN_CHECKS: &[Check] = &[
     Check {
         name: "plugins",
         run: plugins::check,
-        ok_text: "installed; no daemon is set up, so pods reach no other host",
+        ok_text: "installed; no daemon is set up, so there is no network between hosts",
     },
     Check {
         name: "forwarding",
         run: forward_policy::check,
-        ok_text: "no FORWARD policy blocks the pods",
+        ok_text: "no FORWARD policy blocks pods or containers",
     },
     PODS,
     LEASES,
@@ -264,12 +264,12 @@ const PLUGIN_CHECKS: &[Check] = &[
 const PODS: Check = Check {
     name: "pods",
     run: pods::check,
-    ok_text: "all pods have an address and a route",
+    ok_text: "all have an address and a route",
 };
 const LEASES: Check = Check {
     name: "leases",
     run: leases::check,
-    ok_text: "every lease belongs to a pod",
+    ok_text: "every lease is in use",
 };
 const HOST_PORTS: Check = Check {
     name: "host ports",
@@ -294,7 +294,7 @@ const RUNTIMES: Check = Check {
 const ATTACHMENTS: Check = Check {
     name: "attachments",
     run: attachments::check,
-    ok_text: "all pods pass the CHECK of their plugins",
+    ok_text: "all pass the plugins' CHECK",
 };
 
 /// The result of a check: that there is no problem, or one of the problems.

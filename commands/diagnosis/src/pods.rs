@@ -6,14 +6,30 @@ use std::path::PathBuf;
 
 use cni::identity::host_link_name;
 use netlink::Handle;
-use node_api::config::Config;
+use node_api::config::{Config, MembershipKind};
 use node_host::port_mapping::PortMapping;
 use node_host::runtime;
 use serde::Serialize;
 
 use crate::inventory::{Error, Inventory};
 
-pub(crate) const CREATE_AGAIN: &str = "delete the pod, so that it is created again";
+/// The word for a workload in messages: "pod" on Kubernetes, and "container" elsewhere.
+pub(crate) fn workload(config: &Config) -> &'static str {
+    if config.membership == MembershipKind::Kubernetes {
+        "pod"
+    } else {
+        "container"
+    }
+}
+
+/// The remedy for a pod or container whose network setup is damaged.
+pub(crate) fn recreate_remedy(config: &Config) -> &'static str {
+    if config.membership == MembershipKind::Kubernetes {
+        "delete the pod, so that it is created again"
+    } else {
+        "recreate the container"
+    }
+}
 
 /// A pod that is attached to the network of the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -38,7 +38,7 @@ pub enum Error {
     OtherIpam,
     /// A new network was given this unsupported addressing option.
     #[error(
-        "{0} is not possible, because all networks have the addresses of the node's pod CIDR: remove it, or `config` and `options` of `ipam` in Compose"
+        "{0} is not possible, because all networks take their addresses from the node's subnet: remove it, or `config` and `options` of `ipam` in Compose"
     )]
     AddressOption(String),
     #[error(
@@ -66,13 +66,11 @@ pub enum Error {
         "with Docker, names in other networks than \"heddle\" need IPv4: remove `--ipv4=false`, or add an IPv4 range to \"cluster_cidrs\""
     )]
     NetworkNeedsIpv4,
-    #[error(
-        "Docker needs an {0} address, but this node has no such pod CIDR: see \"cluster_cidrs\""
-    )]
+    #[error("Docker needs an {0} address, but this node has no such subnet: see \"cluster_cidrs\"")]
     NoFamily(&'static str),
     /// Docker does not support a network without IPv4.
     #[error(
-        "this node has only an IPv6 pod CIDR: install Docker 28 or later, or add an IPv4 range to \"cluster_cidrs\""
+        "this node has only an IPv6 subnet: install Docker 28 or later, or add an IPv4 range to \"cluster_cidrs\""
     )]
     NeedsIpv4,
     #[error("another container has the MAC address {0}: change `--mac-address`")]

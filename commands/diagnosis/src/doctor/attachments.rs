@@ -6,13 +6,14 @@ use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use installer::upkeep;
 use itertools::Itertools;
 use netlink::netns::Netns;
+use node_api::config::Config;
 use node_host::runtime;
 use serde_json::Value;
 
 use super::context::Context;
 use super::problem::NodeProblem;
 use crate::inventory::Inventory;
-use crate::pods::CREATE_AGAIN;
+use crate::pods::recreate_remedy;
 
 /// The maximum number of pods to list.
 const LISTED: usize = 5;
@@ -22,6 +23,7 @@ const PROTECTIONS: [&str; 2] = ["sourceCheck", "policySocket"];
 
 /// Returns `None` if no pod could be checked.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let workload = context.workload();
     // No pod can be checked without our conflist. A host with only the plugins need not have one,
     // and on other hosts the `conflist` check reports that it is missing.
     let mut list = Conflist::load(&context.config.conflist_path()).ok()?;
@@ -47,9 +49,9 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
             Ok(()) => has_passed_any = true,
             // The plugins report a missing or changed object with this code.
             Err(error) if error.code == Code::Internal => problems.push(NodeProblem::error(
-                format!("pod {}", name(pod)),
+                format!("{workload} {}", name(pod)),
                 error.msg,
-                repair_remedy(&runtime),
+                repair_remedy(&runtime, context.config),
             )),
             // CHECK itself is not possible, for example because this container does not contain the
             // plugins.
@@ -60,20 +62,27 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     }
     for key in PROTECTIONS {
-        problems.extend(created_without(key, &runtime, &list, &attachments));
+        problems.extend(created_without(
+            key,
+            &runtime,
+            &list,
+            &attachments,
+            workload,
+        ));
     }
     (has_passed_any || !problems.is_empty()).then_some(problems)
 }
 
 /// The remedy gives the full path to `heddle-cni`, because plugin directories are not in `PATH`.
-fn repair_remedy(runtime: &Runtime) -> String {
+fn repair_remedy(runtime: &Runtime, config: &Config) -> String {
+    let recreate = recreate_remedy(config);
     let mut programs = runtime.path.iter().map(|bin| upkeep::program_in(bin));
     match programs.find(|program| program.is_file()) {
         Some(program) => format!(
-            "{} repair restores missing rules; otherwise {CREATE_AGAIN}",
+            "{} repair restores missing rules; otherwise {recreate}",
             program.display()
         ),
-        None => CREATE_AGAIN.to_owned(),
+        None => recreate.to_owned(),
     }
 }
 
@@ -84,6 +93,7 @@ fn created_without(
     runtime: &Runtime,
     list: &Conflist,
     attachments: &[RuntimeConf],
+    workload: &str,
 ) -> Option<NodeProblem> {
     // `Conflist::load` has parsed these bytes, so this cannot fail.
     let conf: Value = serde_json::from_slice(&list.bytes).ok()?;
@@ -101,7 +111,7 @@ fn created_without(
     }
     let listed = pods.iter().take(LISTED).map(|pod| name(pod)).join(", ");
     Some(NodeProblem::warning(
-        format!("{} of {} pods", pods.len(), attachments.len()),
+        format!("{} of {} {workload}s", pods.len(), attachments.len()),
         format!(
             "created before the conflist had \"{key}\", which therefore does not apply: {listed}"
         ),

@@ -11,6 +11,7 @@ use crate::inventory::owner;
 
 /// `None` if the node has no limit.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let workload = context.workload();
     let limit = context.config.connection_limit()?;
     let addresses = match inspect::blocked_addresses(&mut context.nft) {
         Ok(addresses) => addresses,
@@ -25,7 +26,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
             None => address.to_string(),
         };
         NodeProblem::error(
-            format!("pod {pod}"),
+            format!("{workload} {pod}"),
             format!("it has reached the limit of {limit} connections, so new ones are dropped"),
             format!(
                 "conntrack -L -s {address} lists the connections; \"max_connections_per_pod\" sets the limit"

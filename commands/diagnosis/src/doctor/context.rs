@@ -12,7 +12,7 @@ use node_host::pod_network::PodNetwork;
 use overlay_daemon::inspect;
 
 use crate::firewall::Blockade;
-use crate::{client, services};
+use crate::{client, pods, services};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -77,6 +77,11 @@ impl<'a> Context<'a> {
     /// Whether Kubernetes runs the daemon and the pods, in which case remedies use kubectl.
     pub fn has_kubernetes(&self) -> bool {
         self.config.membership == MembershipKind::Kubernetes
+    }
+
+    /// See [`pods::workload`].
+    pub fn workload(&self) -> &'static str {
+        pods::workload(self.config)
     }
 
     /// Whether the daemon leaves this Kubernetes node to another pod network. In that case it sets

@@ -181,19 +181,20 @@ pub fn multicast(context: &mut Context) -> Option<Vec<NodeProblem>> {
 
 /// Checks that the fast path is available, and that nothing keeps connections from using it.
 pub fn fast_path(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let workload = context.workload();
     let state = context.daemon_status()?.fast_path.as_ref()?;
     let unavailable = state.problem.iter().map(|cause| {
         NodeProblem::warning(
             "fast path",
             format!("not available, so all packets use the slow path: {cause}"),
-            "pods work without it; set \"fast_path\" to false if this is intended",
+            format!("{workload}s work without it; set \"fast_path\" to false if this is intended"),
         )
     });
     let obstacles = state.obstacles.iter().map(|obstacle| {
         NodeProblem::warning(
             "fast path",
             format!("busy connections stay on the slow path: {obstacle}"),
-            "these connections work, but with higher latency; to speed them up, exempt established connections between pods from these rules",
+            format!("these connections work, but with higher latency; to speed them up, exempt established connections between {workload}s from these rules"),
         )
     });
     Some(unavailable.chain(obstacles).collect())

@@ -21,10 +21,14 @@ enum Fault {
 }
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let workload = context.workload();
     let config = context.config;
     let mut problems = Vec::new();
     if let Some(fault) = Fault::of(&config.run_dir, config) {
-        problems.push(fault.problem(&config.run_dir, "new pods may fail to start"));
+        problems.push(fault.problem(
+            &config.run_dir,
+            &format!("new {workload}s may fail to start"),
+        ));
     }
     if context.expects_daemon()
         && let Some(fault) = Fault::of(&config.state_dir, config)
@@ -41,6 +45,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 
 /// Checks the file system that holds the leases. `host-local` creates a file for each address.
 pub fn of_leases(context: &Context) -> Option<NodeProblem> {
+    let workload = context.workload();
     let leases = leases::directory(&context.config.network);
     let directory = leases.parent()?;
     let fault = Fault::of(directory, context.config)?;
@@ -48,7 +53,7 @@ pub fn of_leases(context: &Context) -> Option<NodeProblem> {
     if fault == Fault::ReadOnly && context.config.is_in_pod() {
         return None;
     }
-    Some(fault.problem(directory, "new pods get no address"))
+    Some(fault.problem(directory, &format!("new {workload}s get no address")))
 }
 
 /// Tries to create an unnamed file. The statvfs(3) flags are not enough: after an error, recent

@@ -12,6 +12,7 @@ use node_api::status::drops::{CHECKSUM, CONNTRACK, OUTSIDE_VPN, REVERSE_PATH, VX
 
 use super::context::Context;
 use super::problem::NodeProblem;
+use crate::pods::workload;
 
 const CONNTRACK_MAX: &str = "net.netfilter.nf_conntrack_max";
 /// The usage at which the connection tracking table is reported as almost full.
@@ -89,28 +90,31 @@ fn explain(reason: &str, count: u64, uplink: &str) -> Option<NodeProblem> {
 
 /// A warning that says which packets a guard has dropped, and what to do.
 fn explain_guard(guard: Guard, count: u64, config: &Config) -> NodeProblem {
+    let workload = workload(config);
     let (packets, remedy) = match guard {
         Guard::ConnectionLimit => (
-            "new connections from a pod that has too many, or opens them too fast".to_owned(),
+            format!("new connections from a {workload} that has too many, or opens them too fast"),
             "conntrack -L lists the connections; \"max_connections_per_pod\" sets the limit",
         ),
         Guard::OverlayPorts => (
             format!(
-                "datagrams from pods to the UDP ports {} of nodes",
+                "datagrams from {workload}s to the UDP ports {} of nodes",
                 config
                     .guarded_ports()
                     .iter()
                     .map(|(_, port)| port)
                     .join(", ")
             ),
-            "let the pods use other ports, or change those of the daemon on all nodes",
+            "use other destination ports, or change the daemon's ports on all nodes",
         ),
         Guard::VxlanSource => (
             "VXLAN packets from hosts that are not peers".to_owned(),
             "heddle peers shows the known nodes; another overlay needs a different \"vni\"",
         ),
         Guard::UplinkSource => (
-            "uplink packets with a pod source address that fail the reverse-path check".to_owned(),
+            format!(
+                "uplink packets with a {workload} source address that fail the reverse-path check"
+            ),
             "set \"routing\" to the same value on all nodes; if it already is, a host is spoofing addresses",
         ),
         Guard::DirectAccess => (

@@ -6,6 +6,7 @@ use node_api::status::PeerState;
 use super::context::Context;
 use super::problem::NodeProblem;
 use crate::firewall::{Blockade, blockades};
+use crate::pods::workload;
 
 /// Reports the blockades, and stores them in the context for the `paths` check.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
@@ -35,15 +36,17 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 /// `is_connected` says that no peer is known to be out of reach. A closed port is then only a
 /// warning, because this node may be the one that connects.
 fn problem(config: &Config, blockade: &Blockade, is_connected: bool) -> NodeProblem {
+    let workload = workload(config);
     let remedy = if blockade.is_opened_by_daemon(config) {
-        "heddle status: a running daemon appends rules for the pod CIDRs within a second".to_owned()
+        "heddle status: a running daemon appends rules for the nodes' subnets within a second"
+            .to_owned()
     } else {
         blockade.commands(config).join("; ")
     };
     if blockade.is_certain && blockade.separates_containers() {
         NodeProblem::error(
             blockade.chain(),
-            format!("{blockade}, so pods of different nodes cannot connect"),
+            format!("{blockade}, so {workload}s of different nodes cannot connect"),
             remedy,
         )
     } else if blockade.is_certain && blockade.separates_nodes() && !is_connected {

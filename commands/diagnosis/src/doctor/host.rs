@@ -75,6 +75,7 @@ fn duplicate_addresses(context: &mut Context, links: &[Link]) -> netlink::Result
 /// Finds other programs' routes that override our routes to a peer's pods. Routes through
 /// `previous_devices` are supposed to do that, so they are skipped.
 fn foreign_routes(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<NodeProblem>> {
+    let workload = context.workload();
     // The `daemon` check reports a missing status.
     let Ok(status) = &context.status else {
         return Ok(Vec::new());
@@ -99,7 +100,7 @@ fn foreign_routes(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<
                 problems.push(NodeProblem::error(
                     format!("route {}", route.dst),
                     format!(
-                        "another program's route diverts packets for the pods of {name} ({cidr})"
+                        "another program's route diverts packets for the {workload}s of {name} ({cidr})"
                     ),
                     format!(
                         "ip route show {}; remove it where it is configured",
@@ -148,6 +149,7 @@ fn diversions(context: &mut Context) -> netlink::Result<Vec<NodeProblem>> {
 
 /// Checks that the bridge and its ports are up, and that ports are isolated only for a policy.
 fn bridge(context: &mut Context, links: &[Link]) -> Vec<NodeProblem> {
+    let workload = context.workload();
     let Some(bridge) = links.iter().find(|link| link.name == context.config.bridge) else {
         return Vec::new();
     };
@@ -159,7 +161,8 @@ fn bridge(context: &mut Context, links: &[Link]) -> Vec<NodeProblem> {
     let command_to_set_up = |link: &Link| format!("ip link set dev {} up", link.name);
     let mut problems = Vec::new();
     if !bridge.up {
-        let cause = "the bridge is down, so the pods on this node have no connectivity";
+        let cause =
+            format!("the bridge is down, so the {workload}s on this node have no connectivity");
         problems.push(NodeProblem::error(
             &bridge.name,
             cause,
@@ -170,14 +173,14 @@ fn bridge(context: &mut Context, links: &[Link]) -> Vec<NodeProblem> {
         let is_isolated = port.port.as_ref().is_some_and(|settings| settings.isolated);
         if is_isolated && !expects_isolation {
             let cause = format!(
-                "this port of {} is isolated, so its pod cannot reach other pods on this node",
+                "this port of {} is isolated, so its {workload} cannot reach other {workload}s on this node",
                 bridge.name
             );
             let remedy = format!("bridge link set dev {} isolated off", port.name);
             problems.push(NodeProblem::error(&port.name, cause, remedy));
         }
         if !port.up {
-            let cause = "the interface is down, so its pod has no connectivity";
+            let cause = format!("the interface is down, so its {workload} has no connectivity");
             problems.push(NodeProblem::error(
                 &port.name,
                 cause,

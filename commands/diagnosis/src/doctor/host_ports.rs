@@ -267,7 +267,7 @@ impl ReferenceRule {
         Some(NodeProblem::error(
             subject(mapping),
             format!(
-                "a rule that another network left in {} sends it to {target} instead of the pod {pod}",
+                "a rule that another network left in {} sends it to {target} instead of {pod}",
                 self.location
             ),
             &self.removal,

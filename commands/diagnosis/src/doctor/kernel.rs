@@ -7,6 +7,7 @@ use node_api::{Problem, Severity};
 
 use super::context::Context;
 use super::problem::NodeProblem;
+use crate::pods::workload;
 
 /// A kernel feature that this node uses, and what happens if it is missing.
 struct FeatureUse {
@@ -75,6 +76,7 @@ fn essential_uses(config: &Config) -> Vec<FeatureUse> {
 
 /// The features that this configuration uses, in output order.
 fn uses(config: &Config) -> Vec<FeatureUse> {
+    let workload = workload(config);
     let mut uses = Vec::new();
     let mut add = |feature, severity, effect: &str| {
         uses.push(FeatureUse {
@@ -84,7 +86,11 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
         });
     };
     for feature in [features::VETH, features::BRIDGE] {
-        add(feature, Severity::Error, "no pod can start");
+        add(
+            feature,
+            Severity::Error,
+            &format!("no {workload} can start"),
+        );
     }
     for feature in features::OVERLAY {
         add(
@@ -106,12 +112,15 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
     add(features::DNAT, Severity::Error, effect);
     match config.source_check_required_by() {
         Some(key) => {
-            let effect = format!("no pod can start, because \"{key}\" requires the source check");
+            let effect =
+                format!("no {workload} can start, because \"{key}\" requires the source check");
             add(features::BRIDGE_FILTER, Severity::Error, &effect);
         }
         None if config.source_check => {
-            let effect = "the source check is off, so that a pod can use the addresses of others";
-            add(features::BRIDGE_FILTER, Severity::Warning, effect);
+            let effect = format!(
+                "the source check is off, so that a {workload} can use the addresses of others"
+            );
+            add(features::BRIDGE_FILTER, Severity::Warning, &effect);
         }
         None => {}
     }
@@ -138,12 +147,14 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
     add(
         features::CONNTRACK_NETLINK,
         Severity::Warning,
-        "connections of deleted pods remain, and there is neither a connection limit nor a fast path",
+        &format!(
+            "connections of deleted {workload}s remain, and there is neither a connection limit nor a fast path"
+        ),
     );
     add(
         features::SHAPING,
         Severity::Warning,
-        "pods with a bandwidth limit cannot start",
+        &format!("{workload}s with a bandwidth limit cannot start"),
     );
     if config.fast_path != FastPath::Off {
         add(features::CLSACT, Severity::Warning, "there is no fast path");
@@ -164,7 +175,7 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
         add(
             features::IPTABLES_MATCH,
             Severity::Warning,
-            "pods cannot start if iptables has a chain FORWARD",
+            &format!("{workload}s cannot start if iptables has a chain FORWARD"),
         );
     }
     uses

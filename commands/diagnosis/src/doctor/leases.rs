@@ -9,6 +9,7 @@ use crate::inventory::Inventory;
 const LISTED: usize = 5;
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let workload = context.workload();
     let mut problems: Vec<_> = disks::of_leases(context).into_iter().collect();
     let inventory = match Inventory::read(&mut context.route, context.config) {
         Ok(inventory) => inventory,
@@ -27,7 +28,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         problems.push(NodeProblem::error(
             "leases",
             format!(
-                "{} of {} belong to no pod on this node: {}",
+                "{} of {} belong to no {workload} on this node: {}",
                 unused.len(),
                 inventory.leases.len(),
                 list(&unused)
@@ -37,14 +38,19 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     }
     let unleased = inventory.unleased();
     if !unleased.is_empty() {
+        let remedy = if context.has_kubernetes() {
+            "delete these pods, so that they are recreated"
+        } else {
+            "recreate these containers"
+        };
         problems.push(NodeProblem::error(
             "leases",
             format!(
-                "{} pods have no lease, so another pod may get their address: {}",
+                "{} {workload}s have no lease, so another {workload} may get their address: {}",
                 unleased.len(),
                 list(&unleased)
             ),
-            "delete these pods, so that they are recreated",
+            remedy,
         ));
     }
     Some(problems)
@@ -52,6 +58,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 
 /// An error if all IPv4 addresses of this node are leased. IPv6 ranges cannot be exhausted.
 fn full_range(context: &Context, inventory: &Inventory) -> Option<NodeProblem> {
+    let workload = context.workload();
     let size = context.daemon_status()?.ipv4_capacity();
     let leases = inventory.leases.iter();
     let used = leases.filter(|lease| lease.address.is_ipv4()).count() as u64;
@@ -64,8 +71,8 @@ fn full_range(context: &Context, inventory: &Inventory) -> Option<NodeProblem> {
     (size > 0 && used >= size).then(|| {
         NodeProblem::error(
             "leases",
-            format!("all {size} IPv4 addresses of this node are leased, so the next pod gets none"),
-            format!("heddle gc removes leases of deleted pods; if there are none, {relief}"),
+            format!("all {size} IPv4 addresses of this node are leased, so the next {workload} gets none"),
+            format!("heddle gc removes leases of deleted {workload}s; if there are none, {relief}"),
         )
     })
 }

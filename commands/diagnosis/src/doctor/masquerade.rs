@@ -51,7 +51,7 @@ fn problem(exemption: &Exemption) -> NodeProblem {
     NodeProblem::warning(
         format!("{program} -t nat chain {}", chain.escape_debug()),
         format!(
-            "rule {position} exempts {packets} from NAT, but has no effect on pods: Heddle masquerades in its own table"
+            "rule {position} exempts {packets} from NAT, but has no effect on pods or containers: Heddle masquerades in its own table"
         ),
         format!(
             "add {networks} to \"masquerade_exclude\", or set \"masquerade\" to false and leave NAT to iptables"

@@ -46,7 +46,7 @@ fn examine(family: &str, statistics: &str, limit: u64) -> Option<NodeProblem> {
     }
     Some(NodeProblem::error(
         subject,
-        format!("it is full, so pods lose packets: {usage}"),
+        format!("it is full, so packets are lost: {usage}"),
         remedy,
     ))
 }

@@ -101,8 +101,8 @@ fn established(name: &str, peer: &Peer, status: &Status) -> Option<NodeProblem> 
     if peer.is_direct_path_filtered {
         return Some(NodeProblem::warning(
             name,
-            "packets with pod addresses are lost on the direct path, so VXLAN is used",
-            "disable the source and destination check of the cloud network for both nodes, or allow the pod CIDRs, then restart the daemon; or set \"routing\" to \"vxlan\"",
+            "packets with addresses in the cluster CIDR are lost on the direct path, so VXLAN is used",
+            "disable the source and destination check of the cloud network for both nodes, or allow their subnets, then restart the daemon; or set \"routing\" to \"vxlan\"",
         ));
     }
     // An established peer has a `reason` only if large packets are lost. `small_mtu` reports that

@@ -84,7 +84,7 @@ fn damage_in(bin: &Path, remedy: &str) -> Option<NodeProblem> {
             return None;
         }
         let program = upkeep::program_in(bin).display().to_string();
-        let cause = "it does not run as a Heddle plugin, so no pod can start";
+        let cause = "it does not run as a Heddle plugin, so no pod or container can start";
         return Some(NodeProblem::error(program, cause, remedy));
     }
     let damaged = match upkeep::examine(bin) {

@@ -13,14 +13,16 @@ use base::IpFamily;
 use cni::identity;
 use netlink::netns::Netns;
 use netlink::{Handle, Link, Route, RouteFilter};
+use node_api::config::Config;
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::pods::CREATE_AGAIN;
+use crate::pods::{recreate_remedy, workload};
 
 /// Reports pods whose interface is down or lacks an address or a default route, and pods that share
 /// an address.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    let workload = context.workload();
     let host_ends = match host_ends(context) {
         Ok(host_ends) => host_ends,
         Err(error) => return Some(vec![NodeProblem::unknown("pods", error)]),
@@ -34,15 +36,15 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
             ""
         };
         let why = format!(
-            "the network namespaces of {pods} pods are not visible in this container; run `heddle doctor` on the host{alternative}"
+            "the network namespaces of {pods} {workload}s are not visible in this container; run `heddle doctor` on the host{alternative}"
         );
         return Some(vec![NodeProblem::unknown("pods", why)]);
     }
     let mut problems: Vec<_> = container_ends
         .iter()
-        .filter_map(ContainerEnd::problem)
+        .filter_map(|end| end.problem(context.config))
         .collect();
-    problems.extend(shared_addresses(&container_ends));
+    problems.extend(shared_addresses(&container_ends, workload));
     Some(problems)
 }
 
@@ -244,24 +246,25 @@ fn serves_virtual_machine(veth: &Link, links: &[Link]) -> bool {
 
 impl ContainerEnd {
     /// The first problem with this interface, if any. A rearranged interface only has to be up.
-    fn problem(&self) -> Option<NodeProblem> {
+    fn problem(&self, config: &Config) -> Option<NodeProblem> {
+        let workload = workload(config);
         let Self { name, netns, .. } = self;
         let cause = if !self.is_up {
-            format!("the interface is down in the pod ({netns})")
+            format!("the interface is down in the {workload} ({netns})")
         } else if self.is_rearranged {
             return None;
         } else if self.addresses.is_empty() {
             format!("the interface has no address ({netns})")
         } else {
             let family = self.unrouted?;
-            format!("the pod has no {family} default route ({netns})")
+            format!("the {workload} has no {family} default route ({netns})")
         };
-        Some(NodeProblem::error(name, cause, CREATE_AGAIN))
+        Some(NodeProblem::error(name, cause, recreate_remedy(config)))
     }
 }
 
 /// Reports addresses that several pods share. Each frame reaches only one of those pods.
-fn shared_addresses(interfaces: &[ContainerEnd]) -> Vec<NodeProblem> {
+fn shared_addresses(interfaces: &[ContainerEnd], workload: &str) -> Vec<NodeProblem> {
     let mut owners: BTreeMap<IpAddr, Vec<&str>> = BTreeMap::new();
     for interface in interfaces {
         for address in &interface.addresses {
@@ -274,11 +277,11 @@ fn shared_addresses(interfaces: &[ContainerEnd]) -> Vec<NodeProblem> {
             NodeProblem::error(
                 address.to_string(),
                 format!(
-                    "{} pods have this address: {}",
+                    "{} {workload}s have this address: {}",
                     names.len(),
                     names.join(" and ")
                 ),
-                "delete the pods that have no lease (heddle doctor, check leases)",
+                format!("delete the {workload}s that have no lease (heddle doctor, check leases)"),
             )
         })
         .collect()

@@ -83,7 +83,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 /// The rows for the membership source's claims about nodes. Each row says who validates them while
 /// the daemon is running.
 fn claim_rows(context: &Context) -> Vec<NodeProblem> {
-    const NODES: &str = "endpoints and CIDRs of nodes";
+    const NODES: &str = "endpoints and subnets of nodes";
     const FILE: &str = "the nodes file, which only root can change";
     let row = |subject: &str, enforcer: &str| {
         if context.daemon_status().is_some() {
@@ -118,13 +118,16 @@ fn claim_rows(context: &Context) -> Vec<NodeProblem> {
 
 /// What etcd can enforce, judging by the credentials that this node presents.
 fn etcd_row(config: &Config) -> NodeProblem {
+    let workload = pods::workload(config);
     const SUBJECT: &str = "changes in etcd";
     let is_plain = |url: &&String| !url.to_ascii_lowercase().starts_with("https:");
     if let Some(url) = config.etcd_endpoints.iter().find(is_plain) {
         let effect = if config.etcd_user.is_some() {
-            "a host on the path can read the password and redirect the traffic of pods"
+            format!(
+                "a host on the path can read the password and redirect the traffic of {workload}s"
+            )
         } else {
-            "any host that reaches it can redirect the traffic of pods"
+            format!("any host that reaches it can redirect the traffic of {workload}s")
         };
         let cause = format!("not protected: {url} is plain HTTP, so {effect}");
         return NodeProblem::warning(
@@ -137,7 +140,9 @@ fn etcd_row(config: &Config) -> NodeProblem {
         (_, Some(_)) => "by passwords, if its authentication is enabled",
         (Some(_), None) => "by client certificates, if it runs with --client-cert-auth",
         (None, None) => {
-            let cause = "not protected: this node has no credentials, so any host that reaches etcd can redirect the traffic of pods";
+            let cause = format!(
+                "not protected: this node has no credentials, so any host that reaches etcd can redirect the traffic of {workload}s"
+            );
             return NodeProblem::warning(
                 SUBJECT,
                 cause,
@@ -158,6 +163,7 @@ fn disabled(config: &Config, guard: Guard) -> Option<&'static str> {
 
 /// The pods whose frames the source check has dropped in the last minute.
 fn dropping_pods(context: &mut Context) -> Vec<NodeProblem> {
+    let workload = context.workload();
     let ports = match source_check::dropping_ports(&mut context.nft) {
         Ok(ports) if ports.is_empty() => return Vec::new(),
         Ok(ports) => ports,
@@ -171,7 +177,7 @@ fn dropping_pods(context: &mut Context) -> Vec<NodeProblem> {
         let port = pod.interface?;
         let count = ports.get(&port)?;
         Some(NodeProblem::warning(
-            format!("pod {}", pod.name.unwrap_or(pod.container)),
+            format!("{workload} {}", pod.name.unwrap_or(pod.container)),
             format!("the source check has dropped {count} of its frames on {port}, the last one within a minute"),
             source_check::REMEDY,
         ))
@@ -181,6 +187,7 @@ fn dropping_pods(context: &mut Context) -> Vec<NodeProblem> {
 
 /// The row for one rule: whether the configuration wants its chain, and whether the kernel has it.
 fn kernel_row(context: &mut Context, rule: &KernelRule) -> NodeProblem {
+    let workload = context.workload();
     if let Some(key) = (rule.disabled_by)(context.config) {
         let state = format!(
             "not enforced, because \"{key}\" turns it off: {}",
@@ -201,7 +208,9 @@ fn kernel_row(context: &mut Context, rule: &KernelRule) -> NodeProblem {
         Ok(_) if rule.table == source_check::TABLE && has_no_pods(context.config) => {
             NodeProblem::ok(
                 rule.subject,
-                "this node has no pods; the rules are added with the first pod",
+                format!(
+                    "this node has no {workload}s; the rules are added with the first {workload}"
+                ),
             )
         }
         Ok(_) => NodeProblem::warning(

@@ -32,6 +32,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 /// Returns a problem for each sysctl that disables forwarding on an interface that pod traffic
 /// uses.
 fn forwarding(context: &Context) -> Vec<NodeProblem> {
+    let workload = context.workload();
     let config = context.config;
     let mut interfaces: Vec<&str> = Vec::new();
     interfaces.extend(context.uplink.as_deref());
@@ -60,7 +61,7 @@ fn forwarding(context: &Context) -> Vec<NodeProblem> {
             };
             let cause = format!("the value is 0, so the node does not forward {family} packets");
             problems.push(if key == global_key(family) {
-                NodeProblem::sysctl(&key, &format!("{cause} of pods"), "1")
+                NodeProblem::sysctl(&key, &format!("{cause} of {workload}s"), "1")
             } else {
                 NodeProblem::sysctl(&key, &format!("{cause} that arrive on {interface}"), "1")
             });
@@ -103,9 +104,10 @@ fn router_advertisements(context: &mut Context) -> Option<NodeProblem> {
 
 /// Reports if `proxy_arp` is enabled on the bridge.
 fn proxy_arp(context: &Context) -> Option<NodeProblem> {
+    let workload = context.workload();
     let key = format!("net/ipv4/conf/{}/proxy_arp", context.config.bridge);
     (context.sysctl(&key)? == "1").then(|| {
-        let cause = "the value is 1, so the node answers ARP requests between its pods, and their packets are lost";
+        let cause = format!("the value is 1, so the node answers ARP requests between its {workload}s, and their packets are lost");
         NodeProblem::sysctl(&key, cause, "0")
     })
 }

@@ -68,7 +68,7 @@ impl Tracer<'_> {
             let hop = Hop::link("node", bridge, "").lost(
                 format!("{} does not have the gateway address {next}", bridge.name),
                 format!(
-                    "ip address add {next}/PREFIX dev {}, with the prefix length of the pod CIDR",
+                    "ip address add {next}/PREFIX dev {}, with the prefix length of the node's subnet",
                     bridge.name
                 ),
             );
@@ -87,6 +87,7 @@ impl Tracer<'_> {
         dst: IpAddr,
         destination: Option<&TraceEnd>,
     ) -> Step {
+        let workload = self.workload();
         self.pass_interface("node", bridge, "forwards to another port")?;
         // Bridged packets pass only the ports, so `--live` cannot capture them on the bridge
         // interface.
@@ -99,7 +100,7 @@ impl Tracer<'_> {
         let proxy_arp = format!("net/ipv4/conf/{}/proxy_arp", bridge.name);
         if dst.is_ipv4() && self.sysctl(&proxy_arp).as_deref() == Some("1") {
             let hop = Hop::new("node", format!("sysctl {proxy_arp}"), "").lost(
-                "the node answers ARP requests for other pods, and receives their packets itself",
+                format!("the node answers ARP requests for other {workload}s, and receives their packets itself"),
                 format!("sysctl -w net.ipv4.conf.{}.proxy_arp=0", bridge.name),
             );
             self.pass(hop)?;

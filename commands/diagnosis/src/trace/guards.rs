@@ -26,6 +26,7 @@ impl Tracer<'_> {
 
     /// Ends the trace if the source has too many connections.
     fn pass_connection_limit(&mut self, nft: &mut nft::Handle) -> Step {
+        let workload = self.workload();
         let src = self.src;
         let blocked = self.require("node", "nftables", inspect::blocked_addresses(nft))?;
         if !blocked.contains(&src) {
@@ -34,7 +35,7 @@ impl Tracer<'_> {
         let limit = self.config.max_connections_per_pod;
         self.end_at(guard_hop(Guard::ConnectionLimit).lost(
             format!(
-                "the pod has reached the limit of {limit} connections, so new ones are dropped"
+                "the {workload} has reached the limit of {limit} connections, so new ones are dropped"
             ),
             format!("conntrack -L -s {src} lists the connections; \"max_connections_per_pod\" sets the limit"),
         ))
@@ -42,6 +43,7 @@ impl Tracer<'_> {
 
     /// Ends the trace if the packet goes to one of the overlay's UDP ports on a node.
     fn pass_overlay_ports(&mut self, nft: &mut nft::Handle, dst: IpAddr) -> Step {
+        let workload = self.workload();
         if self.protocol() != UDP {
             return Step::Continue(());
         }
@@ -70,7 +72,7 @@ impl Tracer<'_> {
             return Step::Continue(());
         }
         let reason =
-            format!("pods cannot send to UDP port {port} of a node, which is its \"{key}\"");
+            format!("{workload}s cannot send to UDP port {port} of a node, which is its \"{key}\"");
         let remedy = format!(
             "use another port, or change \"{key}\" on all nodes; \"disabled_guards\" turns the guard off"
         );

@@ -31,6 +31,7 @@ impl Tracer<'_> {
     /// Traces the node's routing decision and, unless `src` is the node's own address, its
     /// forwarding.
     pub fn leave_node(&mut self, src: IpAddr, dst: IpAddr) -> Step<NextStep> {
+        let workload = self.workload();
         let Some(resolved) = self.read_route(dst)? else {
             return self.end_without_route(dst);
         };
@@ -71,7 +72,11 @@ impl Tracer<'_> {
         self.pass(hop)?;
 
         if self.leads_to_local_pods(&dev) {
-            self.pass_interface("node", &dev, "leads to the pods of this node")?;
+            self.pass_interface(
+                "node",
+                &dev,
+                &format!("leads to the {workload}s of this node"),
+            )?;
             return Step::Continue(NextStep::LocalPod);
         }
         // Responses to a pod arrive on the outgoing interface, so forwarding must be enabled there
@@ -117,6 +122,7 @@ impl Tracer<'_> {
     /// caller fills in the effect. The hop is marked as lost if the packet is for another node's
     /// pods but the route is not ours.
     fn route_hop(&self, dst: IpAddr, route: Option<&Route>, dev: &Link) -> Hop {
+        let workload = self.workload();
         let is_ours = route.is_some_and(|route| route.protocol == Some(PROTOCOL));
         let network = match route {
             Some(route) => route.dst.to_string(),
@@ -136,7 +142,9 @@ impl Tracer<'_> {
             )
         } else {
             hop.lost(
-                "another program's route diverts packets for the pods of another node",
+                format!(
+                    "another program's route diverts packets for the {workload}s of another node"
+                ),
                 format!("ip route show {network}; remove it where it is configured"),
             )
         }
@@ -153,6 +161,7 @@ impl Tracer<'_> {
 
     /// Ends the trace if a routing rule diverts a packet for the cluster to another table.
     fn require_main_table(&mut self, dst: IpAddr) -> Step {
+        let workload = self.workload();
         if !self.is_in_cluster(dst) {
             return Step::Continue(());
         }
@@ -163,7 +172,7 @@ impl Tracer<'_> {
         };
         let hop = Hop::new("node", diversion.to_string(), "");
         self.pass(hop.lost(
-            "another program's rule diverts packets for the pods",
+            format!("another program's rule diverts packets for the {workload}s"),
             diversion.remedy(dst.into()),
         ))
     }
@@ -226,13 +235,14 @@ impl Tracer<'_> {
 
     /// Explains why the node has no route of its own to `dst`.
     fn missing_route(&self, dst: IpAddr) -> HopProblem {
+        let workload = self.workload();
         let problem = |reason: String, remedy: &str| HopProblem {
             reason,
             remedy: remedy.to_owned(),
         };
         if let Some((name, _peer)) = self.owner(dst) {
             problem(
-                format!("the route to the pods of {name} is missing"),
+                format!("the route to the {workload}s of {name} is missing"),
                 REPAIRED_BY_DAEMON,
             )
         } else if !self.is_in_cluster(dst) {

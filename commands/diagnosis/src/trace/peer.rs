@@ -126,6 +126,7 @@ impl Tracer<'_> {
     /// Appends the hops on the peer `name` in the order that the packet passes them, and checks the
     /// return route.
     fn pass_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
+        let workload = self.workload();
         let PathQuery { src, dst, .. } = *query;
         if !reply.ignores_port_probes {
             self.older_peer = Some(name.to_owned());
@@ -137,11 +138,7 @@ impl Tracer<'_> {
             );
             self.pass(hop)?;
         }
-        let hop = Hop::new(
-            name,
-            format!("route to {dst}"),
-            "leads to the local pod CIDR",
-        );
+        let hop = Hop::new(name, format!("route to {dst}"), "leads to the local subnet");
         let show_route = format!("ip route get {dst} on {name}");
         match reply.route {
             RouteTarget::Node => {
@@ -151,12 +148,15 @@ impl Tracer<'_> {
             }
             RouteTarget::Pods => self.pass(hop)?,
             RouteTarget::Elsewhere => self.pass(hop.lost(
-                format!("the route of {name} does not lead to its pods, but to another node"),
+                format!(
+                    "the route of {name} does not lead to its {workload}s, but to another node"
+                ),
                 show_route,
             ))?,
-            RouteTarget::Missing => {
-                self.pass(hop.lost(format!("{name} has no route to its own pods"), show_route))?
-            }
+            RouteTarget::Missing => self.pass(hop.lost(
+                format!("{name} has no route to its own {workload}s"),
+                show_route,
+            ))?,
             RouteTarget::Rejected => self.pass(hop.lost(
                 format!("a blackhole, unreachable or prohibit route of {name} drops it"),
                 show_route,
@@ -192,6 +192,7 @@ impl Tracer<'_> {
 
     /// Follows the packet from the bridge on the peer `name` into the destination pod.
     fn enter_pod_of_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
+        let workload = self.workload();
         let PathQuery { src, dst, .. } = *query;
         if let Some(bridge) = &reply.bridge {
             self.pass_peer_interface(
@@ -209,11 +210,13 @@ impl Tracer<'_> {
                 self.pass_peer_interface(name, &format!("port of {dst}"), HopKind::Delivery, port)?
             }
             PodState::NotLeased => self.pass(pod.clone().lost(
-                format!("no pod of {name} has {dst}: it is not leased"),
-                format!("heddle pods on {name} lists the addresses of its pods"),
+                format!("no {workload} of {name} has {dst}: it is not leased"),
+                format!("heddle pods on {name} lists the addresses of its {workload}s"),
             ))?,
             PodState::LeaseOnly => self.pass(pod.clone().lost(
-                format!("no pod of {name} has {dst}: its lease remains from a deleted pod"),
+                format!(
+                    "no {workload} of {name} has {dst}: its lease remains from a deleted {workload}"
+                ),
                 format!("heddle gc on {name}"),
             ))?,
         }
@@ -223,11 +226,12 @@ impl Tracer<'_> {
 
     /// Ends the trace if the peer `name` has no route back to `src`.
     fn require_response_route(&mut self, name: &str, src: IpAddr, reply: &PathReply) -> Step {
+        let workload = self.workload();
         if reply.has_return_route {
             return Step::Continue(());
         }
         let hop = Hop::new(name, format!("route to {src}"), "").lost(
-            format!("{name} has no route to the pods of this node, so responses are lost"),
+            format!("{name} has no route to the {workload}s of this node, so responses are lost"),
             format!("heddle status on {name}: a running daemon restores the route"),
         );
         self.pass(hop)

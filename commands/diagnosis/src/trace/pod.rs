@@ -11,7 +11,7 @@ use super::lookup::TraceEnd;
 use super::reject_route;
 use super::result::{Counters, Hop, LinkId, LinkNetns};
 use super::tracer::{Step, Tracer, route_target};
-use crate::pods::CREATE_AGAIN;
+use crate::pods::recreate_remedy;
 
 /// Where a packet leaves a pod.
 #[derive(Debug)]
@@ -44,6 +44,7 @@ impl Tracer<'_> {
     /// Follows the packet from the pod to the host end of its veth pair. Yields `None` if the
     /// packet doesn't leave the pod.
     pub fn leave_pod(&mut self, pod: &TraceEnd, dst: IpAddr) -> Step<Option<PodExit>> {
+        let workload = self.workload();
         let Some(netns) = &pod.netns else {
             return Step::Continue(None);
         };
@@ -51,7 +52,11 @@ impl Tracer<'_> {
         let route = self.require_route_in_pod(&mut inside, dst)?;
         if route.local {
             let object = format!("address {dst}");
-            self.pass(Hop::new("pod", object, "belongs to the pod itself"))?;
+            self.pass(Hop::new(
+                "pod",
+                object,
+                format!("belongs to the {workload} itself"),
+            ))?;
             return Step::Continue(None);
         }
         let link = inside.link_by_index(route.dev);
@@ -78,13 +83,18 @@ impl Tracer<'_> {
             LinkNetns::SourcePod,
             &eth,
             counters,
-            "leaves the pod",
+            &format!("leaves the {workload}"),
         )?;
         let Some(host_link) = host_link else {
             let reason = "the host end of this interface does not exist";
-            return self.end_at(Hop::link("pod", &eth, "").lost(reason, CREATE_AGAIN));
+            return self
+                .end_at(Hop::link("pod", &eth, "").lost(reason, recreate_remedy(self.config)));
         };
-        self.pass_interface("node", &host_link, "host end of the pod's interface")?;
+        self.pass_interface(
+            "node",
+            &host_link,
+            &format!("host end of the {workload}'s interface"),
+        )?;
 
         // Check the source address that the kernel selects, unless the user specified another of
         // the pod's addresses.
@@ -101,16 +111,20 @@ impl Tracer<'_> {
     /// Looks up the route to `dst` using `inside`, a handle in the pod's namespace. Ends the trace
     /// if there is no route.
     fn require_route_in_pod(&mut self, inside: &mut Handle, dst: IpAddr) -> Step<ResolvedRoute> {
+        let workload = self.workload();
         let hop = Hop::new("pod", format!("route to {dst}"), "");
         let lost = match inside.route_to(dst) {
             Ok(Some(route)) => return Step::Continue(route),
             Ok(None) => match reject_route::find(inside, "pod", dst) {
                 Some(rejected) => rejected,
-                None => hop.lost(format!("the pod has no route to {dst}"), CREATE_AGAIN),
+                None => hop.lost(
+                    format!("the {workload} has no route to {dst}"),
+                    recreate_remedy(self.config),
+                ),
             },
             Err(error) => hop.lost(
-                format!("the pod cannot send to {dst}: {error}"),
-                CREATE_AGAIN,
+                format!("the {workload} cannot send to {dst}: {error}"),
+                recreate_remedy(self.config),
             ),
         };
         self.end_at(lost)
@@ -119,18 +133,26 @@ impl Tracer<'_> {
     /// Follows the packet from the host end of the veth pair into the pod. `pod` is `None` if no
     /// local pod has the address `dst`.
     pub fn enter_pod(&mut self, pod: Option<TraceEnd>, dst: IpAddr) -> Step {
+        let workload = self.workload();
         let Some(netns) = pod.as_ref().and_then(|pod| pod.netns.as_ref()) else {
             return self.end_at_missing_pod(dst);
         };
         let found = self.require("pod", "its interface", interface_with_address(netns, dst))?;
         let Some(PodInterface { link, counters }) = found else {
             let hop = Hop::new("pod", format!("address {dst}"), "");
-            return self.pass(hop.lost("the pod no longer has this address", CREATE_AGAIN));
+            return self.pass(hop.lost(
+                format!("the {workload} no longer has this address"),
+                recreate_remedy(self.config),
+            ));
         };
         let host_link = self.other_end(&link);
         let eth = with_label_of(link, host_link.as_ref());
         if let Some(host_link) = host_link {
-            self.pass_interface("node", &host_link, "host end of the pod's interface")?;
+            self.pass_interface(
+                "node",
+                &host_link,
+                &format!("host end of the {workload}'s interface"),
+            )?;
             self.check_source(&eth, &host_link, dst, "the replies of the destination")?;
         }
         self.pass_link(
@@ -138,23 +160,24 @@ impl Tracer<'_> {
             LinkNetns::DestinationPod,
             &eth,
             counters,
-            "enters the pod",
+            &format!("enters the {workload}"),
         )?;
         self.pass(Hop::new("pod", format!("address {dst}"), "arrives").of_heddle())
     }
 
     /// Ends the trace at an address in this node's pod CIDR that no pod has.
     fn end_at_missing_pod(&mut self, dst: IpAddr) -> Step {
+        let workload = self.workload();
         let reason = match leases(&self.config.network) {
             Ok(leases) if leases.iter().any(|lease| lease.address == dst) => {
-                "its lease remains from a deleted pod".to_owned()
+                format!("its lease remains from a deleted {workload}")
             }
             Ok(_) => "it is not leased".to_owned(),
             Err(error) => error.to_string(),
         };
         let hop = Hop::new("node", format!("pod {dst}"), "");
         self.end_at(hop.lost(
-            format!("no pod of this node has {dst}: {reason}"),
+            format!("no {workload} of this node has {dst}: {reason}"),
             "heddle doctor",
         ))
     }

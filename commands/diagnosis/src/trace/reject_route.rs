@@ -22,7 +22,7 @@ pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
     // The daemon adds such routes for its own pod CIDRs and, if encryption is required, for the
     // cluster CIDRs. The metric tells the two kinds apart.
     if is_ours && route.priority == OWN_CIDR_METRIC {
-        let reason = "it is in this node's pod CIDR, but the node has no pods";
+        let reason = "it is in this node's subnet, but the node has no pods or containers";
         return Some(hop.lost(reason, "heddle pods shows the addresses in use"));
     }
     if is_ours {

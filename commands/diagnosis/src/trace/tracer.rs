@@ -42,6 +42,11 @@ pub struct Tracer<'a> {
 }
 
 impl Tracer<'_> {
+    /// See [`crate::pods::workload`].
+    pub fn workload(&self) -> &'static str {
+        crate::pods::workload(self.config)
+    }
+
     pub fn link(&self, index: u32) -> Option<&Link> {
         self.links.iter().find(|link| link.index == index)
     }
