@@ -92,6 +92,10 @@ pub enum HostProblem {
         "it has the public address {0}, so others could read and forge its traffic: add --encrypt, or name a trusted network's interface with --underlay"
     )]
     Public(String),
+    #[error(
+        "it has the public address {address}, so others could read and forge its traffic: name a trusted network's interface with --underlay, or install a kernel with WireGuard on {hosts} and add --encrypt"
+    )]
+    PublicWithoutWireGuard { address: String, hosts: String },
     #[error("it uses all the usual private ranges: choose one for the containers with --cidr")]
     NoFreeRange,
     #[error(
@@ -235,10 +239,10 @@ fn cluster_settings(
     }
     if !options.encrypt && options.underlay.is_none() {
         if let Some(address) = &options.public_address {
-            first.blame(Err(HostProblem::Public(address.to_string())))?;
+            first.blame(Err(public_address_problem(address.to_string(), hosts)))?;
         }
         for host in hosts {
-            host.blame(check_private(&host.facts.addresses))?;
+            host.blame(check_private(&host.facts.addresses, hosts))?;
         }
     }
     let cidrs = match &options.cidrs[..] {
@@ -277,10 +281,29 @@ fn check_options(
 }
 
 /// Hosts in a LAN often have a global IPv6 address too, so only the first address counts.
-fn check_private(addresses: &[IpAddr]) -> Result<(), HostProblem> {
+fn check_private(addresses: &[IpAddr], hosts: &[SurveyedHost]) -> Result<(), HostProblem> {
     match addresses.first() {
-        Some(address) if !is_private(*address) => Err(HostProblem::Public(address.to_string())),
+        Some(address) if !is_private(*address) => {
+            Err(public_address_problem(address.to_string(), hosts))
+        }
         _ => Ok(()),
+    }
+}
+
+/// `--encrypt` alone is a remedy only if every host's kernel has WireGuard.
+fn public_address_problem(address: String, hosts: &[SurveyedHost]) -> HostProblem {
+    let without_wireguard = hosts
+        .iter()
+        .filter(|host| !host.facts.wireguard)
+        .map(|host| &host.name)
+        .join(", ");
+    if without_wireguard.is_empty() {
+        HostProblem::Public(address)
+    } else {
+        HostProblem::PublicWithoutWireGuard {
+            address,
+            hosts: without_wireguard,
+        }
     }
 }
 
