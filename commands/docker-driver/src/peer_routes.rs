@@ -267,7 +267,6 @@ impl RoutedInterface {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -1,5 +1,4 @@
 //! The files of Multus, Istio and Linkerd, imitated from their sources.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 
