@@ -245,7 +245,6 @@ pub struct Suggest {
 
 /// The parser for `--proto`. It accepts the protocol keywords and lists them in the help.
 fn protocol_parser() -> impl TypedValueParser<Value = Protocol> {
-    // clap passes on only these keywords, so the default is never used.
     PossibleValuesParser::new(Protocol::ALL.map(Protocol::keyword))
-        .map(|keyword| Protocol::from_keyword(&keyword).unwrap_or_default())
+        .try_map(|keyword| Protocol::from_keyword(&keyword).ok_or("unknown protocol"))
 }

@@ -222,8 +222,7 @@ impl Tester<'_> {
             remedy: None,
         };
         match result {
-            // The conversion cannot fail: the timeouts limit the time to seconds.
-            Ok(rtt) => connection.rtt_us = u64::try_from(rtt.as_micros()).ok(),
+            Ok(rtt) => connection.rtt_us = Some(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
             Err(error) => match self.find_cause(from, address) {
                 Some(problem) => {
                     connection.reason = Some(problem.reason);

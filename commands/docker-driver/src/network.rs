@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::Ipv4Addr;
 
-use base::{lenient, nullable};
+use base::{IpFamily, all_addresses, lenient, nullable};
 use cni::identity;
 use cni::networks::{Access, InvalidNetworks, Networks};
 use ipnetwork::IpNetwork;
@@ -129,11 +128,9 @@ pub fn pool_of_user(request: &PoolRequest, cidrs: &[IpNetwork]) -> Result<IpNetw
     if let Some(option) = refused_option(request, own) {
         return Err(Error::AddressOption(option));
     }
-    let any_ipv4 = IpNetwork::new(Ipv4Addr::UNSPECIFIED.into(), 0);
     Ok(match request.pool {
         Some(pool) => pool,
-        // The prefix length 0 is always valid.
-        None if own.is_ipv4() => any_ipv4.unwrap_or(own),
+        None if own.is_ipv4() => all_addresses(IpFamily::Ipv4),
         // Report only the subnet's first address, which doesn't overlap a name server.
         None if contains_name_server(own) => own.network().into(),
         None => own,

@@ -213,12 +213,11 @@ fn routes(interfaces: &[RoutedInterface], members: &NetworkMembers) -> multihomi
                 first.add_route((*gateway).into(), &mut routes);
             }
         }
-        // An address that is in no other network is in the default one. `new` cannot fail with the
-        // prefix length of `own`.
+        // An address that is in no other network is in the default one.
         let subnets = interface
             .addresses
             .iter()
-            .filter_map(|(own, _)| IpNetwork::new(own.network(), own.prefix()).ok());
+            .map(|(own, _)| base::subnet_of(*own));
         for destination in subnets.chain(interface.cluster_cidrs.iter().copied()) {
             interface.add_route(destination, &mut routes);
         }

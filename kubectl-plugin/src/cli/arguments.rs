@@ -191,8 +191,9 @@ impl Invocation {
         if !has_format {
             return None;
         }
-        // clap has validated the values, so this cannot fail.
-        Format::from_arg_matches(matches).ok()
+        let format = Format::from_arg_matches(matches);
+        debug_assert!(format.is_ok(), "clap has validated the values");
+        format.ok()
     }
 
     /// Whether the command runs until it is terminated.

@@ -233,8 +233,7 @@ fn capture(captures: &[PacketCapture], timeout: Duration, mark: &[u8]) -> Vec<Ma
         .iter()
         .map(|capture| PollFd::new(capture.socket.as_fd(), PollFlags::POLLIN))
         .collect();
-    // The conversion only fails for timeouts of several weeks.
-    let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::ZERO);
+    let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
     // After an error, for example EINTR, the sockets have no packets, and the caller waits again.
     let _ = poll(&mut polled, timeout);
     let mut marked = Vec::new();
@@ -246,11 +245,13 @@ fn capture(captures: &[PacketCapture], timeout: Duration, mark: &[u8]) -> Vec<Ma
         {
             let frame = &buffer[..length];
             let has_mark = frame.windows(mark.len()).any(|window| window == mark);
-            if has_mark && let Some(from) = from {
+            if has_mark
+                && let Some(from) = from
+                && let Ok(index) = u32::try_from(from.ifindex())
+            {
                 let link = LinkId {
                     netns: capture.netns,
-                    // The kernel's interface indexes have 32 bits, so the conversion cannot fail.
-                    index: u32::try_from(from.ifindex()).unwrap_or_default(),
+                    index,
                 };
                 marked.push(MarkedFrame {
                     link,

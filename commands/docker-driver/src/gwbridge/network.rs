@@ -88,7 +88,7 @@ pub async fn ensure(api: &Api, cluster_cidrs: &[IpNetwork]) -> Result<String, Er
 fn free_range(used: &[IpNetwork]) -> Option<IpAddr> {
     let mut ranges = RANGES
         .into_iter()
-        .flat_map(|start| IpNetwork::new(start.into(), RANGE_PREFIX));
+        .map(|start| base::with_prefix(start.into(), RANGE_PREFIX));
     let free = ranges.find(|range| !used.iter().any(|other| overlap(*range, *other)))?;
     Some(free.ip())
 }

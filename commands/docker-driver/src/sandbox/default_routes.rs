@@ -13,7 +13,7 @@
 //! A *foreign* route is one that Docker set through another driver's interface. The driver can
 //! *displace* it by moving it to the side table [`DISPLACED`] and adding a fallback instead.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -242,8 +242,5 @@ fn is_from_outside(link: &Link) -> bool {
 
 /// 0.0.0.0/0 or ::/0.
 pub(super) fn all_of_family(address: IpAddr) -> IpNetwork {
-    let any: IpAddr =
-        IpFamily::of(address).choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into());
-    // The prefix length 0 is always valid.
-    IpNetwork::new(any, 0).unwrap_or(any.into())
+    base::all_addresses(IpFamily::of(address))
 }

@@ -120,8 +120,7 @@ fn collect_results(queries: &mut [QueryOnPath], id: u64, deadline: Instant) {
         if descriptors.is_empty() {
             return;
         }
-        // The conversion only fails for timeouts of several weeks.
-        let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO);
+        let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
         let polled = poll(&mut descriptors, left);
         if polled.is_err() {
             // An error, such as EINTR, ends this attempt as its timeout would.

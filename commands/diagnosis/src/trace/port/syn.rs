@@ -121,7 +121,7 @@ impl Probe {
             // After an error such as EINTR, the sockets are empty and the loop waits again.
             let _ = poll(
                 &mut polled,
-                PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO),
+                PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX),
             );
             let response = self
                 .read_segment(&self.from_network, Origin::Network)

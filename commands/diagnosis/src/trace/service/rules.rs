@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
 use super::port::Sender;
@@ -164,10 +163,7 @@ impl ProxyRules {
         } else {
             SERVICE_PREFIX_V6
         };
-        // Each prefix length is valid for its family, so this cannot fail.
-        let Ok(network) = IpNetwork::new(dst, prefix) else {
-            return false;
-        };
+        let network = base::with_prefix(dst, prefix);
         self.ports
             .iter()
             .filter(|port| port.name.starts_with("default/kubernetes"))
