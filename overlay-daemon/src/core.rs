@@ -10,6 +10,7 @@ pub mod health;
 mod metrics;
 pub mod ports;
 mod producer;
+mod settings;
 mod state;
 pub mod state_files;
 pub mod sysctls;
@@ -31,6 +32,7 @@ use self::events::EventDetails;
 pub use self::metrics::Metrics;
 pub(crate) use self::producer::produces;
 pub use self::producer::{Produced, SharedLayer};
+pub use self::settings::settings_table;
 pub use self::state::{Exit, ExitGuard, State};
 
 /// A feature of the daemon. It keeps its data in the [`State`], and declares that data with

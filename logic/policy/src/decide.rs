@@ -141,7 +141,7 @@ impl RuleSet {
                 Verdict::Continue(name) => next = Some(name),
                 Verdict::Allow => return ControlFlow::Continue(rule.cloned()),
                 Verdict::Pending => {
-                    // Only a rule has this verdict, so the default is never used.
+                    debug_assert!(rule.is_some(), "only a rule can be pending");
                     let policy = rule.map(|rule| rule.policy.clone()).unwrap_or_default();
                     return ControlFlow::Break(Decision::Pending { direction, policy });
                 }

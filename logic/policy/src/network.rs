@@ -29,7 +29,7 @@ pub fn parse(cidr: &str) -> Option<IpNetwork> {
     }
     let prefix: u8 = prefix.parse().ok()?;
     let with_host_bits = IpNetwork::new(address, prefix).ok()?;
-    IpNetwork::new(with_host_bits.network(), prefix).ok()
+    Some(base::subnet_of(with_host_bits))
 }
 
 fn without_leading_zeros(number: &str) -> &str {
@@ -43,11 +43,7 @@ fn without_leading_zeros(number: &str) -> &str {
 
 /// `0.0.0.0/0` and `::/0`.
 pub fn all_addresses() -> impl Iterator<Item = IpNetwork> {
-    let unspecified: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-    // The prefix 0 is valid for both families, so there is no error.
-    unspecified
-        .into_iter()
-        .flat_map(|address| IpNetwork::new(address, 0))
+    IpFamily::ALL.into_iter().map(base::all_addresses)
 }
 
 /// The addresses that are in at least one block, but not in an exception of the same block, as
@@ -147,10 +143,7 @@ impl AddressRange {
                 IpFamily::Ipv6 => IpAddr::V6(Ipv6Addr::from(first)),
             };
             let prefix = (bits - host_bits) as u8;
-            // This only fails if the prefix is longer than the address, which it never is.
-            if let Ok(network) = IpNetwork::new(address, prefix) {
-                networks.push(network);
-            }
+            networks.push(base::with_prefix(address, prefix));
             next = last_address(host_bits).checked_add(1);
         }
         networks

@@ -434,7 +434,7 @@ fn addresses(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Box<[IpAddr]> 
 /// the API server rejects.
 fn network(text: &str) -> Option<IpNetwork> {
     let range: IpNetwork = text.trim().parse().ok()?;
-    IpNetwork::new(range.network(), range.prefix()).ok()
+    Some(base::subnet_of(range))
 }
 
 /// The number as a port; `None` if it is missing, 0 or out of range.

@@ -64,8 +64,8 @@ pub enum Parameter {
     /// A session affinity timeout in seconds. The rule is created only for families that need it,
     /// because `nft` 1.0.6 cannot load the IPv6 rule.
     Timeout(IpFamily, u32),
-    /// The netmask of a source range.
-    Mask(IpAddr),
+    /// The netmask of a source range, and its prefix length.
+    Mask(IpAddr, u8),
 }
 
 impl Route {
@@ -123,7 +123,10 @@ impl Route {
             }
         }
         for range in self.source_ranges() {
-            elements.insert(Element::Parameter(Parameter::Mask(range.mask())));
+            elements.insert(Element::Parameter(Parameter::Mask(
+                range.mask(),
+                range.prefix(),
+            )));
         }
         if let Some(seconds) = self.affinity {
             let family = IpFamily::of(frontend.address);
@@ -166,8 +169,8 @@ fn group_elements(
     let size = if endpoints.is_empty() {
         None
     } else {
-        // The conversion cannot fail: a group has at most `MAX_ENDPOINTS`.
-        let rounded = u32::try_from(endpoints.len().next_power_of_two()).unwrap_or_default();
+        debug_assert!(endpoints.len() <= MAX_ENDPOINTS);
+        let rounded = u32::try_from(endpoints.len().next_power_of_two()).unwrap_or(u32::MAX);
         Some(Element::Size(group, frontend, rounded))
     };
     slots.chain(size)

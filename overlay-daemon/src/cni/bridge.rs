@@ -23,7 +23,7 @@ pub(super) fn subnets(name: &str) -> netlink::Result<Vec<IpNetwork>> {
         return Ok(Vec::new());
     };
     let subnet_of_gateway = |address: IpNetwork| {
-        let subnet = IpNetwork::new(address.network(), address.prefix()).ok()?;
+        let subnet = base::subnet_of(address);
         (node_api::gateway(subnet) == address.ip()).then_some(subnet)
     };
     let addresses = handle.addresses(Some(bridge.index))?;

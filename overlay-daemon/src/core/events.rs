@@ -68,9 +68,9 @@ impl EventLog {
     pub(super) fn add_metrics(&self, metrics: &mut Metrics) {
         let ring = self.0.borrow();
         let counts = ring.counts.iter().map(|(kind, &count)| {
-            // The label is the name of the kind in JSON. A variant without fields always serializes
-            // to a string.
+            // The label is the name of the kind in JSON.
             let name = serde_json::to_value(kind).unwrap_or_default();
+            debug_assert!(name.is_string(), "{kind:?} must not have fields");
             (name.as_str().unwrap_or_default().to_owned(), count)
         });
         metrics.counters("events", "Events of the daemon by kind", "kind", counts);

@@ -114,7 +114,7 @@ impl State {
             Box::new(V::default())
         };
         let value = values.entry(TypeId::of::<V>()).or_insert_with(create);
-        // The key is the type of the value, so the downcast cannot fail.
+        debug_assert!(value.is::<V>(), "each value is stored under its own type");
         value.downcast_ref().cloned().unwrap_or_default()
     }
 

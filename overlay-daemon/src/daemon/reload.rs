@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tracing::{error, info};
 
 use self::usage::Usage;
-use crate::core::{Context, Error, Feature, State, produces};
+use crate::core::{Context, Error, Feature, State, produces, settings_table};
 
 const MAX_QUEUED_CHECKS: usize = 8;
 
@@ -112,8 +112,7 @@ fn verdict(
             refusal: refusal.map(|problem| problem.to_string()),
         },
         is_in_force: new == Some(current),
-        // A configuration parsed from TOML always serializes back to TOML.
-        settings: toml::Table::try_from(current).unwrap_or_default(),
+        settings: settings_table(current),
     }
 }
 

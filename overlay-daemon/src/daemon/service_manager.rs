@@ -3,12 +3,12 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use nix::time::{ClockId, clock_gettime};
 use node_api::escape;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::core::health::{Health, Verdict};
+use crate::system::clocks::monotonic_time;
 use crate::system::notify::notify;
 
 /// The longest that we delay container runtimes, which start after the daemon, if the node can't
@@ -35,9 +35,7 @@ pub(super) async fn report_health(mut health: watch::Receiver<Health>) -> Infall
 /// Reports that the process is about to re-execute itself. The new process ends the reload by
 /// reporting its startup as usual.
 pub fn report_reload() {
-    // Reading this clock cannot fail on Linux.
-    let now = clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from);
-    let microseconds = now.unwrap_or_default().as_micros();
+    let microseconds = monotonic_time().as_micros();
     notify(&format!("RELOADING=1\nMONOTONIC_USEC={microseconds}"), &[]);
 }
 

@@ -4,6 +4,8 @@ use itertools::Itertools;
 use node_api::config::{Config, Encryption, MembershipKind, Routing};
 use node_api::status::{SharedSettings, UNSET};
 
+use crate::core::settings_table;
+
 /// Returns the shared settings that have an effect in this configuration. They are sent
 /// unencrypted, so they must not include secrets.
 ///
@@ -28,8 +30,7 @@ pub(super) fn of(config: &Config) -> SharedSettings {
         MembershipKind::Kubernetes => keys.extend(["network_policy", "services"]),
         MembershipKind::Static => {}
     }
-    // A configuration parsed from TOML always serializes back to TOML.
-    let values = toml::Table::try_from(config).unwrap_or_default();
+    let values = settings_table(config);
     let mut settings = SharedSettings::new();
     for key in keys {
         let text = match values.get(key) {

@@ -2,11 +2,10 @@
 //! the gateway, because route lookups are faster without rules.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use base::IpFamily;
 use egress::Gateway;
-use ipnetwork::IpNetwork;
 use netlink::{Handle, MarkRule, Route, RouteFilter};
 use node_api::config::Config;
 use node_api::names::{EGRESS_MARK_MASK, PROTOCOL, egress_mark, egress_table, is_egress_table};
@@ -39,7 +38,7 @@ pub(super) fn write(
             dev: Some(gateway.link),
             table: Some(egress_table(gateway.slot)),
             protocol: Some(PROTOCOL),
-            ..Route::to(everything(IpFamily::of(address)))
+            ..Route::to(base::all_addresses(IpFamily::of(address)))
         });
     }
     let rules = own_rules(handle)?;
@@ -110,11 +109,4 @@ fn own_routes(handle: &mut Handle) -> netlink::Result<Vec<Route>> {
 /// Compares only the fields that our requests set. The kernel adds a scope and a metric.
 fn is_same(one: &Route, other: &Route) -> bool {
     (one.table, one.dst, one.gw, one.dev) == (other.table, other.dst, other.gw, other.dev)
-}
-
-/// The destination of a default route.
-fn everything(family: IpFamily) -> IpNetwork {
-    let address: IpAddr = family.choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into());
-    // A prefix length of 0 is valid in both families.
-    IpNetwork::new(address, 0).unwrap_or(address.into())
 }

@@ -10,7 +10,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ipnetwork::{IpNetwork, ip_mask_to_prefix};
+use ipnetwork::IpNetwork;
 use netlink::nft::KeyPart::{
     Destination, MaskedSource, Number, OriginalDestination, OriginalPort, OriginalSource, Port,
     Protocol, Random, Source,
@@ -165,10 +165,10 @@ impl Layout {
             ]);
         }
         for parameter in &self.parameters {
-            if let Parameter::Mask(mask) = *parameter {
+            if let Parameter::Mask(mask, prefix) = *parameter {
                 rules.push((
                     SOURCES,
-                    allowed_source(mask).then(Expr::return_from_chain()),
+                    allowed_source(mask, prefix).then(Expr::return_from_chain()),
                 ));
             }
         }
@@ -341,10 +341,8 @@ fn has_protocol(protocol: services::Protocol) -> Expr {
 }
 
 /// Matches a client that is in a source range of its frontend with this netmask.
-fn allowed_source(mask: IpAddr) -> Expr {
+fn allowed_source(mask: IpAddr, prefix: u8) -> Expr {
     let family = IpFamily::of(mask);
-    // The mask comes from a network, so it always has a prefix length.
-    let prefix = ip_mask_to_prefix(mask).unwrap_or_default();
     requested(family)
         .and(MaskedSource(mask))
         .and(Number(prefix.into()))

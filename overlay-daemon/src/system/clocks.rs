@@ -6,10 +6,18 @@ use nix::time::{ClockId, clock_gettime};
 
 /// Time since boot, including suspend.
 pub(crate) fn boot_time() -> Duration {
-    // Every supported kernel has this clock, so the call can't fail.
-    clock_gettime(ClockId::CLOCK_BOOTTIME)
-        .map(Duration::from)
-        .unwrap_or_default()
+    read(ClockId::CLOCK_BOOTTIME)
+}
+
+/// Time since boot, excluding suspend.
+pub(crate) fn monotonic_time() -> Duration {
+    read(ClockId::CLOCK_MONOTONIC)
+}
+
+fn read(clock: ClockId) -> Duration {
+    let time = clock_gettime(clock);
+    debug_assert!(time.is_ok(), "every supported kernel has {clock:?}");
+    time.map(Duration::from).unwrap_or_default()
 }
 
 /// Wall-clock time since the Unix epoch, or zero if the clock is set to before the epoch.

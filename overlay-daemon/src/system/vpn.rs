@@ -98,12 +98,11 @@ pub fn range_of(address: IpNetwork) -> Option<IpNetwork> {
     } else {
         let tailscale = TAILSCALE_RANGES
             .into_iter()
-            .filter_map(|(ip, prefix)| IpNetwork::new(ip, prefix).ok())
+            .map(|(ip, prefix)| base::with_prefix(ip, prefix))
             .find(|range| range.contains(ip));
         tailscale.map_or(family.choose(24, 64), |range| range.prefix())
     };
-    let subnet = IpNetwork::new(ip, prefix).ok()?;
-    IpNetwork::new(subnet.network(), prefix).ok()
+    IpNetwork::new(ip, prefix).ok().map(base::subnet_of)
 }
 
 #[cfg(test)]

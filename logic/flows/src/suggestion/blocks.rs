@@ -95,13 +95,13 @@ fn non_public(pod_cidrs: &[IpNetwork]) -> Vec<IpNetwork> {
     ranges
 }
 
-/// Converts [`GLOBAL`] or [`PRIVATE`]. Their prefixes are valid, so there is no error.
+/// Converts [`GLOBAL`] or [`PRIVATE`].
 fn networks<A: Into<IpAddr>>(
     constants: impl IntoIterator<Item = (A, u8)>,
 ) -> impl Iterator<Item = IpNetwork> {
     constants
         .into_iter()
-        .flat_map(|(address, prefix)| IpNetwork::new(address.into(), prefix))
+        .map(|(address, prefix)| base::with_prefix(address.into(), prefix))
 }
 
 fn is_within(inner: IpNetwork, outer: IpNetwork) -> bool {
@@ -125,7 +125,6 @@ fn merge(addresses: &[IpAddr]) -> Vec<IpNetwork> {
 
 /// The CIDR whose two halves are `lower` and `upper`, if there is one.
 fn join(lower: IpNetwork, upper: IpNetwork) -> Option<IpNetwork> {
-    // A shorter prefix is always valid, so `new` cannot fail.
-    let both = IpNetwork::new(lower.ip(), lower.prefix().checked_sub(1)?).ok()?;
+    let both = base::with_prefix(lower.ip(), lower.prefix().checked_sub(1)?);
     (lower.prefix() == upper.prefix() && both.contains(upper.ip())).then_some(both)
 }

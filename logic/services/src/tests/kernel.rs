@@ -24,7 +24,7 @@ pub fn outcome(
     let is = |property| has(Element::Special(to)) && has(property);
     let allows = |element: &Element| {
         matches!(element, Element::Source(frontend, range)
-            if *frontend == to && range.contains(client) && has(Element::Parameter(Parameter::Mask(range.mask()))))
+            if *frontend == to && range.contains(client) && has(Element::Parameter(Parameter::Mask(range.mask(), range.prefix()))))
     };
     if is(Element::Restricted(to)) && !elements.iter().any(allows) {
         return Outcome::Dropped;

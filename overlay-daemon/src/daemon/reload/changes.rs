@@ -9,6 +9,7 @@ use node_api::status::PeerPath;
 use node_api::{Problem, contains};
 
 use super::usage::Usage;
+use crate::core::settings_table;
 
 /// Why a change is refused, and how to make it anyway.
 #[derive(Clone, Copy)]
@@ -294,9 +295,7 @@ fn keys_fit(old: &Config, new: &Config, applied: &[String]) -> bool {
 /// Builds the error that refuses a change to `key`, showing the old and new values.
 fn refusal(key: &str, old: &Config, new: &Config, harm: Harm) -> Problem {
     let value = |config: &Config| {
-        // Serializing can't fail, and if it did the message would merely lack the values.
-        let values = toml::Table::try_from(config).unwrap_or_default();
-        values
+        settings_table(config)
             .get(key)
             .map_or("no value".into(), ToString::to_string)
     };

@@ -243,11 +243,7 @@ impl Firewall {
                 .filter(|range| range.contains(own.ip()))
             {
                 for ip in addresses(*own) {
-                    // `IpNetwork::new` cannot fail: the address is in `own`, so the prefix length
-                    // fits its family.
-                    let Ok(position) = IpNetwork::new(ip, own.prefix()) else {
-                        continue;
-                    };
+                    let position = base::with_prefix(ip, own.prefix());
                     let in_range = Expr::destination(*range, Op::Equal);
                     matches.push(in_range.then(Expr::destination_host_part(position)));
                 }
