@@ -10,10 +10,11 @@ use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
 use netlink::Result;
+use netlink::netfilter::{NFPROTO_IPV4, NFPROTO_IPV6};
 use netlink::nft::IpFamily;
 use netlink::raw::{NETLINK_NETFILTER, Socket};
 
-use super::passage::{BaseChain, IPV4, IPV6};
+use super::passage::BaseChain;
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict, equalities};
 use super::{LegacyTable, nftables};
 
@@ -39,7 +40,7 @@ pub fn nat_exemptions(sources: IpNetwork) -> Result<Vec<Exemption>> {
     let family = IpFamily::of(sources.ip());
     let program = family.choose("iptables-nft", "ip6tables-nft");
     let base = BaseChain {
-        family: family.choose(IPV4, IPV6),
+        family: family.choose(NFPROTO_IPV4, NFPROTO_IPV6),
         table: TABLE.to_owned(),
         ..BaseChain::default()
     };

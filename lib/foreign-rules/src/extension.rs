@@ -9,10 +9,10 @@
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
+use netlink::netfilter::{NFPROTO_IPV6, XT_CONNTRACK_STATE};
 use netlink::raw::{ip, text};
 
 use super::bits::Truth;
-use super::passage::IPV6;
 use super::steps::{Field, Header, SCRATCH, SetId, Step, Verdict, compare_masked, has_any_bit};
 
 /// Stateless matches whose result is the same for all packets in a direction, or only changes with
@@ -99,7 +99,7 @@ pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Step
 fn dnat_destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
     let address_offset = if revision == 0 { 8 } else { 4 };
     let port_offset = if revision == 0 { 16 } else { 36 };
-    let address_length = if revision != 0 && family == IPV6 {
+    let address_length = if revision != 0 && family == NFPROTO_IPV6 {
         16
     } else {
         4
@@ -195,7 +195,6 @@ fn conntrack(revision: u32, info: &[u8]) -> Option<Vec<Step>> {
     const FLAGS_OFFSET: usize = 146;
     const INVERTED_FLAGS_OFFSET: usize = 148;
     const STATES_OFFSET: usize = 150;
-    const XT_CONNTRACK_STATE: u16 = 1;
     const XT_CONNTRACK_STATE_ALIAS: u16 = 1 << 13;
     let flags = u16_at(info, FLAGS_OFFSET)?;
     let inverted = u16_at(info, INVERTED_FLAGS_OFFSET)?;

@@ -17,6 +17,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use netlink::netfilter::{NFPROTO_IPV4, NFPROTO_IPV6};
 use netlink::nft::IpFamily;
 use netlink::raw::text;
 use netlink::{Error, Result};
@@ -28,7 +29,7 @@ use self::socket::{get_option, knows_option};
 use super::extension::{self, u16_at, u32_at};
 use super::first_packet::FirstPacket;
 use super::nat::NatRule;
-use super::passage::{BaseChain, IPV4, IPV6};
+use super::passage::BaseChain;
 use super::refusal::{ChainRefusal, FilterHook};
 use super::steps::{
     DecodedRule, Field, Header, IpHeader, Step, Verdict, compare_masked, has_any_bit,
@@ -143,7 +144,7 @@ pub(crate) const LAYOUTS: [Layout; 2] = [
     Layout {
         program: "iptables-legacy",
         names_file: "/proc/thread-self/net/ip_tables_names",
-        family: IPV4,
+        family: NFPROTO_IPV4,
         domain: AddressFamily::Inet,
         level: IPPROTO_IP,
         ip_header: IpHeader::IPV4,
@@ -155,7 +156,7 @@ pub(crate) const LAYOUTS: [Layout; 2] = [
     Layout {
         program: "ip6tables-legacy",
         names_file: "/proc/thread-self/net/ip6_tables_names",
-        family: IPV6,
+        family: NFPROTO_IPV6,
         domain: AddressFamily::Inet6,
         level: IPPROTO_IPV6,
         ip_header: IpHeader::IPV6,
@@ -409,7 +410,7 @@ impl Layout {
                 is_inverted(IPT_INV_PROTO),
             ));
         }
-        if self.family == IPV4 && flags & IPT_F_FRAG != 0 {
+        if self.family == NFPROTO_IPV4 && flags & IPT_F_FRAG != 0 {
             rule.extend(has_any_bit(
                 FRAGMENT_FIELD,
                 &FRAGMENT_OFFSET_BITS,

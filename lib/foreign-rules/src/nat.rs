@@ -4,11 +4,11 @@ use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 
 use netlink::Result;
+use netlink::netfilter::{NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6};
 use netlink::nft::{Handle, IpFamily, Table};
 use netlink::raw::ip;
 
 use super::nftables;
-use super::passage::{INET, IPV4, IPV6};
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict, equalities};
 
 /// The parts of a rule that decide where NAT sends a connection.
@@ -111,12 +111,12 @@ impl NatRule {
 /// The address family of a rule in a table of `family` (`NFPROTO_…`); `None` for both.
 pub(super) fn ip_family(family: u8, rule: &DecodedRule) -> Option<IpFamily> {
     let number = match family {
-        INET => *required_value(rule, &Field::Family)?.first()?,
+        NFPROTO_INET => *required_value(rule, &Field::Family)?.first()?,
         other => other,
     };
     match number {
-        IPV4 => Some(IpFamily::Ipv4),
-        IPV6 => Some(IpFamily::Ipv6),
+        NFPROTO_IPV4 => Some(IpFamily::Ipv4),
+        NFPROTO_IPV6 => Some(IpFamily::Ipv6),
         _ => None,
     }
 }

@@ -9,6 +9,22 @@
 use std::net::SocketAddr;
 
 use netlink::Result;
+use netlink::netfilter::{
+    NF_ACCEPT, NF_DROP, NFPROTO_BRIDGE, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_UNSPEC,
+    NFT_BREAK, NFT_CONTINUE, NFT_CT_DIRECTION, NFT_CT_MARK, NFT_CT_STATE, NFT_CT_STATUS, NFT_GOTO,
+    NFT_JUMP, NFT_LOOKUP_F_INV, NFT_META_IIFNAME, NFT_META_L4PROTO, NFT_NAT_DNAT,
+    NFT_PAYLOAD_LL_HEADER, NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_RANGE_EQ,
+    NFT_RETURN, NFTA_BITWISE_DREG, NFTA_BITWISE_MASK, NFTA_BITWISE_SREG, NFTA_BITWISE_XOR,
+    NFTA_CHAIN_HOOK, NFTA_CHAIN_NAME, NFTA_CHAIN_POLICY, NFTA_CHAIN_TYPE, NFTA_CMP_DATA,
+    NFTA_CT_DREG, NFTA_CT_KEY, NFTA_CT_SREG, NFTA_DATA_VALUE, NFTA_DATA_VERDICT, NFTA_EXPR_DATA,
+    NFTA_EXPR_NAME, NFTA_FIB_DREG, NFTA_FIB_F_SADDR, NFTA_FIB_FLAGS, NFTA_IMMEDIATE_DATA,
+    NFTA_IMMEDIATE_DREG, NFTA_MATCH_INFO, NFTA_MATCH_NAME, NFTA_MATCH_REV, NFTA_META_DREG,
+    NFTA_META_KEY, NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, NFTA_PAYLOAD_BASE,
+    NFTA_PAYLOAD_DREG, NFTA_PAYLOAD_LEN, NFTA_PAYLOAD_OFFSET, NFTA_RANGE_FROM_DATA, NFTA_RANGE_OP,
+    NFTA_RANGE_SREG, NFTA_RANGE_TO_DATA, NFTA_RULE_CHAIN, NFTA_RULE_EXPRESSIONS,
+    NFTA_RULE_USERDATA, NFTA_SET_ELEM_DATA, NFTA_SET_ELEM_FLAGS, NFTA_SET_ELEM_KEY,
+    NFTA_SET_ELEM_KEY_END, NFTA_SET_ELEM_LIST_ELEMENTS, NFTA_VERDICT_CHAIN, NFTA_VERDICT_CODE,
+};
 use netlink::raw::{
     GET_CHAIN, GET_ELEMENT, GET_OBJECT, GET_RULE, Socket, body, each_attribute, emit, ip,
     read_comment, text,
@@ -18,7 +34,7 @@ use netlink_packet_core::DefaultNla;
 use super::evaluate::REGISTERS_LENGTH;
 use super::extension;
 use super::harmless::{is_harmless, is_harmless_in_element};
-use super::passage::{BRIDGE, BaseChain, INET, IPV4, IPV6, PREROUTING};
+use super::passage::{BaseChain, PREROUTING};
 use super::steps::{DecodedRule, Field, Header, Register, SetId, Step, Verdict};
 
 /// The name prefix that `nft` gives to anonymous sets, whose elements cannot change.
@@ -26,14 +42,8 @@ const ANONYMOUS_SET: &str = "__set";
 /// The name prefix that `nft` gives to anonymous maps.
 const ANONYMOUS_MAP: &str = "__map";
 
-/// Selects all families in a query.
-const NFPROTO_UNSPEC: u8 = 0;
 /// The register that holds the verdict.
 const VERDICT_REGISTER: Register = 0;
-const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
-const NF_DROP: i32 = 0;
-const NFTA_CHAIN_HOOK: u16 = 4;
-const NFTA_CHAIN_TYPE: u16 = 7;
 
 /// An element of a set or map.
 #[derive(Clone)]
@@ -53,10 +63,10 @@ type ElementReader<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<SetElement>>;
 /// packets.
 pub(super) fn family_name(family: u8) -> &'static str {
     match family {
-        INET => "inet",
-        IPV4 => "ip",
-        IPV6 => "ip6",
-        BRIDGE => "bridge",
+        NFPROTO_INET => "inet",
+        NFPROTO_IPV4 => "ip",
+        NFPROTO_IPV6 => "ip6",
+        NFPROTO_BRIDGE => "bridge",
         _ => "netdev",
     }
 }
@@ -95,8 +105,6 @@ fn is_nat_chain(payload: &[u8]) -> bool {
 /// `None` for a regular chain, which has no hook.
 fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
     const NFTA_CHAIN_TABLE: u16 = 1;
-    const NFTA_CHAIN_NAME: u16 = 3;
-    const NFTA_CHAIN_POLICY: u16 = 5;
     const NFTA_HOOK_HOOKNUM: u16 = 1;
     const NFTA_HOOK_DEV: u16 = 3;
     const NFTA_HOOK_DEVS: u16 = 4;
@@ -111,7 +119,7 @@ fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
         table: chain.text(NFTA_CHAIN_TABLE),
         name: chain.text(NFTA_CHAIN_NAME),
         hook: hook.number(NFTA_HOOK_HOOKNUM)?,
-        drops: chain.number(NFTA_CHAIN_POLICY) == Some(NF_DROP.cast_unsigned()),
+        drops: chain.number(NFTA_CHAIN_POLICY) == Some(NF_DROP),
         devices: devices.map(|name| text(name.0)).collect(),
     })
 }
@@ -135,7 +143,6 @@ pub(super) fn all_rules(
     family: u8,
     table: &str,
 ) -> Result<Vec<(String, DecodedRule)>> {
-    const NFTA_RULE_CHAIN: u16 = 2;
     let mut rules = Vec::new();
     for message in list(socket, GET_RULE, family, &[table])? {
         let chain = Attributes(body(&message)).text(NFTA_RULE_CHAIN);
@@ -219,10 +226,6 @@ pub(crate) fn parse_elements(payload: &[u8]) -> Vec<SetElement> {
 }
 
 fn parse_element(element: Attributes<'_>) -> SetElement {
-    const NFTA_SET_ELEM_KEY: u16 = 1;
-    const NFTA_SET_ELEM_DATA: u16 = 2;
-    const NFTA_SET_ELEM_FLAGS: u16 = 3;
-    const NFTA_SET_ELEM_KEY_END: u16 = 10;
     // A flag marks the end of an interval or a default.
     let has_flags = element.number(NFTA_SET_ELEM_FLAGS).unwrap_or(0) != 0;
     let is_single_value = !has_flags && element.get(NFTA_SET_ELEM_KEY_END).is_none();
@@ -236,16 +239,6 @@ fn parse_element(element: Attributes<'_>) -> SetElement {
 /// Translates a rule to steps. Fails only if `read_elements` fails for a set that the rule looks
 /// up.
 pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Result<DecodedRule> {
-    const NFTA_RULE_EXPRESSIONS: u16 = 4;
-    const NFTA_RULE_USERDATA: u16 = 7;
-    const NFTA_EXPR_NAME: u16 = 1;
-    const NFTA_EXPR_DATA: u16 = 2;
-    /// The attributes of `match`. The attributes of `target` have the same numbers.
-    const NFTA_MATCH_NAME: u16 = 1;
-    const NFTA_MATCH_REV: u16 = 2;
-    const NFTA_MATCH_INFO: u16 = 3;
-    const NFTA_NAT_TYPE: u16 = 1;
-    const NFT_NAT_DNAT: u32 = 1;
     const NFTA_LOOKUP_SET: u16 = 1;
     let attributes = Attributes(body(payload));
     // `struct nfgenmsg` begins with the family.
@@ -300,8 +293,6 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
 /// The destination of a `nat` expression, if the `earlier` steps loaded constants for its address
 /// and port.
 fn constant_destination(earlier: &[Step], nat: Attributes<'_>) -> Option<SocketAddr> {
-    const NFTA_NAT_REG_ADDR_MIN: u16 = 3;
-    const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
     let constant_in = |register: Register| {
         earlier.iter().rev().find_map(|step| match step {
             Step::Load(to, Field::Value(bytes)) if *to == register => Some(bytes),
@@ -335,7 +326,6 @@ fn lookup_step(
     const NFTA_LOOKUP_SREG: u16 = 2;
     const NFTA_LOOKUP_DREG: u16 = 3;
     const NFTA_LOOKUP_FLAGS: u16 = 5;
-    const NFT_LOOKUP_F_INV: u32 = 1;
     let Some(key) = data.register(NFTA_LOOKUP_SREG) else {
         return Ok(None);
     };
@@ -409,8 +399,6 @@ fn simple_step(name: &str, data: Attributes<'_>) -> Option<Step> {
 
 /// Translates `immediate`, which is a verdict or loads a constant; `None` for an unknown verdict.
 fn immediate_step(data: Attributes<'_>) -> Option<Step> {
-    const NFTA_IMMEDIATE_DREG: u16 = 1;
-    const NFTA_IMMEDIATE_DATA: u16 = 2;
     if let Some(verdict) = verdict(data.nested(NFTA_IMMEDIATE_DATA)) {
         return Some(Step::Verdict(verdict));
     }
@@ -426,13 +414,6 @@ fn immediate_step(data: Attributes<'_>) -> Option<Step> {
 
 /// Translates a `payload` expression that loads part of the packet.
 fn payload_step(data: Attributes<'_>) -> Option<Step> {
-    const NFTA_PAYLOAD_DREG: u16 = 1;
-    const NFTA_PAYLOAD_BASE: u16 = 2;
-    const NFTA_PAYLOAD_OFFSET: u16 = 3;
-    const NFTA_PAYLOAD_LEN: u16 = 4;
-    const NFT_PAYLOAD_LL_HEADER: u32 = 0;
-    const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
-    const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
     let offset = data.number(NFTA_PAYLOAD_OFFSET)? as usize;
     // No valid load is longer than the registers. The cap also bounds memory use if the message is
     // malformed.
@@ -449,8 +430,6 @@ fn payload_step(data: Attributes<'_>) -> Option<Step> {
 
 /// Translates a `meta` expression that loads packet metadata, or sets the mark or priority.
 fn meta_step(data: Attributes<'_>) -> Option<Step> {
-    const NFTA_META_DREG: u16 = 1;
-    const NFTA_META_KEY: u16 = 2;
     const NFTA_META_SREG: u16 = 3;
     const NFT_META_LEN: u32 = 0;
     const NFT_META_PROTOCOL: u32 = 1;
@@ -458,10 +437,8 @@ fn meta_step(data: Attributes<'_>) -> Option<Step> {
     const NFT_META_MARK: u32 = 3;
     const NFT_META_IIF: u32 = 4;
     const NFT_META_OIF: u32 = 5;
-    const NFT_META_IIFNAME: u32 = 6;
     const NFT_META_OIFNAME: u32 = 7;
     const NFT_META_NFPROTO: u32 = 15;
-    const NFT_META_L4PROTO: u32 = 16;
     const NFT_META_CPU: u32 = 20;
     const NFT_META_PRANDOM: u32 = 24;
     let key = data.number(NFTA_META_KEY)?;
@@ -487,13 +464,6 @@ fn meta_step(data: Attributes<'_>) -> Option<Step> {
 
 /// Translates a `ct` expression that loads a connection property, or sets the mark or labels.
 fn connection_step(data: Attributes<'_>) -> Option<Step> {
-    const NFTA_CT_DREG: u16 = 1;
-    const NFTA_CT_KEY: u16 = 2;
-    const NFTA_CT_SREG: u16 = 4;
-    const NFT_CT_STATE: u32 = 0;
-    const NFT_CT_DIRECTION: u32 = 1;
-    const NFT_CT_STATUS: u32 = 2;
-    const NFT_CT_MARK: u32 = 3;
     const NFT_CT_EXPIRATION: u32 = 5;
     const NFT_CT_LABELS: u32 = 13;
     const NFT_CT_PKTS: u32 = 14;
@@ -519,7 +489,6 @@ fn connection_step(data: Attributes<'_>) -> Option<Step> {
 fn comparison_step(data: Attributes<'_>) -> Option<Step> {
     const NFTA_CMP_SREG: u16 = 1;
     const NFTA_CMP_OP: u16 = 2;
-    const NFTA_CMP_DATA: u16 = 3;
     const NFT_CMP_EQ: u32 = 0;
     const NFT_CMP_NEQ: u32 = 1;
     const NFT_CMP_LT: u32 = 2;
@@ -543,11 +512,6 @@ fn comparison_step(data: Attributes<'_>) -> Option<Step> {
 }
 
 fn range_step(data: Attributes<'_>) -> Option<Step> {
-    const NFTA_RANGE_SREG: u16 = 1;
-    const NFTA_RANGE_OP: u16 = 2;
-    const NFTA_RANGE_FROM_DATA: u16 = 3;
-    const NFTA_RANGE_TO_DATA: u16 = 4;
-    const NFT_RANGE_EQ: u32 = 0;
     Some(Step::Compare {
         register: data.register(NFTA_RANGE_SREG)?,
         ranges: vec![data.value(NFTA_RANGE_FROM_DATA)..=data.value(NFTA_RANGE_TO_DATA)],
@@ -557,10 +521,6 @@ fn range_step(data: Attributes<'_>) -> Option<Step> {
 
 /// Translates `bitwise`. Without a mask it is a shift, whose result we don't compute.
 fn bitwise_step(data: Attributes<'_>) -> Option<Step> {
-    const NFTA_BITWISE_SREG: u16 = 1;
-    const NFTA_BITWISE_DREG: u16 = 2;
-    const NFTA_BITWISE_MASK: u16 = 4;
-    const NFTA_BITWISE_XOR: u16 = 5;
     if data.get(NFTA_BITWISE_MASK).is_none() {
         return derivation_step(data);
     }
@@ -585,9 +545,6 @@ fn derivation_step(data: Attributes<'_>) -> Option<Step> {
 
 /// Translates `fib`, which looks up the route to the source or the destination.
 fn route_step(data: Attributes<'_>) -> Option<Step> {
-    const NFTA_FIB_DREG: u16 = 1;
-    const NFTA_FIB_FLAGS: u16 = 3;
-    const NFTA_FIB_F_SADDR: u32 = 1;
     let is_of_source = data.number(NFTA_FIB_FLAGS).unwrap_or(0) & NFTA_FIB_F_SADDR != 0;
     // Both results are unknown and equal for all packets. `Origin` also records that the rule
     // depends on the source.
@@ -615,17 +572,8 @@ fn extension_header_step(data: Attributes<'_>) -> Option<Step> {
 /// Reads the verdict from an expression's or element's data; `None` for a plain value or
 /// `NF_QUEUE`.
 fn verdict(data: Attributes<'_>) -> Option<Verdict> {
-    const NFTA_DATA_VERDICT: u16 = 2;
-    const NFTA_VERDICT_CODE: u16 = 1;
-    const NFTA_VERDICT_CHAIN: u16 = 2;
-    const NF_ACCEPT: i32 = 1;
-    const NFT_CONTINUE: i32 = -1;
-    const NFT_BREAK: i32 = -2;
-    const NFT_JUMP: i32 = -3;
-    const NFT_GOTO: i32 = -4;
-    const NFT_RETURN: i32 = -5;
     let verdict = data.get(NFTA_DATA_VERDICT)?;
-    match verdict.number(NFTA_VERDICT_CODE)?.cast_signed() {
+    match verdict.number(NFTA_VERDICT_CODE)? {
         NF_DROP => Some(Verdict::Refuse),
         NF_ACCEPT => Some(Verdict::Accept),
         NFT_CONTINUE | NFT_BREAK => Some(Verdict::Continue),
@@ -671,7 +619,6 @@ impl<'a> Attributes<'a> {
 
     /// The bytes of the constant in an attribute; empty if it has none.
     fn value(self, kind: u16) -> Vec<u8> {
-        const NFTA_DATA_VALUE: u16 = 1;
         self.nested(kind).nested(NFTA_DATA_VALUE).0.to_vec()
     }
 

@@ -4,6 +4,11 @@
 use std::net::IpAddr;
 
 use netlink::conntrack::Tuple;
+use netlink::netfilter::{
+    CT_STATE_ESTABLISHED, IPS_CONFIRMED, IPS_DST_NAT, IPS_SEEN_REPLY, IPS_SEQ_ADJUST, IPS_SRC_NAT,
+    NF_CT_STATE_UNTRACKED_BIT, NFPROTO_BRIDGE, NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6,
+    NFPROTO_NETDEV,
+};
 use netlink::nft::IpFamily;
 
 use super::TCP;
@@ -11,12 +16,6 @@ use super::bits::{Byte, known, known_address};
 use super::evaluate::Packets;
 use super::steps::{Field, Header};
 
-/// `NFPROTO_*`, include/uapi/linux/netfilter.h.
-pub(super) const INET: u8 = 1;
-pub(super) const IPV4: u8 = 2;
-pub(super) const NETDEV: u8 = 5;
-pub(super) const BRIDGE: u8 = 7;
-pub(super) const IPV6: u8 = 10;
 /// `enum nf_inet_hooks`, which bridges share, and `enum nf_dev_hooks`.
 pub(super) const PREROUTING: u32 = 0;
 pub(super) const INPUT: u32 = 1;
@@ -26,9 +25,6 @@ const POSTROUTING: u32 = 4;
 const INET_INGRESS: u32 = 5;
 const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
-/// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`, `NF_CT_STATE_UNTRACKED_BIT`.
-const ESTABLISHED: u32 = 0b10;
-const UNTRACKED: u32 = 1 << 6;
 /// `XT_CONNTRACK_STATE_SNAT` and `XT_CONNTRACK_STATE_DNAT`; `XT_CONNTRACK_STATE_UNTRACKED`.
 const IPTABLES_NAT: u32 = 0b11 << 6;
 const IPTABLES_UNTRACKED: u32 = 1 << 8;
@@ -111,10 +107,11 @@ impl<'a> Passage<'a> {
             input,
             output,
         };
-        let is_ip_chain = chain.family == INET || chain.family == self.family();
+        let is_ip_chain = chain.family == NFPROTO_INET || chain.family == self.family();
         if self.role == Role::Tunnel {
             // The host sends or receives these packets itself, on an unknown link.
-            let is_passed = (is_ip_chain || chain.family == NETDEV) && chain.hook != FORWARD;
+            let is_passed =
+                (is_ip_chain || chain.family == NFPROTO_NETDEV) && chain.hook != FORWARD;
             return if is_passed {
                 vec![view(None, None)]
             } else {
@@ -133,7 +130,7 @@ impl<'a> Passage<'a> {
             (_, FORWARD | POSTROUTING) if is_ip_chain => {
                 vec![view(Some(routed_from), Some(routed_to))]
             }
-            (INET, INET_INGRESS) | (NETDEV, INGRESS) => {
+            (NFPROTO_INET, INET_INGRESS) | (NFPROTO_NETDEV, INGRESS) => {
                 // A packet from a port passes this hook on the port and, if it is routed, again on
                 // the bridge.
                 let links = [from, routed_from].into_iter().filter(is_hooked);
@@ -141,13 +138,15 @@ impl<'a> Passage<'a> {
             }
             // The kernel skips this hook for a packet that the fast path redirects, so its rules
             // matter, too.
-            (NETDEV, EGRESS) => {
+            (NFPROTO_NETDEV, EGRESS) => {
                 let links = [to, routed_to].into_iter().filter(is_hooked);
                 links.map(|link| view(None, Some(link))).collect()
             }
-            (BRIDGE, PREROUTING | INPUT) if from.is_port => vec![view(Some(from), None)],
-            (BRIDGE, FORWARD) if from.is_port && to.is_port => vec![view(Some(from), Some(to))],
-            (BRIDGE, OUTPUT | POSTROUTING) if to.is_port => vec![view(None, Some(to))],
+            (NFPROTO_BRIDGE, PREROUTING | INPUT) if from.is_port => vec![view(Some(from), None)],
+            (NFPROTO_BRIDGE, FORWARD) if from.is_port && to.is_port => {
+                vec![view(Some(from), Some(to))]
+            }
+            (NFPROTO_BRIDGE, OUTPUT | POSTROUTING) if to.is_port => vec![view(None, Some(to))],
             _ => Vec::new(),
         }
     }
@@ -261,11 +260,9 @@ impl<'a> Passage<'a> {
 
     /// What is known about `ct status` of an established connection.
     fn status(&self) -> Vec<Byte> {
-        /// `IPS_SEEN_REPLY` and `IPS_CONFIRMED`.
-        const ALWAYS_SET: u32 = 0x0a;
-        /// `IPS_SEQ_ADJUST`.
-        const NEVER_SET: u32 = 0x40;
-        const IPS_NAT_MASK: u32 = 0x30;
+        const ALWAYS_SET: u32 = IPS_SEEN_REPLY | IPS_CONFIRMED;
+        const NEVER_SET: u32 = IPS_SEQ_ADJUST;
+        const IPS_NAT_MASK: u32 = IPS_SRC_NAT | IPS_DST_NAT;
         let mut known_bits = ALWAYS_SET | NEVER_SET;
         if self.role != Role::Translated {
             known_bits |= IPS_NAT_MASK;
@@ -311,15 +308,15 @@ impl Packets for View<'_> {
             Field::InputName => name(self.input),
             Field::OutputName => name(self.output),
             Field::State => match role {
-                Role::Tunnel => known(&UNTRACKED.to_ne_bytes()),
-                Role::Forwarded | Role::Translated => known(&ESTABLISHED.to_ne_bytes()),
+                Role::Tunnel => known(&NF_CT_STATE_UNTRACKED_BIT.to_ne_bytes()),
+                Role::Forwarded | Role::Translated => known(&CT_STATE_ESTABLISHED.to_ne_bytes()),
             },
             Field::IptablesState => match role {
                 Role::Tunnel => known(&IPTABLES_UNTRACKED.to_ne_bytes()),
-                Role::Forwarded => known(&ESTABLISHED.to_ne_bytes()),
+                Role::Forwarded => known(&CT_STATE_ESTABLISHED.to_ne_bytes()),
                 // The `conntrack` match has a state for each kind of NAT, and we don't know which
                 // one applies.
-                Role::Translated => partly_known(ESTABLISHED, IPTABLES_NAT),
+                Role::Translated => partly_known(CT_STATE_ESTABLISHED, IPTABLES_NAT),
             },
             Field::Direction => known(&[self.passage.is_reply.into()]),
             Field::Status => self.passage.status(),
@@ -347,7 +344,7 @@ fn partly_known(value: u32, unknown_bits: u32) -> Vec<Byte> {
 
 /// `NFPROTO_IPV4` or `NFPROTO_IPV6`.
 pub(super) fn family_of(address: IpAddr) -> u8 {
-    IpFamily::of(address).choose(IPV4, IPV6)
+    IpFamily::of(address).choose(NFPROTO_IPV4, NFPROTO_IPV6)
 }
 
 /// An interface name as it appears in a register: padded with zeros.

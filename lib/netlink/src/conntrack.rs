@@ -22,6 +22,7 @@ use crate::attributes::{
     encode_attribute, encode_nested, ip, skip, split_header, try_each_attribute,
 };
 use crate::error::{Error, Result};
+use crate::netfilter::IPS_SEEN_REPLY;
 use crate::request::{Bytes, Request, emit};
 use crate::socket::Socket;
 
@@ -42,8 +43,6 @@ const CTA_STATUS: u16 = 3;
 const CTA_PROTOINFO: u16 = 4;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
-/// The `CTA_STATUS` bit that is set once packets have been seen in both directions.
-const IPS_SEEN_REPLY: u32 = 1 << 1;
 
 /// The addresses and ports for one direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,6 +27,7 @@
 //! - [`netns`], [`sysctl`], [`tap`], [`device`]: kernel interfaces that use files instead of
 //!   netlink
 //! - `error`, `remedy`: errors
+//! - [`netfilter`]: shared kernel constants
 //! - [`raw`]: raw dumps for the `foreign-rules` crate
 //! - `request`, `socket`, `generic`, `attributes`: encoding, transport and parsing of netlink
 //!   messages
@@ -48,6 +49,7 @@ mod monitor;
 pub mod multihoming;
 mod multipath;
 mod neighbour;
+pub mod netfilter;
 pub mod netns;
 mod nexthop;
 pub mod nflog;

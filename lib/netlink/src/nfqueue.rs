@@ -10,6 +10,7 @@ use netlink_packet_core::NLM_F_REQUEST;
 
 use crate::attributes::{encode_attribute, find_attribute};
 use crate::error::Result;
+use crate::netfilter::NF_ACCEPT;
 use crate::nft::message::body;
 use crate::request::{Bytes, Request};
 use crate::socket::{Received, Socket, push_message};
@@ -133,7 +134,6 @@ impl Queue {
     /// accepts all earlier ones.
     fn accept(&mut self, kind: u16, id: u32) -> Result<()> {
         const NFQA_VERDICT_HDR: u16 = 2;
-        const NF_ACCEPT: u32 = 1;
         // `struct nfqnl_msg_verdict_hdr`.
         let verdict = [NF_ACCEPT.to_be_bytes(), id.to_be_bytes()];
         self.send(kind, NFQA_VERDICT_HDR, verdict.as_flattened())

@@ -7,12 +7,13 @@ use base::Protocol;
 
 use super::{
     ALL_ENTRIES, CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE, CTA_STATUS, Connection,
-    GET, HEADER_LENGTH, Handle, IPS_SEEN_REPLY, SUBSYSTEM, Tuple, by_tuple, object,
+    GET, HEADER_LENGTH, Handle, SUBSYSTEM, Tuple, by_tuple, object,
 };
 use crate::attributes::{
     as_array, encode_attribute, encode_nested, find_attribute, find_nested, skip, text,
 };
 use crate::error::{Error, Result};
+use crate::netfilter::{IPS_DST_NAT, IPS_SEEN_REPLY, IPS_SEQ_ADJUST};
 use crate::request::{Bytes, Request};
 
 /// `IPCTNL_MSG_CT_NEW`. Without `NLM_F_CREATE`, this message changes an existing entry.
@@ -138,8 +139,6 @@ impl TcpChange {
 
 /// Parses an entry with its state; `None` for a protocol without ports.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<Tracked>> {
-    const IPS_DST_NAT: u32 = 0x20;
-    const IPS_SEQ_ADJUST: u32 = 0x40;
     let Some(connection) = super::parse(payload)? else {
         return Ok(None);
     };

@@ -7,6 +7,7 @@ use netlink_packet_netfilter::nftables::{
 
 use super::message::{Attributes, GET_CHAIN, Table, body, message, read_comment};
 use crate::error::{Error, Result};
+use crate::netfilter::NF_DROP;
 use crate::socket::Socket;
 
 #[derive(Debug)]
@@ -208,8 +209,6 @@ pub(super) fn list(socket: &mut Socket, table: Table) -> Result<Vec<ChainInfo>> 
 /// Parses a chain; `None` if it belongs to another table: the kernel lists the chains of all tables
 /// of a family.
 pub(crate) fn parse(table: Table, payload: &[u8]) -> Result<Option<ChainInfo>> {
-    /// include/uapi/linux/netfilter.h
-    const NF_DROP: u32 = 0;
     let message = ChainMessage::parse(body(payload)).map_err(Error::decode("a chain"))?;
     let mut chain = ChainInfo::default();
     let mut in_table = false;

@@ -20,18 +20,16 @@ use super::message::{
 use super::set::Key;
 use crate::attributes::{as_array, find_attribute, find_nested, ip};
 use crate::error::{Error, Result};
+use crate::netfilter::{
+    NFTA_COUNTER_PACKETS, NFTA_DATA_VALUE, NFTA_EXPR_DATA, NFTA_EXPR_NAME, NFTA_LIST_ELEM,
+    NFTA_SET_ELEM_DATA, NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_KEY_END, NFTA_SET_ELEM_LIST_ELEMENTS,
+};
 use crate::request::emit;
 use crate::socket::Socket;
 
 // include/uapi/linux/netfilter/nf_tables.h
-const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
-const NFTA_LIST_ELEM: u16 = 1;
-const NFTA_SET_ELEM_KEY: u16 = 1;
-const NFTA_SET_ELEM_DATA: u16 = 2;
 const NFTA_SET_ELEM_USERDATA: u16 = 6;
 const NFTA_SET_ELEM_EXPR: u16 = 7;
-const NFTA_SET_ELEM_KEY_END: u16 = 10;
-const NFTA_DATA_VALUE: u16 = 1;
 
 /// The type of a note in an element's user data. libnftnl does not define it, so `nft` ignores it.
 const NOTE: u8 = 0x80;
@@ -287,9 +285,6 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Vec<Element>> {
 
 /// The count of an element's `counter`; `None` if it has no counter.
 fn counted_packets(element: &[u8]) -> Option<Value> {
-    const NFTA_EXPR_NAME: u16 = 1;
-    const NFTA_EXPR_DATA: u16 = 2;
-    const NFTA_COUNTER_PACKETS: u16 = 2;
     let expression = find_attribute(element, NFTA_SET_ELEM_EXPR);
     if find_attribute(expression, NFTA_EXPR_NAME) != b"counter\0" {
         return None;

@@ -37,12 +37,14 @@ use self::service::ServiceKey;
 use super::message::Attributes;
 use super::set::Key;
 use crate::attributes::{ATTRIBUTE_HEADER_LENGTH, octets, skip};
+use crate::netfilter::{
+    NF_ACCEPT, NF_DROP, NFPROTO_IPV4, NFPROTO_IPV6, NFT_PAYLOAD_LL_HEADER,
+    NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, NFTA_EXPR_DATA,
+    NFTA_EXPR_NAME, NFTA_FIB_DREG, NFTA_FIB_F_IIF, NFTA_FIB_F_SADDR, NFTA_FIB_FLAGS,
+    NFTA_LIST_ELEM,
+};
 use crate::request::emit;
 
-/// `NFT_PAYLOAD_LL_HEADER`, `NFT_PAYLOAD_NETWORK_HEADER`, `NFT_PAYLOAD_TRANSPORT_HEADER`.
-const LINK_HEADER: u32 = 0;
-const NETWORK_HEADER: u32 = 1;
-const TRANSPORT_HEADER: u32 = 2;
 /// The offsets and length of the ports in a TCP, UDP or SCTP header.
 const SOURCE_PORT_OFFSET: u32 = 0;
 const DESTINATION_PORT_OFFSET: u32 = 2;
@@ -59,31 +61,14 @@ const UDP: u8 = Protocol::Udp.number();
 const ICMPV6: u8 = 58;
 
 // Constants shared by the submodules.
-const NFT_REG_1: u32 = 1;
-const NFT_REG32_00: u32 = 8;
-const NFTA_LIST_ELEM: u16 = 1;
-const NFTA_EXPR_NAME: u16 = 1;
-const NFTA_EXPR_DATA: u16 = 2;
-const NFTA_DATA_VALUE: u16 = 1;
-const NFTA_META_DREG: u16 = 1;
-const NFTA_META_KEY: u16 = 2;
-const NFTA_CT_DREG: u16 = 1;
-const NFTA_CT_KEY: u16 = 2;
 const NFTA_CT_DIRECTION: u16 = 3;
 /// `IP_CT_DIR_ORIGINAL`.
 const ORIGINAL_DIRECTION: u8 = 0;
 const NFT_CT_PROTO_DST: u32 = 12;
 const NFT_CT_DST_IP: u32 = 20;
 const NFT_CT_DST_IP6: u32 = 22;
-const NFTA_PAYLOAD_BASE: u16 = 2;
-const NFTA_PAYLOAD_OFFSET: u16 = 3;
-const NFTA_PAYLOAD_LEN: u16 = 4;
-const NFTA_NAT_TYPE: u16 = 1;
 const NFTA_NAT_FAMILY: u16 = 2;
-const NFTA_NAT_REG_ADDR_MIN: u16 = 3;
-const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
 const NFT_NAT_SNAT: u32 = 0;
-const NFT_NAT_DNAT: u32 = 1;
 const NFTA_DYNSET_SET_NAME: u16 = 1;
 const NFTA_DYNSET_OP: u16 = 3;
 const NFTA_DYNSET_SREG_KEY: u16 = 4;
@@ -195,7 +180,11 @@ impl AddressField {
 
     /// Loads the field from the IP header of `family`.
     fn load(self, family: IpFamily) -> Step {
-        load_payload(NETWORK_HEADER, self.offset(family), address_length(family))
+        load_payload(
+            NFT_PAYLOAD_NETWORK_HEADER,
+            self.offset(family),
+            address_length(family),
+        )
     }
 }
 
@@ -206,13 +195,10 @@ fn address_length(family: IpFamily) -> u32 {
 
 /// The kernel's number for an address family.
 fn nfproto(family: IpFamily) -> u8 {
-    const NFPROTO_IPV4: u8 = 2;
-    const NFPROTO_IPV6: u8 = 10;
     family.choose(NFPROTO_IPV4, NFPROTO_IPV6)
 }
 
-/// The `fib` flags that select which address to look up.
-const NFTA_FIB_F_SADDR: u32 = 1;
+/// The `fib` flag that looks up the destination address.
 const NFTA_FIB_F_DADDR: u32 = 2;
 /// Types of routes, include/uapi/linux/rtnetlink.h.
 const RTN_UNICAST: u32 = 1;
@@ -228,7 +214,7 @@ impl Expr {
     /// `ether saddr MAC`.
     pub fn ether_source(mac: Mac) -> Self {
         Self(vec![
-            load_payload(LINK_HEADER, SOURCE_MAC_OFFSET, MAC_LENGTH),
+            load_payload(NFT_PAYLOAD_LL_HEADER, SOURCE_MAC_OFFSET, MAC_LENGTH),
             compare(mac.bytes().to_vec()),
         ])
     }
@@ -283,7 +269,7 @@ impl Expr {
         // A VNI has three bytes.
         let [_, vni @ ..] = vni.to_be_bytes();
         Self::udp_destination_port(port).then(Self(vec![
-            load_payload(TRANSPORT_HEADER, VNI_OFFSET, 3),
+            load_payload(NFT_PAYLOAD_TRANSPORT_HEADER, VNI_OFFSET, 3),
             compare(vni.to_vec()),
         ]))
     }
@@ -291,7 +277,7 @@ impl Expr {
     /// `udp dport PORT @th,64,32 START`: matches UDP packets whose payload begins with these bytes.
     pub fn udp_payload(port: u16, start: [u8; 4]) -> Self {
         Self::udp_destination_port(port).then(Self(vec![
-            load_payload(TRANSPORT_HEADER, UDP_HEADER_LENGTH, 4),
+            load_payload(NFT_PAYLOAD_TRANSPORT_HEADER, UDP_HEADER_LENGTH, 4),
             compare(start.to_vec()),
         ]))
     }
@@ -327,7 +313,6 @@ impl Expr {
     /// (strict reverse path filter).
     pub fn return_route_missing() -> Self {
         const NFT_FIB_RESULT_OIF: u32 = 1;
-        const NFTA_FIB_F_IIF: u32 = 8;
         const NFTA_FIB_F_PRESENT: u32 = 32;
         let flags = NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF | NFTA_FIB_F_PRESENT;
         let no_route = vec![0; 4];
@@ -382,7 +367,6 @@ impl Expr {
     }
 
     pub fn accept() -> Self {
-        const NF_ACCEPT: u32 = 1;
         verdict(Verdict::Other(NF_ACCEPT))
     }
 
@@ -391,7 +375,6 @@ impl Expr {
     }
 
     pub fn drop_packet() -> Self {
-        const NF_DROP: u32 = 0;
         verdict(Verdict::Other(NF_DROP))
     }
 
@@ -466,18 +449,24 @@ fn load_payload_into(register: Register, base: u32, offset: u32, length: u32) ->
 }
 
 fn load_source_port() -> Step {
-    load_payload(TRANSPORT_HEADER, SOURCE_PORT_OFFSET, PORT_LENGTH)
+    load_payload(
+        NFT_PAYLOAD_TRANSPORT_HEADER,
+        SOURCE_PORT_OFFSET,
+        PORT_LENGTH,
+    )
 }
 
 fn load_destination_port() -> Step {
-    load_payload(TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, PORT_LENGTH)
+    load_payload(
+        NFT_PAYLOAD_TRANSPORT_HEADER,
+        DESTINATION_PORT_OFFSET,
+        PORT_LENGTH,
+    )
 }
 
 /// Does a route lookup according to `flags`, and loads the route property that `result` selects.
 fn look_up_route(result: u32, flags: u32) -> Step {
-    const NFTA_FIB_DREG: u16 = 1;
     const NFTA_FIB_RESULT: u16 = 2;
-    const NFTA_FIB_FLAGS: u16 = 3;
     let fields = [
         (NFTA_FIB_DREG, NFT_REG_1),
         (NFTA_FIB_RESULT, result),

@@ -4,6 +4,7 @@ use netlink_packet_core::{Emitable, Nla};
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterProtoFamily};
 
 use crate::attributes::{find_attribute, skip};
+use crate::netfilter::NFTA_CHAIN_NAME;
 use crate::request::emit;
 
 /// `NFNL_SUBSYS_NFTABLES` in the upper byte of a message type.
@@ -130,7 +131,6 @@ pub(super) fn table_name(payload: &[u8]) -> &str {
 pub(super) fn chain_or_set_name(kind: u16, payload: &[u8]) -> &str {
     /// `NFTA_RULE_CHAIN`, `NFTA_SET_NAME`, `NFTA_SET_ELEM_LIST_SET`.
     const CHAIN_OR_SET: u16 = 2;
-    const NFTA_CHAIN_NAME: u16 = 3;
     let attributes = body(payload);
     match ObjectKind::of(kind) {
         ObjectKind::Chain => find_name(attributes, NFTA_CHAIN_NAME),

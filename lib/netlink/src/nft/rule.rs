@@ -6,13 +6,16 @@ use netlink_packet_netfilter::nftables::RuleAttribute;
 use super::message::{Attributes, GET_RULE, Table, body, message, read_comment};
 use crate::attributes::{as_array, find_attribute, find_nested, text, try_each_attribute};
 use crate::error::{Error, Result};
+use crate::netfilter::{
+    NF_ACCEPT, NFTA_CMP_DATA, NFTA_COUNTER_PACKETS, NFTA_DATA_VALUE, NFTA_DATA_VERDICT,
+    NFTA_EXPR_DATA, NFTA_EXPR_NAME, NFTA_IMMEDIATE_DATA, NFTA_MATCH_INFO, NFTA_MATCH_NAME,
+    NFTA_RULE_CHAIN, NFTA_RULE_EXPRESSIONS, NFTA_RULE_USERDATA, NFTA_VERDICT_CHAIN,
+    NFTA_VERDICT_CODE,
+};
 use crate::socket::Socket;
 
 // include/uapi/linux/netfilter/nf_tables.h
-const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_HANDLE: u16 = 3;
-const NFTA_RULE_EXPRESSIONS: u16 = 4;
-const NFTA_RULE_USERDATA: u16 = 7;
 
 /// The offset of `state_mask` in `struct xt_conntrack_mtinfo3`
 /// (include/uapi/linux/netfilter/xt_conntrack.h), and its bits.
@@ -87,16 +90,6 @@ impl RuleHandle {
     /// Records what one expression says about the rule. Only `immediate` (a verdict or a constant),
     /// `cmp`, `counter` and the matches of `iptables` count.
     fn record_expression(&mut self, expression: &[u8]) {
-        const NFTA_EXPR_NAME: u16 = 1;
-        const NFTA_EXPR_DATA: u16 = 2;
-        const NFTA_IMMEDIATE_DATA: u16 = 2;
-        const NFTA_CMP_DATA: u16 = 3;
-        const NFTA_DATA_VALUE: u16 = 1;
-        const NFTA_DATA_VERDICT: u16 = 2;
-        const NFTA_VERDICT_CODE: u16 = 1;
-        const NFTA_VERDICT_CHAIN: u16 = 2;
-        const NF_ACCEPT: u32 = 1;
-        const NFTA_COUNTER_PACKETS: u16 = 2;
         let fields = find_attribute(expression, NFTA_EXPR_DATA);
         match text(find_attribute(expression, NFTA_EXPR_NAME)).as_str() {
             "immediate" => {
@@ -122,8 +115,6 @@ impl RuleHandle {
 
     /// Records an iptables `comment` or `conntrack` match, and ignores any other.
     fn record_match(&mut self, fields: &[u8]) {
-        const NFTA_MATCH_NAME: u16 = 1;
-        const NFTA_MATCH_INFO: u16 = 3;
         let info = find_attribute(fields, NFTA_MATCH_INFO);
         match text(find_attribute(fields, NFTA_MATCH_NAME)).as_str() {
             "comment" => self.comment = Some(text(info)),

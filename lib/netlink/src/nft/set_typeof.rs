@@ -8,6 +8,8 @@
 //! *slot*, the random number that selects an endpoint of a Service; and an *excerpt*, 16 raw bytes
 //! that identify a packet.
 
+use crate::netfilter::{NFT_META_IIFNAME, NFT_META_L4PROTO, NFT_NG_RANDOM};
+
 use base::IpFamily;
 
 const NFTNL_UDATA_SET_KEY_TYPEOF: u8 = 3;
@@ -30,7 +32,6 @@ pub(super) enum ExcerptValue {
 
 /// `typeof iifname . ether saddr . @th,64,128`.
 pub(super) fn target_set() -> Vec<u8> {
-    const NFT_META_IIFNAME: u32 = 6;
     const PROTO_DESC_ETHER: u32 = 17;
     const ETHHDR_SADDR: u32 = 2;
     const PROTO_BASE_TRANSPORT_HDR: u32 = 3;
@@ -46,8 +47,6 @@ pub(super) fn target_set() -> Vec<u8> {
 /// `typeof ip daddr . meta l4proto . th dport . numgen random mod 1 : ip daddr . th
 /// dport`, or with `ip6 daddr`.
 pub(super) fn slot_map(family: IpFamily) -> Vec<u8> {
-    const NFT_META_L4PROTO: u32 = 16;
-    const NFT_NG_RANDOM: u32 = 1;
     const MODULUS: u32 = 1;
     const OFFSET: u32 = 0;
     let address = destination(family);

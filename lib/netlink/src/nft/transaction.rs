@@ -30,6 +30,7 @@ use super::set::{DataMap, DynamicMap, DynamicSet, Key, Set, Type};
 use super::{chain, element};
 use crate::attributes::encode_attribute;
 use crate::error::{Error, Result};
+use crate::netfilter::NFTA_RULE_EXPRESSIONS;
 use crate::request::emit;
 use crate::socket::{KernelRefusal, Socket, push_message, refusal};
 
@@ -41,8 +42,6 @@ const BATCH_GENERATION: u16 = 1;
 
 /// The flags of a new rule without `NLM_F_APPEND`, which the kernel inserts before all others.
 const AT_BEGINNING: u16 = 0;
-/// `NFTA_RULE_EXPRESSIONS`.
-const EXPRESSIONS: u16 = 4;
 
 /// Maximum number of elements in one message: the length of an attribute is limited to 64 KiB.
 const MAX_ELEMENTS_PER_MESSAGE: usize = 200;
@@ -205,7 +204,7 @@ impl Transaction {
             RuleAttribute::Table(self.table.name.to_owned()),
             RuleAttribute::Chain(chain.to_owned()),
             RuleAttribute::Other(DefaultNla::new(
-                EXPRESSIONS | NLA_F_NESTED,
+                NFTA_RULE_EXPRESSIONS | NLA_F_NESTED,
                 rule.into_bytes(),
             )),
         ];

@@ -8,10 +8,13 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::{
-    AddressField, Expr, ICMPV6, NETWORK_HEADER, NFT_REG_1, NFT_REG32_00, NFTA_CT_DREG, NFTA_CT_KEY,
-    NFTA_DATA_VALUE, Op, ServiceKey, Step, TCP, TRANSPORT_HEADER, address_length, attribute,
-    compare, encode_step, is_in_set, load_destination_port, load_meta, load_payload,
-    load_payload_into,
+    AddressField, Expr, ICMPV6, Op, ServiceKey, Step, TCP, address_length, attribute, compare,
+    encode_step, is_in_set, load_destination_port, load_meta, load_payload, load_payload_into,
+};
+use crate::netfilter::{
+    IP_CT_DIR_REPLY, NFT_CT_DIRECTION, NFT_LOOKUP_F_INV, NFT_PAYLOAD_NETWORK_HEADER,
+    NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, NFT_REG32_00, NFTA_CT_DREG, NFTA_CT_KEY,
+    NFTA_DATA_VALUE, NFTA_IMMEDIATE_DATA, NFTA_IMMEDIATE_DREG,
 };
 use crate::nft::set::Type;
 
@@ -21,8 +24,6 @@ const NFT_REJECT_ICMPX_UNREACH: u32 = 2;
 
 impl Expr {
     pub fn ct_direction_reply() -> Self {
-        const NFT_CT_DIRECTION: u32 = 1;
-        const IP_CT_DIR_REPLY: u8 = 1;
         let fields = [(NFTA_CT_DREG, NFT_REG_1), (NFTA_CT_KEY, NFT_CT_DIRECTION)];
         Self(vec![
             encode_step("ct", &fields),
@@ -51,12 +52,10 @@ impl Expr {
     /// `!= @SET` for the value that `self` has left in the first register.
     #[must_use]
     pub fn but_not_in_set(self, set: &str) -> Self {
-        /// `NFT_LOOKUP_F_INV`.
-        const INVERTED: u32 = 1;
         let lookup = Expressions::Lookup(vec![
             Lookup::Set(set.to_owned()),
             Lookup::SourceRegister(Register::Reg1),
-            Lookup::Flags(INVERTED),
+            Lookup::Flags(NFT_LOOKUP_F_INV),
         ]);
         self.then(Self(vec![lookup.into()]))
     }
@@ -65,8 +64,6 @@ impl Expr {
     /// including that number.
     #[must_use]
     pub fn numbered(mut self, key: Type, number: u32) -> Self {
-        const NFTA_IMMEDIATE_DREG: u16 = 1;
-        const NFTA_IMMEDIATE_DATA: u16 = 2;
         // The key fills 4-byte registers starting with the first, and the number goes in the last
         // one.
         let last_register = NFT_REG32_00 + key.length() / 4 - 1;
@@ -92,7 +89,7 @@ impl Expr {
             AddressField::Source.load(family),
             load_payload_into(
                 register_behind_source,
-                NETWORK_HEADER,
+                NFT_PAYLOAD_NETWORK_HEADER,
                 destination_offset,
                 address_length(family),
             ),
@@ -155,7 +152,7 @@ impl Expr {
         Self(vec![
             load_meta(MetaKey::L4Proto),
             compare(vec![protocol]),
-            load_payload(TRANSPORT_HEADER, 0, 1),
+            load_payload(NFT_PAYLOAD_TRANSPORT_HEADER, 0, 1),
             compare(vec![message_type]),
         ])
     }

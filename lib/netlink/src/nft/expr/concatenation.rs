@@ -9,12 +9,16 @@ use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::rewrite::{IPV4_SOURCE, IPV6_SOURCE, load_original, load_reply};
 use super::{
-    AddressField, DESTINATION_PORT_OFFSET, Expr, NETWORK_HEADER, NFT_CT_DST_IP, NFT_CT_DST_IP6,
-    NFT_CT_PROTO_DST, NFT_DYNSET_OP_UPDATE, NFT_REG_1, NFT_REG32_00, NFTA_DATA_VALUE,
-    NFTA_DYNSET_OP, NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, NFTA_META_DREG, NFTA_META_KEY,
-    NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_LEN, NFTA_PAYLOAD_OFFSET, PORT_LENGTH, SOURCE_PORT_OFFSET,
-    Step, TRANSPORT_HEADER, address_length, attribute, encode_step, is_in_set, look_up, octets,
+    AddressField, DESTINATION_PORT_OFFSET, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_CT_PROTO_DST,
+    NFT_DYNSET_OP_UPDATE, NFTA_DYNSET_OP, NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, PORT_LENGTH,
+    SOURCE_PORT_OFFSET, Step, address_length, attribute, encode_step, is_in_set, look_up, octets,
     text_attribute,
+};
+use crate::netfilter::{
+    NFT_NG_RANDOM, NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1,
+    NFT_REG32_00, NFTA_BITWISE_DREG, NFTA_BITWISE_MASK, NFTA_BITWISE_SREG, NFTA_BITWISE_XOR,
+    NFTA_DATA_VALUE, NFTA_META_DREG, NFTA_META_KEY, NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_DREG,
+    NFTA_PAYLOAD_LEN, NFTA_PAYLOAD_OFFSET,
 };
 
 /// The length of [`KeyPart::Excerpt`] in bytes.
@@ -202,7 +206,11 @@ impl Concatenation {
         const NFT_CT_SRC_IP6: u32 = 21;
         let family = self.family;
         let load_address = |field: AddressField| {
-            at.load_payload(NETWORK_HEADER, field.offset(family), address_length(family))
+            at.load_payload(
+                NFT_PAYLOAD_NETWORK_HEADER,
+                field.offset(family),
+                address_length(family),
+            )
         };
         let ct_source = family.choose(NFT_CT_SRC_IP, NFT_CT_SRC_IP6);
         let ct_destination = family.choose(NFT_CT_DST_IP, NFT_CT_DST_IP6);
@@ -210,15 +218,19 @@ impl Concatenation {
             KeyPart::Source | KeyPart::MaskedSource(_) => load_address(AddressField::Source),
             KeyPart::Destination => load_address(AddressField::Destination),
             KeyPart::Protocol => at.load_meta(MetaKey::L4Proto),
-            KeyPart::Port => {
-                at.load_payload(TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, PORT_LENGTH)
-            }
-            KeyPart::SourcePort => {
-                at.load_payload(TRANSPORT_HEADER, SOURCE_PORT_OFFSET, PORT_LENGTH)
-            }
+            KeyPart::Port => at.load_payload(
+                NFT_PAYLOAD_TRANSPORT_HEADER,
+                DESTINATION_PORT_OFFSET,
+                PORT_LENGTH,
+            ),
+            KeyPart::SourcePort => at.load_payload(
+                NFT_PAYLOAD_TRANSPORT_HEADER,
+                SOURCE_PORT_OFFSET,
+                PORT_LENGTH,
+            ),
             KeyPart::Excerpt => {
                 let offset = KeyPart::excerpt_offset(family);
-                at.load_payload(NETWORK_HEADER, offset.into(), EXCERPT_LENGTH)
+                at.load_payload(NFT_PAYLOAD_NETWORK_HEADER, offset.into(), EXCERPT_LENGTH)
             }
             KeyPart::OriginalSource => load_original(ct_source, at.register()),
             KeyPart::OriginalDestination => load_original(ct_destination, at.register()),
@@ -246,7 +258,6 @@ impl Position {
 
     /// Loads `length` bytes from `offset` in the header `base`.
     fn load_payload(self, base: u32, offset: u32, length: u32) -> Step {
-        const NFTA_PAYLOAD_DREG: u16 = 1;
         let fields = [
             (NFTA_PAYLOAD_DREG, self.register()),
             (NFTA_PAYLOAD_BASE, base),
@@ -270,7 +281,6 @@ impl Position {
         const NFTA_NG_MODULUS: u16 = 2;
         const NFTA_NG_TYPE: u16 = 3;
         const NFTA_NG_OFFSET: u16 = 4;
-        const NFT_NG_RANDOM: u32 = 1;
         let fields = [
             (NFTA_NG_DREG, self.register()),
             (NFTA_NG_MODULUS, modulus),
@@ -282,11 +292,7 @@ impl Position {
 
     /// Replaces the value at this position with `(value & mask) ^ xor`.
     fn mask_and_xor(self, mask: &[u8], xor: &[u8]) -> Step {
-        const NFTA_BITWISE_SREG: u16 = 1;
-        const NFTA_BITWISE_DREG: u16 = 2;
         const NFTA_BITWISE_LEN: u16 = 3;
-        const NFTA_BITWISE_MASK: u16 = 4;
-        const NFTA_BITWISE_XOR: u16 = 5;
         // A mask has at most 16 bytes.
         let length = u32::try_from(mask.len()).unwrap_or_default();
         let fields = [

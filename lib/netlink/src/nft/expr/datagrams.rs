@@ -11,9 +11,13 @@ use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::rewrite::load_original;
 use super::{
-    AddressField, Expr, NFT_CT_PROTO_DST, NFT_REG_1, NFTA_DATA_VALUE, Op, Step, TRANSPORT_HEADER,
-    UDP, VNI_OFFSET, attribute, compare, compare_with, encode_step, load_constant, load_meta,
-    load_payload, load_source_port, mask, octets,
+    AddressField, Expr, NFT_CT_PROTO_DST, Op, Step, UDP, VNI_OFFSET, attribute, compare,
+    compare_with, encode_step, load_constant, load_meta, load_payload, load_source_port, mask,
+    octets,
+};
+use crate::netfilter::{
+    NFT_PAYLOAD_TRANSPORT_HEADER, NFT_RANGE_EQ, NFT_REG_1, NFTA_DATA_VALUE, NFTA_RANGE_FROM_DATA,
+    NFTA_RANGE_OP, NFTA_RANGE_SREG, NFTA_RANGE_TO_DATA,
 };
 
 const NFTA_MASQ_FLAGS: u16 = 1;
@@ -30,7 +34,7 @@ impl Expr {
         // Compare four bytes: the VNI's three, plus a reserved byte that the mask clears.
         let with_reserved_byte = |vni: u32| (vni << 8).to_be_bytes().to_vec();
         Self::udp_destination_port(port).then(Self(vec![
-            load_payload(TRANSPORT_HEADER, VNI_OFFSET, 4),
+            load_payload(NFT_PAYLOAD_TRANSPORT_HEADER, VNI_OFFSET, 4),
             mask(with_reserved_byte(!ignored)),
             compare(with_reserved_byte(vni & !ignored)),
         ]))
@@ -38,11 +42,6 @@ impl Expr {
 
     /// `th sport FIRST-LAST`, or `!= FIRST-LAST`.
     pub fn source_ports(ports: &RangeInclusive<u16>, op: Op) -> Self {
-        const NFTA_RANGE_SREG: u16 = 1;
-        const NFTA_RANGE_OP: u16 = 2;
-        const NFTA_RANGE_FROM_DATA: u16 = 3;
-        const NFTA_RANGE_TO_DATA: u16 = 4;
-        const NFT_RANGE_EQ: u32 = 0;
         const NFT_RANGE_NEQ: u32 = 1;
         let operator = match op {
             Op::Equal => NFT_RANGE_EQ,

@@ -15,16 +15,19 @@ use netlink_packet_netfilter::nftables::Register;
 
 use super::rewrite::{HeaderField, IPV4_DESTINATION, IPV4_SOURCE, UDP_DESTINATION, UDP_SOURCE};
 use super::{
-    Expr, NFT_NAT_DNAT, NFT_NAT_SNAT, NFT_REG_1, NFTA_CT_DIRECTION, NFTA_CT_KEY, NFTA_NAT_FAMILY,
-    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, ORIGINAL_DIRECTION, Step,
-    TRANSPORT_HEADER, UDP_HEADER_LENGTH, attribute, compare, encode_step, load_constant,
-    load_destination_port, load_payload, mask, nfproto, octets, set_bits,
+    Expr, NFT_NAT_SNAT, NFTA_CT_DIRECTION, NFTA_NAT_FAMILY, ORIGINAL_DIRECTION, Step,
+    UDP_HEADER_LENGTH, attribute, compare, encode_step, load_constant, load_destination_port,
+    load_payload, mask, nfproto, octets, set_bits,
+};
+use crate::netfilter::{
+    NFT_NAT_DNAT, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, NFTA_CT_KEY, NFTA_CT_SREG,
+    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE,
 };
 
 const PORT: u16 = 53;
 /// The flags of a DNS message, which follow its two-byte id.
 const FLAGS: HeaderField = HeaderField {
-    header: TRANSPORT_HEADER,
+    header: NFT_PAYLOAD_TRANSPORT_HEADER,
     offset: UDP_HEADER_LENGTH + 2,
     length: 2,
     checksum: UDP_DESTINATION.checksum,
@@ -60,7 +63,7 @@ impl Expr {
         const KIND: u16 = 0xf800;
         /// The numbers of questions, answers and authority records, which follow the flags.
         const COUNTS: [u8; 6] = [0, 1, 0, 0, 0, 0];
-        let counts = load_payload(TRANSPORT_HEADER, FLAGS.offset + FLAGS.length, 6);
+        let counts = load_payload(NFT_PAYLOAD_TRANSPORT_HEADER, FLAGS.offset + FLAGS.length, 6);
         Self::udp_destination_port(port)
             .then(flags_are(KIND, 0))
             .then(flags_are(DNS_MARK, DNS_MARK))
@@ -74,7 +77,6 @@ impl Expr {
     /// earlier unmarked one with the same source port, and vice versa. Responses stay in the
     /// default zone, so they need no rule.
     pub fn track_dns_query_separately() -> Self {
-        const NFTA_CT_SREG: u16 = 4;
         const NFT_CT_ZONE: u32 = 17;
         let fields = [
             attribute(NFTA_CT_SREG, &NFT_REG_1.to_be_bytes()),

@@ -9,11 +9,14 @@ use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    AddressField, Expr, ICMPV6, LINK_HEADER, MAC_LENGTH, NETWORK_HEADER, NFT_DYNSET_OP_UPDATE,
-    NFT_REG_1, NFTA_DYNSET_EXPR, NFTA_DYNSET_OP, NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY,
-    NFTA_EXPR_NAME, NFTA_META_DREG, NFTA_META_KEY, Op, SOURCE_MAC_OFFSET, Step, TRANSPORT_HEADER,
-    address_length, attribute, compare, compare_with, encode_step, is_in_set, load_meta,
-    load_meta_into, load_payload, load_payload_into, mask, octets, text_attribute,
+    AddressField, Expr, ICMPV6, MAC_LENGTH, NFT_DYNSET_OP_UPDATE, NFTA_DYNSET_EXPR, NFTA_DYNSET_OP,
+    NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, Op, SOURCE_MAC_OFFSET, Step, address_length,
+    attribute, compare, compare_with, encode_step, is_in_set, load_meta, load_meta_into,
+    load_payload, load_payload_into, mask, octets, text_attribute,
+};
+use crate::netfilter::{
+    NFT_PAYLOAD_LL_HEADER, NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1,
+    NFTA_EXPR_NAME, NFTA_META_DREG, NFTA_META_KEY,
 };
 
 /// The fields of a frame that contain its source, for [`Expr::frame_source_in_set`].
@@ -52,13 +55,13 @@ impl FrameSource {
         const ARP_SENDER_MAC: u32 = 8;
         if self == Self::ArpSender {
             Location {
-                base: NETWORK_HEADER,
+                base: NFT_PAYLOAD_NETWORK_HEADER,
                 offset: ARP_SENDER_MAC,
                 length: MAC_LENGTH,
             }
         } else {
             Location {
-                base: LINK_HEADER,
+                base: NFT_PAYLOAD_LL_HEADER,
                 offset: SOURCE_MAC_OFFSET,
                 length: MAC_LENGTH,
             }
@@ -71,7 +74,7 @@ impl FrameSource {
         const ARP_SENDER_ADDRESS: u32 = 14;
         const TARGET_ADDRESS: u32 = 8;
         let ip_source = |family| Location {
-            base: NETWORK_HEADER,
+            base: NFT_PAYLOAD_NETWORK_HEADER,
             offset: AddressField::Source.offset(family),
             length: address_length(family),
         };
@@ -79,12 +82,12 @@ impl FrameSource {
             Self::Ipv4 => ip_source(IpFamily::Ipv4),
             Self::Ipv6 => ip_source(IpFamily::Ipv6),
             Self::ArpFrame | Self::ArpSender => Location {
-                base: NETWORK_HEADER,
+                base: NFT_PAYLOAD_NETWORK_HEADER,
                 offset: ARP_SENDER_ADDRESS,
                 length: 4,
             },
             Self::NeighbourAdvertisement => Location {
-                base: TRANSPORT_HEADER,
+                base: NFT_PAYLOAD_TRANSPORT_HEADER,
                 offset: TARGET_ADDRESS,
                 length: 16,
             },
@@ -123,7 +126,7 @@ impl Expr {
     pub fn frame_is_unicast() -> Self {
         Self(vec![
             // The mask keeps one bit of the first byte, and clears the other three bytes.
-            load_payload(LINK_HEADER, 0, 4),
+            load_payload(NFT_PAYLOAD_LL_HEADER, 0, 4),
             mask(vec![1, 0, 0, 0]),
             compare(vec![0; 4]),
         ])
@@ -183,11 +186,15 @@ impl Expr {
         let first_byte = family.choose(0xe0, 0xff);
         let first_byte_mask = family.choose(0xf0, 0xff);
         Self::protocol(family.choose(ETH_P_IP, ETH_P_IPV6)).then(Self(vec![
-            load_payload(LINK_HEADER, 0, 2),
+            load_payload(NFT_PAYLOAD_LL_HEADER, 0, 2),
             compare(mac_prefix.to_vec()),
             // Only the first of these four bytes of the address is compared: the mask clears the
             // others.
-            load_payload(NETWORK_HEADER, AddressField::Destination.offset(family), 4),
+            load_payload(
+                NFT_PAYLOAD_NETWORK_HEADER,
+                AddressField::Destination.offset(family),
+                4,
+            ),
             mask(vec![first_byte_mask, 0, 0, 0]),
             compare(vec![first_byte, 0, 0, 0]),
         ]))
@@ -247,7 +254,7 @@ impl Expr {
         /// ff02::1:ff00:0/104.
         const PREFIX: [u8; 13] = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff];
         Self::icmpv6_type(REPORT).then(Self(vec![
-            load_payload(TRANSPORT_HEADER, FIRST_GROUP_OFFSET, 13),
+            load_payload(NFT_PAYLOAD_TRANSPORT_HEADER, FIRST_GROUP_OFFSET, 13),
             compare(PREFIX.to_vec()),
         ]))
     }

@@ -9,10 +9,10 @@ use netlink_packet_netfilter::nftables::Register;
 
 use super::rewrite::load_reply;
 use super::{
-    AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, NFT_REG_1, NFTA_NAT_FAMILY,
-    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, Op, compare, compare_with,
-    encode_step, load_constant, mask, nfproto, octets,
+    AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, NFTA_NAT_FAMILY, Op, compare,
+    compare_with, encode_step, load_constant, mask, nfproto, octets,
 };
+use crate::netfilter::{NFT_REG_1, NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE};
 
 impl Expr {
     /// `rt ip nexthop ADDRESS`, or `rt ip6 nexthop`: matches routed packets by their gateway, or by

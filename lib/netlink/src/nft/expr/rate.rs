@@ -5,11 +5,11 @@ use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::MetaKey;
 
 use super::{
-    AddressField, Expr, NFT_DYNSET_OP_UPDATE, NFT_REG_1, NFTA_DYNSET_EXPR, NFTA_DYNSET_OP,
-    NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, NFTA_EXPR_DATA, NFTA_EXPR_NAME, Op, Step, TCP,
-    TRANSPORT_HEADER, attribute, compare, compare_with, load_meta, load_payload, mask,
-    text_attribute,
+    AddressField, Expr, NFT_DYNSET_OP_UPDATE, NFTA_DYNSET_EXPR, NFTA_DYNSET_OP,
+    NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, Op, Step, TCP, attribute, compare, compare_with,
+    load_meta, load_payload, mask, text_attribute,
 };
+use crate::netfilter::{NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, NFTA_EXPR_DATA, NFTA_EXPR_NAME};
 
 /// The offset of the flags in the TCP header, and two of them (RFC 9293, section 3.1).
 const TCP_FLAGS_OFFSET: u32 = 13;
@@ -32,7 +32,7 @@ impl Expr {
     fn handshake(ports: Self, flags: u8) -> Self {
         let tcp = Self(vec![load_meta(MetaKey::L4Proto), compare(vec![TCP])]);
         tcp.then(ports).then(Self(vec![
-            load_payload(TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1),
+            load_payload(NFT_PAYLOAD_TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1),
             mask(vec![SYN | ACK]),
             compare(vec![flags]),
         ]))

@@ -5,10 +5,12 @@ use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    Expr, NETWORK_HEADER, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_CT_PROTO_DST, NFT_REG_1,
-    NFTA_CT_DIRECTION, NFTA_CT_DREG, NFTA_CT_KEY, NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_LEN,
-    NFTA_PAYLOAD_OFFSET, ORIGINAL_DIRECTION, Step, TCP, TRANSPORT_HEADER, attribute, compare,
-    encode_step, load_constant, load_meta,
+    Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_CT_PROTO_DST, NFTA_CT_DIRECTION, ORIGINAL_DIRECTION,
+    Step, TCP, attribute, compare, encode_step, load_constant, load_meta,
+};
+use crate::netfilter::{
+    IP_CT_DIR_REPLY, NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1,
+    NFTA_CT_DREG, NFTA_CT_KEY, NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_LEN, NFTA_PAYLOAD_OFFSET,
 };
 
 /// A field of a header, and the checksums that cover it.
@@ -26,7 +28,7 @@ pub(super) const IPV4_SOURCE: HeaderField = HeaderField {
     ..IPV4_DESTINATION
 };
 pub(super) const IPV4_DESTINATION: HeaderField = HeaderField {
-    header: NETWORK_HEADER,
+    header: NFT_PAYLOAD_NETWORK_HEADER,
     offset: 16,
     length: 4,
     checksum: Some(10),
@@ -36,7 +38,7 @@ pub(super) const IPV6_SOURCE: HeaderField = HeaderField {
     ..IPV6_DESTINATION
 };
 const IPV6_DESTINATION: HeaderField = HeaderField {
-    header: NETWORK_HEADER,
+    header: NFT_PAYLOAD_NETWORK_HEADER,
     offset: 24,
     length: 16,
     checksum: None,
@@ -46,7 +48,7 @@ pub(super) const UDP_SOURCE: HeaderField = HeaderField {
     ..UDP_DESTINATION
 };
 pub(super) const UDP_DESTINATION: HeaderField = HeaderField {
-    header: TRANSPORT_HEADER,
+    header: NFT_PAYLOAD_TRANSPORT_HEADER,
     offset: 2,
     length: 2,
     checksum: Some(6),
@@ -107,7 +109,7 @@ impl HeaderField {
             None => NFT_PAYLOAD_CSUM_NONE,
         };
         // The checksum of the transport header also covers the addresses in the network header.
-        let checksum_flags = if self.header == NETWORK_HEADER {
+        let checksum_flags = if self.header == NFT_PAYLOAD_NETWORK_HEADER {
             NFT_PAYLOAD_L4CSUM_PSEUDOHDR
         } else {
             0
@@ -132,9 +134,7 @@ pub(super) fn load_original(key: u32, register: u32) -> Step {
 
 /// Loads `ct reply KEY` into a register. `key` is one of `NFT_CT_…`.
 pub(super) fn load_reply(key: u32, register: u32) -> Step {
-    /// `IP_CT_DIR_REPLY`.
-    const REPLY: u8 = 1;
-    load_directed(key, REPLY, register)
+    load_directed(key, IP_CT_DIR_REPLY, register)
 }
 
 /// Loads a property of one direction of the packet's connection into a register.

@@ -13,11 +13,9 @@
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 
-use super::{
-    AddressField, Expr, NETWORK_HEADER, Op, TRANSPORT_HEADER, compare, compare_with, load_payload,
-    mask,
-};
+use super::{AddressField, Expr, Op, compare, compare_with, load_payload, mask};
 use crate::attributes::octets;
+use crate::netfilter::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER};
 use crate::nft::Key;
 
 const WORD: u8 = 4;
@@ -46,7 +44,7 @@ impl Expr {
     /// A cheap prefilter for [`Self::of_family`] that checks the IP header's version field.
     pub fn may_be_of(family: IpFamily) -> Self {
         Self(vec![
-            load_payload(NETWORK_HEADER, 0, 1),
+            load_payload(NFT_PAYLOAD_NETWORK_HEADER, 0, 1),
             mask(vec![0xf0]),
             compare(vec![family.choose(0x40, 0x60)]),
         ])
@@ -71,7 +69,7 @@ impl Expr {
     /// A cheap prefilter for ICMP messages of one type.
     pub(super) fn may_have_type(message_type: u8) -> Self {
         Self(vec![
-            load_payload(TRANSPORT_HEADER, 0, 1),
+            load_payload(NFT_PAYLOAD_TRANSPORT_HEADER, 0, 1),
             compare(vec![message_type]),
         ])
     }
@@ -100,11 +98,11 @@ fn word(field: AddressField, network: IpNetwork, index: u8, op: Op) -> Expr {
     // The common /8 and /16 prefixes need no mask.
     if let length @ (8 | 16) = network.prefix() {
         let prefix = bytes(network.network())[..(length / 8).into()].to_vec();
-        let load = load_payload(NETWORK_HEADER, offset, (length / 8).into());
+        let load = load_payload(NFT_PAYLOAD_NETWORK_HEADER, offset, (length / 8).into());
         return Expr(vec![load, compare_with(prefix, op)]);
     }
     Expr(vec![
-        load_payload(NETWORK_HEADER, offset, WORD.into()),
+        load_payload(NFT_PAYLOAD_NETWORK_HEADER, offset, WORD.into()),
         mask(bytes(network.mask())),
         compare_with(bytes(network.network()), op),
     ])

@@ -5,10 +5,13 @@ use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    AddressField, DESTINATION_PORT_OFFSET, Expr, NFT_NAT_DNAT, NFTA_FIB_F_DADDR, NFTA_NAT_FAMILY,
-    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE, Op, PORT_LENGTH, RTN_LOCAL, Step,
-    TRANSPORT_HEADER, compare, encode_step, is_in_set, load_meta, load_meta_into,
+    AddressField, DESTINATION_PORT_OFFSET, Expr, NFTA_FIB_F_DADDR, NFTA_NAT_FAMILY, Op,
+    PORT_LENGTH, RTN_LOCAL, Step, compare, encode_step, is_in_set, load_meta, load_meta_into,
     load_payload_into, look_up, nfproto,
+};
+use crate::netfilter::{
+    NFT_NAT_DNAT, NFT_PAYLOAD_TRANSPORT_HEADER, NFTA_FIB_F_IIF, NFTA_NAT_REG_ADDR_MIN,
+    NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +44,6 @@ impl Expr {
 
     /// `fib daddr . iif type local`: matches packets to an address of their input interface.
     pub fn destination_is_on_input_interface() -> Self {
-        const NFTA_FIB_F_IIF: u32 = 8;
         Self::address_type(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, RTN_LOCAL, Op::Equal)
     }
 
@@ -109,7 +111,7 @@ impl ServiceKey {
         let port = |register| {
             load_payload_into(
                 register,
-                TRANSPORT_HEADER,
+                NFT_PAYLOAD_TRANSPORT_HEADER,
                 DESTINATION_PORT_OFFSET,
                 PORT_LENGTH,
             )

@@ -6,19 +6,13 @@ use netlink_packet_netfilter::nftables::{
 };
 
 use super::{
-    AddressField, Expr, Key, NFT_REG_1, NFTA_CT_DREG, NFTA_CT_KEY, Op, Step, compare, compare_with,
-    encode_step, is_in_set, load_destination_port, load_meta, load_source_port, mask, mask_and_xor,
-    set_bits,
+    AddressField, Expr, Key, Op, Step, compare, compare_with, encode_step, is_in_set,
+    load_destination_port, load_meta, load_source_port, mask, mask_and_xor, set_bits,
 };
-
-/// `NFT_CT_STATE`, `NFT_CT_STATUS` and `NFT_CT_MARK`, include/uapi/linux/netfilter/nf_tables.h.
-const STATE: u32 = 0;
-const STATUS: u32 = 2;
-const MARK: u32 = 3;
-/// `IPS_CONFIRMED`, `IPS_SRC_NAT` and `IPS_DST_NAT`.
-const CONFIRMED: u32 = 0x08;
-const SNAT: u32 = 0x10;
-const DNAT: u32 = 0x20;
+use crate::netfilter::{
+    CT_STATE_ESTABLISHED, IPS_CONFIRMED, IPS_DST_NAT, IPS_SRC_NAT, NF_CT_STATE_UNTRACKED_BIT,
+    NFT_CT_MARK, NFT_CT_STATE, NFT_CT_STATUS, NFT_REG_1, NFTA_CT_DREG, NFTA_CT_KEY, NFTA_CT_SREG,
+};
 
 impl Expr {
     /// `ip saddr NETWORK`, or `!= NETWORK`.
@@ -150,63 +144,59 @@ impl Expr {
     /// `ct mark set ct mark | BITS`.
     pub fn set_ct_mark_bits(bits: u32) -> Self {
         Self(vec![
-            load_ct(MARK),
+            load_ct(NFT_CT_MARK),
             set_bits(&bits.to_ne_bytes()),
-            store_ct(MARK),
+            store_ct(NFT_CT_MARK),
         ])
     }
 
     pub fn ct_state_established_related() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)` and `(IP_CT_RELATED)`.
         const KNOWN: u32 = 0b110;
-        Self::ct_has_any(STATE, KNOWN)
+        Self::ct_has_any(NFT_CT_STATE, KNOWN)
     }
 
     pub fn ct_state_established() -> Self {
-        /// `NF_CT_STATE_BIT(IP_CT_ESTABLISHED)`.
-        const ESTABLISHED: u32 = 0b10;
-        Self::ct_has_any(STATE, ESTABLISHED)
+        Self::ct_has_any(NFT_CT_STATE, CT_STATE_ESTABLISHED)
     }
 
     pub fn ct_state_invalid() -> Self {
         /// `NF_CT_STATE_INVALID_BIT`.
         const INVALID: u32 = 1;
-        Self::ct_has_any(STATE, INVALID)
+        Self::ct_has_any(NFT_CT_STATE, INVALID)
     }
 
     pub fn ct_state_untracked() -> Self {
-        /// `NF_CT_STATE_UNTRACKED_BIT`.
-        const UNTRACKED: u32 = 1 << 6;
-        Self::ct_has_any(STATE, UNTRACKED)
+        Self::ct_has_any(NFT_CT_STATE, NF_CT_STATE_UNTRACKED_BIT)
     }
 
     pub fn ct_state_related() -> Self {
         /// `NF_CT_STATE_BIT(IP_CT_RELATED)`.
         const RELATED: u32 = 0b100;
-        Self::ct_has_any(STATE, RELATED)
+        Self::ct_has_any(NFT_CT_STATE, RELATED)
     }
 
     /// `ct status confirmed`: an earlier packet of the connection has passed all hooks.
     pub fn ct_status_confirmed() -> Self {
-        Self::ct_has_any(STATUS, CONFIRMED)
+        Self::ct_has_any(NFT_CT_STATUS, IPS_CONFIRMED)
     }
 
     /// `ct status ! confirmed`: the first packet of a tracked connection.
     pub fn ct_status_unconfirmed() -> Self {
-        Self::ct_has_none(STATUS, CONFIRMED)
+        Self::ct_has_none(NFT_CT_STATUS, IPS_CONFIRMED)
     }
 
     pub fn ct_status_snat() -> Self {
-        Self::ct_has_any(STATUS, SNAT)
+        Self::ct_has_any(NFT_CT_STATUS, IPS_SRC_NAT)
     }
 
     pub fn ct_status_dnat() -> Self {
-        Self::ct_has_any(STATUS, DNAT)
+        Self::ct_has_any(NFT_CT_STATUS, IPS_DST_NAT)
     }
 
     /// `ct status ! dnat`.
     pub fn ct_status_without_dnat() -> Self {
-        Self::ct_has_none(STATUS, DNAT)
+        Self::ct_has_none(NFT_CT_STATUS, IPS_DST_NAT)
     }
 
     pub fn jump(chain: &str) -> Self {
@@ -244,7 +234,6 @@ fn load_ct(key: u32) -> Step {
 
 /// Writes the loaded value to a property (`NFT_CT_…`) of the packet's connection.
 fn store_ct(key: u32) -> Step {
-    const NFTA_CT_SREG: u16 = 4;
     encode_step("ct", &[(NFTA_CT_SREG, NFT_REG_1), (NFTA_CT_KEY, key)])
 }
 

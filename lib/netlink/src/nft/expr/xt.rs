@@ -10,17 +10,13 @@ use ipnetwork::IpNetwork;
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
 use netlink_packet_netfilter::nftables::MetaKey;
 
-use super::{
-    AddressField, Expr, NFTA_EXPR_DATA, NFTA_LIST_ELEM, Op, Step, TCP, attribute, compare,
-    load_meta, octets,
-};
+use super::{AddressField, Expr, Op, Step, TCP, attribute, compare, load_meta, octets};
 use crate::attributes::{encode_attribute, find_nested};
+use crate::netfilter::{
+    NFTA_EXPR_DATA, NFTA_LIST_ELEM, NFTA_MATCH_INFO, NFTA_MATCH_NAME, NFTA_MATCH_REV,
+    XT_CONNTRACK_STATE,
+};
 use crate::nft::rule::{DNAT, RELATED_ESTABLISHED, STATE_MASK};
-
-/// The attributes of the expression `match`. The attributes of `target` have the same numbers.
-const NFTA_MATCH_NAME: u16 = 1;
-const NFTA_MATCH_REV: u16 = 2;
-const NFTA_MATCH_INFO: u16 = 3;
 
 impl Expr {
     /// `-s NETWORK`, in a table of the network's family.
@@ -49,12 +45,10 @@ impl Expr {
         /// Length of the structure, a multiple of eight bytes, and offsets of its fields.
         const LENGTH: usize = 168;
         const MATCH_FLAGS: usize = 146;
-        /// `XT_CONNTRACK_STATE`.
-        const BY_STATE: u16 = 1;
         const REVISION: u32 = 3;
         // `STATE_MASK` is the offset of the field with the bits of the wanted states.
         let mut info = vec![0; LENGTH];
-        info[MATCH_FLAGS..MATCH_FLAGS + 2].copy_from_slice(&BY_STATE.to_ne_bytes());
+        info[MATCH_FLAGS..MATCH_FLAGS + 2].copy_from_slice(&XT_CONNTRACK_STATE.to_ne_bytes());
         info[STATE_MASK..STATE_MASK + 2].copy_from_slice(&states.to_ne_bytes());
         Self::extension("match", c"conntrack", REVISION, info)
     }

@@ -8,6 +8,12 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use crate::attributes::{as_array, each_attribute, find_attribute};
+use crate::netfilter::{
+    NF_ACCEPT, NFT_REG_1, NFT_REG32_00, NFTA_CHAIN_HOOK, NFTA_CHAIN_POLICY, NFTA_CHAIN_TYPE,
+    NFTA_DATA_VERDICT, NFTA_EXPR_DATA, NFTA_EXPR_NAME, NFTA_RULE_EXPRESSIONS, NFTA_RULE_USERDATA,
+    NFTA_SET_ELEM_DATA, NFTA_SET_ELEM_FLAGS, NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_KEY_END,
+    NFTA_SET_ELEM_LIST_ELEMENTS,
+};
 use crate::nft::message::find_name;
 
 /// `NFTA_SET_FLAGS`.
@@ -25,32 +31,25 @@ pub(super) fn table(attributes: &[u8]) -> u64 {
 
 /// The digest of a chain's hook, policy, type and comment.
 pub(super) fn chain(attributes: &[u8]) -> u64 {
-    const HOOK: u16 = 4;
-    const POLICY: u16 = 5;
-    const TYPE: u16 = 7;
-    const USER_DATA: u16 = 12;
-    /// `NF_ACCEPT`, the default.
-    const ACCEPT: u32 = 1;
+    const NFTA_CHAIN_USERDATA: u16 = 12;
     unordered(attributes, |kind, value| match kind {
-        HOOK => Some(scalars(value)),
+        NFTA_CHAIN_HOOK => Some(scalars(value)),
         // A request omits the default policy, but a dump has it. `scalar` would skip the policy
         // `drop`, which is 0.
-        POLICY if number(value) != ACCEPT => Some(hash(value)),
-        TYPE | USER_DATA => scalar(value),
+        NFTA_CHAIN_POLICY if number(value) != NF_ACCEPT => Some(hash(value)),
+        NFTA_CHAIN_TYPE | NFTA_CHAIN_USERDATA => scalar(value),
         _ => None,
     })
 }
 
 /// Extends `rules`, the digest of a chain's rules so far, with one more rule.
 pub(super) fn append_rule(rules: u64, attributes: &[u8]) -> u64 {
-    const EXPRESSIONS: u16 = 4;
-    const USER_DATA: u16 = 7;
     let rule = unordered(attributes, |kind, value| match kind {
-        EXPRESSIONS => {
+        NFTA_RULE_EXPRESSIONS => {
             let expressions = each_attribute(value).map(|(_, value)| expression(value));
             expressions.reduce(|previous, next| hash((previous, next)))
         }
-        USER_DATA => scalar(value),
+        NFTA_RULE_USERDATA => scalar(value),
         _ => None,
     });
     hash((rules, rule))
@@ -58,10 +57,8 @@ pub(super) fn append_rule(rules: u64, attributes: &[u8]) -> u64 {
 
 /// The digest of one expression in a rule, ignoring anything that the kernel changes or adds.
 fn expression(attributes: &[u8]) -> u64 {
-    const NAME: u16 = 1;
-    const DATA: u16 = 2;
-    let expression_name = find_name(attributes, NAME);
-    let fields = unordered(find_attribute(attributes, DATA), |kind, value| {
+    let expression_name = find_name(attributes, NFTA_EXPR_NAME);
+    let fields = unordered(find_attribute(attributes, NFTA_EXPR_DATA), |kind, value| {
         match (expression_name, kind) {
             // The counts change with each packet.
             ("counter", _) => None,
@@ -74,7 +71,9 @@ fn expression(attributes: &[u8]) -> u64 {
             // `NFTA_IMMEDIATE_DATA`.
             ("immediate", 2) => Some(data(value)),
             // `NFTA_DYNSET_EXPR`. The kernel allows no dynset within a dynset.
-            ("dynset", 7) if find_name(value, NAME) != "dynset" => Some(expression(value)),
+            ("dynset", 7) if find_name(value, NFTA_EXPR_NAME) != "dynset" => {
+                Some(expression(value))
+            }
             _ => scalar(value),
         }
     });
@@ -84,11 +83,9 @@ fn expression(attributes: &[u8]) -> u64 {
 /// The digest of a register number. Every fourth 32-bit register also starts a 128-bit register,
 /// which is how `nft_dump_register` reports it, so both numbers get the same digest.
 fn register(value: &[u8]) -> u64 {
-    const REG_1: u32 = 1;
-    const REG32_00: u32 = 8;
     let register = number(value);
-    match register.checked_sub(REG32_00) {
-        Some(offset) if offset % 4 == 0 => hash(REG_1 + offset / 4),
+    match register.checked_sub(NFT_REG32_00) {
+        Some(offset) if offset % 4 == 0 => hash(NFT_REG_1 + offset / 4),
         _ => hash(register),
     }
 }
@@ -96,9 +93,8 @@ fn register(value: &[u8]) -> u64 {
 /// The digest of a constant or a verdict. Unlike with `scalar`, every byte of a constant counts,
 /// even zeros.
 fn data(attributes: &[u8]) -> u64 {
-    const VERDICT: u16 = 2;
     unordered(attributes, |kind, value| match kind {
-        VERDICT => Some(scalars(value)),
+        NFTA_DATA_VERDICT => Some(scalars(value)),
         _ => Some(hash(value)),
     })
 }
@@ -138,19 +134,14 @@ pub(super) struct ElementDigest {
 }
 
 pub(super) fn elements(attributes: &[u8]) -> impl Iterator<Item = ElementDigest> {
-    const ELEMENTS: u16 = 3;
-    const KEY: u16 = 1;
-    const DATA: u16 = 2;
-    const FLAGS: u16 = 3;
-    const KEY_END: u16 = 10;
-    each_attribute(find_attribute(attributes, ELEMENTS)).map(|(_, element)| {
+    each_attribute(find_attribute(attributes, NFTA_SET_ELEM_LIST_ELEMENTS)).map(|(_, element)| {
         let key = unordered(element, |kind, value| match kind {
-            KEY | FLAGS | KEY_END => scalar(value),
+            NFTA_SET_ELEM_KEY | NFTA_SET_ELEM_FLAGS | NFTA_SET_ELEM_KEY_END => scalar(value),
             _ => None,
         });
         let value = unordered(element, |kind, value| match kind {
-            KEY | FLAGS | KEY_END => None,
-            DATA => Some(data(value)),
+            NFTA_SET_ELEM_KEY | NFTA_SET_ELEM_FLAGS | NFTA_SET_ELEM_KEY_END => None,
+            NFTA_SET_ELEM_DATA => Some(data(value)),
             _ => scalar(value),
         });
         ElementDigest {
