@@ -80,7 +80,7 @@ impl Admission {
         Err(Error::new(
             Code::TryAgainLater,
             format!(
-                "the rules for the container's networks are not in force: {cause}: see `heddle status`"
+                "the rules for the container's networks are not applied: {cause}: see `heddle status`"
             ),
         ))
     }
