@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tower::BoxError;
 
+use super::active_server::ActiveServer;
 use super::servers::Target;
-use super::turn::Turn;
 
 /// The time limit for TCP, a proxy and TLS together.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,43 +35,45 @@ const CONNECTION_WINDOW: u32 = 32 * STREAM_WINDOW;
 struct Connection {
     /// The handle for further requests. `None` with HTTP/1.1.
     sender: Option<http2::SendRequest<Full<Bytes>>>,
-    /// The server's turn. `None` unless the client can fail over between servers.
-    turn: Option<Turn>,
+    /// `None` unless the client can fail over between servers.
+    server: Option<ActiveServer>,
     /// The [generation](ClientCertificate::generation) of the client certificate before the
     /// handshake.
     certificate: u64,
 }
 
 impl Connection {
-    fn is_turn_over(&self) -> bool {
-        self.turn.as_ref().is_some_and(Turn::is_over)
+    fn is_server_deactivated(&self) -> bool {
+        self.server
+            .as_ref()
+            .is_some_and(ActiveServer::is_deactivated)
     }
 
     /// Whether the connection can take another request.
     fn is_open(&self) -> bool {
-        !self.is_turn_over()
+        !self.is_server_deactivated()
             && self
                 .sender
                 .as_ref()
                 .is_some_and(|sender| !sender.is_closed())
     }
 
-    /// Reports that the server has failed, which ends its turn if there is another server.
+    /// Reports that the server has failed, which deactivates it if there is another server.
     fn fail(&self) {
-        if let Some(turn) = &self.turn {
-            turn.fail();
+        if let Some(server) = &self.server {
+            server.fail();
         }
     }
 
     /// Sends a request on `link` (HTTP/1.1) if given, otherwise on the shared HTTP/2 connection. A
-    /// response that indicates a faulty server ends that server's turn.
+    /// response that indicates a faulty server deactivates that server.
     async fn send(
         &mut self,
         link: Option<Link>,
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, BoxError> {
-        if let Some(turn) = &self.turn {
-            turn.redirect(request.uri_mut());
+        if let Some(server) = &self.server {
+            server.redirect(request.uri_mut());
         }
         let is_read = request.method() == Method::GET;
         let response = match (link, &mut self.sender) {
@@ -148,7 +150,7 @@ impl Connections {
                 Ok(response) => return Ok(response),
                 // Don't retry: the next server would get only what is left of this request's
                 // timeout, and be blamed if it ran out.
-                Err(error) if current.is_turn_over() => return Err(error),
+                Err(error) if current.is_server_deactivated() => return Err(error),
                 Err(error) => {
                     tracing::debug!(%error, "repeating a request to the API server on a new connection");
                     // A closed connection is not reused anyway, and another request may have
@@ -182,7 +184,7 @@ impl Connections {
             return Ok((current, None));
         }
         let certificate = self.certificate.generation();
-        let (link, turn) = match self.open_link().await {
+        let (link, server) = match self.open_link().await {
             Ok(opened) => opened,
             Err(error) => {
                 *last_failure = Some(DialFailure {
@@ -194,7 +196,7 @@ impl Connections {
         };
         let mut current = Connection {
             sender: None,
-            turn,
+            server,
             certificate,
         };
         let link = if link.protocol == Protocol::Http2 {
@@ -207,7 +209,7 @@ impl Connections {
         Ok((current, link))
     }
 
-    async fn open_link(&self) -> Result<(Link, Option<Turn>), BoxError> {
+    async fn open_link(&self) -> Result<(Link, Option<ActiveServer>), BoxError> {
         timeout(DIAL_TIMEOUT, self.target.connect())
             .await
             .map_err(|_| format!("no connection within {} seconds", DIAL_TIMEOUT.as_secs()))?

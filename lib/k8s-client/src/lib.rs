@@ -14,9 +14,8 @@
 //! - *absent* kind: an optional kind that the server doesn't have, such as a custom resource that
 //!   is not installed
 //! - *endpoints*: the addresses of the API servers in the Service `default/kubernetes`
-//! - *turn*: the period during which one of several servers is the active one. When its turn ends,
-//!   all connections to that server are closed.
-//! - *standing*: when a server last failed
+//! - *active server*: the one of several servers that is in use. Deactivating it closes all
+//!   connections to it.
 //!
 //! # Layout
 //! - `client`, `kind`, `subscription`, `error`, `backoff`: what features use
@@ -24,10 +23,11 @@
 //! - `journal`: the on-disk cache
 //! - `transport`, `connections`: requests with time limits, HTTP/2 or HTTP/1.1
 //! - `kubeconfig`: the server's address and the credentials
-//! - `servers`, `turn`, `endpoints`: failover between several servers, and the endpoints of
-//!   `default/kubernetes`
+//! - `servers`, `active_server`, `endpoints`: failover between several servers, and the endpoints
+//!   of `default/kubernetes`
 //! - `testing`: a scripted server
 
+mod active_server;
 mod backoff;
 mod client;
 mod connections;
@@ -45,7 +45,6 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod turn;
 
 pub use backoff::Backoff;
 pub use client::{Client, ObjectEvent};

@@ -1,8 +1,8 @@
 //! Chooses among several API servers.
 //!
 //! A connection goes to the server whose last failure is the oldest. If that takes too long, the
-//! next servers are tried in parallel, as in RFC 8305. A server that fails afterwards loses its
-//! [`Turn`].
+//! next servers are tried in parallel, as in RFC 8305. A server that fails afterwards stops being
+//! the [`ActiveServer`].
 //!
 //! A *direct* server is any except the ClusterIP of the Service `default/kubernetes`.
 
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use tower::BoxError;
 
-use super::turn::{Standing, Turn};
+use super::active_server::{ActiveServer, ServerHealth};
 
 /// How long to wait for one server before also trying the next.
 const HEAD_START: Duration = Duration::from_secs(1);
@@ -37,8 +37,8 @@ pub(super) enum Target {
 }
 
 impl Target {
-    /// Opens a link. With several servers, also begins the turn of the chosen one.
-    pub async fn connect(&self) -> Result<(Link, Option<Turn>), BoxError> {
+    /// Opens a link. With several servers, also returns the chosen one.
+    pub async fn connect(&self) -> Result<(Link, Option<ActiveServer>), BoxError> {
         match self {
             Self::One(dial) => Ok((dial().await?, None)),
             Self::Several(servers) => servers.connect().await,
@@ -50,17 +50,13 @@ impl Target {
 pub(super) struct Server {
     url: Uri,
     dial: Dial,
-    standing: Standing,
+    health: ServerHealth,
 }
 
 impl Server {
     pub fn new(url: Uri, dial: Dial) -> Arc<Self> {
-        let standing = Standing::default();
-        Arc::new(Self {
-            url,
-            dial,
-            standing,
-        })
+        let health = ServerHealth::default();
+        Arc::new(Self { url, dial, health })
     }
 
     fn address(&self) -> (&str, u16) {
@@ -119,12 +115,12 @@ impl Servers {
         }
         tracing::info!("connecting to the API server directly instead of through its ClusterIP");
         self.is_on_cluster_ip.store(false, Ordering::Relaxed);
-        cluster_ip.standing.end_turn();
+        cluster_ip.health.deactivate();
     }
 
-    /// Opens a link to the first server that answers, and begins its turn. The ClusterIP is tried
-    /// last.
-    async fn connect(&self) -> Result<(Link, Option<Turn>), BoxError> {
+    /// Opens a link to the first server that answers, and makes it the active server. The ClusterIP
+    /// is tried last.
+    async fn connect(&self) -> Result<(Link, Option<ActiveServer>), BoxError> {
         let mut candidates = self.direct();
         let direct_count = candidates.len();
         candidates.extend(self.cluster_ip.clone());
@@ -146,7 +142,7 @@ impl Servers {
         // The servers that were dialled earlier count as failed, so that the next connection tries
         // the winner before them.
         for loser in &candidates[..index] {
-            loser.standing.note_failure();
+            loser.health.note_failure();
         }
         let is_direct = index < direct_count;
         self.is_on_cluster_ip.store(!is_direct, Ordering::Relaxed);
@@ -157,9 +153,9 @@ impl Servers {
             direct_count
         };
         let has_successor = other_direct_count > 0;
-        let turn = Turn::begin(winner.url.clone(), &winner.standing, has_successor);
-        link.stream = Box::new(turn.limit(link.stream));
-        Ok((link, Some(turn)))
+        let server = ActiveServer::new(winner.url.clone(), &winner.health, has_successor);
+        link.stream = Box::new(server.limit(link.stream));
+        Ok((link, Some(server)))
     }
 
     /// The servers that need no ClusterIP translation, deduplicated by address. Servers that have
@@ -170,7 +166,7 @@ impl Servers {
             .iter()
             .chain(endpoints.iter())
             .unique_by(|&server| server.address())
-            .sorted_by_key(|server| server.standing.last_failure())
+            .sorted_by_key(|server| server.health.last_failure())
             .cloned()
             .collect()
     }

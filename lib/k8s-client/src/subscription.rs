@@ -71,7 +71,7 @@ pub(super) struct Recorder<T> {
 
 /// The progress of replaying the journal while the first list is late.
 #[derive(Debug)]
-enum StandIn {
+enum JournalReplay {
     Reading(JoinHandle<Option<Snapshot>>),
     Sending(Snapshot),
 }
@@ -81,7 +81,7 @@ enum StandIn {
 pub struct Subscription<T> {
     reflector: ReflectorHandle,
     recorder: Option<Recorder<T>>,
-    stand_in: Option<StandIn>,
+    replay: Option<JournalReplay>,
     /// Whether the subscriber has received [`Event::Failed`], and no [`Event::Recovered`] since.
     is_failing: bool,
     /// Whether changes may be missing from the messages so far. Unlike `is_failing`, this flag is
@@ -106,7 +106,7 @@ impl<T: Resource> Subscription<T> {
         Self {
             reflector,
             recorder,
-            stand_in: None,
+            replay: None,
             is_failing: false,
             is_behind: true,
             overdue_at: Some(Instant::now() + OVERDUE_DELAY),
@@ -148,7 +148,7 @@ impl<T: Resource> Subscription<T> {
     pub async fn advance(&mut self) -> Option<Event<T>> {
         if let Some(message) = self.unfinished.take() {
             self.translate(message)
-        } else if self.stand_in.is_some() {
+        } else if self.replay.is_some() {
             self.next_stored().await
         } else {
             self.receive().await
@@ -165,7 +165,7 @@ impl<T: Resource> Subscription<T> {
     async fn receive(&mut self) -> Option<Event<T>> {
         tokio::select! {
             biased;
-            () = ticks::until(self.overdue_at) => self.start_stand_in(),
+            () = ticks::until(self.overdue_at) => self.start_replay(),
             // This branch is disabled only if the reflector has exited.
             Ok(()) = self.reflector.failure.changed() => self.update_failure(),
             message = self.reflector.queue.recv() => match message {
@@ -178,12 +178,12 @@ impl<T: Resource> Subscription<T> {
 
     /// Starts to read the journal, because the first list is late. Without a journal, returns
     /// [`Event::Overdue`].
-    fn start_stand_in(&mut self) -> Option<Event<T>> {
+    fn start_replay(&mut self) -> Option<Event<T>> {
         self.overdue_at = None;
         let Some(journal) = self.journal() else {
             return Some(Event::Overdue);
         };
-        self.stand_in = Some(StandIn::Reading(journal.read()));
+        self.replay = Some(JournalReplay::Reading(journal.read()));
         None
     }
 
@@ -220,21 +220,21 @@ impl<T: Resource> Subscription<T> {
     /// finishes with [`Event::Stored`]. Skips objects that the subscriber already has.
     async fn next_stored(&mut self) -> Option<Event<T>> {
         coop::consume_budget().await;
-        let snapshot = match self.stand_in.as_mut()? {
-            StandIn::Reading(reading) => {
+        let snapshot = match self.replay.as_mut()? {
+            JournalReplay::Reading(reading) => {
                 // The task fails only if the runtime shuts down.
                 let Ok(Some(snapshot)) = reading.await else {
-                    self.stand_in = None;
+                    self.replay = None;
                     return Some(Event::Overdue);
                 };
-                self.stand_in = Some(StandIn::Sending(snapshot));
+                self.replay = Some(JournalReplay::Sending(snapshot));
                 return None;
             }
-            StandIn::Sending(snapshot) => snapshot,
+            JournalReplay::Sending(snapshot) => snapshot,
         };
         let Some(raw) = snapshot.objects.pop() else {
             let scope = snapshot.checkpoint.scope.clone();
-            self.stand_in = None;
+            self.replay = None;
             return Some(Event::Stored { scope });
         };
         if self.known.contains(&raw.key) || self.unconfirmed.contains(&raw.key) {

@@ -68,7 +68,7 @@ impl Listener {
     pub fn bind_for_content(group: u16) -> Result<Self> {
         let batch_limit = ConfigNla::QThresh(1);
         let mut listener = Self::bind_with(group, u16::MAX.into(), batch_limit)?;
-        listener.socket.expect_whole_packets();
+        listener.socket.size_buffer_for_packets();
         Ok(listener)
     }
 

@@ -65,7 +65,7 @@ impl Queue {
             number,
         };
         queue.socket.set_queue_size(QUEUE_SIZE);
-        queue.socket.expect_whole_packets();
+        queue.socket.size_buffer_for_packets();
         let request = Request::new(
             CONFIGURE,
             0,

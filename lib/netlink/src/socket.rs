@@ -369,7 +369,7 @@ impl Socket {
 
     /// Sizes the buffer for messages that carry a maximum-length IP packet, which exceed 64 KiB
     /// with their headers.
-    pub(crate) fn expect_whole_packets(&mut self) {
+    pub(crate) fn size_buffer_for_packets(&mut self) {
         self.read_size = 2 * RECEIVE_BUFFER;
     }
 

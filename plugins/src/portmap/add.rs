@@ -8,7 +8,7 @@ use netlink::nft::{ChainInfo, Element, Expr, Handle, Key, Transaction, Value};
 use super::early::EarlyPorts;
 use super::plan::{HostPort, Plan};
 use super::remove::{remove_orphaned_early_ports, remove_owned};
-use super::sharing::{self, Rivals};
+use super::sharing::{self, PlanCache};
 use super::table::{self, Location, MASQUERADE, PREROUTING};
 use super::{early, ipvs, localhost};
 use crate::shared::error::kernel;
@@ -73,13 +73,13 @@ pub struct Displaced<'a> {
 
 /// Fails with code 7 if another container would get some of the plan's packets as a guest.
 fn reject_ports_of_guests(nft: &mut Handle, plan: &Plan) -> Result<()> {
-    let mut rivals = Rivals::default();
+    let mut other_plans = PlanCache::default();
     for guest in sharing::guests(nft).map_err(kernel)? {
         if identity::same_container(&guest, &plan.owner) {
             continue;
         }
         if records::is_known(&guest)? {
-            rivals.reject_overlap(&guest, plan)?;
+            other_plans.reject_overlap(&guest, plan)?;
         } else {
             remove_owned(nft, |label| label == guest)?;
         }
@@ -261,12 +261,12 @@ fn location<'a>(entry: &'a HostPort, standby: &[&HostPort]) -> &'a Location {
 /// Code 7 if any other container has one of the host ports.
 fn find_displaced<'a>(nft: &mut Handle, plan: &'a Plan) -> Result<Displaced<'a>> {
     let mut displaced = Displaced::default();
-    let mut rivals = Rivals::default();
+    let mut other_plans = PlanCache::default();
     for entry in &plan.entries {
         let Some(holder) = holder(nft, entry)?.filter(|holder| *holder != plan.owner) else {
             continue;
         };
-        if !displaced.add(plan, entry, &holder, &mut rivals) {
+        if !displaced.add(plan, entry, &holder, &mut other_plans) {
             return Err(sharing::port_in_use(entry, &holder));
         }
     }
@@ -287,9 +287,9 @@ impl<'a> Displaced<'a> {
         plan: &Plan,
         entry: &'a HostPort,
         holder: &str,
-        rivals: &mut Rivals,
+        other_plans: &mut PlanCache,
     ) -> bool {
-        if rivals.is_disjoint(holder, plan, entry) {
+        if other_plans.is_disjoint(holder, plan, entry) {
             self.guests.push(entry);
         } else if !identity::same_container(holder, &plan.owner) {
             return false;

@@ -6,7 +6,7 @@ use netlink::nft::Key;
 use super::add::{Displaced, add_masquerade_chain, elements};
 use super::early::{self, EarlyPorts};
 use super::plan::Plan;
-use super::sharing::{self, Rivals};
+use super::sharing::{self, PlanCache};
 use super::table::{self, LOCALNET_LINKS, PREROUTING};
 use crate::shared::contents::Contents;
 
@@ -23,12 +23,12 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
     plan.early = EarlyPorts::of_recorded(call);
     let mut entries = Vec::new();
     let mut displaced = Displaced::default();
-    let mut rivals = Rivals::default();
+    let mut other_plans = PlanCache::default();
     let mut conflict = Ok(());
     for entry in &plan.entries {
         let holder = contents.holder(entry.active.maps.targets, &entry.active.key);
         if let Some(holder) = holder.filter(|holder| *holder != plan.owner) {
-            let is_compatible = displaced.add(&plan, entry, holder, &mut rivals);
+            let is_compatible = displaced.add(&plan, entry, holder, &mut other_plans);
             if !is_compatible {
                 conflict = Err(Error::invalid_config(format!(
                     "host port {} is in use by {holder}: delete one of the two containers",

@@ -38,16 +38,16 @@ pub fn lock(plan: &Plan) -> Result<Option<Lock>> {
 
 /// The plans of other attachments, which are read on demand.
 #[derive(Debug, Default)]
-pub struct Rivals(HashMap<String, Option<Plan>>);
+pub struct PlanCache(HashMap<String, Option<Plan>>);
 
-impl Rivals {
+impl PlanCache {
     /// Whether no packet for `entry` can meet the conditions of both `plan` and the attachment
-    /// `rival`.
-    pub fn is_disjoint(&mut self, rival: &str, plan: &Plan, entry: &HostPort) -> bool {
+    /// `owner`.
+    pub fn is_disjoint(&mut self, owner: &str, plan: &Plan, entry: &HostPort) -> bool {
         let Some(own) = plan.conditions(entry) else {
             return false;
         };
-        let other = self.plan(rival).and_then(|rival| rival.conditions(entry));
+        let other = self.plan(owner).and_then(|other| other.conditions(entry));
         other.is_some_and(|other| own.is_disjoint_from(other))
     }
 

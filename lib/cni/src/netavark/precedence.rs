@@ -38,8 +38,8 @@ pub(super) fn mark(conf: &mut RuntimeConf) {
 /// Considers all of podman's networks: netavark only shows a driver its own network, and `podman
 /// network connect` can add any other one later.
 fn early_ports_beside(networks: &[Value]) -> &'static str {
-    let mut rivals = networks.iter().filter(|it| routes_ipv6(it)).peekable();
-    if rivals.peek().is_some() && rivals.all(has_higher_metric) {
+    let mut other_plans = networks.iter().filter(|it| routes_ipv6(it)).peekable();
+    if other_plans.peek().is_some() && other_plans.all(has_higher_metric) {
         EARLY_ALL
     } else {
         EARLY_IPV4

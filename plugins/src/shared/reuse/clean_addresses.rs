@@ -1,12 +1,12 @@
-//! Caches the findings of the last *walk* (a full scan of the conntrack table), so that other calls
+//! Caches the findings of the last full scan of the conntrack table, so that other calls
 //! can skip theirs.
 //!
 //! These *notes* are a file with one *flag* per address. The flag is set if the address is *clean*:
 //! it had neither a conntrack entry nor a lease, and no pod has taken it since.
 //!
-//! When many pods start at once, most get their lease before the first walk, so their addresses are
-//! not flagged as clean. But a walk that started after a pod got its lease has seen everything the
-//! previous pod left behind. So the notes also record when the walk started, and which leased
+//! When many pods start at once, most get their lease before the first scan, so their addresses are
+//! not flagged as clean. But a scan that started after a pod got its lease has seen everything the
+//! previous pod left behind. So the notes also record when the scan started, and which leased
 //! addresses had no entries.
 
 use std::collections::HashSet;
@@ -30,18 +30,18 @@ pub struct CleanAddresses {
 }
 
 /// The cleanup that a new pod's addresses still need.
-pub enum Remainder {
+pub enum Cleanup {
     Nothing,
-    /// Only delete the conntrack entries. A walk since the lease found some, but has already
+    /// Only delete the conntrack entries. A scan since the lease found some, but has already
     /// removed the rules of vanished pods.
     Entries,
-    /// The caller must do a full walk while other calls wait for its notes. Holds `None` if there
+    /// The caller must do a full scan while other calls wait for its notes. Holds `None` if there
     /// is no usable notes file.
-    Walk(Option<CleanAddresses>),
+    FullScan(Option<CleanAddresses>),
 }
 
-/// The leases and the time at the start of a walk.
-pub struct WalkStart {
+/// The leases and the time at the start of a scan.
+pub struct ScanStart {
     leased: HashSet<IpAddr>,
     /// Read after the leases, so it is later than the moment when any of them was granted.
     time: Duration,
@@ -49,7 +49,7 @@ pub struct WalkStart {
 
 /// Marks the addresses as used, and returns the cleanup they need. `leased_at` is any time after
 /// the pod leased them.
-pub fn take(call: &Call, addresses: &[IpNetwork], leased_at: Option<Duration>) -> Remainder {
+pub fn take(call: &Call, addresses: &[IpNetwork], leased_at: Option<Duration>) -> Cleanup {
     let mut subject = call.conf.name.clone();
     for address in addresses {
         subject.push(' ');
@@ -59,20 +59,20 @@ pub fn take(call: &Call, addresses: &[IpNetwork], leased_at: Option<Duration>) -
     let file = format!("clean-addresses-{}", &tag[..1]);
     let lock = Lock::exclusive(&file).ok();
     let flags = lock.and_then(Lock::into_file).and_then(AddressFlags::new);
-    let remainder = flags.and_then(|flags| {
+    let cleanup = flags.and_then(|flags| {
         let notes = CleanAddresses { flags, tag };
         notes.take(addresses, leased_at).ok()
     });
-    remainder.unwrap_or_else(|| {
+    cleanup.unwrap_or_else(|| {
         // The addresses must not stay marked as clean, so discard all notes. If even that fails,
-        // later calls most likely can't use the file either, and will do their own walk.
+        // later calls most likely can't use the file either, and will do their own scan.
         let _ = lock::remove_file(&file);
-        Remainder::Walk(None)
+        Cleanup::FullScan(None)
     })
 }
 
 impl CleanAddresses {
-    fn take(self, addresses: &[IpNetwork], leased_at: Option<Duration>) -> io::Result<Remainder> {
+    fn take(self, addresses: &[IpNetwork], leased_at: Option<Duration>) -> io::Result<Cleanup> {
         let is_valid = self.flags.has_tag(&self.tag)?;
         let mut unflagged = Vec::new();
         for address in addresses {
@@ -82,28 +82,28 @@ impl CleanAddresses {
             }
         }
         if !is_valid {
-            return Ok(Remainder::Walk(Some(self)));
+            return Ok(Cleanup::FullScan(Some(self)));
         }
         if unflagged.is_empty() {
-            return Ok(Remainder::Nothing);
+            return Ok(Cleanup::Nothing);
         }
         let appendix = self.flags.appendix()?;
         let Some(idle) = idle_addresses(&appendix, leased_at) else {
-            return Ok(Remainder::Walk(Some(self)));
+            return Ok(Cleanup::FullScan(Some(self)));
         };
         if unflagged.iter().all(|ip| idle.contains(&octets(*ip))) {
-            Ok(Remainder::Nothing)
+            Ok(Cleanup::Nothing)
         } else {
-            Ok(Remainder::Entries)
+            Ok(Cleanup::Entries)
         }
     }
 
-    /// Replaces the notes with the results of a walk that found entries for the `tracked`
+    /// Replaces the notes with the results of a scan that found entries for the `tracked`
     /// addresses.
     ///
-    /// The appendix holds the walk's start time in nanoseconds, followed by the leased addresses
+    /// The appendix holds the scan's start time in nanoseconds, followed by the leased addresses
     /// that had no entries. Each item takes 16 bytes.
-    pub fn write(self, start: &WalkStart, tracked: &HashSet<IpAddr>) -> io::Result<()> {
+    pub fn write(self, start: &ScanStart, tracked: &HashSet<IpAddr>) -> io::Result<()> {
         let mut appendix = start.time.as_nanos().to_be_bytes().to_vec();
         for address in start.leased.difference(tracked) {
             appendix.extend(octets(*address));
@@ -113,7 +113,7 @@ impl CleanAddresses {
     }
 }
 
-impl WalkStart {
+impl ScanStart {
     /// `None` if the leases or the clock cannot be read.
     pub fn now(call: &Call) -> Option<Self> {
         let leased = ::ipam::leased_addresses(call).ok()?;
@@ -122,7 +122,7 @@ impl WalkStart {
     }
 }
 
-/// The leased addresses that had no entries; `None` unless the walk began after `leased_at`.
+/// The leased addresses that had no entries; `None` unless the scan began after `leased_at`.
 fn idle_addresses(appendix: &[u8], leased_at: Option<Duration>) -> Option<&[[u8; 16]]> {
     let (start, addresses) = appendix.as_chunks().0.split_first()?;
     let start = u128::from_be_bytes(*start);

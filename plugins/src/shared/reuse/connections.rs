@@ -2,14 +2,14 @@
 //! the new pod's packets, let traffic bypass its NetworkPolicies, and count against its connection
 //! limit.
 //!
-//! The kernel can find these entries only by walking its whole table, which takes several times as
-//! long as the rest of ADD. So each walk also notes which addresses are clean, meaning that they
-//! have neither an entry nor a lease, and ADD skips the walk for those. Since `host-local`
-//! allocates round-robin, we need one walk per pass through the range, plus one for each address
+//! The kernel can find these entries only by scanning its whole table, which takes several times as
+//! long as the rest of ADD. So each scan also notes which addresses are clean, meaning that they
+//! have neither an entry nor a lease, and ADD skips the scan for those. Since `host-local`
+//! allocates round-robin, we need one scan per pass through the range, plus one for each address
 //! that still had entries at the time.
 //!
-//! Pods that start together share one walk; see [`super::clean_addresses`]. We can read only the
-//! bundled `host-local`'s leases, so with any other IPAM plugin every ADD does a walk.
+//! Pods that start together share one scan; see [`super::clean_addresses`]. We can read only the
+//! bundled `host-local`'s leases, so with any other IPAM plugin every ADD does a scan.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ use ipnetwork::IpNetwork;
 use netlink::nft::{Family, Key, Table};
 use netlink::{conntrack, sysctl};
 
-use super::clean_addresses::{self, CleanAddresses, Remainder, WalkStart};
+use super::clean_addresses::{self, CleanAddresses, Cleanup, ScanStart};
 use crate::shared::error::kernel;
 use crate::shared::ipam::Ipam;
 use crate::shared::rules::LazyHandle;
@@ -49,15 +49,15 @@ pub fn delete_previous(
     nft: &mut LazyHandle,
     remove_vanished: RemoveVanished,
 ) {
-    let remainder = if ipam.has_leases() {
+    let cleanup = if ipam.has_leases() {
         clean_addresses::take(call, addresses, leased_at)
     } else {
-        Remainder::Walk(None)
+        Cleanup::FullScan(None)
     };
-    let tracked = match remainder {
-        Remainder::Nothing => return,
-        Remainder::Entries => delete_entries(addresses),
-        Remainder::Walk(notes) => walk(call, notes, addresses, remove_vanished),
+    let tracked = match cleanup {
+        Cleanup::Nothing => return,
+        Cleanup::Entries => delete_entries(addresses),
+        Cleanup::FullScan(notes) => full_scan(call, notes, addresses, remove_vanished),
     };
     let unblocked = tracked.map_err(kernel).and_then(|tracked| {
         // The daemon blocks addresses that have too many entries, so an address with none doesn't
@@ -75,15 +75,15 @@ pub fn delete_previous(
 }
 
 /// Like [`delete_entries`], but also removes the rules of vanished pods and notes which other
-/// addresses are clean. Failing to update the notes only costs a later call another walk.
-fn walk(
+/// addresses are clean. Failing to update the notes only costs a later call another scan.
+fn full_scan(
     call: &Call,
     notes: Option<CleanAddresses>,
     addresses: &[IpNetwork],
     remove_vanished: RemoveVanished,
 ) -> netlink::Result<HashSet<IpAddr>> {
-    // Read the leases first, because a pod that is deleted during the walk can still add entries.
-    let update = notes.and_then(|notes| Some((notes, WalkStart::now(call)?)));
+    // Read the leases first, because a pod that is deleted during the scan can still add entries.
+    let update = notes.and_then(|notes| Some((notes, ScanStart::now(call)?)));
     // This is the only place where a vanished pod's address becomes clean, so an ADD that gets a
     // clean address needn't look for leftover rules.
     let are_rules_removed = remove_vanished(call);
@@ -99,7 +99,7 @@ fn walk(
 fn delete_entries(addresses: &[IpNetwork]) -> netlink::Result<HashSet<IpAddr>> {
     let mut tracked = HashSet::new();
     // Don't dump an empty or missing table, because the request would load the conntrack modules.
-    // If the sysctl fails for any other reason, go ahead with the walk.
+    // If the sysctl fails for any other reason, go ahead with the scan.
     match sysctl::get("net/netfilter/nf_conntrack_count") {
         Err(error) if error.is_not_found() => return Ok(tracked),
         Ok(count) if count == "0" => return Ok(tracked),

@@ -1,5 +1,5 @@
-//! A server's *turn* is the period during which it is the active API server. When the turn ends,
-//! all connections to that server are closed, so that the watches also move to another server.
+//! Ties connections to the active API server. Deactivating a server closes all connections to it,
+//! so that the watches also move to another server.
 
 use std::io;
 use std::pin::Pin;
@@ -12,11 +12,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// When a server last failed. Notifying the channel's receivers ends the server's turn.
+/// When a server last failed. Notifying the channel's receivers deactivates the server.
 #[derive(Clone, Default)]
-pub(super) struct Standing(watch::Sender<Option<Instant>>);
+pub(super) struct ServerHealth(watch::Sender<Option<Instant>>);
 
-impl Standing {
+impl ServerHealth {
     pub fn last_failure(&self) -> Option<Instant> {
         *self.0.borrow()
     }
@@ -30,42 +30,42 @@ impl Standing {
     }
 
     /// Records a failure, and breaks all connections to the server.
-    pub fn end_turn(&self) {
+    pub fn deactivate(&self) {
         self.0.send_replace(Some(Instant::now()));
     }
 }
 
-/// The turn of one server, as one of its connections sees it.
+/// A connection's handle to the server that was active when the connection was opened.
 #[derive(Clone)]
-pub(super) struct Turn {
+pub(super) struct ActiveServer {
     url: Uri,
-    standing: Standing,
-    end: watch::Receiver<Option<Instant>>,
+    health: ServerHealth,
+    deactivated: watch::Receiver<Option<Instant>>,
     /// Whether another server could take over.
     has_successor: bool,
 }
 
-impl Turn {
-    pub fn begin(url: Uri, standing: &Standing, has_successor: bool) -> Self {
+impl ActiveServer {
+    pub fn new(url: Uri, health: &ServerHealth, has_successor: bool) -> Self {
         Self {
             url,
-            standing: standing.clone(),
-            end: standing.0.subscribe(),
+            health: health.clone(),
+            deactivated: health.0.subscribe(),
             has_successor,
         }
     }
 
-    pub fn is_over(&self) -> bool {
-        // `has_changed` cannot fail: `standing` keeps the sender alive.
-        self.end.has_changed().unwrap_or(true)
+    pub fn is_deactivated(&self) -> bool {
+        // `has_changed` cannot fail: `health` keeps the sender alive.
+        self.deactivated.has_changed().unwrap_or(true)
     }
 
-    /// Ends the turn if there is another server. The only server keeps its turn, because breaking
-    /// its other connections would gain nothing.
+    /// Deactivates the server if there is another one. The only server stays active, because
+    /// breaking its other connections would gain nothing.
     pub fn fail(&self) {
-        if self.has_successor && !self.is_over() {
+        if self.has_successor && !self.is_deactivated() {
             tracing::info!("the API server {} has failed: trying the others", self.url);
-            self.standing.end_turn();
+            self.health.deactivate();
         }
     }
 
@@ -80,20 +80,25 @@ impl Turn {
         }
     }
 
-    /// Wraps `stream` so that it fails when the turn ends.
+    /// Wraps `stream` so that it fails when the server is deactivated.
     pub fn limit<S>(&self, stream: S) -> LimitedStream<S> {
-        let mut end = self.end.clone();
+        let mut deactivated = self.deactivated.clone();
         // An error means that the server was removed from the list, which ends the stream, too.
-        let end = async move { drop(end.changed().await) }.boxed().fuse();
-        LimitedStream { stream, end }
+        let deactivated = async move { drop(deactivated.changed().await) }
+            .boxed()
+            .fuse();
+        LimitedStream {
+            stream,
+            deactivated,
+        }
     }
 }
 
-/// A stream whose reads fail once the turn ends, which closes the connection. hyper has no API for
-/// closing an HTTP/2 connection with open streams, but it is always reading.
+/// A stream whose reads fail once the server is deactivated, which closes the connection. hyper has
+/// no API for closing an HTTP/2 connection with open streams, but it is always reading.
 pub(super) struct LimitedStream<S> {
     stream: S,
-    end: Fuse<BoxFuture<'static, ()>>,
+    deactivated: Fuse<BoxFuture<'static, ()>>,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
@@ -102,7 +107,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.end.is_terminated() || self.end.poll_unpin(context).is_ready() {
+        if self.deactivated.is_terminated() || self.deactivated.poll_unpin(context).is_ready() {
             return Poll::Ready(Err(io::Error::other(
                 "the daemon changes to another API server",
             )));
