@@ -169,8 +169,10 @@ impl Connections {
         response
     }
 
-    /// Opens a connection, unless a concurrent request has just done so. Also returns the link if
-    /// it uses HTTP/1.1, because it then serves only one request.
+    /// Opens a connection, or reuses the one that a concurrent request has just opened.
+    ///
+    /// An HTTP/2 connection is shared by all requests. An HTTP/1.1 connection serves only the
+    /// caller's request, so its [`Link`] is returned as well, for the caller to send on.
     async fn connect(&self) -> Result<(Connection, Option<Link>), BoxError> {
         let start = Instant::now();
         let mut last_failure = self.dialling.lock().await;

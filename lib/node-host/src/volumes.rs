@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 /// The name of the file in `run_dir`. It contains a JSON list of [`ServiceWithVolume`].
 pub const FILE: &str = "docker-volumes.json";
 
-/// A Compose container with a writable volume, in one of its networks.
+/// A Docker Compose container that has a writable volume. A container that is attached to several
+/// networks has one entry for each network.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct ServiceWithVolume {
-    /// An address of the container.
+    /// The container's first address in this entry's network.
     pub address: IpAddr,
-    /// The name of the container. Compose derives it from project and service, so it is the same on
-    /// each host.
+    /// The container's name. Compose derives it from the project and service names, so it is the
+    /// same on every host.
     pub container: String,
     /// The name of the service in the Compose file.
     pub service: String,
