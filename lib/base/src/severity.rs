@@ -9,7 +9,7 @@ pub enum Severity {
     /// No problem.
     #[serde(rename = "good")]
     Ok,
-    /// Without effect at present, or not checked.
+    /// The problem currently has no effect, or the check was not run.
     #[serde(rename = "note")]
     Warning,
     /// Pod traffic is affected, or will be.

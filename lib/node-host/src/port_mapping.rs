@@ -10,15 +10,15 @@ use serde_json::{Value, json};
 
 pub const CAPABILITY: &str = "portMappings";
 
-/// A port of the node that leads to a pod.
+/// A host port that is forwarded to a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PortMapping {
-    /// The address of the node; `None` for all of them.
+    /// The node address on which the port is published; `None` for all of the node's addresses.
     pub host_ip: Option<IpAddr>,
-    /// The port of the node.
+    /// The port on the node.
     pub host_port: u16,
-    /// The port of the pod.
+    /// The port in the pod.
     pub container_port: u16,
     /// The protocol of both ports.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
