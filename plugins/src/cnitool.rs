@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn container_ids_equal_those_of_cnitool() {
+    fn container_ids_match_cnitool() {
         // Compared with cnitool: printf %s /var/run/netns/testing | sha512sum
         let netns = normalized_path("/var/run/../run//netns/./testing/").unwrap();
         assert_eq!(netns, Path::new("/var/run/netns/testing"));

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::common::{DataDir, add, addresses, call, call_with, env, expect_error};
 
 #[test]
-fn files_are_identical_to_those_of_the_reference() {
+fn lease_files_match_the_reference_plugin() {
     let data_dir = DataDir::new();
     let conf =
         data_dir.conf(json!({"ranges": [[{"subnet": "10.31.0.0/24"}], [{"subnet": "fd00::/64"}]]}));
@@ -179,7 +179,7 @@ fn an_unspecified_gateway_frees_the_first_address() {
 }
 
 #[test]
-fn resolv_conf_can_be_the_null_device_but_no_other() {
+fn resolv_conf_may_be_dev_null_but_no_other_device() {
     let data_dir = DataDir::new();
     let conf = |path| data_dir.conf(json!({"subnet": "10.0.0.0/24", "resolvConf": path}));
     let result = call("ADD", "k", &conf("/dev/null")).unwrap();
@@ -188,7 +188,7 @@ fn resolv_conf_can_be_the_null_device_but_no_other() {
 }
 
 #[test]
-fn requested_addresses_do_not_move_the_others_and_can_be_reserved() {
+fn requests_may_use_reserved_addresses_and_do_not_advance_round_robin() {
     let data_dir = DataDir::new();
     let ranges = json!([[{"subnet": "10.0.0.0/29"}], [{"subnet": "fd00::/64"}]]);
     let conf = data_dir.conf(json!({"ranges": ranges, "reservedAddresses": 2}));
@@ -390,7 +390,7 @@ fn a_new_lease_of_another_program_is_current_after_a_reboot() {
 }
 
 #[test]
-fn empty_leases_and_those_of_an_earlier_boot_are_not_current() {
+fn empty_and_pre_boot_leases_are_not_current() {
     let data_dir = DataDir::new();
     let conf = data_dir.conf(json!({"subnet": "10.0.0.0/24"}));
     add("old", &conf);

@@ -26,7 +26,7 @@ fn file_count(names: &NameStore) -> usize {
 }
 
 #[test]
-fn each_runtime_gives_its_names() {
+fn names_are_read_from_each_runtime() {
     let (data_dir, mut conf, names) = network();
     for (id, args, expected) in [
         ("podman", "K8S_POD_NAME=Web_1", "web_1"),
@@ -65,7 +65,7 @@ fn each_runtime_gives_its_names() {
 }
 
 #[test]
-fn names_end_with_their_lease() {
+fn names_are_removed_with_their_lease() {
     let (data_dir, mut conf, names) = network();
     let [_, _, foreign, kept] =
         ["del", "gc", "foreign", "kept"].map(|id| add(id, &format!("K8S_POD_NAME={id}"), &conf));
@@ -109,7 +109,7 @@ fn add_and_del_succeed_if_names_cannot_be_stored() {
 }
 
 #[test]
-fn nothing_is_stored_without_the_key() {
+fn names_are_not_stored_without_store_names() {
     let (_data_dir, mut conf, names) = network();
     conf["ipam"]["storeNames"] = Value::Null;
     add("k1", "K8S_POD_NAME=web", &conf);

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_both_ways() {
+    fn mac_is_parsed_and_formatted() {
         let mac: Mac = "0A:58:0a:16:00:05".parse().unwrap();
         assert_eq!(mac.to_string(), "0a:58:0a:16:00:05");
         assert_eq!("0a-58-0a-16-00-05".parse::<Mac>(), Ok(mac));
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn lowest_bit_of_the_first_byte_is_the_group() {
+    fn lowest_bit_of_the_first_byte_means_multicast() {
         assert!(Mac::from([1, 0, 0x5e, 0, 0, 1]).is_multicast());
         assert!(!Mac::from([2, 0, 0, 0, 0, 1]).is_multicast());
     }

@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_read_as_people_type_it() {
+    fn network_list_parsing_is_lenient() {
         let read = |args| Networks::of_args(&CniArgs::new(args)).map(String::from);
         assert_eq!(read("IP=a"), Ok("heddle".into()));
         assert_eq!(
@@ -214,7 +214,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_valid_list_is_one_word_that_reads_the_same(list in "([aB_, .é-]|:internal|heddle){0,6}") {
+        fn network_list_round_trips_without_spaces_or_dots(list in "([aB_, .é-]|:internal|heddle){0,6}") {
             if let Ok(networks) = list.parse::<Networks>() {
                 assert!(!networks.to_string().contains([' ', '.']));
                 assert_eq!(networks.to_string().parse(), Ok(networks));

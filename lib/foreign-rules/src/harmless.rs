@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_kernel_adds_is_harmful() {
+    fn unknown_expressions_attributes_and_values_are_harmful() {
         for (name, kind, value, expected) in [
             ("meta", 2, 3_u32, true),
             ("meta", 2, 90, false),

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn trusted_certificate_of_the_server_itself_needs_only_its_name_and_its_period() {
+    fn pinned_server_certificate_needs_only_a_valid_name_and_period() {
         let [trusted, expired, other] = [2999, 2000, 2999].map(self_signed);
         let mut authorities = Authorities::default();
         authorities.trust(trusted.clone()).unwrap();

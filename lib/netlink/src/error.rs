@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_socket_is_no_concurrent_change() {
+    fn socket_error_is_not_a_concurrent_change() {
         let failed = Error::io("send")(Errno::ENOBUFS.into());
         assert!(failed.is_busy() && !failed.is_concurrent_change());
         assert!(Error::RulesetChanged.is_concurrent_change());

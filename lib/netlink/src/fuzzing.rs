@@ -108,12 +108,12 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(3000))]
 
         #[test]
-        fn random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+        fn random_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
             datagram(&bytes);
         }
 
         #[test]
-        fn similar_to_kernel_messages(bytes in messages(), cut in any::<prop::sample::Index>()) {
+        fn plausible_kernel_messages_do_not_panic(bytes in messages(), cut in any::<prop::sample::Index>()) {
             datagram(&bytes);
             datagram(&bytes[..cut.index(bytes.len() + 1)]);
         }
@@ -121,7 +121,7 @@ mod tests {
 
     /// Elements whose value is not an attribute, or has a length that exceeds the element.
     #[test]
-    fn truncated_elements() {
+    fn truncated_elements_do_not_panic() {
         let attribute = |kind: u16, value: &[u8]| {
             let mut bytes = (value.len() as u16 + 4).to_ne_bytes().to_vec();
             bytes.extend(kind.to_ne_bytes());

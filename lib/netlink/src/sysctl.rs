@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_leads_out_of_the_tree() {
+    fn keys_cannot_escape_proc_sys() {
         let outside = std::env::temp_dir().join(format!("heddle-sysctl-{}", std::process::id()));
         fs::write(&outside, "as it was").unwrap();
         let tree = Tree::new("/tmp/heddle-no-such-tree");

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_key_does_not_hide_the_others() {
+    fn invalid_values_do_not_hide_valid_keys() {
         let ranges = json!([null, [], [{"subnet": 1}], [{"subnet": "10.32.1.0/24"}, 1]]);
         let bridge = json!({"mtu": "1450", "policySocket": "/run/s", "ipam": {"ranges": ranges, "reservedAddresses": 5}});
         let conflist = OwnConflist::of(&json!({"name": null, "plugins": [bridge, "other"]}));

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_ids_are_told_from_names() {
+    fn random_ids_are_distinguished_from_names() {
         assert!(is_random_id(&"3f".repeat(32)));
         assert!(is_random_id("5456bd7a-9fc0-c0dd-6131-cbee77f57577"));
         for name in ["db", "cnitool-82e215debf7df4651d36", &"web".repeat(20)] {

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn object_names_equal_those_of_the_reference_plugins() {
+    fn object_names_match_the_reference_plugins() {
         // printf 'netc1' | sha512sum
         let attachment = Attachment {
             container_id: "c1".to_owned(),

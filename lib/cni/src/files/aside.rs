@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_content_is_kept() {
+    fn damaged_files_are_set_aside_under_distinct_names() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("state.json");
         assert_eq!(set_aside(&path).unwrap(), None);

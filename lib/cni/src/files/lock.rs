@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn caller_that_has_given_up_keeps_no_lock() {
+    fn timed_out_caller_holds_no_lock() {
         let file = NamedTempFile::new().unwrap();
         let holder = exclusive(&file, SHORT).unwrap();
         assert!(exclusive(&file, SHORT).is_none());
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn extension_continues_the_wait() {
+    fn extended_timeout_keeps_waiting_for_the_lock() {
         let file = NamedTempFile::new().unwrap();
         let holder = exclusive(&file, SHORT).unwrap();
         let release = || holder.unlock().ok().map(|()| LONG);

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_utf8_with_or_without_a_mark() {
+    fn text_is_utf8_with_or_without_a_byte_order_mark() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         let text = |bytes: &[u8]| {

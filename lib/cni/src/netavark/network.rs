@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn installed_network_is_a_valid_one() {
+    fn installed_network_file_is_valid() {
         let path = Path::new("/opt/cni/config/10-heddle.conflist");
         let network: Value = serde_json::from_slice(&network_file(Some(path))).unwrap();
         assert_eq!(network["id"].as_str().unwrap().len(), 64);

@@ -74,7 +74,7 @@ fn full_dns() -> Value {
 }
 
 #[test]
-fn results_of_1_x() {
+fn results_are_encoded_and_decoded_in_1_x() {
     for version in ["1.0.0", "1.1.0"] {
         let doc = json!({
             "cniVersion": version,
@@ -100,7 +100,7 @@ fn results_of_1_x() {
 }
 
 #[test]
-fn results_of_0_3_and_0_4() {
+fn results_are_encoded_and_decoded_in_0_3_and_0_4() {
     for version in ["0.3.0", "0.3.1", "0.4.0"] {
         let doc = json!({
             "cniVersion": version,
@@ -132,7 +132,7 @@ fn results_of_0_3_and_0_4() {
 }
 
 #[test]
-fn results_of_0_1_and_0_2() {
+fn results_are_encoded_and_decoded_in_0_1_and_0_2() {
     for version in ["0.1.0", "0.2.0"] {
         let doc = json!({
             "cniVersion": version,

@@ -76,7 +76,7 @@ async fn skip(seconds: u64) {
 }
 
 #[tokio::test]
-async fn user_of_the_kubeconfig_is_followed_while_it_is_valid_and_for_the_same_server() {
+async fn kubeconfig_user_is_reloaded_only_if_valid_and_for_the_same_server() {
     let machine = Machine::new();
     let credentials = machine.start(&json!({"token": "first"}));
     assert_eq!(header(&credentials).await.unwrap(), "Bearer first");
@@ -106,7 +106,7 @@ async fn plugin_runs_again_once_for_all_rejections_of_its_token() {
 }
 
 #[tokio::test]
-async fn slow_plugin_outlasts_the_request_that_has_started_it() {
+async fn slow_credential_plugin_outlives_its_request() {
     let machine = Machine::new();
     let credentials = machine.start_with_plugin("until test -e go; do sleep 0.01; done");
     tokio::select! {

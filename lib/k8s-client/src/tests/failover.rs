@@ -135,7 +135,7 @@ async fn the_cluster_ip_is_left_only_for_a_reachable_endpoint() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_without_any_proxy_is_told_the_key() {
+async fn unreachable_cluster_ip_error_suggests_api_servers() {
     let mut pods =
         client_of(&Servers::new(Vec::new(), Some(refusing("10.96.0.1")))).subscribe::<Pod>();
     let Event::Failed(failure) = pods.next().await else {

@@ -94,7 +94,7 @@ async fn retry_after_is_honoured_and_the_list_continues_at_its_page() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_missing_right_is_explained_until_the_watch_works() {
+async fn missing_permission_is_reported_until_the_watch_works() {
     let (mut server, client) = Server::http1();
     let mut subscription = client.subscribe::<Pod>();
     server.list().await.items(10, &[]);
@@ -161,7 +161,7 @@ async fn an_optional_kind_is_empty_while_it_is_not_defined() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_kind_of_later_versions_is_requested_again_only_after_an_interruption() {
+async fn unsupported_kind_is_requested_again_only_after_an_interruption() {
     let (mut server, client) = Server::http2();
     let _ranges = Recorder::of(client.subscribe::<services::api::ApiServiceCidr>());
     server.list().await.refuse(404);

@@ -87,7 +87,7 @@ async fn a_restart_gets_only_the_changes_and_is_synced_after_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn another_history_or_an_expired_version_causes_a_list() {
+async fn mismatched_journal_or_expired_version_causes_a_list() {
     for (version, count, is_expired) in [(9, PODS, false), (10, PODS + 1, false), (20, PODS, true)]
     {
         let run = FirstRun::new().await;
@@ -111,7 +111,7 @@ async fn another_history_or_an_expired_version_causes_a_list() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stored_objects_complete_a_late_list_until_it_ends() {
+async fn journal_is_replayed_while_the_first_list_is_late() {
     let run = FirstRun::new().await;
     let (mut server, _client, mut recorder) = start(&run.path);
     server.list().await.refuse(500);
@@ -154,7 +154,7 @@ async fn only_changed_models_are_appended_and_the_file_stays_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_that_ends_anywhere_has_the_objects_of_a_checkpoint() {
+async fn truncated_journal_yields_the_objects_of_a_checkpoint() {
     let mut run = FirstRun::new().await;
     let first = run.flush().await.len();
     run.watch.event("DELETED", &pod("0", 11));

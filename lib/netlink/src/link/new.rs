@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_is_asked_for_as_ip_asks() {
+    fn link_requests_match_iproute2() {
         let on = |below| NewLink {
             name: "x",
             lower: Some(below),

@@ -76,7 +76,7 @@ pub fn noprefixroute_adds_no_subnet_route() {
     assert!(ip("-6 route show fd02::/64").is_empty());
 }
 
-pub fn ipv6_is_tentative_until_nobody_else_has_it() {
+pub fn ipv6_address_is_tentative_until_dad_succeeds() {
     let (mut host, pod) = (handle(), another_netns());
     accept(&mut host, veth("host0", "eth0", &pod).request());
     let dev = index("host0");

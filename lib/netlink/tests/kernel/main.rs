@@ -69,7 +69,7 @@ fn main() -> ExitCode {
             addresses,
             an_ipv4_address_has_its_broadcast_and_scope,
             noprefixroute_adds_no_subnet_route,
-            ipv6_is_tentative_until_nobody_else_has_it,
+            ipv6_address_is_tentative_until_dad_succeeds,
             addresses_are_listed_by_link,
             many_addresses_are_listed,
             existing_and_missing_addresses_are_errors
@@ -77,7 +77,7 @@ fn main() -> ExitCode {
         cases!(
             routes,
             all_route_attributes_are_set,
-            route_defaults_equal_those_of_ip,
+            route_defaults_match_iproute2,
             create_fails_if_the_route_exists,
             replace_creates_or_replaces_one_route,
             add_path_keeps_existing_paths,
@@ -98,7 +98,7 @@ fn main() -> ExitCode {
             nexthops,
             nexthops_are_created_listed_replaced_and_deleted,
             invalid_nexthops_are_rejected,
-            an_ipv4_route_goes_by_an_ipv6_gateway,
+            ipv4_route_can_use_an_ipv6_gateway,
             nexthops_of_other_protocols_are_not_listed,
             a_thousand_are_listed
         ),
@@ -129,7 +129,7 @@ fn main() -> ExitCode {
             monitor,
             each_kind_of_change_sends_an_event,
             only_links_send_events_if_requested,
-            ipv6_is_told_as_well,
+            ipv6_changes_send_events,
             changes_in_other_namespaces_send_no_event,
             event_makes_the_monitor_readable,
             lost_events_are_reported_as_overrun,

@@ -136,7 +136,7 @@ pub fn each_kind_of_change_sends_an_event() {
     assert!(received(&mut monitor).contains(&Event::Link(vxlan)));
 }
 
-pub fn ipv6_is_told_as_well() {
+pub fn ipv6_changes_send_events() {
     let mut host = handle();
     let dev = make_bridge(&mut host, "br0");
     sh("ip address add fd00::1/64 dev br0 nodad");

@@ -81,7 +81,7 @@ pub fn invalid_nexthops_are_rejected() {
     assert_eq!(host.nexthops(OURS).unwrap(), [there]);
 }
 
-pub fn an_ipv4_route_goes_by_an_ipv6_gateway() {
+pub fn ipv4_route_can_use_an_ipv6_gateway() {
     let mut host = handle();
     let dev = uplink(&mut host);
     let route = Route {

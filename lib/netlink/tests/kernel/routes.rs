@@ -73,7 +73,7 @@ pub fn all_route_attributes_are_set() {
     }
 }
 
-pub fn route_defaults_equal_those_of_ip() {
+pub fn route_defaults_match_iproute2() {
     let mut host = handle();
     let dev = uplink(&mut host);
     let direct = |dst| Route {

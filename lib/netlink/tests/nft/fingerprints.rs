@@ -68,7 +68,7 @@ fn fill(transaction: &mut Transaction) {
     transaction.add_rule("base", Expr::default().counted(), None);
 }
 
-pub fn dump_equals_the_transactions() {
+pub fn dump_and_transaction_have_the_same_fingerprint() {
     let mut expected = Fingerprint::default();
     assert_eq!(dumped(), expected);
     write(&mut expected, fill);

@@ -27,16 +27,16 @@ fn main() -> ExitCode {
             base_chains_have_the_requested_hook,
             bridge_table_filters_frames,
             service_maps_translate_addresses_and_ports,
-            elements_of_each_key_type_equal_those_of_nft,
+            elements_of_each_key_type_match_nft,
             comments_of_the_maximum_length_are_displayed
         ),
         cases!(
             rules,
-            address_matches_equal_those_of_nft,
-            network_matches_equal_those_of_nft,
-            set_and_map_lookups_equal_those_of_nft,
-            metadata_matches_equal_those_of_nft,
-            statements_equal_those_of_nft
+            address_expressions_match_nft,
+            network_expressions_match_nft,
+            set_and_map_lookups_match_nft,
+            metadata_expressions_match_nft,
+            statements_match_nft
         ),
         cases!(
             atomic,
@@ -62,7 +62,7 @@ fn main() -> ExitCode {
         ),
         cases!(
             fingerprints,
-            dump_equals_the_transactions,
+            dump_and_transaction_have_the_same_fingerprint,
             large_set_is_read_while_other_tables_change,
             only_counters_and_dynamic_elements_may_differ
         ),

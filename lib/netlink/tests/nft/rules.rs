@@ -52,7 +52,7 @@ fn net(text: &str) -> IpNetwork {
     text.parse().unwrap()
 }
 
-pub fn address_matches_equal_those_of_nft() {
+pub fn address_expressions_match_nft() {
     same_rules(vec![
         (
             "ip saddr 10.0.0.0/24 return",
@@ -95,7 +95,7 @@ pub fn address_matches_equal_those_of_nft() {
     ]);
 }
 
-pub fn network_matches_equal_those_of_nft() {
+pub fn network_expressions_match_nft() {
     let v4 = (1..=32).map(|length| format!("170.85.170.85/{length}"));
     let v6 = (1..=128).map(|length| format!("aaaa:5555:aaaa:5555:aaaa:5555:aaaa:5555/{length}"));
     let networks: Vec<IpNetwork> = v4.chain(v6).map(|text| net(&text)).collect();
@@ -118,7 +118,7 @@ pub fn network_matches_equal_those_of_nft() {
     );
 }
 
-pub fn set_and_map_lookups_equal_those_of_nft() {
+pub fn set_and_map_lookups_match_nft() {
     same_rules(vec![
         ("ip saddr vmap @v4", Expr::source_vmap(IpFamily::Ipv4, "v4")),
         (
@@ -141,7 +141,7 @@ pub fn set_and_map_lookups_equal_those_of_nft() {
     ]);
 }
 
-pub fn metadata_matches_equal_those_of_nft() {
+pub fn metadata_expressions_match_nft() {
     same_rules(vec![
         (
             "udp dport 8472 accept",
@@ -214,7 +214,7 @@ pub fn metadata_matches_equal_those_of_nft() {
     ]);
 }
 
-pub fn statements_equal_those_of_nft() {
+pub fn statements_match_nft() {
     same_rules(vec![
         ("return", Expr::return_from_chain()),
         (

@@ -165,7 +165,7 @@ pub fn service_maps_translate_addresses_and_ports() {
     });
 }
 
-pub fn elements_of_each_key_type_equal_those_of_nft() {
+pub fn elements_of_each_key_type_match_nft() {
     let script = "table inet t {
         set s4 { type ipv4_addr; elements = { 10.0.0.1 } }
         set s6 { type ipv6_addr; elements = { fd00::1 comment \"six\" } }

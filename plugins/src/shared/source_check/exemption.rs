@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_within_those_of_the_operator_are_allowed() {
+    fn ranges_within_the_configured_exemptions_are_allowed() {
         let ranges = parse(" 10.8.1.0/24, fd08::1,").unwrap().ranges;
         assert_eq!(
             ranges,
