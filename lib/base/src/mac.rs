@@ -66,7 +66,6 @@ impl FromStr for Mac {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

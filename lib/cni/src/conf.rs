@@ -162,8 +162,6 @@ pub(crate) fn version(doc: &Value) -> Option<Version> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use serde_json::json;
 
     use super::*;

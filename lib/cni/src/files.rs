@@ -224,8 +224,6 @@ pub fn reject_foreign_links(directory: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use std::os::unix::fs::{lchown, symlink};
 
     use super::*;

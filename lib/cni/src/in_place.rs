@@ -79,8 +79,6 @@ fn not_own() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use std::fs;
     use std::io::Write;
     use std::os::unix::fs::symlink;

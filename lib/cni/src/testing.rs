@@ -1,5 +1,4 @@
 //! Test plugins: shell scripts that record their calls.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -347,7 +347,6 @@ fn length(bytes: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     const METHOD: Method = Method {

@@ -127,8 +127,6 @@ fn is_harmless_member(list: &str, position: u32) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     /// Name prefixes of the remaining enums: harmful expressions and objects, details that can't

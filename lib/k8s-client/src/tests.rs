@@ -1,5 +1,4 @@
 //! Tests of the client against a scripted server, with a paused clock.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod credentials;
 mod dialling;

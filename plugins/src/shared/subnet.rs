@@ -63,7 +63,6 @@ pub fn of(address: IpNetwork) -> IpNetwork {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

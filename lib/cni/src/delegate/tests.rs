@@ -1,5 +1,4 @@
 //! Delegation to plugins that work, and to plugins that violate the protocol.
-#![allow(clippy::unwrap_used)]
 
 use std::fs::OpenOptions;
 use std::thread;

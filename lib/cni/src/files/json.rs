@@ -45,7 +45,6 @@ pub fn read_json<T: DeserializeOwned>(path: &Path, limit: Limit) -> Result<Optio
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::fs;
 

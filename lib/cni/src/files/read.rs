@@ -140,8 +140,6 @@ fn read_regular(path: &Path, flags: OFlag, limit: Limit) -> io::Result<Vec<u8>> 
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use std::fs::{self, File};
     use std::os::unix::fs::symlink;
 

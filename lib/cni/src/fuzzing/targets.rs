@@ -1,7 +1,5 @@
 //! Runs the fuzz target `netavark` with proptest.
 
-#![allow(clippy::unwrap_used)]
-
 #[path = "../../../../fuzz/proptest.rs"]
 mod runner;
 

@@ -1,5 +1,4 @@
 //! The rules of Go's `encoding/json`, case by case.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
 //! Serialized results of each version, compared with expected documents in both directions.
-#![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
 use serde_json::{Value, json};

@@ -1,6 +1,5 @@
 //! Chains of plugins and cached results. Expected inputs and files were recorded with cnitool
 //! 1.3.0.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,4 @@
 //! Calls of a plugin: environment, configuration, versions and errors.
-#![allow(clippy::unwrap_used, clippy::panic)]
 
 mod arbitrary_input;
 mod configuration;

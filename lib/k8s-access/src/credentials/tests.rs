@@ -1,5 +1,4 @@
 //! Credentials that change while the client runs. `k8s-client` tests their way to the server.
-#![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::fs;
 use std::time::Duration;

@@ -1,5 +1,4 @@
 //! Configuration lists in files and as text.
-#![allow(clippy::unwrap_used)]
 
 use super::*;
 use crate::testing::PluginDir;
