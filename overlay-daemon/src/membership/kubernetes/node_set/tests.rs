@@ -104,7 +104,7 @@ fn node_without_a_running_kubelet_loses_its_cidr_to_another() {
     assert_eq!(names(&set), ["new"]);
     let notes = set.evaluate(&config()).notes;
     assert!(
-        notes[0].starts_with("old is excluded: its pod CIDR 10.0.1.0/24 now belongs to new"),
+        notes[0].starts_with("old is excluded: its subnet 10.0.1.0/24 now belongs to new"),
         "{notes:?}"
     );
 }
