@@ -153,7 +153,6 @@ fn plain_text(name: &Name) -> Option<Arc<str>> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use hickory_proto::op::Message;
     use hickory_proto::rr::rdata::CNAME;

@@ -1,5 +1,4 @@
 //! Tests of the whole protocol: nodes that exchange datagrams in memory.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod commands;
 mod hostile_member;

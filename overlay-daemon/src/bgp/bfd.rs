@@ -342,7 +342,6 @@ fn ip_socket_address(address: SockaddrStorage) -> Option<SocketAddr> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

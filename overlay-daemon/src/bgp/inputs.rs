@@ -120,7 +120,6 @@ fn may_announce_services(membership: &Membership, speaker: &Bgp) -> bool {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

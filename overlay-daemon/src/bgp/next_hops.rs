@@ -96,7 +96,6 @@ fn is_usable(address: &Address) -> bool {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use itertools::Itertools;
 

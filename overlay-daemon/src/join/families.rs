@@ -152,7 +152,6 @@ fn parse(elector: &str) -> Option<(IpAddr, Option<u16>)> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

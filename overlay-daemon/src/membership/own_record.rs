@@ -52,7 +52,6 @@ pub(super) fn remove_cidrs_without_range(config: &Config, membership: &mut Membe
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

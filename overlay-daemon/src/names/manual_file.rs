@@ -123,7 +123,6 @@ async fn write(path: &Path, manual: &ManualNames) -> io::Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::fs;
 

@@ -150,7 +150,6 @@ impl StoredDirectory {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use names::{Origin, Record};
 

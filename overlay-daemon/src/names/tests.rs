@@ -1,6 +1,5 @@
 //! The loops that make the table of this node, with files in a temporary directory and a paused
 //! clock.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::net::IpAddr;

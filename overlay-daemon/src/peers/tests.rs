@@ -1,5 +1,4 @@
 //! Which datagrams reach a feature.
-#![allow(clippy::unwrap_used)]
 
 use gossip::PrivateKey;
 use gossip::signature::Purpose;

@@ -1,5 +1,4 @@
 //! Nodes that exchange their probes in memory.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

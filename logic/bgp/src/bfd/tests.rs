@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -1,5 +1,4 @@
 //! One pod with a rule, and another one.
-#![allow(clippy::unwrap_used)]
 
 use std::net::Ipv4Addr;
 

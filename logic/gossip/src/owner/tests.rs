@@ -1,5 +1,4 @@
 //! Tests of the claim owner's transitions.
-#![allow(clippy::unwrap_used)]
 
 use super::*;
 

@@ -1,5 +1,4 @@
 //! Tests of encryption, authentication and replay protection.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::HashSet;
 

@@ -1,5 +1,4 @@
 //! Tests against a scripted API server, with a paused clock.
-#![allow(clippy::unwrap_used)]
 
 use std::path::Path;
 use std::time::Duration;

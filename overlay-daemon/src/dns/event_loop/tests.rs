@@ -1,5 +1,4 @@
 //! The event loop with a fake host and a paused clock. No socket is bound.
-#![allow(clippy::unwrap_used)]
 
 use std::convert::Infallible;
 use std::future::pending;

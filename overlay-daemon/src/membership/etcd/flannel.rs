@@ -178,7 +178,6 @@ fn parse(subnet: &KeyState, prefix: &str) -> Option<(Vec<IpNetwork>, IpAddr)> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
 
     use super::*;
 

@@ -260,7 +260,6 @@ async fn store(config: &Config, ranges: &[IpNetwork]) -> Result<(), Problem> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

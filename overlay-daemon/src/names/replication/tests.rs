@@ -1,6 +1,5 @@
 //! Nodes that replicate through a network in memory, with a paused clock. The node `nN` has
 //! 10.32.N.0/24.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

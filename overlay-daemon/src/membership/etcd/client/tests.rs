@@ -1,6 +1,5 @@
 //! The client against servers that replay the responses of real etcd in `captured/`, or answer with
 //! arbitrary bytes.
-#![allow(clippy::unwrap_used)]
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

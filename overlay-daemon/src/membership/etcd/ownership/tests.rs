@@ -1,5 +1,4 @@
 //! The clock of the node may be wrong, and may be set while the daemon does not run.
-#![allow(clippy::unwrap_used)]
 
 use super::*;
 

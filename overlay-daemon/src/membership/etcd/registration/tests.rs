@@ -1,5 +1,4 @@
 //! Nodes with a store that executes their updates as etcd does, and views of it that lag behind.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 

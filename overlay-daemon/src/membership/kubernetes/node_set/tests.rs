@@ -1,5 +1,4 @@
 //! Tests of the evaluation of Nodes.
-#![allow(clippy::unwrap_used)]
 
 use std::net::IpAddr;
 

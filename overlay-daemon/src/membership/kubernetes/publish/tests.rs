@@ -1,5 +1,4 @@
 //! Tests of the Node's condition against a scripted API server, with a paused clock.
-#![allow(clippy::unwrap_used)]
 
 use k8s_client::testing::{Exchange, Server};
 use node_api::config::MembershipKind;
