@@ -46,8 +46,11 @@ impl Reservations {
         self.0.insert(reservation.host.name.clone(), reservation);
     }
 
-    /// Frees the names of hosts that joined and then left. A current member's reservation stays,
-    /// because another host with the same name may have been examined before the member appeared.
+    /// Drops expired reservations, and reservations whose host joined and then left.
+    ///
+    /// Joining alone doesn't end a reservation. A second host with the same name may have passed
+    /// the check against gossip's member list just before the first host appeared there, and then
+    /// only the reservation keeps it from being admitted.
     pub fn prune(&mut self, is_member: impl Fn(&str) -> bool) {
         self.0.retain(|name, held| {
             let has_left = held.has_joined && !is_member(name);

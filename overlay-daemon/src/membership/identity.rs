@@ -16,8 +16,9 @@ use crate::core::state_files::{self, WriteRetry};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Waits while `nodes_file` lists this node at an address that it no longer has. A clone's BGP
-/// announcements and WireGuard handshakes would divert the original's traffic.
+/// Delays startup while this host may be a clone of another node: its stored identity and its entry
+/// in `nodes_file` name an address that the host doesn't have. If a clone started, its BGP
+/// announcements and WireGuard handshakes would divert the original node's traffic.
 pub(super) async fn wait_for_listed_address(SourceInputs { config, out, .. }: &SourceInputs) {
     let name = &config.node_name;
     while let Some(address) =

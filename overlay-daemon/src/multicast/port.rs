@@ -23,11 +23,12 @@ const INTERVALS: QueryIntervals = QueryIntervals {
     startup: Duration::from_secs(2),
 };
 
-/// The desired device.
+/// The desired configuration of the multicast VXLAN device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MulticastPort {
-    /// The first underlay address. A device has one address family, and a second port would need a
-    /// spanning tree.
+    /// The node's first underlay address. Multicast uses only this address's family, even on a
+    /// dual-stack node: a VXLAN device supports one family, and bridging a second device for the
+    /// other family would create forwarding loops unless the bridge ran STP.
     pub local: IpAddr,
     udp_port: u16,
     /// The peers' UDP port, if it differs from the device's.
