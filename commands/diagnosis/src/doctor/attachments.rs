@@ -95,8 +95,9 @@ fn created_without(
     attachments: &[RuntimeConf],
     workload: &str,
 ) -> Option<NodeProblem> {
-    // `Conflist::load` has parsed these bytes, so this cannot fail.
-    let conf: Value = serde_json::from_slice(&list.bytes).ok()?;
+    let parsed = serde_json::from_slice::<Value>(&list.bytes);
+    debug_assert!(parsed.is_ok(), "`Conflist::load` has parsed these bytes");
+    let conf = parsed.ok()?;
     let bridge = &conf["plugins"][0];
     // `gained_keys` compares the plugin's current keys with the ones that the runtime cached during
     // the pod's ADD.
