@@ -1,13 +1,15 @@
-//! Checks that the runtime uses our network configuration. The runtime picks the file whose name
-//! sorts first (libcni, `ConfFiles`). That file may belong to a *neighbour*, another CNI project on
-//! the node, and either refer to our conflist or contain a copy of it:
+//! Checks that the container runtime uses Heddle's conflist.
+//!
+//! The runtime loads only the first file, by name, in the CNI configuration directory (libcni,
+//! `ConfFiles`). That file doesn't have to be ours: Multus and service meshes work alongside Heddle
+//! by pointing to our conflist, copying it, or adding their plugin to it.
 //!
 //! - Multus' thin plugin writes `00-multus.conflist`. The first of its `delegates` is a copy, taken
 //!   when its pod starts (`cmd/thin_entrypoint`).
 //! - Multus' thick plugin writes `00-multus.conf`, with our path as `clusterNetwork`
 //!   (`pkg/server/config`).
-//! - Istio with `istioOwnedCNIConfig` writes `02-istio-cni.conflist`, a copy with its plugin, which
-//!   it renews only when a type is missing (`cni/pkg/install`).
+//! - Istio with `istioOwnedCNIConfig` writes `02-istio-cni.conflist`, a copy with Istio's plugin
+//!   added. Istio refreshes the copy only if a plugin type is missing from it (`cni/pkg/install`).
 //! - Otherwise Istio appends its plugin to the existing files, and so does Linkerd
 //!   (`internal/cni`).
 
