@@ -28,9 +28,10 @@ use crate::cluster::Api;
 #[derive(Debug, Default, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Report {
-    /// The differences of the settings, then those of Services.
+    /// What would change: first the differences caused by settings, then the differences for
+    /// individual Services.
     pub differences: Vec<Difference>,
-    /// What could not be read, so that differences may be missing.
+    /// The inputs that could not be read. If there are any, `differences` may be incomplete.
     pub unknown: Vec<String>,
 }
 

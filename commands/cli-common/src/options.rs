@@ -62,8 +62,8 @@ pub struct Trace {
     /// Destination: a container or pod on this node, a name from `heddle names` or `heddle nodes`,
     /// or any address, including a Service's; you can append :PORT instead of using --port
     pub to: String,
-    /// Destination port; a TCP port is tested with a SYN that the server's application does not see
-    /// [default: a Service's first port, untested]
+    /// Destination port; a TCP port is tested with a SYN that the server application does not see
+    /// [default: a Service's first port, which is not tested]
     #[arg(long)]
     pub port: Option<u16>,
     /// Protocol of the destination port

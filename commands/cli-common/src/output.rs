@@ -213,7 +213,7 @@ pub struct Format {
     /// Output format; wide is text without line wrapping
     #[arg(short, long, value_name = "FORMAT")]
     output: Option<Output>,
-    /// The width of the terminal of the kubectl plugin
+    /// The terminal width, as passed by the kubectl plugin
     #[arg(long, hide = true)]
     columns: Option<usize>,
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use flows::Filter;
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 
-/// A period, which is open at an end without an option.
+/// A time range. An omitted option leaves that end of the range open.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Period {
     /// Use only flows with a connection since this time: an age such as 10m or 2d, or a timestamp

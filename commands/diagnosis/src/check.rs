@@ -30,8 +30,8 @@ const DEFAULT_MTU: u32 = 1280;
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Connection {
-    /// The source: `pod` or `node`; `peer` if a packet filter of this node refuses connections from
-    /// pods of other nodes.
+    /// The source: `pod` or `node`, or `peer` if this node's firewall refuses connections from pods
+    /// on other nodes.
     pub from: &'static str,
     /// The destination: `pod`, `node`, a peer, `DNS`, or an address and port.
     pub to: String,
@@ -39,10 +39,10 @@ pub struct Connection {
     pub address: IpAddr,
     /// The round trip time in microseconds; null if there was no response.
     pub rtt_us: Option<u64>,
-    /// Why there was no response, as far as `heddle trace` finds the cause.
+    /// Why there was no response: the cause that `heddle trace` finds, or else the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// What to do about it.
+    /// How to fix the problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }

@@ -31,13 +31,13 @@ const ATTEMPTS: usize = 3;
 /// How long each attempt waits for responses.
 const TIMEOUT: Duration = Duration::from_millis(300);
 
-/// A node that this node knows.
+/// A node in the cluster, as known to the local node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Node {
     /// The node's name.
     pub name: String,
-    /// What its daemon reports; `null` if it does not respond.
+    /// The report from the node's daemon; `null` if the daemon does not respond.
     pub summary: Option<Summary>,
 }
 

@@ -94,7 +94,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "masquerade",
         run: masquerade::check,
-        ok_text: "no exemption is overridden",
+        ok_text: "no NAT exemption is overridden",
     },
     Check {
         name: "plugins",
@@ -118,7 +118,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "managers",
         run: managers::check,
-        ok_text: "none manages Heddle's interfaces",
+        ok_text: "no network manager controls Heddle's interfaces",
     },
     Check {
         name: "drops",
@@ -138,7 +138,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "addresses",
         run: daemon::addresses,
-        ok_text: "as the cluster expects",
+        ok_text: "this node has the addresses that the cluster expects",
     },
     Check {
         name: "keys",
@@ -168,7 +168,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "policies",
         run: daemon::policies,
-        ok_text: "all are enforced",
+        ok_text: "all policies are enforced",
     },
     Check {
         name: "fast path",
@@ -183,7 +183,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "vpn",
         run: vpn::check,
-        ok_text: "the node uses no other interface if the VPN stops",
+        ok_text: "traffic does not fall back to another interface if the VPN stops",
     },
     Check {
         name: "services",
@@ -203,7 +203,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "features",
         run: daemon::features,
-        ok_text: "none reports a problem",
+        ok_text: "no feature reports a problem",
     },
     Check {
         name: "paths",
@@ -214,7 +214,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "names",
         run: names::check,
-        ok_text: "containers resolve the names of the cluster",
+        ok_text: "containers can resolve the cluster's names",
     },
     Check {
         name: "podman",
@@ -224,14 +224,14 @@ const CHECKS: &[Check] = &[
     Check {
         name: "networks",
         run: networks::check,
-        ok_text: "no other interface bypasses them",
+        ok_text: "no other interface bypasses network isolation",
     },
     ATTACHMENTS,
     HOST_PORTS,
     Check {
         name: "access",
         run: access::check,
-        ok_text: "as \"direct_access\" says",
+        ok_text: "the firewall matches \"direct_access\"",
     },
     Check {
         name: "sources",
@@ -274,7 +274,7 @@ const LEASES: Check = Check {
 const HOST_PORTS: Check = Check {
     name: "host ports",
     run: host_ports::check,
-    ok_text: "no other NAT rule competes with them",
+    ok_text: "no other NAT rule competes with a host port",
 };
 const DISKS: Check = Check {
     name: "disks",
@@ -289,7 +289,7 @@ const NEIGHBOURS: Check = Check {
 const RUNTIMES: Check = Check {
     name: "runtimes",
     run: runtimes::check,
-    ok_text: "all have the network",
+    ok_text: "all runtimes have Heddle's network",
 };
 const ATTACHMENTS: Check = Check {
     name: "attachments",
@@ -297,7 +297,7 @@ const ATTACHMENTS: Check = Check {
     ok_text: "all pass the plugins' CHECK",
 };
 
-/// The result of a check: that there is no problem, or one of the problems.
+/// One result of a check: either a pass, or one problem that the check found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Finding {

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::inventory::{self, Inventory};
 
-/// Something that a deleted pod left.
+/// A lease or link that a deleted pod left behind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Leftover {

@@ -31,7 +31,7 @@ pub(crate) fn recreate_remedy(config: &Config) -> &'static str {
     }
 }
 
-/// A pod that is attached to the network of the daemon.
+/// A pod or container that is attached to the daemon's network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Pod {
@@ -42,9 +42,9 @@ pub struct Pod {
     pub container: String,
     /// The pod's addresses, IPv4 first.
     pub addresses: Vec<IpAddr>,
-    /// The name of its interface on the node; `None` if another network plugin added the pod.
+    /// The name of the pod's interface on the node; null if another network plugin added the pod.
     pub interface: Option<String>,
-    /// The path of its network namespace, if the container runtime records it.
+    /// The path of the pod's network namespace, if the container runtime records it.
     pub netns: Option<PathBuf>,
     /// The pod's published ports, if the container runtime records them.
     pub ports: Vec<PortMapping>,

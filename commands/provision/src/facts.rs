@@ -45,9 +45,10 @@ pub struct Cluster {
     /// The `membership` setting: gossip, static, etcd or kubernetes.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub membership: MembershipKind,
-    /// The host's standing; null unless the membership is gossip.
+    /// The host's membership state; null unless `membership` is gossip.
     pub standing: Option<MembershipState>,
-    /// Fingerprints of the configured and the active gossip keys. Hosts of one cluster share one.
+    /// Fingerprints of the configured and the active gossip keys. Hosts in the same cluster have a
+    /// fingerprint in common.
     pub key_fingerprints: Vec<String>,
     /// The `cluster_cidrs` setting.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
@@ -56,11 +57,12 @@ pub struct Cluster {
     pub encryption: Encryption,
     /// The `public_address` setting.
     pub public_address: Option<String>,
-    /// Whether the host accepts no incoming connections, so that its tokens are of no use.
+    /// Whether the host accepts no incoming connections, in which case no host can join with its
+    /// tokens.
     pub hidden: bool,
 }
 
-/// A host's standing in its cluster.
+/// A host's membership state in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(
     feature = "schemas",
@@ -69,13 +71,13 @@ pub struct Cluster {
 )]
 #[serde(rename_all = "lowercase")]
 pub enum MembershipState {
-    /// The host is configured, but has not met its cluster yet.
+    /// The host is configured, but has not been in contact with its cluster yet.
     New,
     /// The host was admitted, but has no subnet yet.
     Joining,
     /// The host is a node of the cluster.
     Member,
-    /// The host has lost its state, and has no subnet since.
+    /// The host has lost its state, and has not obtained a subnet again.
     Lost,
     /// The host was removed from the cluster, or its state is damaged.
     Ended,
@@ -87,13 +89,13 @@ pub enum MembershipState {
 pub struct Installed {
     /// The path of `heddle`.
     pub path: String,
-    /// Whether it belongs to the .deb or .rpm package.
+    /// Whether `heddle` was installed from the .deb or .rpm package.
     pub packaged: bool,
-    /// Its version; null if it does not run.
+    /// The version of `heddle`; null if the binary cannot be run.
     pub version: Option<String>,
-    /// Its SHA-256; null if it cannot be read.
+    /// The SHA-256 of `heddle`; null if the file cannot be read.
     pub sha256: Option<String>,
-    /// The SHA-256 of `heddle-cni`; null if that is missing.
+    /// The SHA-256 of `heddle-cni`; null if the file is missing.
     pub plugins_sha256: Option<String>,
 }
 
@@ -101,13 +103,13 @@ pub struct Installed {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Daemon {
-    /// Its version.
+    /// The daemon's version.
     pub version: String,
-    /// The SHA-256 of the binary that it runs; null if that cannot be read.
+    /// The SHA-256 of the daemon's binary; null if the binary cannot be read.
     pub sha256: Option<String>,
     /// Whether the node is ready.
     pub ready: bool,
-    /// The peers that reply to its probes.
+    /// The peers that reply to the daemon's probes.
     pub reached_peers: Vec<String>,
 }
 

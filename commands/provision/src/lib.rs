@@ -39,15 +39,22 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(Debug, Default, Args)]
 #[command(after_help = "\
-Run it on any Linux machine, without sudo. It uses your own ssh, and logs in as root or as a user \
-who may run sudo. All hosts are checked before any is changed. Then nodes are upgraded one at a \
-time, and the other hosts join their cluster; --underlay applies to those. Exits with 0 if all \
-hosts run these binaries and reach each other. After a failure or an interruption, run the same \
-command again.
+Run this command on any Linux machine, without sudo. It uses your own ssh, and logs in as root or as \
+a user who may run sudo. All hosts are checked before any is changed. Then existing nodes are \
+upgraded one at a time, and the other hosts join their cluster. Exits with 0 if all hosts run these \
+binaries and reach each other. After a failure or an interruption, run the same command again.
+
+--underlay names the interface that the hosts use to reach each other, such as a VPN's wg0 or a \
+private LAN's eth1. It applies to every host that creates or joins the cluster, so the interface \
+must have the same name on all of them; existing nodes keep their setting. By default, each host \
+detects its interface. To create a cluster on hosts with public addresses, you need either \
+--encrypt, or --underlay with a network that you trust: --underlay itself encrypts nothing.
 
 Examples:
   # Create a cluster of three hosts
   heddle provision --init host1 host2 root@192.168.1.13
+  # Create a cluster over an existing VPN
+  heddle provision --init --underlay wg0 host1 host2
   # Add a host to the cluster of host1
   heddle provision host1 host4
   # Upgrade to the binaries in dist/
@@ -56,7 +63,7 @@ pub struct Options {
     /// A host, as for ssh: [USER@]HOST, an alias from ~/.ssh/config, or ssh://[USER@]HOST[:PORT]
     #[arg(value_name = "DESTINATION", required = true)]
     destinations: Vec<Destination>,
-    /// Create a cluster on the first host, unless a listed host is in one already
+    /// Create a cluster on the first host, unless a listed host already belongs to a cluster
     #[arg(long)]
     init: bool,
     /// Encrypt all traffic between containers on different nodes
@@ -80,7 +87,7 @@ pub struct Options {
     /// Check the hosts and print the plan, without installing anything
     #[arg(long)]
     dry_run: bool,
-    /// The global option of that name.
+    /// The value of the global `--underlay` option.
     #[arg(skip)]
     pub underlay: Option<String>,
 }

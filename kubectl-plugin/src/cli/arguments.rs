@@ -85,7 +85,7 @@ pub struct Options {
     /// Namespace of the pods and Services [default: the context's namespace]
     #[arg(short, long, global = true)]
     pub namespace: Option<String>,
-    /// Select a node: by its name, or by a TYPE/NAME, NAMESPACE/NAME or address on it
+    /// Select a node by name, or by something on it: a TYPE/NAME, a NAMESPACE/NAME or an address
     #[arg(long, global = true)]
     pub node: Option<String>,
     /// Namespace of Heddle's DaemonSet [default: heddle, or else the namespace in which it is

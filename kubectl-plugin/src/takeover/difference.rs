@@ -7,13 +7,14 @@ use serde::Serialize;
 #[derive(Debug, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Difference {
-    /// `error` if a value or a change of the Service corrects it, otherwise `warning`.
+    /// `error` if a Helm value or a change to the Service can remove the difference, otherwise
+    /// `warning`.
     pub severity: Severity,
     /// A setting of kube-proxy, or a Service.
     pub subject: String,
     /// What changes.
     pub effect: String,
-    /// The option for Helm that corrects it, or what else to do.
+    /// The Helm option that removes the difference, or what else to do.
     pub remedy: String,
 }
 

@@ -21,10 +21,10 @@ use super::Node;
 pub struct Connectivity {
     /// The number of nodes.
     pub nodes: usize,
-    /// The number of paths between them: one for each direction and each address family that both
-    /// nodes have.
+    /// The number of paths between nodes. Each pair of nodes has one path per direction and shared
+    /// address family.
     pub paths: usize,
-    /// What is wrong.
+    /// The problems that were found.
     pub problems: Vec<PathProblem>,
 }
 
@@ -38,13 +38,13 @@ pub struct Connectivity {
 pub struct PathProblem {
     /// The nodes that send the packets; empty if the paths are unknown.
     pub from: Vec<String>,
-    /// The nodes at which they do not arrive, or whose paths are unknown.
+    /// The nodes that do not receive the packets, or whose paths are unknown.
     pub to: Vec<String>,
     /// The address families.
     pub families: Vec<IpFamily>,
     /// The most probable cause.
     pub cause: String,
-    /// What to do about it.
+    /// How to fix the problem.
     pub remedy: String,
 }
 

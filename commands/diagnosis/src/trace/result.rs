@@ -26,8 +26,8 @@ pub struct Trace {
     pub arrives: bool,
     /// The smallest MTU of all hops, in bytes.
     pub mtu: Option<u32>,
-    /// The hops in the order of the packet. For a Service, they lead to the first backend at which
-    /// the packet does not arrive, or else to the first backend.
+    /// The hops, in the order in which the packet passes them. For a Service, this is the path to
+    /// the first unreachable backend, or to the first backend if none is unreachable.
     pub hops: Vec<Hop>,
     /// The Service with the destination address, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -84,7 +84,7 @@ impl Trace {
     }
 }
 
-/// The test of a port with a TCP SYN, which the server's application does not notice.
+/// A port test. It sends a TCP SYN, which the server application does not notice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PortTest {
@@ -92,13 +92,13 @@ pub struct PortTest {
     pub number: u16,
     /// The result.
     pub result: PortResult,
-    /// Why nothing listens, or why the port was not tested. The cause of `no_answer` is the
-    /// `problem` of a hop.
+    /// Why nothing listens, or why the port was not tested. For `no_answer`, the cause is in a
+    /// hop's `problem` field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
 
-/// How a port has responded.
+/// The outcome of a port test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
@@ -263,18 +263,18 @@ pub struct Service {
     /// What implements the Service.
     #[serde(rename = "form")]
     pub mode: ProxyMode,
-    /// The backends among which this client's connection chooses.
+    /// The backends that this client's connection may be sent to.
     pub backends: Vec<Backend>,
 }
 
-/// The modes of kube-proxy, and its replacement.
+/// What implements a Service: kube-proxy in one of its modes, or Heddle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub enum ProxyMode {
     /// iptables with the nftables backend.
     #[serde(rename = "iptables")]
     Iptables,
-    /// iptables with its own kernel tables.
+    /// iptables with the legacy backend.
     #[serde(rename = "legacy iptables")]
     LegacyIptables,
     /// nftables.
@@ -310,7 +310,7 @@ pub struct Backend {
     /// Whether a packet arrives; absent if this was not traced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arrives: Option<bool>,
-    /// The result of a probe straight to this backend; absent if none was sent.
+    /// The result of probing this backend directly; absent if it was not probed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<PortResult>,
 }
