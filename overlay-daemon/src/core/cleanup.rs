@@ -11,6 +11,8 @@ use node_api::Problem;
 pub struct Cleanup {
     /// The removed objects, for the operator.
     pub removed: Vec<String>,
+    /// The sysctls that were set back to their original values, for the operator.
+    pub restored: Vec<String>,
     pub problems: Vec<Problem>,
 }
 

@@ -103,7 +103,7 @@ pub fn restore(config: &Config, cleanup: &mut Cleanup) {
         }
         match tree.set(&key, &value.before) {
             Ok(()) => cleanup
-                .removed
+                .restored
                 .push(format!("sysctl {key} = {}", value.before)),
             Err(error) => cleanup
                 .problems
