@@ -20,17 +20,17 @@ use crate::workload::Group;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Basis {
-    /// When the first node began to record allowed connections; `null` if none does.
+    /// When the first node began to record allowed connections; `null` if no node records them.
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub since: Option<Timestamp>,
-    /// The time of the last report of such a node.
+    /// The time of the latest report from a node that records allowed connections.
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub until: Option<Timestamp>,
     /// Why the result is not valid for the whole cluster, with remedies.
     pub problems: Vec<String>,
     /// Periods and connections that are missing from the records.
     pub gaps: Vec<String>,
-    /// The gaps that can hide a refusal. With one, a preview does not have the exit code 0.
+    /// The gaps that could hide a refusal. If there are any, the preview's exit code is not 0.
     pub decisive_gaps: Vec<String>,
 }
 

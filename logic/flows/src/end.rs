@@ -6,17 +6,17 @@ use std::sync::Arc;
 use policy::{Labels, NamedPort};
 use serde::{Deserialize, Serialize};
 
-/// One end of a connection, with the names that it had at that time. Without `pod` and `node`, it
-/// is a host outside of the cluster.
+/// One end of a connection, with the names it had at the time. If it has neither `pod` nor `node`,
+/// it is a host outside the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct End {
-    /// The address of the end. For another node, this is its underlay address, also if its packets
-    /// had that of its VXLAN device or bridge.
+    /// The IP address. For another node, this is its underlay address, even if the packets used its
+    /// VXLAN or bridge address.
     pub address: IpAddr,
-    /// Whether the address is one of a node, which includes pods in the node's network.
+    /// Whether the address belongs to a node. Host-network pods use such addresses too.
     pub is_node: bool,
-    /// The node that has the address, or in whose pod CIDR it is.
+    /// The node that has the address, or whose subnet contains it.
     pub node: Option<Arc<str>>,
     /// The pod or container, if the recording node knew it.
     pub pod: Option<Arc<Pod>>,
@@ -26,17 +26,17 @@ pub struct End {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Pod {
-    /// The UID of the pod, or the id of the container.
+    /// The pod's UID, or the container's ID.
     pub uid: Arc<str>,
     /// The pod's namespace; `null` without Kubernetes.
     pub namespace: Option<Arc<str>>,
     /// The pod's name.
     pub name: Arc<str>,
-    /// What has created it.
+    /// The workload that created the pod.
     pub workload: Option<Workload>,
     /// The pod's labels.
     pub labels: Arc<Labels>,
-    /// The pod's ports that have a name.
+    /// The pod's named ports.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<schemars::Schema>"))]
     pub ports: Arc<[NamedPort]>,
 }
@@ -47,6 +47,6 @@ pub struct Pod {
 pub struct Workload {
     /// For example `Deployment`.
     pub kind: Arc<str>,
-    /// The workload's name, in the namespace of its pods.
+    /// The workload's name. It is in the same namespace as its pods.
     pub name: Arc<str>,
 }

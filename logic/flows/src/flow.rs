@@ -13,36 +13,37 @@ use crate::end::End;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Flow {
-    /// Who has opened the connections.
+    /// The end that opened the connections.
     pub client: End,
-    /// Who has received them, or would have. For a Service, this is the endpoint.
+    /// The end that received the connections, or would have. For a Service, this is the endpoint.
     pub server: End,
-    /// The node that the server saw as the source instead of the client. Only the flows of a
-    /// cluster show it.
+    /// The node whose address the server saw instead of the client's. Only set in cluster-wide
+    /// listings.
     #[serde(default)]
     pub masqueraded_by: Option<Arc<End>>,
-    /// The number of the IP protocol: 6 for TCP, 17 for UDP.
+    /// The IP protocol number: 6 for TCP, 17 for UDP.
     pub protocol: u8,
-    /// The port of the server, if the protocol has ports.
+    /// The server's port, if the protocol has ports.
     pub port: Option<u16>,
-    /// The destination that the client has used last, if it was translated.
+    /// The destination that the client last used, if it was translated.
     pub service: Option<Service>,
-    /// The names of a server outside of the cluster, if the client's node has seen them.
+    /// The DNS names of a server outside the cluster, if the client's node saw them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<Arc<Lookup>>,
-    /// What has happened to the connections.
+    /// Whether the connections were allowed or refused.
     pub verdict: Verdict,
-    /// Whether they are allowed attempts of TCP, none of which the server has accepted.
+    /// Whether these are allowed TCP attempts, none of which the server accepted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unanswered: bool,
-    /// What has decided about the last one.
+    /// Why the last connection was allowed or refused.
     pub reason: Reason,
-    /// The number of connections. Each packet of a refused attempt counts, so repetitions do too.
+    /// The number of connections. Every packet of a refused attempt counts, including
+    /// retransmissions.
     pub count: u64,
-    /// The time of the first one.
+    /// The time of the first connection.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub first: Timestamp,
-    /// The time of the last one.
+    /// The time of the last connection.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub last: Timestamp,
 }
@@ -81,28 +82,28 @@ pub struct Service {
     pub name: Option<Arc<str>>,
 }
 
-/// What has happened to a connection.
+/// Whether a connection was allowed or refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// The connection has passed the nodes that report it.
+    /// The reporting nodes let the connection through.
     Allowed,
-    /// A policy or a guard has rejected or dropped it.
+    /// A policy or a guard rejected or dropped the connection.
     Refused,
 }
 
-/// What has decided about a connection. Policies are `namespace/name` or
+/// Why a connection was allowed or refused. Policies are named `namespace/name` or
 /// `ClusterNetworkPolicy/name`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Reason {
-    /// The policy of the client that allows or denies it, or those that isolate the client without
-    /// allowing it.
+    /// The egress policy that allows or denies the connection, or else the policies that isolate
+    /// the client without allowing the connection.
     pub egress: Vec<Arc<str>>,
-    /// The policy of the server that allows or denies the connection, or those that isolate the
-    /// server without allowing it.
+    /// The ingress policy that allows or denies the connection, or else the policies that isolate
+    /// the server without allowing the connection.
     pub ingress: Vec<Arc<str>>,
-    /// The guard that has dropped it, or `no common network` or `internal network`.
+    /// The guard that dropped the connection, or `no common network` or `internal network`.
     pub guard: Option<Arc<str>>,
 }

@@ -11,29 +11,29 @@ use crate::flow::Flow;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Listing {
-    /// In the order of their last connections.
+    /// The flows, ordered by the time of their last connection.
     pub flows: Vec<Flow>,
     /// The nodes that have reported.
     pub nodes: Vec<Coverage>,
-    /// The nodes that were asked and have not reported.
+    /// The nodes that were asked but did not report.
     pub missing: Vec<MissingNode>,
 }
 
-/// How complete the flows of a node are.
+/// How complete a node's records are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Coverage {
     /// The name of the node.
     pub node: Arc<str>,
-    /// Whether it records allowed connections.
+    /// Whether the node records allowed connections.
     pub history: bool,
-    /// When it began to record.
+    /// When the node began recording.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub since: Timestamp,
     /// The time of this report.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub until: Timestamp,
-    /// Periods in which it has not recorded, for example because its daemon did not run.
+    /// Periods in which the node recorded nothing, for example because its daemon was not running.
     pub gaps: Vec<Gap>,
     /// Refused packets that exceeded the rate limit of their source.
     pub suppressed: u64,
@@ -41,17 +41,17 @@ pub struct Coverage {
     pub lost: u64,
     /// Flows that were removed because the history was full.
     pub evicted: u64,
-    /// When `lost` or `evicted` has last grown, if that is known.
+    /// When `lost` or `evicted` last increased, if known.
     #[serde(default)]
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub last_omission: Option<Timestamp>,
-    /// The nodes that have left the cluster with their flows.
+    /// The nodes that left the cluster, taking their flows with them.
     #[serde(default)]
     pub departures: Vec<Departure>,
-    /// Whether the flows include all its open connections.
+    /// Whether the flows include all of the node's open connections.
     #[serde(default)]
     pub open: bool,
-    /// With `open`: when its oldest pod has started.
+    /// When the node's oldest pod started. Only set if `open` is true.
     #[serde(default)]
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub oldest_pod: Option<Timestamp>,
@@ -80,7 +80,7 @@ impl Coverage {
 pub struct Departure {
     /// The node's name.
     pub node: Arc<str>,
-    /// When the node has left.
+    /// When the node left.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub time: Timestamp,
 }
@@ -103,6 +103,6 @@ pub struct Gap {
 pub struct MissingNode {
     /// The node's name.
     pub node: Arc<str>,
-    /// Why, and the remedy.
+    /// Why the flows are missing, and how to fix it.
     pub cause: String,
 }

@@ -30,15 +30,16 @@ pub struct Preview {
     pub applied: Vec<String>,
     /// The policies that would be deleted.
     pub deleted: Vec<String>,
-    /// The connections that the current policies allow, and the proposed ones refuse.
+    /// The connections that are currently allowed, but would be refused.
     pub refused: Vec<Change>,
-    /// The connections that the current policies refuse, and the proposed ones allow.
+    /// The connections that are currently refused, but would be allowed.
     pub allowed: Vec<Change>,
     /// The number of recorded flows.
     pub flows: usize,
-    /// Selectors that match nothing, and attempts that are left out.
+    /// Warnings about selectors that match nothing, and about connection attempts that were left
+    /// out.
     pub warnings: Vec<String>,
-    /// What has been recorded.
+    /// The records that the preview is based on.
     pub basis: Basis,
 }
 
@@ -46,10 +47,10 @@ pub struct Preview {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Change {
-    /// With the verdict and the reason after the change.
+    /// The flow, with the verdict and reason that it would have after the change.
     #[serde(flatten)]
     pub flow: Flow,
-    /// What decides about them with the current policies.
+    /// Why the current policies allow or refuse these connections.
     pub current_reason: Reason,
 }
 

@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 /// can't fill it.
 const MAX_NAMES: usize = 16;
 
-/// The names under which a pod knows an address outside of the cluster.
+/// The DNS names by which a pod knows an address outside the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Lookup {
-    /// The names that the pod has asked a trusted resolver for, the latest first.
+    /// The names that the pod looked up at a trusted resolver, most recent first.
     pub names: Vec<Arc<str>>,
-    /// The other names of their CNAME chains.
+    /// The other names in the CNAME chains of those lookups.
     pub aliases: Vec<Arc<str>>,
     /// Whether all answers had expired, so that they allowed no new connection.
     pub is_expired: bool,
-    /// For a refusal: a resolver that has recently answered the pod, and that `trusted_resolvers`
-    /// lacks.
+    /// For a refused connection: a resolver that recently answered the pod but is not in
+    /// `trusted_resolvers`.
     pub untrusted_resolver: Option<IpAddr>,
 }
 
