@@ -18,6 +18,7 @@ use cni::files::{self, Durability};
 use serde::Serialize;
 use toml::Table;
 
+use self::edit::{find_assignment, with_line};
 use super::messages::{shorten, syntax_error, unreadable};
 use super::new::{EXAMPLE, new_configuration, new_key};
 use super::{Config, former_names, host_name};
@@ -164,8 +165,7 @@ impl ConfigText {
     }
 
     fn has_mark(&self, key: &str, mark: &str) -> bool {
-        let lines: Vec<&str> = self.text.lines().collect();
-        find_assignment(&lines, key).is_some_and(|index| lines[index].ends_with(mark))
+        find_assignment(&self.text, key).is_some_and(|lines| self.text[lines].ends_with(mark))
     }
 
     /// Comments out the line that sets `key`.
@@ -286,39 +286,6 @@ fn no_key(error: io::Error) -> Problem {
 fn example_table() -> Table {
     // The example is a constant, and valid.
     toml::from_str(EXAMPLE).unwrap_or_default()
-}
-
-/// Returns `text` with `line` replacing the lines that set `key`, or else its commented-out
-/// example. If there is neither, `line` goes at the top, outside any table.
-fn with_line(text: &str, key: &str, line: &str) -> String {
-    let mut lines: Vec<&str> = text.lines().collect();
-    let first =
-        find_assignment(&lines, key).or_else(|| find_assignment(&lines, &format!("#{key}")));
-    match first {
-        Some(first) => {
-            let last = last_line_of_value(&lines, first);
-            lines.splice(first..=last, [line]);
-        }
-        None => lines.insert(0, line),
-    }
-    lines.join("\n") + "\n"
-}
-
-/// The index of the first line outside of tables that begins with `name =`.
-fn find_assignment(lines: &[&str], name: &str) -> Option<usize> {
-    let mut outside_of_tables = lines.iter().take_while(|line| !line.starts_with('['));
-    outside_of_tables.position(|line| {
-        let rest = line.trim_start().strip_prefix(name);
-        rest.is_some_and(|rest| rest.trim_start().starts_with('='))
-    })
-}
-
-/// The index of the last line of the assignment that starts at `first`, i.e. the first line at
-/// which it parses as complete TOML.
-fn last_line_of_value(lines: &[&str], first: usize) -> usize {
-    let is_complete =
-        |last: &usize| toml::from_str::<Table>(&lines[first..=*last].join("\n")).is_ok();
-    (first..lines.len()).find(is_complete).unwrap_or(first)
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! The edits made by `heddle config set` and `unset`. They preserve a file's comments and order,
-//! whatever its layout.
+//! Edits of a file's text, with `toml_edit` to locate the keys.
+//!
+//! `heddle config set` and `unset` preserve a file's comments and order, whatever its layout.
+//! `heddle init`, `join` and `leave` replace whole lines instead: see [`with_line`].
 
 use std::ops::Range;
 
@@ -119,10 +121,7 @@ fn without(text: &str, key: &SettingKey) -> Option<String> {
     spans.sort_by_key(|span| span.start);
     let mut text = text.to_owned();
     for span in spans.iter().rev() {
-        let start = text
-            .get(..span.start)?
-            .rfind('\n')
-            .map_or(0, |newline| newline + 1);
+        let start = line_start(&text, span.start)?;
         let rest = text.get(span.end..)?.trim_start_matches([' ', '\t']);
         let end = text.len() - rest.strip_prefix('\n').unwrap_or(rest).len();
         text.replace_range(start..end, "");
@@ -147,6 +146,47 @@ fn spans_of_table(table: &Table) -> Vec<Range<usize>> {
         .flat_map(|(_, item)| spans_of(item))
         .chain(header)
         .collect()
+}
+
+/// Returns `text` with `line` replacing the lines that set the top-level `key`, or else its
+/// commented-out example. If there is neither, `line` goes at the top, outside any table. Every
+/// line of the result ends with LF.
+///
+/// This splices the text, because a [`DocumentMut`] cannot turn a comment into a key or a key into
+/// a comment, and adds new keys after the existing ones.
+pub(super) fn with_line(text: &str, key: &str, line: &str) -> String {
+    let mut text: String = text.lines().flat_map(|line| [line, "\n"]).collect();
+    match find_assignment(&text, key).or_else(|| find_example(&text, key)) {
+        Some(lines) => text.replace_range(lines, line),
+        None => text.insert_str(0, &format!("{line}\n")),
+    }
+    text
+}
+
+/// The byte range of the lines that set the top-level `key`, without the last line ending.
+pub(super) fn find_assignment(text: &str, key: &str) -> Option<Range<usize>> {
+    let value = Document::parse(text).ok()?.get(key)?.as_value()?.span()?;
+    let rest_of_line = text.get(value.end..)?.lines().next().map_or(0, str::len);
+    Some(line_start(text, value.start)?..value.end + rest_of_line)
+}
+
+/// The byte range of the first `#key =` line before any table header, without its line ending.
+fn find_example(text: &str, key: &str) -> Option<Range<usize>> {
+    let comment = format!("#{key}");
+    let mut start = 0;
+    for line in text.split('\n').take_while(|line| !line.starts_with('[')) {
+        let rest = line.trim_start().strip_prefix(&comment);
+        if rest.is_some_and(|rest| rest.trim_start().starts_with('=')) {
+            return Some(start..start + line.len());
+        }
+        start += line.len() + 1;
+    }
+    None
+}
+
+fn line_start(text: &str, position: usize) -> Option<usize> {
+    let newline = text.get(..position)?.rfind('\n');
+    Some(newline.map_or(0, |newline| newline + 1))
 }
 
 #[cfg(test)]
