@@ -10,7 +10,7 @@ use node_api::status;
 use schemars::{JsonSchema, schema_for};
 
 /// Compares a schema with its file. If `HEDDLE_WRITE_SCHEMAS` is set, the file is updated instead.
-fn expect_documented<T: JsonSchema>(command: &str) {
+fn assert_schema_documented<T: JsonSchema>(command: &str) {
     let schema = serde_json::to_string_pretty(&schema_for!(T)).unwrap() + "\n";
     // The descriptions are doc comments, whose line breaks mean nothing.
     let schema = schema.replace("\\n", " ");
@@ -30,21 +30,21 @@ fn expect_documented<T: JsonSchema>(command: &str) {
 
 #[test]
 fn json_output_is_documented() {
-    expect_documented::<status::Status>("status");
-    expect_documented::<Vec<events::Event>>("events");
-    expect_documented::<Vec<doctor::Finding>>("doctor");
-    expect_documented::<trace::Trace>("trace");
-    expect_documented::<Vec<check::Connection>>("check");
-    expect_documented::<kubectl_heddle::TakeoverReport>("check-takeover");
-    expect_documented::<flows::Listing>("flows");
-    expect_documented::<flows::Preview>("policy-preview");
-    expect_documented::<Vec<gc::Leftover>>("gc");
-    expect_documented::<Vec<pods::Pod>>("pods");
-    expect_documented::<Vec<networks::ListedNetwork>>("networks");
-    expect_documented::<Vec<names::ListedName>>("names");
-    expect_documented::<Vec<status::ListedService>>("services");
-    expect_documented::<electors::ElectorsStatus>("electors");
-    expect_documented::<Vec<cluster::Node>>("cluster");
-    expect_documented::<provision::Facts>("facts");
-    expect_documented::<cluster::Connectivity>("cluster-check");
+    assert_schema_documented::<status::Status>("status");
+    assert_schema_documented::<Vec<events::Event>>("events");
+    assert_schema_documented::<Vec<doctor::Finding>>("doctor");
+    assert_schema_documented::<trace::Trace>("trace");
+    assert_schema_documented::<Vec<check::Connection>>("check");
+    assert_schema_documented::<kubectl_heddle::TakeoverReport>("check-takeover");
+    assert_schema_documented::<flows::Listing>("flows");
+    assert_schema_documented::<flows::Preview>("policy-preview");
+    assert_schema_documented::<Vec<gc::Leftover>>("gc");
+    assert_schema_documented::<Vec<pods::Pod>>("pods");
+    assert_schema_documented::<Vec<networks::ListedNetwork>>("networks");
+    assert_schema_documented::<Vec<names::ListedName>>("names");
+    assert_schema_documented::<Vec<status::ListedService>>("services");
+    assert_schema_documented::<electors::ElectorsStatus>("electors");
+    assert_schema_documented::<Vec<cluster::Node>>("cluster");
+    assert_schema_documented::<provision::Facts>("facts");
+    assert_schema_documented::<cluster::Connectivity>("cluster-check");
 }

@@ -15,7 +15,7 @@ use crate::dist::ARCHITECTURES;
 use crate::release::archive_name;
 
 /// A published version stays as it is, so a missing architecture could not be added later.
-fn expect_all_architectures(destination: &Destination) -> Result {
+fn check_all_architectures_built(destination: &Destination) -> Result {
     for architecture in ARCHITECTURES {
         let name = format!("{}.tar.gz", archive_name(architecture));
         ensure!(

@@ -75,7 +75,7 @@ impl ConfigCommand {
 }
 
 fn get(key: &SettingKey, settings: &Settings) -> Result {
-    key.expect_known(&settings.config)
+    key.check_known(&settings.config)
         .map_err(Failure::configuration)?;
     match key.find(&toml::Table::try_from(effective(settings)?)?) {
         Some(toml::Value::String(text)) => print(text)?,
@@ -91,7 +91,7 @@ fn effective(settings: &Settings) -> Result<Config> {
     if text.names_cluster() {
         return settings.load();
     }
-    change::expect_host(settings, &text)?;
+    change::check_not_kubernetes(settings, &text)?;
     text.load_with_placeholders(settings, host_addresses)
         .map_err(Failure::configuration)
 }

@@ -31,7 +31,7 @@ pub async fn run(settings: &Settings, format: Format) -> Result {
     let daemon = daemon(&config).await;
     // A Kubernetes node has state too, but its configuration is in the daemon's pod.
     if !is_configured && daemon.is_none() {
-        setup::expect_no_state(&config, settings)?;
+        setup::check_no_node_state(&config, settings)?;
     }
     let mut handle = Handle::new()?;
     let uplink = inspect::uplink(&mut handle, &config);

@@ -62,13 +62,13 @@ pub struct Install {
 
 /// The option of the commands that summarise their changes.
 #[derive(Clone, Copy, Debug, Args)]
-pub struct Listing {
+pub struct Verbosity {
     /// List each changed file and firewall rule
     #[arg(short, long)]
     pub verbose: bool,
 }
 
-impl Listing {
+impl Verbosity {
     /// Prints a line that only `--verbose` shows.
     pub fn print(self, line: &str) -> Result<()> {
         if self.verbose { print(line) } else { Ok(()) }
@@ -133,7 +133,7 @@ impl Install {
 /// object that was removed or restored.
 pub(super) async fn remove_daemon_objects(settings: &Settings) -> Result<Vec<String>> {
     let config = settings.load_optional()?;
-    removal::expect_stopped_daemon(&config).await?;
+    removal::check_daemon_stopped(&config).await?;
     removal::check_cleanup(&config)?;
     systemd::stop_docker_driver(settings);
     let mut lines = Vec::new();
@@ -155,12 +155,12 @@ pub(super) async fn remove_daemon_objects(settings: &Settings) -> Result<Vec<Str
 
 /// Installs whatever this machine needs to be a node, printing only changes and problems. Used by
 /// `heddle init` and `heddle join`, which write the configuration themselves.
-pub(super) fn install_node(settings: &Settings, listing: Listing) -> Result<()> {
+pub(super) fn install_node(settings: &Settings, verbosity: Verbosity) -> Result<()> {
     let options = Options {
         conflist: conflist(settings),
         ..node::options()?
     };
-    install_and_summarise(&options, listing)?;
+    install_and_summarise(&options, verbosity)?;
     if let Some(note) = options.daemon_dir.as_deref().and_then(next_step::path_note) {
         print(&note)?;
     }
@@ -172,7 +172,7 @@ pub(super) fn replace_node(
     settings: &Settings,
     installed: &Path,
     plugins: PathBuf,
-    listing: Listing,
+    verbosity: Verbosity,
 ) -> Result<()> {
     let prefix = location::prefix(installed).unwrap_or(Path::new(location::DEFAULT_PREFIX));
     let options = Options {
@@ -184,7 +184,7 @@ pub(super) fn replace_node(
             "warning: Heddle's plugins are in none of the usual directories: if you installed them with --bin-dir, also run `heddle install --bin-dir DIR`",
         );
     }
-    install_and_summarise(&options, listing)?;
+    install_and_summarise(&options, verbosity)?;
     // No runtime is known to use these plugins, so they must not block the upgrade.
     if let Err(error) = installer::update_leftover_plugins(&options, &mut |_notice| ()) {
         print_error(&format!("warning: {error}"));
@@ -202,12 +202,12 @@ pub(super) fn replace_node(
 }
 
 /// Runs the installer, and prints its problems and one line for all changes.
-fn install_and_summarise(options: &Options, listing: Listing) -> Result<()> {
+fn install_and_summarise(options: &Options, verbosity: Verbosity) -> Result<()> {
     let mut has_changed = false;
     run_installer(options, |notice| match notice {
         Notice::Done(_) => {
             has_changed = true;
-            listing.verbose
+            verbosity.verbose
         }
         _ => matches!(notice, Notice::PrecedingConf(_) | Notice::MissingFeature(_)),
     })?;

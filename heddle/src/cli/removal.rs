@@ -109,7 +109,7 @@ pub fn check_cleanup(config: &Config) -> Result {
 
 pub async fn cleanup(settings: &Settings, force: bool) -> Result {
     let config = &settings.load()?;
-    if !force && let Err(failure) = expect_stopped_daemon(config).await {
+    if !force && let Err(failure) = check_daemon_stopped(config).await {
         return Err(Failure::new(format!("{failure}, or use --force")));
     }
     stop_unused_driver(settings, config).await;
@@ -135,7 +135,7 @@ pub async fn stop_unused_driver(settings: &Settings, config: &Config) {
 }
 
 /// Fails if the daemon runs, since it would undo a cleanup.
-pub async fn expect_stopped_daemon(config: &Config) -> Result<()> {
+pub async fn check_daemon_stopped(config: &Config) -> Result<()> {
     if status::is_daemon_running(config).await {
         return Err(Failure::new(
             "the daemon is running and would restore what is removed: stop it first (systemctl stop heddle, or in your service manager)",

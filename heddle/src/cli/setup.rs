@@ -23,7 +23,7 @@ mod token;
 use clap::Subcommand;
 use cli_common::output::{Failure, Result};
 
-pub(super) use self::draft::{expect_no_state, host_settings, is_written_by_setup};
+pub(super) use self::draft::{check_no_node_state, host_settings, is_written_by_setup};
 pub(super) use self::init::free_ranges;
 pub(super) use self::leave::Leave;
 use super::Settings;

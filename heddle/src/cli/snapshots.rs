@@ -27,7 +27,7 @@ const ACCEPT_PODS: &str = "iptables -I FORWARD -s 10.32.0.0/12 -j ACCEPT; iptabl
 
 /// Compares an output with its file in `snapshots/`. If `HEDDLE_WRITE_SCREENS` is set, the file
 /// is updated instead.
-fn expect_recorded(name: &str, text: &str) {
+fn assert_snapshot(name: &str, text: &str) {
     for line in text.lines() {
         let fits = line.chars().count() <= TERMINAL_WIDTH;
         assert!(fits || line.ends_with(ACCEPT_PODS), "{name}: {line}");
@@ -119,28 +119,28 @@ fn faulty_status() -> Status {
 }
 
 #[test]
-fn status_and_peers() {
+fn status_peers_and_nodes_match_snapshots() {
     let healthy = healthy_status();
-    let view = status::View {
+    let view = status::StatusView {
         membership: MembershipKind::Gossip,
         is_verbose: false,
     };
-    let verbose = status::View {
+    let verbose = status::StatusView {
         is_verbose: true,
         ..view
     };
-    expect_recorded("status-verbose", &verbose.text(&healthy, TERMINAL_WIDTH));
-    expect_recorded("status", &view.text(&healthy, TERMINAL_WIDTH));
-    expect_recorded("peers", &peers::peers_text(&healthy, TERMINAL_WIDTH));
-    expect_recorded("nodes", &peers::nodes_text(&healthy, TERMINAL_WIDTH));
+    assert_snapshot("status-verbose", &verbose.text(&healthy, TERMINAL_WIDTH));
+    assert_snapshot("status", &view.text(&healthy, TERMINAL_WIDTH));
+    assert_snapshot("peers", &peers::peers_text(&healthy, TERMINAL_WIDTH));
+    assert_snapshot("nodes", &peers::nodes_text(&healthy, TERMINAL_WIDTH));
     let mut faulty = faulty_status();
     faulty.peers.retain(|name, _| name.len() < 10);
-    expect_recorded("status-faulty", &view.text(&faulty, TERMINAL_WIDTH));
-    expect_recorded("peers-faulty", &peers::peers_text(&faulty, TERMINAL_WIDTH));
+    assert_snapshot("status-faulty", &view.text(&faulty, TERMINAL_WIDTH));
+    assert_snapshot("peers-faulty", &peers::peers_text(&faulty, TERMINAL_WIDTH));
 }
 
 #[test]
-fn nodes_of_a_cluster() {
+fn cluster_status_matches_snapshots() {
     let node = |name: &str, status: Option<&Status>| Node {
         name: name.into(),
         summary: status.map(Summary::of),
@@ -149,20 +149,20 @@ fn nodes_of_a_cluster() {
         node("n1", Some(&healthy_status())),
         node("n2", Some(&healthy_status())),
     ];
-    expect_recorded(
+    assert_snapshot(
         "cluster",
         &cluster::text(&nodes, MembershipKind::Gossip, TERMINAL_WIDTH),
     );
     nodes[1] = node("n2", Some(&faulty_status()));
     nodes.push(node("n3", None));
-    expect_recorded(
+    assert_snapshot(
         "cluster-faulty",
         &cluster::text(&nodes, MembershipKind::Gossip, TERMINAL_WIDTH),
     );
 }
 
 #[test]
-fn versions_and_settings_that_differ() {
+fn cluster_status_shows_differing_versions_and_settings() {
     let mut statuses = [healthy_status(), healthy_status(), healthy_status()];
     statuses[1].shared_settings = Some([("encryption".into(), "preferred".into())].into());
     statuses[2].shared_settings = None;
@@ -173,11 +173,11 @@ fn versions_and_settings_that_differ() {
     };
     let nodes: Vec<Node> = statuses.iter().zip(1..).map(node).collect();
     let text = cluster::text(&nodes, MembershipKind::Gossip, TERMINAL_WIDTH);
-    expect_recorded("cluster-mixed", &text);
+    assert_snapshot("cluster-mixed", &text);
 }
 
 #[test]
-fn paths_of_a_cluster() {
+fn cluster_check_matches_snapshots() {
     let status = healthy_status();
     // The status of another node, which receives these packets of n1.
     let node = |name: &str, received_ipv4, received_ipv6| {
@@ -206,10 +206,10 @@ fn paths_of_a_cluster() {
             TERMINAL_WIDTH,
         )
     };
-    expect_recorded("cluster-check", &text(&nodes));
+    assert_snapshot("cluster-check", &text(&nodes));
     nodes[1] = node("n2", Received::Small, Received::Small);
     nodes[2] = node("n3", Received::All, Received::None);
-    expect_recorded("cluster-check-faulty", &text(&nodes));
+    assert_snapshot("cluster-check-faulty", &text(&nodes));
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn peer_that_is_down_has_no_round_trip_time() {
 }
 
 #[test]
-fn findings_of_doctor() {
+fn doctor_matches_snapshots() {
     let ok = |check, text: &str| Finding {
         check,
         severity: Severity::Ok,
@@ -260,7 +260,7 @@ fn findings_of_doctor() {
     };
     let kernel = ok("kernel", "all required features are present");
     let paths = ok("paths", "all peers respond");
-    expect_recorded(
+    assert_snapshot(
         "doctor",
         &doctor::text(&[kernel, paths.clone()], TERMINAL_WIDTH),
     );
@@ -273,15 +273,15 @@ fn findings_of_doctor() {
         )
     };
     let findings = [forwarding, paths];
-    expect_recorded("doctor-faulty", &doctor::text(&findings, TERMINAL_WIDTH));
-    expect_recorded(
+    assert_snapshot("doctor-faulty", &doctor::text(&findings, TERMINAL_WIDTH));
+    assert_snapshot(
         "doctor-verbose",
         &doctor::verbose_text(&findings, TERMINAL_WIDTH),
     );
 }
 
 #[test]
-fn events_and_leftovers() {
+fn events_and_gc_match_snapshots() {
     let event = |count, severity, text: &str, remedy: Option<&str>| Event {
         id: 1,
         cause: None,
@@ -301,17 +301,17 @@ fn events_and_leftovers() {
         event(1, Severity::Ok, "established by vxlan", None),
         event(3, Severity::Error, unreachable, remedy),
     ];
-    expect_recorded("events", &events::text(&events, TERMINAL_WIDTH));
+    assert_snapshot("events", &events::text(&events, TERMINAL_WIDTH));
     let lease = Leftover {
         kind: "lease",
         object: "10.32.1.77".into(),
         container: Some("8d1f".repeat(16)),
     };
-    expect_recorded("gc", &gc::text(&[lease], true, TERMINAL_WIDTH));
+    assert_snapshot("gc", &gc::text(&[lease], true, TERMINAL_WIDTH));
 }
 
 #[test]
-fn pods_of_a_node() {
+fn pods_matches_snapshot() {
     let pod = |name: Option<&str>, host| Pod {
         name: name.map(str::to_owned),
         container: "8d1f".repeat(16),
@@ -327,11 +327,11 @@ fn pods_of_a_node() {
         container_port: 80,
         protocol: base::Protocol::Tcp,
     });
-    expect_recorded("pods", &pods::text(&pods, TERMINAL_WIDTH));
+    assert_snapshot("pods", &pods::text(&pods, TERMINAL_WIDTH));
 }
 
 #[test]
-fn bgp_sessions() {
+fn bgp_matches_snapshot() {
     let session = |host| BgpSession {
         since: "2026-03-01T12:00:00Z".parse().unwrap(),
         ..BgpSession::new(&BgpPeer::new([192, 0, 2, host].into(), 64500))
@@ -346,11 +346,11 @@ fn bgp_sessions() {
         last_error: Some("session ended: hold timer expired".into()),
         ..session(2)
     };
-    expect_recorded("bgp", &bgp::text(&[established, lost], TERMINAL_WIDTH));
+    assert_snapshot("bgp", &bgp::text(&[established, lost], TERMINAL_WIDTH));
 }
 
 #[test]
-fn services_of_a_node() {
+fn services_matches_snapshots() {
     let frontend = |address, kind, external: Option<u8>| json!({"address": address, "kind": kind, "endpoints": 2, "external_endpoints": external});
     let endpoint = |address, node, state, unused: Option<&str>| json!({"address": address, "node": node, "state": state, "unused": unused});
     let web = json!({
@@ -376,12 +376,12 @@ fn services_of_a_node() {
         }],
     });
     let all: Vec<ListedService> = serde_json::from_value(json!([mail, web])).unwrap();
-    expect_recorded("services", &services::text(&all, TERMINAL_WIDTH));
-    expect_recorded("services-one", &services::details(&all[1], TERMINAL_WIDTH));
+    assert_snapshot("services", &services::text(&all, TERMINAL_WIDTH));
+    assert_snapshot("services-one", &services::details(&all[1], TERMINAL_WIDTH));
 }
 
 #[test]
-fn connections_of_check() {
+fn check_matches_snapshots() {
     let established = |to: &str, address: [u8; 4], rtt| Connection {
         from: "pod",
         to: to.into(),
@@ -401,6 +401,6 @@ fn connections_of_check() {
         remedy: Some("heddle doctor shows the rules that accept them".into()),
         ..peer.clone()
     };
-    expect_recorded("check", &check::text(&[pod.clone(), peer], TERMINAL_WIDTH));
-    expect_recorded("check-faulty", &check::text(&[pod, lost], TERMINAL_WIDTH));
+    assert_snapshot("check", &check::text(&[pod.clone(), peer], TERMINAL_WIDTH));
+    assert_snapshot("check-faulty", &check::text(&[pod, lost], TERMINAL_WIDTH));
 }

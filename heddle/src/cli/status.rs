@@ -22,7 +22,7 @@ const MAX_LISTED_PEERS: usize = 10;
 
 /// Rendering options for the status.
 #[derive(Clone, Copy, Debug)]
-pub struct View {
+pub struct StatusView {
     pub membership: MembershipKind,
     pub is_verbose: bool,
 }
@@ -31,7 +31,7 @@ pub struct View {
 /// prints each change until the output is closed.
 pub async fn run(config: &Config, options: options::Status) -> Result {
     let format = options.format;
-    let view = View {
+    let view = StatusView {
         membership: config.membership,
         is_verbose: options.verbose || !format.is_text(),
     };
@@ -72,7 +72,7 @@ pub async fn is_daemon_running(config: &Config) -> bool {
     !matches!(response, Err(client::Error::Connect { .. }))
 }
 
-impl View {
+impl StatusView {
     /// The summary, and the table of the peers if there are only a few.
     pub fn text(self, status: &Status, columns: usize) -> String {
         let summary = self.summary(status, columns);

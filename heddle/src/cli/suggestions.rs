@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn listings_accept_a_verb() {
+    fn listing_commands_accept_an_optional_list_verb() {
         for command in LISTINGS {
             let plain = format!("{:?}", parse_line(&format!("{command} --json")).unwrap());
             for verb in LIST_VERBS {

@@ -13,7 +13,7 @@ use installer::{Notice, Options};
 use node_api::config::{Config, ConfigText, MembershipKind};
 use overlay_daemon::commands::check_cleanup;
 
-use super::install::{self, Listing, location};
+use super::install::{self, Verbosity, location};
 use super::setup::{Leave, is_written_by_setup, service};
 use super::systemd::{self, UNIT_CONFIG, Unit, systemctl};
 use super::{Settings, process, status};
@@ -32,7 +32,7 @@ pub struct Uninstall {
     #[arg(long)]
     keep_config: bool,
     #[command(flatten)]
-    listing: Listing,
+    verbosity: Verbosity,
 }
 
 impl Uninstall {
@@ -48,7 +48,7 @@ impl Uninstall {
         let daemon = process::host_daemon(&config).await?;
         let binary = location::installed_binary();
         let is_node = text.names_cluster();
-        expect_own_installation(binary.as_deref(), is_node || daemon.is_some())?;
+        check_installed_by_heddle(binary.as_deref(), is_node || daemon.is_some())?;
         let options = Options {
             daemon_dir: binary.as_deref().and_then(Path::parent).map(Path::to_owned),
             uninstall: true,
@@ -61,7 +61,7 @@ impl Uninstall {
         }
 
         if !is_node && !self.force {
-            expect_no_peers(&config, settings).await?;
+            check_no_peers(&config, settings).await?;
         }
         let has_other_manager = daemon.is_some() && daemon != Unit::find("heddle")?.process;
         let is_gossip = config.membership == MembershipKind::Gossip;
@@ -82,14 +82,14 @@ impl Uninstall {
             systemd::disable_units()?;
             service::terminate(&config).await?;
             for line in install::remove_daemon_objects(settings).await? {
-                self.listing.print(&line)?;
+                self.verbosity.print(&line)?;
             }
             if has_default_path && !self.keep_config {
                 self.remove_configuration(&settings.config, &text)?;
             }
         }
         install::run_installer(&options, |notice| {
-            self.listing.verbose
+            self.verbosity.verbose
                 || matches!(notice, Notice::Modified { .. } | Notice::PodsRemain(_))
         })?;
         if installer::has_systemd() {
@@ -114,7 +114,8 @@ impl Uninstall {
         }
         files::remove(path)
             .map_err(|error| Failure::new(format!("cannot remove {}: {error}", path.display())))?;
-        self.listing.print(&format!("removed {}", path.display()))?;
+        self.verbosity
+            .print(&format!("removed {}", path.display()))?;
         if let Some(directory) = path.parent()
             && fs::remove_dir(directory).is_err()
             && directory.exists()
@@ -129,7 +130,7 @@ impl Uninstall {
 }
 
 /// Fails if a package manager or the operator has put the daemon on this host.
-fn expect_own_installation(binary: Option<&Path>, has_daemon: bool) -> Result<()> {
+fn check_installed_by_heddle(binary: Option<&Path>, has_daemon: bool) -> Result<()> {
     if location::has_package() {
         return Err(Failure::new(
             "cannot uninstall: Heddle was installed from a package: run `heddle leave`, then remove the package with apt-get or rpm",
@@ -145,7 +146,7 @@ fn expect_own_installation(binary: Option<&Path>, has_daemon: bool) -> Result<()
 
 /// Fails if the daemon is in a cluster although this configuration names none. The node would
 /// vanish without leaving it.
-async fn expect_no_peers(config: &Config, settings: &Settings) -> Result<()> {
+async fn check_no_peers(config: &Config, settings: &Settings) -> Result<()> {
     let status = status::request(config).await;
     if status.is_ok_and(|status| !status.peers.is_empty()) {
         return Err(Failure::new(format!(

@@ -20,7 +20,7 @@ use node_api::status::Status;
 
 use self::baseline::Baseline;
 pub(super) use self::baseline::reached_peers;
-use super::install::{self, Listing, location};
+use super::install::{self, Verbosity, location};
 use super::systemd::{self, Unit, systemctl};
 use super::{Settings, config, process, status};
 
@@ -46,7 +46,7 @@ pub struct Upgrade {
     #[arg(long)]
     no_peer_check: bool,
     #[command(flatten)]
-    listing: Listing,
+    verbosity: Verbosity,
 }
 
 impl Upgrade {
@@ -90,7 +90,7 @@ impl Upgrade {
             baseline.get_or_insert_default();
         }
 
-        install::replace_node(settings, &installed, plugins, self.listing)?;
+        install::replace_node(settings, &installed, plugins, self.verbosity)?;
         if installer::has_systemd() {
             systemctl(&["daemon-reload"])?;
         }

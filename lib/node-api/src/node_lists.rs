@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_list_can_be_assigned_to_each_other() {
+    fn assign_copies_any_list_and_reports_changes() {
         let lists = [1, 2, 2, 3]
             .map(Arc::new)
             .into_iter()

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_read_as_they_are_written() {
+    fn tunnel_keys_round_trip() {
         for (keys, uses_second, parts) in [
             ([[1; 32], [1; 32]], false, 1),
             ([[1; 32], [2; 32]], false, 2),

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-use super::expect_all_architectures;
+use super::check_all_architectures_built;
 use super::login::Login;
 use crate::destination::Destination;
 use crate::dist::{ARCHITECTURES, debian_name};
@@ -17,13 +17,13 @@ const REMEDY: &str = "check REGISTRY, and log in or set REGISTRY_USER and REGIST
 pub fn push(destination: &Destination) -> Result {
     let registry = destination.registry()?;
     let image = registry.image();
-    expect_all_architectures(destination)?;
-    expect_packed_for(destination, &image)?;
+    check_all_architectures_built(destination)?;
+    check_manifest_names_image(destination, &image)?;
     let login = Login::new(registry)?;
     // skopeo ends a path at the first colon, which that of the workspace may contain.
     let source = format!("oci-archive:{}", destination.relative_path(IMAGE));
     let target = format!("docker://{image}");
-    expect_no_other_image(&login, &source, &target)?;
+    check_no_conflicting_image(&login, &source, &target)?;
 
     let mut skopeo = login.command("skopeo");
     skopeo.args(["copy", "--all", "--retry-times=3", &source, &target]);
@@ -43,7 +43,7 @@ pub fn push(destination: &Destination) -> Result {
 }
 
 /// Manifest and chart get the name of the image when they are packed.
-fn expect_packed_for(destination: &Destination, image: &str) -> Result {
+fn check_manifest_names_image(destination: &Destination, image: &str) -> Result {
     let file = destination.relative_path(MANIFEST);
     let manifest = fs::read_to_string(destination.directory().join(MANIFEST));
     ensure!(
@@ -56,7 +56,7 @@ fn expect_packed_for(destination: &Destination, image: &str) -> Result {
 /// Nodes never pull a tag again, so after its replacement a cluster would run different programs
 /// under one name. The configuration of an image has the digests of its files and, unlike its
 /// manifest, does not depend on their compression.
-fn expect_no_other_image(login: &Login, source: &str, target: &str) -> Result {
+fn check_no_conflicting_image(login: &Login, source: &str, target: &str) -> Result {
     for architecture in ARCHITECTURES {
         let published = configuration(login, target, architecture).output()?;
         // Registries report a missing image in various ways. Any other cause also fails the push.

@@ -3,7 +3,7 @@ use std::fs;
 
 use anyhow::{Context, ensure};
 
-use super::expect_all_architectures;
+use super::check_all_architectures_built;
 use crate::destination::{Destination, repository, repository_url, variable};
 use crate::release::{NOTES, SCRIPT, changelog, url_assignment};
 use crate::shell::Shell;
@@ -32,7 +32,7 @@ pub fn check_tag() -> Result {
 pub fn upload(destination: &Destination) -> Result {
     let repository = repository().context(NO_ADDRESS)?;
     let url = repository_url().context(NO_ADDRESS)?;
-    expect_all_architectures(destination)?;
+    check_all_architectures_built(destination)?;
     let script = fs::read_to_string(destination.directory().join(SCRIPT));
     ensure!(
         script.is_ok_and(|text| text.contains(&url_assignment(&url))),

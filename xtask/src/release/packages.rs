@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn candidate_sorts_before_its_release() {
+    fn release_candidate_version_sorts_before_its_release() {
         assert_eq!(package_version("0.4.0-rc.1"), "0.4.0~rc.1");
         assert_eq!(package_version("0.4.0"), "0.4.0");
     }

@@ -77,10 +77,10 @@ impl Change {
         let _lock = lock(&settings.config)?;
         let old_text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         if !self.options.force {
-            expect_host(settings, &old_text)?;
+            check_not_kubernetes(settings, &old_text)?;
         }
         let text = self.edit(&old_text)?;
-        self.expect_no_override(settings)?;
+        self.check_not_overridden(settings)?;
         let new = text
             .load_with_placeholders(settings, host_addresses)
             .map_err(Failure::configuration)?;
@@ -93,7 +93,7 @@ impl Change {
         let is_of_this_node = daemon.is_some()
             || (old_text.names_cluster() && is_node_file(&settings.config, current));
         if is_of_this_node && !self.options.force {
-            expect_harmless(daemon.as_ref(), old.as_ref(), &new)?;
+            check_safe_to_apply(daemon.as_ref(), old.as_ref(), &new)?;
         }
 
         let is_edited = text.reveal() != old_text.reveal();
@@ -155,7 +155,7 @@ impl Change {
 
     /// Fails if an environment variable or option overrides a changed key, since validation would
     /// then not see the new value.
-    fn expect_no_override(&self, settings: &Settings) -> Result<()> {
+    fn check_not_overridden(&self, settings: &Settings) -> Result<()> {
         let options = Table::try_from(settings)?;
         for key in self.keys() {
             let mut variables = key.variables().into_iter();
@@ -183,7 +183,7 @@ impl Change {
     ) -> Result<&'static str> {
         match daemon {
             Some(daemon) => match daemon.apply(new, text).await? {
-                Some(in_force) => self.compare(new, &in_force),
+                Some(applied) => self.compare(new, &applied),
                 None => Ok("not applied yet: restart the daemon"),
             },
             None if text.names_cluster() => {
@@ -194,11 +194,11 @@ impl Change {
     }
 
     /// Returns a line that says whether the daemon's settings have the new values.
-    fn compare(&self, new: &Config, in_force: &Table) -> Result<&'static str> {
+    fn compare(&self, new: &Config, applied: &Table) -> Result<&'static str> {
         let wanted = Table::try_from(new)?;
         if self
             .keys()
-            .all(|key| key.find(&wanted) == key.find(in_force))
+            .all(|key| key.find(&wanted) == key.find(applied))
         {
             return Ok("applied on this host");
         }
@@ -317,7 +317,7 @@ fn lock(file: &Path) -> Result<File> {
 }
 
 /// Fails in Heddle's pod, and on its node, which has the pod's state but no configuration.
-pub(super) fn expect_host(settings: &Settings, text: &ConfigText) -> Result<()> {
+pub(super) fn check_not_kubernetes(settings: &Settings, text: &ConfigText) -> Result<()> {
     let has_state = state_files::KUBERNETES
         .path(&Config::default().state_dir)
         .exists();
@@ -336,13 +336,13 @@ pub(super) fn expect_host(settings: &Settings, text: &ConfigText) -> Result<()> 
 }
 
 /// Fails for a change that a reload would refuse.
-fn expect_harmless(
+fn check_safe_to_apply(
     daemon: Option<&RunningDaemon>,
     old: Option<&Config>,
     new: &Config,
 ) -> Result<()> {
     match (daemon, old) {
-        (Some(daemon), _) => daemon.expect_consent(),
+        (Some(daemon), _) => daemon.check_reload_allowed(),
         (None, Some(old)) if StoredIdentity::load(&old.state_dir).is_some() => {
             check_change_offline(old, new).map_err(Failure::configuration)
         }

@@ -67,7 +67,7 @@ impl RunningDaemon {
     }
 
     /// Fails if the daemon would refuse to reload the text.
-    pub fn expect_consent(&self) -> Result<()> {
+    pub fn check_reload_allowed(&self) -> Result<()> {
         match &self.verdict.reload.refusal {
             Some(refusal) => Err(Failure::configuration(refusal)),
             None => Ok(()),

@@ -13,7 +13,7 @@ use overlay_daemon::commands::{CLUSTER_KEYS, VpnToIssuer};
 use overlay_daemon::inspect::{self, Uplink};
 use toml::Table;
 
-use super::service::Start;
+use super::service::SetupOptions;
 use crate::cli::Settings;
 use crate::cli::status::is_daemon_running;
 
@@ -40,9 +40,9 @@ pub struct Draft {
 impl Draft {
     /// Starts from the existing text, and adds a new gossip key and the command-line options. Fails
     /// if the host still has node state.
-    pub fn new(mut text: ConfigText, settings: &Settings, start: &Start) -> Result<Self> {
+    pub fn new(mut text: ConfigText, settings: &Settings, start: &SetupOptions) -> Result<Self> {
         let local = host_settings(text.clone(), settings)?;
-        expect_no_state(&local, settings)?;
+        check_no_node_state(&local, settings)?;
         // This generates the gossip key, and resets the electors to the example's placeholders.
         text.forget_cluster()?;
         text.set(&Table::try_from(settings)?)?;
@@ -135,7 +135,7 @@ pub fn is_written_by_setup(key: &str) -> bool {
 }
 
 /// Fails if a host whose configuration names no cluster still has the state of a node.
-pub fn expect_no_state(local: &Config, settings: &Settings) -> Result<()> {
+pub fn check_no_node_state(local: &Config, settings: &Settings) -> Result<()> {
     if StoredIdentity::load(&local.state_dir).is_some() {
         return Err(Failure::new(format!(
             "{} contains the state of a node, but {} does not define a cluster: restore this file, or run `heddle leave --force`",
@@ -148,7 +148,7 @@ pub fn expect_no_state(local: &Config, settings: &Settings) -> Result<()> {
 
 /// Fails if another program is using one of the daemon's ports. At the next boot the daemon would
 /// bind it first, and that program would fail.
-pub async fn expect_free_ports(config: &Config) -> std::result::Result<(), Problem> {
+pub async fn check_ports_free(config: &Config) -> std::result::Result<(), Problem> {
     if is_daemon_running(config).await {
         return Ok(());
     }
@@ -170,9 +170,9 @@ pub fn set_public_address(
 /// On a host that is already a node, fails if an option differs from the configuration file. This
 /// checks the options that `init` and `join` share; the caller passes any mismatch among its own
 /// options in `differing_option`.
-pub fn expect_unchanged(
+pub fn check_options_match_file(
     settings: &Settings,
-    start: &Start,
+    start: &SetupOptions,
     differing_option: Option<&str>,
 ) -> Result<()> {
     // Pass an empty table, so that `in_file` has no command-line overrides.

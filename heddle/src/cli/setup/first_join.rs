@@ -10,9 +10,9 @@ use overlay_daemon::commands::{
 };
 
 use super::admission::{accept_name, is_host_name, keep_encryption};
-use super::draft::{Draft, expect_free_ports, set_public_address};
+use super::draft::{Draft, check_ports_free, set_public_address};
 use super::readiness::Role;
-use super::service::{self, Start};
+use super::service::{self, SetupOptions};
 use crate::cli::systemd::has_unit;
 use crate::cli::{Settings, firewall};
 
@@ -25,7 +25,7 @@ pub async fn join_as_new(
     token: &Token,
     text: ConfigText,
     settings: &Settings,
-    start: &Start,
+    start: &SetupOptions,
     attempt: Option<&Config>,
 ) -> Result<bool> {
     let is_host_name = is_host_name(&text, settings);
@@ -71,7 +71,7 @@ pub async fn join_as_new(
             return Ok(false);
         }
         Some(attempt) => service::stop_daemon(settings, attempt).await?,
-        None => expect_free_ports(&config).await.map_err(unsuitable)?,
+        None => check_ports_free(&config).await.map_err(unsuitable)?,
     }
     let test_ports = async {
         // The firewall comes first: a closed port would make this host count as hidden behind NAT.

@@ -17,16 +17,17 @@ use overlay_daemon::inspect::{self, Vpn};
 use toml::{Table, Value};
 
 use super::draft::{
-    AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, PREFER_IPV4, expect_free_ports, expect_unchanged,
+    AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, PREFER_IPV4, check_options_match_file,
+    check_ports_free,
 };
 use super::invitation::{conditions, invitation};
 use super::private_token;
 use super::readiness::Role;
-use super::service::Start;
+use super::service::SetupOptions;
 use super::summary::Summary;
-use super::token::Limits;
+use super::token::TokenLimits;
 use crate::cli::Settings;
-use crate::cli::install::Listing;
+use crate::cli::install::Verbosity;
 
 /// Second octets of the candidate ranges in 10.0.0.0/8. Avoids the defaults of podman (10.88) and
 /// Kubernetes (10.96, 10.244).
@@ -69,7 +70,7 @@ pub struct Init {
     #[arg(long)]
     no_token: bool,
     #[command(flatten)]
-    start: Start,
+    start: SetupOptions,
 }
 
 impl Init {
@@ -78,7 +79,7 @@ impl Init {
         // If the file names a cluster, this host is a node already, and the command keeps the file.
         let new_text = if text.names_cluster() {
             let differing_option = self.differing_option(&settings.load()?);
-            expect_unchanged(settings, &self.start, differing_option)?;
+            check_options_match_file(settings, &self.start, differing_option)?;
             None
         } else {
             Some(self.configure(text, settings).await?)
@@ -90,7 +91,7 @@ impl Init {
         let config = settings.load()?;
         let is_gossip = config.membership == MembershipKind::Gossip;
         if is_gossip {
-            describe_cluster(&config, self.start.listing, &mut summary)?;
+            describe_cluster(&config, self.start.verbosity, &mut summary)?;
         }
         // A hidden host's token would be useless, since nobody can connect to it.
         let is_hidden = config.public_address == Some(PublicAddress::Hidden);
@@ -104,7 +105,7 @@ impl Init {
         }
         summary.print()?;
         if can_invite && status.is_some() {
-            let token = Limits::default().create(&config).await?;
+            let token = TokenLimits::default().create(&config).await?;
             print(&format!("\n{}", invitation(&token).trim_end()))?;
         }
         Ok(ExitCode::SUCCESS)
@@ -134,7 +135,7 @@ impl Init {
                 "--public-address is {value}, but the other hosts must be able to connect to the first one: use its IP address or DNS name"
             )));
         }
-        expect_free_ports(&config).await?;
+        check_ports_free(&config).await?;
         // This only checks that a name in `public_address` resolves. There is no earlier address to
         // prefer.
         resolve_reach(&config, None)
@@ -191,7 +192,7 @@ impl Init {
 }
 
 /// Adds what the operator should know before other hosts join.
-fn describe_cluster(config: &Config, listing: Listing, summary: &mut Summary) -> Result<()> {
+fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary) -> Result<()> {
     // The daemon reports a missing uplink.
     let uplink = inspect::uplink(&mut Handle::new()?, config).ok();
     let vpn = config
@@ -203,7 +204,7 @@ fn describe_cluster(config: &Config, listing: Listing, summary: &mut Summary) ->
         && vpn.is_none()
         && let Some(uplink) = &uplink
     {
-        let advice = private_token::advice(&uplink.endpoints, listing);
+        let advice = private_token::advice(&uplink.endpoints, verbosity);
         summary.warnings.extend(advice);
     }
     Ok(())

@@ -15,7 +15,7 @@ const REPOSITORY: &str = env!("CARGO_PKG_REPOSITORY");
 
 /// Where a host without Heddle gets the binaries.
 #[derive(Debug)]
-enum Programs {
+enum BinarySource {
     /// The URL of this version's release.
     Release(String),
     /// Another URL that serves the release files.
@@ -66,10 +66,10 @@ pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
 
 /// The commands for a host with Heddle, and for one without.
 pub fn invitation(token: &str) -> String {
-    text(token, sudo(), &Programs::find())
+    text(token, sudo(), &BinarySource::find())
 }
 
-impl Programs {
+impl BinarySource {
     /// Prefers the URL that this host was installed from, then the release URL, then the local
     /// files.
     fn find() -> Self {
@@ -108,7 +108,7 @@ impl Programs {
 ///
 /// The token is piped from `echo`, a shell builtin, so that it never appears in a process's
 /// arguments. The script is passed to `sh` as an argument to keep stdin free for the token.
-fn text(token: &str, sudo: &str, programs: &Programs) -> String {
+fn text(token: &str, sudo: &str, source: &BinarySource) -> String {
     let as_root =
         |command: &str| format!("{COMMAND_INDENT}echo {token} | {sudo}{command} join -\n");
     let download = |env_prefix: &str, url: &str| {
@@ -118,10 +118,10 @@ fn text(token: &str, sudo: &str, programs: &Programs) -> String {
             as_root(&script)
         )
     };
-    let without_heddle = match programs {
-        Programs::Release(url) => download("", url),
-        Programs::Mirror(url) => download(&format!("env {RELEASE_URL}={url} "), url),
-        Programs::Files { heddle, plugins } => format!(
+    let without_heddle = match source {
+        BinarySource::Release(url) => download("", url),
+        BinarySource::Mirror(url) => download(&format!("env {RELEASE_URL}={url} "), url),
+        BinarySource::Files { heddle, plugins } => format!(
             "copy these {} binaries there and use ./heddle:\n\
              {COMMAND_INDENT}{}\n{COMMAND_INDENT}{}\n",
             env::consts::ARCH,
@@ -139,15 +139,15 @@ fn text(token: &str, sudo: &str, programs: &Programs) -> String {
 mod tests {
     use super::*;
 
-    fn commands(sudo: &str, programs: &Programs) -> Vec<String> {
-        let text = text("TOKEN", sudo, programs);
+    fn commands(sudo: &str, source: &BinarySource) -> Vec<String> {
+        let text = text("TOKEN", sudo, source);
         let indented = text.lines().filter_map(|line| line.strip_prefix("    "));
         indented.map(str::to_owned).collect()
     }
 
     #[test]
-    fn release_is_installed_by_its_script() {
-        let release = Programs::Release("https://example.org/v1".into());
+    fn invitation_uses_the_install_script_of_the_release() {
+        let release = BinarySource::Release("https://example.org/v1".into());
         assert_eq!(
             commands("sudo ", &release),
             [
@@ -158,8 +158,8 @@ mod tests {
     }
 
     #[test]
-    fn without_an_address_the_files_are_named() {
-        let files = Programs::Files {
+    fn invitation_lists_local_binaries_without_a_release_url() {
+        let files = BinarySource::Files {
             heddle: "/usr/bin/heddle".into(),
             plugins: "/opt/cni/bin/heddle-cni".into(),
         };

@@ -14,7 +14,7 @@ use overlay_daemon::commands::Token;
 
 use super::first_join::join_as_new;
 use super::rejoin;
-use super::service::Start;
+use super::service::SetupOptions;
 use crate::cli::Settings;
 
 /// Maximum bytes to read from stdin: enough for any token and the text around it.
@@ -37,7 +37,7 @@ pub struct Join {
     #[arg(env = "HEDDLE_TOKEN", hide_env_values = true, required = true)]
     token: Vec<String>,
     #[command(flatten)]
-    start: Start,
+    start: SetupOptions,
 }
 
 impl Join {

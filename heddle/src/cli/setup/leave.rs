@@ -67,7 +67,7 @@ impl Leave {
         for rules in firewall::close(&config)? {
             print(&format!("removed {rules}"))?;
         }
-        removal::expect_stopped_daemon(&config).await?;
+        removal::check_daemon_stopped(&config).await?;
         removal::clean_node(&config)?;
         if settings.config.exists() {
             if text.has_generated_name() {

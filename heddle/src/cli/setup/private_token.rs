@@ -7,7 +7,7 @@ use std::path::Path;
 
 use overlay_daemon::commands::is_private;
 
-use crate::cli::install::Listing;
+use crate::cli::install::Verbosity;
 
 /// What the firmware says about the machine.
 const FIRMWARE: &str = "/sys/class/dmi/id";
@@ -38,7 +38,7 @@ const LOCAL_IDS: [&str; 8] = [
 
 /// The advice for a node that has these underlay addresses and no `public_address`. `None` if any
 /// address is public.
-pub fn advice(endpoints: &[IpAddr], listing: Listing) -> Option<String> {
+pub fn advice(endpoints: &[IpAddr], verbosity: Verbosity) -> Option<String> {
     let address = endpoints.first()?;
     if !endpoints.iter().all(|ip| is_private(*ip)) {
         return None;
@@ -50,7 +50,7 @@ pub fn advice(endpoints: &[IpAddr], listing: Listing) -> Option<String> {
         Some(cloud) => format!(
             "warning: {fact}\n  This is a cloud server ({cloud}), so only its own network can join.\n{remedy}"
         ),
-        None if listing.verbose => format!("note: {fact}\n{remedy}"),
+        None if verbosity.verbose => format!("note: {fact}\n{remedy}"),
         None => format!("note: {fact} (see --verbose)"),
     })
 }

@@ -14,11 +14,11 @@ use toml::Table;
 
 use super::admission::{ENCRYPTION, accept_name, is_host_name, keep_encryption};
 use super::draft::{
-    AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, expect_unchanged, set_public_address,
+    AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, check_options_match_file, set_public_address,
 };
 use super::first_join::join_as_new;
 use super::readiness::Role;
-use super::service::{self, Start};
+use super::service::{self, SetupOptions};
 use crate::cli::Settings;
 
 /// Settings that a member doesn't take from the issuer. Different electors would count as a manual
@@ -37,14 +37,14 @@ pub async fn run(
     token: &Token,
     text: ConfigText,
     settings: &Settings,
-    start: &Start,
+    start: &SetupOptions,
 ) -> Result<()> {
     let config = settings.load()?;
     if config.membership != MembershipKind::Gossip {
         return Err(other_cluster(settings));
     }
     let has_gossip_key = has_key_of(token, &config);
-    let unchanged = expect_unchanged(settings, start, None);
+    let unchanged = check_options_match_file(settings, start, None);
     let may_work = match standing(&config) {
         Standing::New if !has_gossip_key => return Err(other_cluster(settings)),
         Standing::New | Standing::Member(_) => unchanged.map(|()| has_gossip_key)?,
@@ -117,7 +117,7 @@ fn decline_differences(values: &mut Table) {
 struct Repair<'a> {
     token: &'a Token,
     settings: &'a Settings,
-    start: &'a Start,
+    start: &'a SetupOptions,
     config: &'a Config,
     has_gossip_key: bool,
     /// Whether the node agrees with most peers, so that the issuer may be the outdated one.
@@ -208,11 +208,11 @@ impl Repair<'_> {
 /// Whether the token's cluster has one of this node's gossip keys, configured or active.
 fn has_key_of(token: &Token, config: &Config) -> bool {
     // Damaged state yields no keys; the join will replace it.
-    let in_force = keys_in_force(config).unwrap_or_default();
+    let applied = keys_in_force(config).unwrap_or_default();
     // The keys in the file may have been replaced, but they identify the token with which this node
     // joined.
     let keys = config.keys.iter().map(Secret::reveal);
-    token.is_for_cluster_with(keys.chain(in_force.iter().map(|key| key.reveal())))
+    token.is_for_cluster_with(keys.chain(applied.iter().map(|key| key.reveal())))
 }
 
 fn other_cluster(settings: &Settings) -> Failure {

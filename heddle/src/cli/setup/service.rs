@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::readiness::{self, Role};
 use super::summary::Summary;
-use crate::cli::install::Listing;
+use crate::cli::install::Verbosity;
 use crate::cli::status::is_daemon_running;
 use crate::cli::systemd::{self, UNIT_CONFIG, has_unit, systemctl};
 use crate::cli::{Settings, firewall, install};
@@ -38,7 +38,7 @@ const OTHER_SERVICE_MANAGER: &str = "note: if a service manager runs Heddle, sto
 
 /// The options that `heddle init` and `heddle join` share.
 #[derive(Debug, Args)]
-pub struct Start {
+pub struct SetupOptions {
     /// For a host behind NAT: the IP address or DNS name at which other sites can reach it
     #[arg(long, value_name = "ADDRESS")]
     pub public_address: Option<PublicAddress>,
@@ -52,19 +52,19 @@ pub struct Start {
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     wait: u32,
     #[command(flatten)]
-    pub listing: Listing,
+    pub verbosity: Verbosity,
     /// The firewall is opened in several steps, and reported once.
     #[arg(skip)]
     has_reported_firewall: Cell<bool>,
 }
 
-impl Start {
+impl SetupOptions {
     /// Opens what the configuration needs in the host's firewall, unless `--no-firewall` is given.
     pub async fn open_firewall(&self, config: &Config) -> Result<()> {
         if self.no_firewall {
             return Ok(());
         }
-        if self.listing.verbose {
+        if self.verbosity.verbose {
             return firewall::open(config).await;
         }
         let summarise = |firewall: &str, _rule: &str| {
@@ -101,7 +101,7 @@ impl Start {
         role: Role,
     ) -> Result<(Option<Status>, Summary)> {
         if !self.no_install {
-            install::install_node(settings, self.listing)?;
+            install::install_node(settings, self.verbosity)?;
         }
         if let Some(text) = new_text {
             text.write()?;

@@ -23,7 +23,7 @@ const UNLIMITED_USES: u16 = 0;
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a join token; hosts can use the token only while this node's daemon is running
-    Create(Limits),
+    Create(TokenLimits),
     /// List this node's valid tokens, without their secrets
     #[command(alias = "ls")]
     List {
@@ -38,7 +38,7 @@ pub enum TokenCommand {
 }
 
 #[derive(Debug, Args)]
-pub struct Limits {
+pub struct TokenLimits {
     /// How long the token is valid, such as 90s, 30m, 12h or 7d
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_seconds)]
     ttl: u32,
@@ -69,7 +69,7 @@ impl TokenCommand {
     }
 }
 
-impl Default for Limits {
+impl Default for TokenLimits {
     fn default() -> Self {
         Self {
             ttl: DAY,
@@ -78,7 +78,7 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl TokenLimits {
     pub async fn create(&self, config: &Config) -> Result<String> {
         let path = format!(
             "/create-token/{}/{}",

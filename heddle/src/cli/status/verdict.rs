@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_node_that_is_cut_off_is_bad() {
+    fn verdict_is_bad_for_a_ready_node_that_is_cut_off() {
         let status = with_peer(PeerState::Unreachable);
         let verdict = text(&status, MembershipKind::Gossip, 80);
         assert!(

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_worked_before_is_required() {
+    fn upgrade_requires_only_what_worked_before() {
         use PeerState::{Down, Established, Probing};
 
         let mut baseline = Baseline::default();

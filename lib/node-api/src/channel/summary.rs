@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_displace_no_report_of_a_fault() {
+    fn oversized_summary_drops_settings_before_faults() {
         let mut summary = Summary {
             settings: Some([("direct_access".into(), "x".repeat(600))].into()),
             ..Summary::default()

@@ -90,7 +90,7 @@ impl SettingKey {
     }
 
     /// Returns an error if this is not a valid key for the configuration `file`.
-    pub fn expect_known(&self, file: &Path) -> Result<(), Problem> {
+    pub fn check_known(&self, file: &Path) -> Result<(), Problem> {
         let problem = match self.type_error(&Value::Boolean(true)) {
             Some(error) if matches!(error.kind, Kind::UnknownField(..)) => {
                 value_error(&error, &serde_json::Value::Null, &[], file)

@@ -53,7 +53,7 @@ mod tests {
     use crate::config::MembershipKind;
 
     #[test]
-    fn invalid_values_are_named() {
+    fn invalid_dns_settings_are_rejected_by_key() {
         let rejected_key = |change: fn(&mut Config)| {
             let mut config = Config {
                 names: true,

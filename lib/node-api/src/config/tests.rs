@@ -411,7 +411,7 @@ fn secret_with_a_pasted_character_is_reported_and_keeps_its_meaning() {
 }
 
 #[test]
-fn forbidden_file_names_sudo() {
+fn permission_error_suggests_sudo() {
     let error = std::io::ErrorKind::PermissionDenied.into();
     let problem = messages::unreadable(Path::new("heddle.toml"), &error);
     assert!(problem.to_string().ends_with("with sudo"), "{problem}");

@@ -18,7 +18,7 @@ impl ConfigText {
     /// # Errors
     /// If the key is unknown, or the value has several lines.
     pub fn assign(&mut self, key: &SettingKey, typed: &str) -> Result<(), Problem> {
-        key.expect_known(&self.path)?;
+        key.check_known(&self.path)?;
         let value = key.parse_value(typed)?;
         if key.find(&self.table) == Some(&value) {
             return Ok(());
@@ -32,7 +32,7 @@ impl ConfigText {
     /// If the key is neither known nor in the file.
     pub fn remove(&mut self, key: &SettingKey) -> Result<(), Problem> {
         if key.find(&self.table).is_none() {
-            return key.expect_known(&self.path);
+            return key.check_known(&self.path);
         }
         self.edit(key, None)
     }

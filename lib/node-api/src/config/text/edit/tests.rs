@@ -131,7 +131,7 @@ fn mistakes_are_named_and_change_nothing() {
 }
 
 #[test]
-fn assigned_name_is_the_operators() {
+fn setting_node_name_removes_the_generated_mark() {
     let mut text = file("node_name = 'ubuntu-2'\n");
     assert!(!text.has_generated_name());
     text.mark_name_as_generated().unwrap();
