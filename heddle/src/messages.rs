@@ -1,6 +1,5 @@
 //! The messages in `docs/operate/troubleshooting.md` that our programs print exist in their source
 //! code.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,4 @@
 //! The schemas of the commands' JSON output are documented in `docs/schemas/`.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::Path;

@@ -1,6 +1,5 @@
 //! The output of the commands, on a healthy node and with a fault, is recorded in
 //! `snapshots/`.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::Path;

@@ -285,7 +285,6 @@ fn validate_asn(key: &str, asn: u32) -> Result<(), Problem> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

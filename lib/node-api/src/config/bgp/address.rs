@@ -70,7 +70,6 @@ impl fmt::Display for PeerAddress {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

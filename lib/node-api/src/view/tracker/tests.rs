@@ -1,5 +1,4 @@
 //! Tests of conflicts between existing and new nodes.
-#![allow(clippy::unwrap_used)]
 
 use super::*;
 use crate::names::vtep_mac;

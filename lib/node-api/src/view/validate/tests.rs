@@ -1,5 +1,4 @@
 //! Tests of the validation: invalid data never reaches the desired kernel state.
-#![allow(clippy::unwrap_used)]
 
 use super::*;
 use crate::names::vtep_mac;
