@@ -461,8 +461,11 @@ impl Config {
         flags: impl Serialize,
         addresses: HostAddresses,
     ) -> Result<Self, Problem> {
-        // The defaults always serialize, and have all top-level keys.
-        let defaults = serde_json::to_value(Self::default()).unwrap_or_default();
+        let to_json = |config: &Self| {
+            serde_json::to_value(config).map_err(|error| Problem::new(file.display(), error))
+        };
+        // The serialized defaults have all top-level keys.
+        let defaults = to_json(&Self::default())?;
         let keys: Vec<&str> = defaults
             .as_object()
             .into_iter()
@@ -481,8 +484,7 @@ impl Config {
         let mut config: Self = sources
             .extract()
             .map_err(|error| value_error(&error, &written, &keys, file))?;
-        // Serializing cannot fail: all values, including paths, were read from UTF-8.
-        let understood = serde_json::to_value(&config).unwrap_or_default();
+        let understood = to_json(&config)?;
         // Compare both forms to find plain addresses that were parsed as ranges. The empty key
         // means the top level.
         prefix_lengths::check("", &written, &understood, &mut config.warnings)?;
@@ -517,19 +519,15 @@ impl Config {
             match range {
                 IpNetwork::V4(v4) => {
                     let first = u32::from(v4.network()) + (slot << (32 - prefix));
-                    IpNetwork::new(std::net::Ipv4Addr::from(first).into(), prefix)
+                    base::with_prefix(std::net::Ipv4Addr::from(first).into(), prefix)
                 }
                 IpNetwork::V6(v6) => {
                     let first = u128::from(v6.network()) + (u128::from(slot) << (128 - prefix));
-                    IpNetwork::new(std::net::Ipv6Addr::from(first).into(), prefix)
+                    base::with_prefix(std::net::Ipv6Addr::from(first).into(), prefix)
                 }
             }
         };
-        // `IpNetwork::new` fails only for an invalid prefix length, which the validation rejects.
-        self.cluster_cidrs
-            .iter()
-            .filter_map(|range| node_cidr(range).ok())
-            .collect()
+        self.cluster_cidrs.iter().map(node_cidr).collect()
     }
 
     /// Whether `cidr` is a valid node CIDR within the cluster CIDR `range`.

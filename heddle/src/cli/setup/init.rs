@@ -269,16 +269,15 @@ fn first_free(routes: &[IpNetwork]) -> (Option<IpNetwork>, Option<IpNetwork>) {
             .iter()
             .any(|route| route.prefix() >= MIN_ROUTE_PREFIX && overlap(*range, *route))
     };
-    // `IpNetwork::new` fails only for an invalid prefix, and these are constants.
     let private = PRIVATE_RANGES.map(|byte| (Ipv4Addr::new(10, byte, 0, 0), PRIVATE_PREFIX));
     let free_ipv4 = private
         .into_iter()
         .chain(OTHER_RANGES)
-        .filter_map(|(ip, prefix)| IpNetwork::new(ip.into(), prefix).ok())
+        .map(|(ip, prefix)| base::with_prefix(ip.into(), prefix))
         .find(is_free);
     let free_ipv6 = IPV6_RANGES
         .map(|group| Ipv6Addr::new(0xfd00, group, 0, 0, 0, 0, 0, 0))
-        .filter_map(|ip| IpNetwork::new(ip.into(), IPV6_PREFIX).ok())
+        .map(|ip| base::with_prefix(ip.into(), IPV6_PREFIX))
         .find(is_free);
     (free_ipv4, free_ipv6)
 }

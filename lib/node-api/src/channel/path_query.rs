@@ -95,9 +95,7 @@ pub enum PodState {
 
 impl PathQuery {
     pub fn encode(&self, id: u64) -> Vec<u8> {
-        let mut bytes = Kind::PathQuery.header(id);
-        // Serialization into a vector cannot fail.
-        bytes.extend(postcard::to_allocvec(self).unwrap_or_default());
+        let mut bytes = datagram(Kind::PathQuery, id, self);
         bytes.resize(QUERY_LENGTH, 0);
         bytes
     }
@@ -116,9 +114,7 @@ impl PathQuery {
 
 impl PathReply {
     pub fn encode(&self, id: u64) -> Vec<u8> {
-        let mut bytes = Kind::PathReply.header(id);
-        // Serialization into a vector cannot fail.
-        bytes.extend(postcard::to_allocvec(self).unwrap_or_default());
+        let mut bytes = datagram(Kind::PathReply, id, self);
         bytes.truncate(QUERY_LENGTH);
         bytes
     }
@@ -132,6 +128,13 @@ impl PathReply {
         // The zero stands in for the last field, which older daemons do not send.
         postcard::from_bytes(&[rest, &[0]].concat()).ok()
     }
+}
+
+fn datagram(kind: Kind, id: u64, message: &impl Serialize) -> Vec<u8> {
+    // postcard rejects only sequences of unknown length, and these messages have no sequences.
+    let body = postcard::to_allocvec(message);
+    debug_assert!(body.is_ok(), "{body:?}");
+    [kind.header(id), body.unwrap_or_default()].concat()
 }
 
 #[cfg(test)]

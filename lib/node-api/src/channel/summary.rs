@@ -107,8 +107,10 @@ impl Summary {
         const MAX_CONTENT: usize = MAX_LENGTH - HEADER_LENGTH;
         let mut summary = self.clone();
         loop {
-            // Serialization into a vector cannot fail.
-            let bytes = serde_json::to_vec(&summary).unwrap_or_default();
+            // serde_json rejects only map keys that are not strings, and a summary has none.
+            let encoded = serde_json::to_vec(&summary);
+            debug_assert!(encoded.is_ok(), "{encoded:?}");
+            let bytes = encoded.unwrap_or_default();
             if bytes.len() <= MAX_CONTENT {
                 return bytes;
             }

@@ -1,7 +1,9 @@
 //! Values derived from the configuration that the daemon and the commands must agree on.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
+use base::{subnet_of, with_prefix};
 use ipnetwork::IpNetwork;
 
 use super::{Config, MembershipKind, Routing};
@@ -9,7 +11,12 @@ use crate::Guard;
 
 /// Multicast, limited broadcast and link-local destinations. With `br_netfilter`, packets to them
 /// pass the NAT chains on their way to other pods of the bridge.
-const ON_LINK: [&str; 4] = ["224.0.0.0/4", "255.255.255.255", "ff00::/8", "fe80::/10"];
+const ON_LINK: [(IpAddr, u8); 4] = [
+    (IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4),
+    (IpAddr::V4(Ipv4Addr::BROADCAST), 32),
+    (IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8),
+    (IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10),
+];
 
 impl Config {
     /// The conflist that the daemon writes.
@@ -25,8 +32,7 @@ impl Config {
     /// The destinations that are not masqueraded: pods' packets to them keep their source address.
     pub fn excluded_destinations(&self) -> impl Iterator<Item = IpNetwork> {
         let configured = self.cluster_cidrs.iter().chain(&self.masquerade_exclude);
-        // All of these constants parse.
-        let on_link = ON_LINK.into_iter().filter_map(|text| text.parse().ok());
+        let on_link = ON_LINK.map(|(address, prefix)| with_prefix(address, prefix));
         configured.copied().chain(on_link)
     }
 
@@ -42,12 +48,8 @@ impl Config {
         if listed.is_empty() && self.is_routed() {
             return None;
         }
-        // Clear the host bits, as firewalls do when they list a network. The prefix length is
-        // already valid.
-        let networks = listed
-            .iter()
-            .flat_map(|it| IpNetwork::new(it.network(), it.prefix()));
-        Some(networks.collect())
+        // Clear the host bits, as firewalls do when they list a network.
+        Some(listed.iter().copied().map(subnet_of).collect())
     }
 
     /// The maximum number of connections per pod; `None` if unlimited.

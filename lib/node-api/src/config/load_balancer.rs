@@ -3,7 +3,7 @@
 mod range;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
@@ -22,16 +22,16 @@ const MAX_RANGES: usize = 256;
 const MAX_NAME_LENGTH: usize = 63;
 const MAX_PREFIX_LENGTH: usize = 253;
 /// Unspecified, loopback, link-local, multicast, broadcast and IPv4-mapped addresses.
-const SPECIAL_RANGES: [&str; 9] = [
-    "0.0.0.0/8",
-    "127.0.0.0/8",
-    "169.254.0.0/16",
-    "224.0.0.0/4",
-    "255.255.255.255/32",
-    "::/127",
-    "::ffff:0:0/96",
-    "fe80::/10",
-    "ff00::/8",
+const SPECIAL_RANGES: [(IpAddr, u8); 9] = [
+    (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8),
+    (IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
+    (IpAddr::V4(Ipv4Addr::new(169, 254, 0, 0)), 16),
+    (IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4),
+    (IpAddr::V4(Ipv4Addr::BROADCAST), 32),
+    (IpAddr::V6(Ipv6Addr::UNSPECIFIED), 127),
+    (IpAddr::V6(Ipv4Addr::UNSPECIFIED.to_ipv6_mapped()), 96),
+    (IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10),
+    (IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8),
 ];
 
 /// The addresses for Services of the type LoadBalancer.
@@ -214,8 +214,8 @@ impl Pool {
             return Err(invalid("load_balancer.pools.announce", cause, remedy));
         }
         self.validate_selection()?;
-        // All of these constants parse.
-        for network in SPECIAL_RANGES.iter().filter_map(|text| text.parse().ok()) {
+        for (address, prefix) in SPECIAL_RANGES {
+            let network = base::with_prefix(address, prefix);
             self.reject_overlap(network, "whose addresses have a special purpose")?;
         }
         for network in &config.cluster_cidrs {

@@ -233,9 +233,11 @@ impl Config {
     }
 
     fn check_etcd(&self) -> Result<(), Problem> {
+        let url_remedy = "write each URL as in \"https://192.0.2.1:2379\"";
         for endpoint in &self.etcd_endpoints {
-            // The validation has already rejected a URL that does not parse.
-            let uri = endpoint.parse::<Uri>().unwrap_or_default();
+            let uri = endpoint
+                .parse::<Uri>()
+                .map_err(|error| invalid("etcd_endpoints", error.to_string(), url_remedy))?;
             let authority = uri.authority().map_or("", |authority| authority.as_str());
             if authority.contains('@') {
                 let remedy = "put them in \"etcd_user\" and \"etcd_password\"";
@@ -246,11 +248,10 @@ impl Config {
                 ));
             }
             host::parse(authority).map_err(|error| {
-                let remedy = "write each URL as in \"https://192.0.2.1:2379\"";
                 invalid(
                     "etcd_endpoints",
                     format!("the host in {endpoint:?} {error}"),
-                    remedy,
+                    url_remedy,
                 )
             })?;
         }

@@ -284,8 +284,9 @@ fn no_key(error: io::Error) -> Problem {
 }
 
 fn example_table() -> Table {
-    // The example is a constant, and valid.
-    toml::from_str(EXAMPLE).unwrap_or_default()
+    let table = toml::from_str(EXAMPLE);
+    debug_assert!(table.is_ok(), "conf/heddle.toml is not TOML");
+    table.unwrap_or_default()
 }
 
 #[cfg(test)]

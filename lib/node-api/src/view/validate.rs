@@ -103,8 +103,7 @@ pub fn validate_pod_cidr(
     cidr: IpNetwork,
     cluster_cidrs: &[IpNetwork],
 ) -> Result<IpNetwork, InvalidNode> {
-    // `IpNetwork::new` cannot fail: the prefix length comes from a valid network.
-    let network = IpNetwork::new(cidr.network(), cidr.prefix()).unwrap_or(cidr);
+    let network = base::subnet_of(cidr);
     if network.prefix() == 0 || !is_host(network.ip()) {
         return Err(InvalidNode::PodCidr(network));
     }

@@ -51,9 +51,8 @@ impl AddressRange {
     /// The largest CIDR that begins at `start` and ends within the range.
     fn largest_network_at(&self, start: IpAddr) -> Option<IpNetwork> {
         let longest_prefix = IpNetwork::from(start).prefix();
-        // Each of these prefix lengths is valid for the family.
         (0..=longest_prefix)
-            .filter_map(|prefix| IpNetwork::new(start, prefix).ok())
+            .map(|prefix| base::with_prefix(start, prefix))
             .find(|network| network.network() == start && last_of(*network) <= self.last)
     }
 }
