@@ -75,18 +75,18 @@ pub struct Config {
     /// Interface that connects to the other nodes. Default: the interface with the address that
     /// they know this node by, or else the interface of the default route.
     pub underlay: Option<String>,
-    /// For a node behind NAT, where other sites can reach it: an IP address, a DNS name, `"auto"`
-    /// or `"none"`; on Kubernetes, `"ExternalIP"`.
+    /// The address at which other sites can reach this node if it is behind NAT: an IP address, a
+    /// DNS name, `"auto"` or `"none"`; on Kubernetes, `"ExternalIP"`.
     pub public_address: Option<PublicAddress>,
     /// Address ranges for all pods, at most one per address family. With `kubernetes` membership,
     /// the daemon discovers missing ranges.
     pub cluster_cidrs: Vec<IpNetwork>,
-    /// Prefix length of an IPv4 node CIDR, 16–30.
+    /// Prefix length of each node's IPv4 subnet, 16–30.
     pub node_prefix_v4: u8,
-    /// Prefix length of an IPv6 node CIDR, 48–120.
+    /// Prefix length of each node's IPv6 subnet, 48–120.
     pub node_prefix_v6: u8,
-    /// Number of addresses after the gateway of each node CIDR that are reserved for static IPs, as
-    /// with `docker run --ip`.
+    /// Number of addresses in each node's subnet that are reserved for static IPs, as with `docker
+    /// run --ip`. They follow the gateway address.
     pub reserved_addresses: u16,
     /// Whether new containers try IPv4 first when a name has both IPv4 and IPv6 addresses.
     /// `heddle init` sets it.
@@ -95,8 +95,8 @@ pub struct Config {
     pub network: String,
     /// Bridge that pods are attached to.
     pub bridge: String,
-    /// VXLAN devices of the overlay that Heddle replaces. Their routes take precedence until they
-    /// are removed.
+    /// VXLAN devices of the overlay that Heddle replaces. Routes through these devices take
+    /// precedence until the devices are removed.
     pub previous_devices: Vec<String>,
     /// VXLAN network identifier, 1–16777215.
     pub vni: u32,
@@ -122,15 +122,15 @@ pub struct Config {
     /// Maximum number of tracked connections per pod; new connections beyond it are dropped. 0
     /// disables the limit. Requires `masquerade`.
     pub max_connections_per_pod: u32,
-    /// Guards to turn off, so that they do not drop packets.
+    /// Guards (Heddle's built-in packet filters) to turn off.
     pub disabled_guards: Vec<Guard>,
     /// Whether to drop a pod's frames unless their source is the pod's MAC address and one of its
     /// IP addresses (anti-spoofing).
     pub source_check: bool,
     /// Additional source addresses that pods may request.
     pub source_exemptions: Vec<SourceExemption>,
-    /// Whether to append rules that accept pod traffic to the iptables FORWARD chain if its policy
-    /// is DROP.
+    /// Whether to append rules that accept pod traffic to the iptables FORWARD chain if the chain's
+    /// policy is DROP.
     pub forward_rules: bool,
     /// Whether eBPF programs forward busy pod connections, bypassing the bridge and netfilter.
     pub fast_path: FastPath,
@@ -143,7 +143,7 @@ pub struct Config {
     pub names_domain: String,
     /// UDP and TCP port of the DNS server. Port 53 of the gateway address is redirected to it.
     pub names_port: u16,
-    /// Membership source.
+    /// Where the list of nodes comes from (the membership source).
     pub membership: MembershipKind,
     /// `static`: the file that lists all nodes. Changes to it take effect immediately.
     pub nodes_file: PathBuf,
@@ -157,17 +157,17 @@ pub struct Config {
     pub keys: Vec<Secret>,
     /// `gossip`: UDP port.
     pub gossip_port: u16,
-    /// `gossip` and `etcd`: how long a node must be out of contact before its CIDR can be granted
+    /// `gossip` and `etcd`: how long a node must be out of contact before its subnet can be granted
     /// to another node; at least 60. With `gossip`, the default value disables expiry.
     pub quarantine_seconds: u64,
     /// How long to wait before removing a failed node's kernel state, and before replacing a failed
     /// automatic elector.
     pub grace_seconds: u64,
-    /// `etcd`: client URLs of the members.
+    /// `etcd`: client URLs of the etcd members.
     pub etcd_endpoints: Vec<String>,
     /// `etcd`: prefix of all of the cluster's keys; a slash is appended to it.
     pub etcd_prefix: String,
-    /// `etcd`: CA certificate of the members, for `https`.
+    /// `etcd`: CA certificate that verifies the etcd members, for `https`.
     pub etcd_ca: Option<PathBuf>,
     /// `etcd`: client certificate.
     pub etcd_certificate: Option<PathBuf>,
@@ -235,17 +235,17 @@ pub struct Config {
     pub log_format: LogFormat,
     /// `services`: connection tracking settings. Default: the values in the table below.
     pub conntrack: Option<Conntrack>,
-    /// Announces the node's pod CIDRs to routers over BGP.
+    /// Announces the node's subnets to routers over BGP.
     pub bgp: Option<Bgp>,
     /// `kubernetes`: address pools for LoadBalancer Services.
     pub load_balancer: Option<LoadBalancer>,
     /// The configuration file, if it contains secrets and users other than root can access it.
     #[serde(skip)]
     pub exposed: Option<PathBuf>,
-    /// Values that work, but may not be what the operator has meant.
+    /// Values that work, but may not be what the operator meant.
     #[serde(skip)]
     pub warnings: Vec<Problem>,
-    /// The elements of `cluster_cidrs` that are not configured.
+    /// The ranges in `cluster_cidrs` that were discovered rather than configured.
     #[serde(skip)]
     pub discovered_cidrs: Vec<IpNetwork>,
 }
@@ -264,30 +264,30 @@ pub enum LogFormat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Routing {
-    /// No peer.
+    /// No peers: all traffic uses VXLAN.
     #[serde(alias = "never")]
     Vxlan,
-    /// The peers in the same layer 2 segment.
+    /// Peers on the same LAN.
     Auto,
-    /// All peers. The routers of the underlay need routes to the pod CIDRs.
+    /// All peers. The underlay's routers need routes to the nodes' subnets.
     #[serde(alias = "always")]
     Native,
 }
 
-/// Whether packets between pods of different nodes are encrypted.
+/// Whether packets between pods on different nodes are encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Encryption {
     /// Never.
     Off,
-    /// With peers that support it.
+    /// Only to peers that also encrypt.
     Preferred,
     /// Always. Unencrypted packets are dropped.
     Required,
 }
 
-/// Membership source.
+/// Where the list of nodes comes from (the membership source).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MembershipKind {
@@ -301,13 +301,13 @@ pub enum MembershipKind {
     Kubernetes,
 }
 
-/// `ingressPolicy` of the plugin `firewall`.
+/// The `firewall` plugin's `ingressPolicy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum IngressPolicy {
     /// Accept all connections.
     Open,
-    /// Accept connections from pods of the same bridge, and replies.
+    /// Accept connections from pods on the same bridge, and replies.
     SameBridge,
     /// Accept no connections from other pods.
     Isolated,

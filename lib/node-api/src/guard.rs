@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Guard {
-    /// New connections of a pod that has `max_connections_per_pod`.
+    /// New connections from a pod that has reached `max_connections_per_pod`.
     ConnectionLimit,
     /// Datagrams from pods to the VXLAN, WireGuard, gossip and probe ports of nodes.
     OverlayPorts,

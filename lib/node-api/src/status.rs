@@ -39,14 +39,14 @@ pub const UNSET: &str = "unset";
 pub struct Status {
     /// This node's name.
     pub node: String,
-    /// The version of the daemon.
+    /// The daemon's version.
     pub version: String,
-    /// Whether new pods can start and running ones are connected. A problem of a single peer does
-    /// not change it.
+    /// Whether new pods can start and running ones are connected. A problem with a single peer does
+    /// not affect readiness.
     pub ready: bool,
     /// What is wrong with this node or a peer, with the remedy; one sentence each.
     pub problems: Vec<String>,
-    /// The problems of the node itself, without those of single peers. Events are derived from
+    /// This node's own problems, excluding problems with single peers. Events are derived from
     /// them.
     #[serde(skip)]
     pub node_problems: Vec<Problem>,
@@ -58,7 +58,7 @@ pub struct Status {
     /// Packets that the host or a guard dropped in the last ten seconds, by reason.
     #[serde(default)]
     pub drops: BTreeMap<String, u64>,
-    /// This node's pod CIDRs.
+    /// This node's subnets.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub pod_cidrs: Vec<IpNetwork>,
     /// The name of the uplink.
@@ -68,20 +68,20 @@ pub struct Status {
     pub vpn: Option<String>,
     /// This node's underlay addresses.
     pub endpoints: Vec<IpAddr>,
-    /// The MTU of the overlay in bytes.
+    /// The overlay's MTU in bytes.
     pub mtu: Option<u32>,
     /// The path of the conflist, if it exists.
     pub conflist: Option<String>,
-    /// Whether packets between pods of different nodes are encrypted; null if encryption is off.
+    /// Whether packets between pods on different nodes are encrypted; null if encryption is off.
     #[serde(default)]
     pub encryption: Option<EncryptionState>,
     /// The state of the fast path, if it is enabled.
     #[serde(default)]
     pub fast_path: Option<FastPathState>,
-    /// Whether NetworkPolicies are in force, if `network_policy` is on.
+    /// Whether NetworkPolicies are applied, if `network_policy` is on.
     #[serde(default)]
     pub network_policy: Option<PolicyState>,
-    /// The Services, if `services` is on.
+    /// A summary of the Services, if `services` is on.
     #[serde(default)]
     pub services: Option<ServicesState>,
     /// The Services with the annotation `heddle.dev/egress`; omitted if there are none.
@@ -100,7 +100,7 @@ pub struct Status {
     pub passes: u64,
     /// The number of changed kernel objects since the daemon started.
     pub writes: u64,
-    /// The number of changed kernel objects by kind of object.
+    /// The number of changed kernel objects, by kind.
     #[serde(default)]
     pub changes: BTreeMap<String, u64>,
 }

@@ -19,24 +19,24 @@ const MAX_NAME_LENGTH: usize = 256;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Summary {
-    /// The version of the daemon.
+    /// The daemon's version.
     pub version: String,
     /// Whether the node is ready.
     pub ready: bool,
-    /// The number of its peers.
+    /// The number of the node's peers.
     pub peers: usize,
-    /// The number of peers that respond to its probes.
+    /// The number of peers that respond to the node's probes.
     pub established: usize,
-    /// The first of the other peers.
+    /// The peers that are not established, as many as fit in the response.
     pub unreachable: Vec<String>,
-    /// The first of its problems.
+    /// The node's first problem.
     pub problem: Option<String>,
-    /// The packets of its peers that do not arrive. Null if its daemon has an earlier version,
-    /// which does not report them.
+    /// Which peers' packets do not reach the node. Null if the node's daemon is too old to report
+    /// this.
     #[serde(default)]
     pub losses: Option<Losses>,
-    /// Its settings that should be the same on all nodes. Omitted if its daemon has an earlier
-    /// version, or if the response had no space for them.
+    /// The node's values for the settings that should be the same on all nodes. Omitted if the
+    /// node's daemon is too old to report them, or if the response had no space for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<SharedSettings>,
 }
@@ -50,20 +50,21 @@ pub struct Losses {
     pub ipv4: LossesByPeer,
     /// IPv6 packets.
     pub ipv6: LossesByPeer,
-    /// The number of peers, counted for each address family, that are too new for a result.
+    /// The number of peers that are too new to have a result, counted once per address family.
     pub untested: usize,
-    /// The number of names that are missing in the lists, because there was no space for them.
+    /// The number of peer names left out of the lists for lack of space.
     pub left_out: usize,
 }
 
-/// The peers whose packets of one address family do not arrive.
+/// The peers whose packets do not arrive, for one address family.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LossesByPeer {
-    /// All packets of these peers are lost.
+    /// All packets from these peers are lost.
     pub all: Vec<String>,
-    /// Small packets of these peers arrive, but not those of the size that the path should carry.
+    /// Small packets from these peers arrive, but packets of the largest size that the path should
+    /// carry are lost.
     pub large: Vec<String>,
 }
 

@@ -24,28 +24,28 @@ const BFD_MILLISECONDS: std::ops::RangeInclusive<u32> = 50..=60_000;
 /// Reserved (RFC 7607 and RFC 6793).
 const RESERVED_ASNS: [u32; 2] = [0, 23456];
 
-/// To which routers the node's pod CIDRs are announced.
+/// How the node announces its subnets to routers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bgp {
-    /// The AS number of this node.
+    /// This node's AS number.
     pub asn: u32,
     /// The BGP identifier, unique in the AS. Default: the node's IPv4 address on the underlay.
     pub router_id: Option<Ipv4Addr>,
-    /// `kubernetes`: addresses of LoadBalancer Services in these ranges are announced.
+    /// `kubernetes`: LoadBalancer Service addresses are announced if they are in these ranges.
     #[serde(default)]
     pub services: Vec<IpNetwork>,
-    /// `kubernetes`: `externalIPs` of Services in these ranges are announced.
+    /// `kubernetes`: a Service's `externalIPs` are announced if they are in these ranges.
     #[serde(default)]
     pub external_ips: Vec<IpNetwork>,
-    /// `kubernetes`: whether the addresses of Services are withdrawn while the Node is cordoned.
+    /// `kubernetes`: whether Service addresses are withdrawn while the Node is cordoned.
     #[serde(default)]
     pub withdraw_if_cordoned: bool,
-    /// `kubernetes`: whether the addresses of Services are announced even if the Node has the label
+    /// `kubernetes`: whether Service addresses are announced even if the Node has the label
     /// `node.kubernetes.io/exclude-from-external-load-balancers`.
     #[serde(default)]
     pub announce_if_excluded: bool,
-    /// The routers.
+    /// The routers to peer with.
     pub peers: Vec<BgpPeer>,
 }
 
@@ -56,7 +56,7 @@ pub struct BgpPeer {
     /// The router's address. A link-local address is assumed to be on the uplink, unless it
     /// specifies an interface: `fe80::1%eth1`.
     pub address: PeerAddress,
-    /// The router's AS number. If it equals the node's, the session is internal (iBGP).
+    /// The router's AS number. If it equals the node's AS number, the session is internal (iBGP).
     pub asn: u32,
     /// The names of the nodes that use this peer; `rack1-*` means all names that start with
     /// `rack1-`. Default: all nodes.
@@ -72,8 +72,8 @@ pub struct BgpPeer {
     /// them with a TTL of 255.
     #[serde(default)]
     pub ttl_security: bool,
-    /// Whether the node waits for the peer to connect. It still connects by itself while the peer
-    /// is keeping the routes of a lost session.
+    /// Whether the node waits for the peer to connect. The node still connects actively while the
+    /// peer is keeping the routes from a lost session.
     #[serde(default)]
     pub passive: bool,
     /// Hold time: the session ends after this long without a message. At least 3, or 0 for no
@@ -82,15 +82,15 @@ pub struct BgpPeer {
     pub hold_seconds: u16,
     /// Interval between BFD packets; the session ends after three are lost. Default: no BFD.
     pub bfd_milliseconds: Option<u32>,
-    /// How long the peer keeps the routes while the daemon is down, up to 4095.
+    /// How long the peer keeps this node's routes while the daemon is down; at most 4095.
     #[serde(default = "default_restart_seconds")]
     pub restart_seconds: u16,
-    /// Preference of the routes within the AS, for internal sessions.
+    /// Local preference of the announced routes, for internal (iBGP) sessions.
     #[serde(default = "default_local_preference")]
     pub local_preference: u32,
-    /// Multi-exit discriminator of the routes.
+    /// Multi-exit discriminator of the announced routes.
     pub med: Option<u32>,
-    /// Communities of the routes, at most 64.
+    /// Communities to attach to the announced routes; at most 64.
     #[serde(default)]
     pub communities: Vec<Community>,
 }

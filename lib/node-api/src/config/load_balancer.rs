@@ -34,19 +34,19 @@ const SPECIAL_RANGES: [(IpAddr, u8); 9] = [
     (IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8),
 ];
 
-/// The addresses for Services of the type LoadBalancer.
+/// The addresses for LoadBalancer Services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoadBalancer {
-    /// The `loadBalancerClass` of the Services that get addresses. Default: the Services without a
+    /// Only Services with this `loadBalancerClass` get addresses. Default: only Services without a
     /// class.
     pub class: Option<String>,
     /// Whether Nodes with the label `node.kubernetes.io/exclude-from-external-load-balancers` also
     /// answer ARP and NDP.
     #[serde(default)]
     pub announce_if_excluded: bool,
-    /// Whether the pods of a Service with the annotation `heddle.dev/egress: "true"` use its
-    /// address for outbound connections.
+    /// Whether the pods of a Service with the annotation `heddle.dev/egress: "true"` use the
+    /// Service's address for outbound connections.
     #[serde(default)]
     pub egress: bool,
     /// The pools, in the order in which they are used.
@@ -59,16 +59,18 @@ pub struct LoadBalancer {
 pub struct Pool {
     /// The name that a Service uses to select this pool.
     pub name: String,
-    /// CIDRs and ranges such as `192.0.2.10-192.0.2.19`, of both families.
+    /// CIDRs and ranges such as `192.0.2.10-192.0.2.19`. A pool can have both IPv4 and IPv6
+    /// addresses.
     pub addresses: Vec<AddressRange>,
     /// How the nodes announce these addresses.
     #[serde(default)]
     pub announce: Announce,
-    /// Whether Services get these addresses without requesting the pool or the address.
+    /// Whether these addresses are also assigned to Services that request neither this pool nor one
+    /// of its addresses.
     #[serde(default = "default_auto_assign")]
     pub auto_assign: bool,
-    /// The namespaces whose Services may use this pool; they prefer it to unrestricted pools.
-    /// Default: all.
+    /// The namespaces whose Services may use this pool. Those Services prefer it to unrestricted
+    /// pools. Default: all.
     #[serde(default)]
     pub namespaces: Vec<String>,
     /// Only Nodes that match all labels in one of these tables announce the addresses. Default: all
@@ -88,12 +90,12 @@ pub type Labels = BTreeMap<String, String>;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Announce {
-    /// One node of the segment answers ARP and NDP.
+    /// One node on the LAN answers ARP and NDP.
     #[default]
     Layer2,
-    /// The nodes announce it to the peers in `[bgp]`.
+    /// The nodes announce the addresses to the peers in `[bgp]`.
     Bgp,
-    /// Not at all: the routers have their own routes.
+    /// Not announced: the routers have their own routes.
     None,
 }
 

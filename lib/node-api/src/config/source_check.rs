@@ -11,7 +11,7 @@ const EXEMPTIONS: &str = "source_exemptions";
 /// A namespace name is a DNS label, so it has the same length limit.
 const MAX_NAMESPACE_LENGTH: usize = 63;
 
-/// What pods may request besides their own MAC and addresses. The plugin `bridge` has the same
+/// What pods may request besides their own MAC and addresses. The `bridge` plugin has the same
 /// keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]

@@ -6,30 +6,30 @@ pub use feature_types::members::RotationProgress;
 pub use feature_types::members::count_changes;
 use serde::{Deserialize, Serialize};
 
-/// The list of electors in force.
+/// The current list of electors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ElectorsStatus {
-    /// 0 for the list of the configuration; each change adds one, and a forced one starts a higher
-    /// series.
+    /// The list's version: 0 for the list in the configuration file. Each change adds one, and a
+    /// forced change starts a higher series of numbers.
     pub number: u64,
     /// The state of the last change, as this node knows it.
     pub change: ChangeState,
-    /// Whether the nodes choose the electors by themselves.
+    /// Whether the nodes choose the electors automatically.
     #[serde(default)]
     pub automatic: bool,
     /// The electors.
     pub electors: Vec<ListedElector>,
 }
 
-/// The state of a change of the electors.
+/// The state of a change to the list of electors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ChangeState {
-    /// This node asks the electors to accept the next list.
+    /// This node is asking the electors to accept the next list.
     Proposed,
-    /// The electors copy the grants of the previous list.
+    /// The new electors are copying the subnet grants from the previous electors.
     Handover,
     /// No change is in progress.
     Complete,
@@ -43,7 +43,7 @@ pub struct ListedElector {
     pub address: SocketAddr,
     /// The elector's name, if it is a member.
     pub node: Option<String>,
-    /// Whether gossip is received from it.
+    /// Whether this node receives gossip from the elector.
     pub up: bool,
 }
 

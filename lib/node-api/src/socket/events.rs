@@ -9,16 +9,16 @@ use crate::Severity;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Event {
-    /// Identifies the event until the daemon is restarted. A repeated event keeps it.
+    /// Identifies the event until the daemon is restarted. An event keeps its ID when it recurs.
     #[serde(default)]
     pub id: u64,
-    /// The id of the event that explains this one, if it is an effect.
+    /// The ID of the event that caused this one, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<u64>,
     /// The time of the last occurrence, in UTC (RFC 3339).
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub at: Timestamp,
-    /// The number of occurrences since the event was first kept.
+    /// The number of occurrences since the event was first recorded.
     pub count: u64,
     /// What happened.
     #[serde(flatten)]
@@ -36,9 +36,9 @@ pub struct EventDetails {
     pub severity: Severity,
     /// The affected object: a node, a file, or a kind of kernel object.
     pub object: String,
-    /// What happened to it.
+    /// What happened to the object.
     pub text: String,
-    /// What to do about it, as a command where there is one.
+    /// The suggested fix, as a command if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }
@@ -56,7 +56,7 @@ pub enum EventKind {
     Problem,
     /// The conflist was written or disabled.
     Conflist,
-    /// The node's pod CIDRs changed.
+    /// The node's subnets changed.
     PodCidrs,
     /// The node's underlay addresses or its overlay MTU changed.
     Underlay,

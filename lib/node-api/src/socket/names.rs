@@ -11,31 +11,32 @@ pub const PATH: &str = "/names";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ListedName {
-    /// Without the domain. It ends with a dot and `network`, if that is present.
+    /// The name without the domain. If `network` is present, the name ends with a dot and the
+    /// network's name.
     pub name: String,
-    /// The network in which the name resolves. Omitted for `heddle`.
+    /// The network in which the name resolves. Omitted for the network `heddle`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
-    /// An address in a CIDR of the node.
+    /// An address in one of the node's subnets.
     pub address: IpAddr,
     /// The node that publishes the record.
     pub node: String,
-    /// Who has provided the name.
+    /// Where the name comes from.
     pub origin: NameOrigin,
-    /// Whether it resolves.
+    /// Whether the name resolves.
     pub state: NameState,
 }
 
-/// Who has provided a name.
+/// Where a name comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum NameOrigin {
-    /// The runtime, as the first name of a container.
+    /// A container's primary name, from the runtime.
     Container,
-    /// The runtime, as a further name.
+    /// An additional name of a container, from the runtime.
     Alias,
-    /// `heddle names add`.
+    /// Added with `heddle names add`.
     Manual,
 }
 
@@ -46,9 +47,10 @@ pub enum NameOrigin {
 pub enum NameState {
     /// The name resolves.
     Active,
-    /// The node of the name is down, or does not answer.
+    /// The node that publishes the name is down, or does not answer.
     Down,
-    /// `heddle names remove` has withdrawn it from a running container. Only its own node lists it.
+    /// `heddle names remove` has withdrawn the name from a running container. Only that container's
+    /// node lists the name.
     Removed,
 }
 

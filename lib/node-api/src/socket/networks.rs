@@ -15,21 +15,21 @@ pub const REFUSAL_PATH: &str = "/networks/refusal";
 pub struct ListedNetwork {
     /// The network's name, which is the same on all nodes.
     pub name: String,
-    /// Sorted by node and name. In `heddle`, containers with neither a name nor another network are
-    /// missing.
+    /// The network's containers, sorted by node and name. The network `heddle` omits containers
+    /// that have neither a name nor another network.
     pub containers: Vec<ListedContainer>,
 }
 
-/// A container in one network. Containers of a node that have the same name are combined.
+/// A container in one network. Containers with the same name on the same node are combined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ListedContainer {
-    /// The container's first name, or else its address.
+    /// The container's primary name, or its address if it has no name.
     pub name: String,
-    /// The node on which it runs.
+    /// The node on which the container runs.
     pub node: String,
     /// The addresses of the container's interface in this network.
     pub addresses: Vec<IpAddr>,
-    /// Whether its runtime has declared the network as internal.
+    /// Whether the container's runtime has declared the network internal.
     pub internal: bool,
 }

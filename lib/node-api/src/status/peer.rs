@@ -18,7 +18,7 @@ pub struct Peer {
     pub path: PeerPath,
     /// The peer's underlay address.
     pub endpoint: Option<IpAddr>,
-    /// The peer's reachable pod CIDRs.
+    /// The peer's reachable subnets.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub pod_cidrs: Vec<IpNetwork>,
     /// The measured path MTU in bytes.
@@ -29,7 +29,7 @@ pub struct Peer {
     pub loss_percent: Option<u8>,
     /// The reason for the state, if there is a problem.
     pub reason: Option<String>,
-    /// With gossip: since when it is down, in UTC (RFC 3339); null while it runs.
+    /// With gossip: when the peer went down, in UTC (RFC 3339); null while it is running.
     #[serde(default)]
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub down_since: Option<jiff::Timestamp>,
@@ -38,22 +38,22 @@ pub struct Peer {
     /// Whether VXLAN is used because packets with pod addresses are lost on the direct path.
     #[serde(default)]
     pub is_direct_path_filtered: bool,
-    /// The peer's other underlay address, if that one does not respond.
+    /// The peer's other underlay address, if the peer does not respond there.
     #[serde(default)]
     pub unreachable_endpoint: Option<IpAddr>,
     /// The encrypted connection; null if packets to this peer are not encrypted.
     #[serde(default)]
     pub tunnel: Option<Tunnel>,
-    /// Whether it is behind NAT, and cannot be dialed.
+    /// Whether the peer is hidden: behind NAT, and unable to accept incoming connections.
     #[serde(default)]
     pub is_hidden: bool,
     /// The relay that carries the packets; null if they travel directly.
     #[serde(default)]
     pub relay: Option<Relay>,
-    /// Which IPv4 packets from the peer arrive; null if one of the nodes has no IPv4 pod CIDR.
+    /// Which IPv4 packets from the peer arrive; null if one of the nodes has no IPv4 subnet.
     #[serde(default)]
     pub received_ipv4: Option<Received>,
-    /// Which IPv6 packets from the peer arrive; null if one of the nodes has no IPv6 pod CIDR.
+    /// Which IPv6 packets from the peer arrive; null if one of the nodes has no IPv6 subnet.
     #[serde(default)]
     pub received_ipv6: Option<Received>,
     /// If IPv4 works but IPv6 probes are lost: the direction and the likely cause. Omitted otherwise.
@@ -84,15 +84,16 @@ pub enum RelayCause {
     /// The direct path has not been tested yet.
     #[default]
     Untested,
-    /// Both nodes are hidden, and their routers have passed no packet.
+    /// Both nodes are hidden behind NAT, and no packet has made it through their routers.
     Nat,
-    /// Both nodes are hidden, and a router chooses another port for each destination.
+    /// Both nodes are hidden behind NAT, and a router chooses a different port for each
+    /// destination.
     RandomNat,
-    /// No packet passes.
+    /// No packets get through.
     Blocked,
-    /// Only small packets pass.
+    /// Only small packets get through.
     SmallMtu,
-    /// Both nodes are hidden, and one replaces its WireGuard key.
+    /// Both nodes are hidden behind NAT, and one is rotating its WireGuard key.
     KeyRotation,
     /// One node has only IPv4 on the underlay, and the other only IPv6.
     Families,
@@ -120,15 +121,15 @@ pub enum PeerState {
     /// Too few probes have been sent for a result.
     #[default]
     Probing,
-    /// The peer has no pod CIDR yet.
+    /// The peer has no subnet yet.
     Waiting,
     /// The peer does not reply to probes.
     Unreachable,
-    /// The membership source has not received anything from it for a short time.
+    /// The membership source has not received anything from the peer for a short time.
     Suspect,
-    /// The membership source considers it dead. Its routes are kept for `grace_seconds`.
+    /// The membership source considers the peer dead. Its routes are kept for `grace_seconds`.
     Down,
-    /// The peer cannot be programmed.
+    /// The path to the peer cannot be set up in the kernel.
     Failed,
 }
 
@@ -139,32 +140,32 @@ pub enum PeerState {
 pub enum PeerPath {
     /// Encapsulated in VXLAN.
     Vxlan,
-    /// Without VXLAN, in the same layer 2 segment.
+    /// Without VXLAN, on the same LAN.
     Direct,
-    /// Without VXLAN, through routers of the underlay.
+    /// Without VXLAN, through the underlay's routers.
     Native,
     /// Encrypted by WireGuard.
     Wireguard,
     /// Directly for one address family, encapsulated for the other.
     #[serde(rename = "direct+vxlan")]
     DirectAndVxlan,
-    /// Not at all.
+    /// There is no path to the peer.
     #[default]
     None,
 }
 
-/// Which packets of a peer arrive.
+/// Which packets from a peer arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Received {
-    /// Packets of the largest size that the path should carry.
+    /// All packets, up to the largest size that the path should carry.
     All,
-    /// Only small ones.
+    /// Only small packets.
     Small,
-    /// None.
+    /// No packets.
     None,
-    /// None so far, but the peer has been known for a few seconds only.
+    /// No packets yet, but the peer has only been known for a few seconds.
     Untested,
 }
 

@@ -15,7 +15,7 @@ use crate::config::{BgpPeer, Encryption, PeerAddress};
 pub struct EncryptionState {
     /// The value of `encryption`.
     pub mode: Encryption,
-    /// The public key of this node.
+    /// This node's public key.
     pub public_key: String,
     /// Received bytes.
     pub received_bytes: u64,
@@ -36,41 +36,41 @@ pub struct EncryptionState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct FastPathState {
-    /// The number of pods that can use it.
+    /// The number of pods that can use the fast path.
     pub links: usize,
-    /// The number of connections that use it.
+    /// The number of connections that use the fast path.
     #[serde(default)]
     pub connections: usize,
-    /// The number of packets that it has forwarded since the start of the daemon.
+    /// The number of packets that the fast path has forwarded since the daemon started.
     #[serde(default)]
     pub packets: u64,
-    /// What has kept busy connections on the slow path in the last minute, the latest first.
+    /// What has kept busy connections on the slow path in the last minute, most recent first.
     #[serde(default)]
     pub obstacles: Vec<String>,
-    /// Why packets could not take the shortcut past the VXLAN device when the node was last busy.
+    /// Why packets could not bypass the VXLAN device when the node was last busy.
     #[serde(default)]
     pub shortcut_obstacle: Option<String>,
     /// With encryption: why some pods or overlay devices cannot use the fast path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_obstacles: Vec<String>,
-    /// Why it is not available.
+    /// Why the fast path is not available.
     pub problem: Option<String>,
 }
 
-/// Whether the policies are in force.
+/// Whether the policies are applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct PolicyState {
-    /// The number of pods of this node that a policy isolates.
+    /// The number of pods on this node that a policy isolates.
     pub isolated_pods: usize,
     /// The number of sets in the nftables table.
     pub sets: usize,
-    /// The number of pods that bypass the policies within this node, because they are older than
-    /// `network_policy = true`.
+    /// The number of pods that bypass the policies within this node, because they were created
+    /// before `network_policy` was enabled.
     #[serde(default)]
     pub unprotected_pods: usize,
-    /// The static pods whose labels are unknown because they have no mirror pod, as
-    /// `namespace/name`.
+    /// The static pods (as `namespace/name`) whose labels are unknown because they have no mirror
+    /// pod.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pods_without_labels: Vec<String>,
     /// Parts of policies that cannot be enforced.
@@ -78,17 +78,18 @@ pub struct PolicyState {
     /// The ClusterNetworkPolicies with `domainNames`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub domain_policies: Vec<String>,
-    /// Why their rules allow no new address on this node.
+    /// Why `domainNames` rules cannot allow new addresses on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub domain_problem: Option<String>,
-    /// Why changes of policies, namespaces or pods do not arrive. The last known ones are in force.
+    /// Why updates to policies, namespaces or pods are not arriving. The last known state stays
+    /// applied.
     #[serde(default)]
     pub outdated: Option<String>,
-    /// Whether a policy waits for the list of the pods of other nodes. New connections that depend
-    /// on them are dropped until then.
+    /// Whether a policy is still waiting for the list of pods on other nodes. Until the list
+    /// arrives, new connections that depend on those pods are dropped.
     #[serde(default)]
     pub provisional: bool,
-    /// Why the policies are not in force, or cannot be for a new pod.
+    /// Why the policies are not applied, or cannot be applied to a new pod.
     pub problem: Option<String>,
 }
 
@@ -96,7 +97,7 @@ pub struct PolicyState {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct BgpSession {
-    /// The address of the peer.
+    /// The peer's address.
     pub address: IpAddr,
     /// The interface of a link-local peer, if the configuration names one.
     #[serde(default)]
@@ -110,20 +111,21 @@ pub struct BgpSession {
     #[serde(default)]
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub bfd: Option<BfdState>,
-    /// Since when the session is established, or not established, in UTC (RFC 3339).
+    /// When the session entered its current state (established or not), in UTC (RFC 3339).
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub since: Timestamp,
     /// The prefixes that the peer has received.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub prefixes: Vec<IpNetwork>,
-    /// The number of routes that the peer has announced in this session. They are not used.
+    /// The number of routes that the peer has announced in this session. Heddle does not use these
+    /// routes.
     pub received_routes: u64,
     /// Which routes the peer does not get although the session is established, and why.
     #[serde(default)]
     pub missing_routes: Option<String>,
     /// Why the last session ended, or why it could not start.
     pub last_error: Option<String>,
-    /// What to do about the missing routes, or else about the error.
+    /// How to fix `missing_routes` or, if that is null, `last_error`.
     pub remedy: Option<String>,
 }
 

@@ -15,18 +15,19 @@ use super::EgressAddress;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ServicesState {
-    /// Whether the kernel's table has the last known Services.
+    /// Whether the last known Services are applied in the kernel.
     pub in_force: bool,
     /// The number of Services with a ClusterIP.
     pub services: usize,
-    /// The number of served combinations of an address, a protocol and a port.
+    /// The number of frontends: the combinations of address, protocol and port that this node
+    /// serves.
     pub frontends: usize,
-    /// The number of those that have no endpoint for the pods of this node.
+    /// The number of frontends that have no endpoint for this node's pods.
     pub frontends_without_endpoints: usize,
-    /// The number of endpoints that are ready, or terminating but serving, counted for each port
-    /// and family of a Service.
+    /// The number of endpoints that are ready, or terminating but serving, counted once per Service
+    /// port and address family.
     pub endpoints: usize,
-    /// The number of parts of Services that cannot be served.
+    /// The number of problems that keep part of a Service from being served.
     pub problems: usize,
 }
 
@@ -73,33 +74,35 @@ pub struct ListedService {
     pub source_ranges: Option<Vec<IpNetwork>>,
     /// `healthCheckNodePort`.
     pub health_check_port: Option<u16>,
-    /// The addresses of its load balancer, and its `externalIPs`.
+    /// The Service's load balancer addresses and `externalIPs`.
     pub external_addresses: Vec<ExternalAddress>,
-    /// The addresses from which its pods connect to the outside; omitted if there are none.
+    /// The source addresses that the Service's pods use for outbound connections; omitted if there
+    /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub egress_addresses: Vec<EgressAddress>,
-    /// The CIDRs that its pods reach without an egress address; omitted if there are none.
+    /// Destination CIDRs for which the Service's pods do not use an egress address; omitted if
+    /// there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub egress_exclude: Vec<IpNetwork>,
     /// The Service's ports.
     pub ports: Vec<ListedPort>,
-    /// Whether it is so large that further ports or endpoints are not listed.
+    /// Whether some ports or endpoints are left out because the Service is too large.
     pub is_truncated: bool,
-    /// The parts that cannot be served.
+    /// The parts of the Service that cannot be served.
     pub problems: Vec<ListedProblem>,
 }
 
-/// An address for clients outside the cluster, and who attracts its packets.
+/// An address for clients outside the cluster, and how it is announced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ExternalAddress {
     /// The address.
     pub address: IpAddr,
-    /// The BGP peers to which this node announces it.
+    /// The BGP peers to which this node announces the address.
     pub bgp_peers: Vec<IpAddr>,
-    /// Who answers ARP or NDP requests for it, such as a node's name or `nobody`; null unless its
-    /// pool has `announce = "layer2"`.
+    /// Who answers ARP or NDP requests for the address, such as a node's name or `nobody`; null
+    /// unless the address's pool has `announce = "layer2"`.
     pub holder: Option<String>,
     /// The holder, if it is a node.
     pub node: Option<String>,
@@ -109,14 +112,14 @@ pub struct ExternalAddress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct ListedPort {
-    /// Empty if it has none.
+    /// The port's name; empty if the port is unnamed.
     pub name: String,
     /// The port's number.
     pub port: u16,
     /// `TCP`, `UDP` or `SCTP`.
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub protocol: Protocol,
-    /// Where clients reach it.
+    /// The addresses at which clients reach the port.
     pub frontends: Vec<ListedFrontend>,
     /// The port's endpoints on all nodes.
     pub endpoints: Vec<ListedEndpoint>,
@@ -130,9 +133,9 @@ pub struct ListedFrontend {
     pub address: SocketAddr,
     /// `ClusterIP`, `NodePort`, `LoadBalancer` or `ExternalIP`.
     pub kind: String,
-    /// The number of endpoints among which pods and this node choose.
+    /// The number of endpoints available to connections from pods and from this node.
     pub endpoints: usize,
-    /// With `externalTrafficPolicy: Local`, the number for other clients.
+    /// With `externalTrafficPolicy: Local`, the number of endpoints available to all other clients.
     pub external_endpoints: Option<usize>,
 }
 
@@ -146,7 +149,7 @@ pub struct ListedEndpoint {
     pub node: Option<String>,
     /// The endpoint's conditions.
     pub state: EndpointState,
-    /// Why no frontend of this node sends new connections to it; null if one does.
+    /// Why no frontend on this node sends new connections to the endpoint; null if one does.
     pub unused: Option<String>,
 }
 
@@ -157,8 +160,8 @@ pub struct ListedEndpoint {
 pub enum EndpointState {
     /// The endpoint is ready.
     Ready,
-    /// The endpoint's pod is being deleted. While it is serving, it is used if no endpoint is
-    /// ready.
+    /// The endpoint's pod is being deleted. While the endpoint is still serving, it is used if no
+    /// other endpoint is ready.
     Terminating,
     /// The endpoint's pod has not passed the readiness probe.
     NotReady,
@@ -180,6 +183,6 @@ impl fmt::Display for EndpointState {
 pub struct ListedProblem {
     /// What is left out, and why.
     pub text: String,
-    /// What the owner of the Service can do.
+    /// What the Service's owner can do.
     pub remedy: String,
 }

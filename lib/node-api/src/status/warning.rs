@@ -11,13 +11,13 @@ use crate::Severity;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Warning {
-    /// Subject of the warning.
+    /// What the warning is about.
     pub about: About,
-    /// Severity.
+    /// How serious the problem is.
     pub verdict: Severity,
     /// A sentence that names the affected object.
     pub text: String,
-    /// How to correct it.
+    /// How to fix the problem.
     pub remedy: String,
 }
 
@@ -37,8 +37,8 @@ impl Warning {
     }
 }
 
-/// A lower-case word, such as `gossip`, `ports` or `policy`. Each feature defines its own, so later
-/// versions add more.
+/// A warning's subject: a lower-case word such as `gossip`, `ports` or `policy`. Each feature
+/// defines its own subjects, so later versions may add more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct About(Cow<'static, str>);
@@ -46,7 +46,7 @@ pub struct About(Cow<'static, str>);
 impl About {
     /// Warnings about the daemon's ports, from any feature.
     pub const PORTS: Self = Self::new("ports");
-    /// Warnings about this node's addresses or pod CIDRs, from any feature.
+    /// Warnings about this node's addresses or subnets, from any feature.
     pub const ADDRESSES: Self = Self::new("addresses");
     /// The paths to peers.
     pub const PATHS: Self = Self::new("paths");
