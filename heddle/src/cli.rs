@@ -112,10 +112,10 @@ enum Command {
     Setup(setup::SetupCommand),
     /// Run the node daemon until SIGTERM; pods stay connected after it stops
     Daemon,
-    /// Hold the sockets of the DNS server between two daemons; the daemon starts it
+    /// Keep the DNS server's sockets open while the daemon restarts; the daemon runs this command
     #[command(hide = true)]
     KeepSockets,
-    /// What `kubectl heddle` runs in containers
+    /// Commands that `kubectl heddle` runs in containers
     #[command(subcommand, hide = true)]
     Remote(remote::Remote),
     /// Assign addresses to Kubernetes LoadBalancer Services; runs until SIGTERM
@@ -163,12 +163,12 @@ enum Command {
     },
     /// Show the events since the daemon started, oldest first, with suggested fixes
     Events(options::Events),
-    /// Show the connections that this node refused; with flow_history, also those that it allowed
+    /// Show the connections that this node refused; with flow_history, also the allowed connections
     Flows(options::Flows),
     /// Check this node for known causes of lost connectivity; exits with 0 if it finds none
     Doctor(options::Doctor),
-    /// Follow a packet hop by hop, and test a TCP port; exits with 0 if the packet arrives, even at
-    /// a closed port, or leaves this host for an external address that is not tested
+    /// Follow a packet hop by hop, and test a TCP port; exits with 0 if the packet arrives (even at
+    /// a closed port), or if it leaves this host for an external address that is not tested
     Trace(options::Trace),
     /// Show which NetworkPolicies apply to the pods on this node
     #[command(mut_subcommand("suggest", |suggest| suggest.mut_arg("namespace", |option| option.required_unless_present("all_namespaces"))))]

@@ -65,7 +65,7 @@ pub enum Change {
         /// majority of the electors) is lost permanently, not just unreachable
         #[arg(long)]
         force: bool,
-        /// Skip the confirmation prompt of --force
+        /// Do not ask for confirmation with --force
         #[arg(long, requires = "force")]
         yes: bool,
     },

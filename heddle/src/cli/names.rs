@@ -29,8 +29,8 @@ enum Change {
     Add {
         /// The name, with or without the domain
         name: String,
-        /// An address in one of this node's subnets, or a local container, which stands for its
-        /// current addresses
+        /// An address in one of this node's subnets, or a container on this node to use its current
+        /// addresses
         address: String,
     },
     /// Remove a name that you added, or withdraw a name from a container that is still running on

@@ -27,24 +27,24 @@ const HOST_MOUNTS: &str = "/proc/1/ns/mnt";
 
 #[derive(Debug, Subcommand)]
 pub enum Remote {
-    /// Keep a pod running until it has had no command for a minute
+    /// Keep a pod running until no command has run in it for a minute
     Hold,
-    /// Run a command with the configuration of this container and the files of the node
+    /// Run a command with this container's configuration and the node's files
     Host {
-        /// The arguments of `heddle`
+        /// Arguments for `heddle`
         #[arg(last = true)]
         arguments: Vec<String>,
     },
-    /// Run a command until the standard input is closed, since a container runtime does not end it
-    /// when its client has left
+    /// Run a command until standard input is closed, because container runtimes keep a command
+    /// running after its client disconnects
     Attached {
-        /// The arguments of `heddle`
+        /// Arguments for `heddle`
         #[arg(last = true)]
         arguments: Vec<String>,
     },
-    /// Connect the standard input and output to the socket of the daemon
+    /// Connect standard input and output to the daemon's socket
     Relay,
-    /// Write the archive of `heddle cluster report` to the standard output
+    /// Write the `heddle cluster report` archive to standard output
     Report,
 }
 

@@ -27,7 +27,7 @@ const MAX_INPUT: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct ChangeOptions {
-    /// Apply the change even if it can disconnect containers, and restart the daemon for it
+    /// Apply the change even if it can disconnect containers, and restart the daemon to apply it
     #[arg(long)]
     force: bool,
     /// Do not open ports in ufw or firewalld
