@@ -2,7 +2,7 @@
 //!
 //! They are a separate crate, so that a change of the daemon does not recompile the suites. Each
 //! keeps the name of its feature's suite, whose helpers it uses.
-#![allow(clippy::print_stdout, clippy::unwrap_used)]
+#![allow(clippy::print_stdout)]
 
 #[path = "../suites/overlay/drift/changes.rs"]
 #[allow(dead_code, reason = "the suite uses the rest")]

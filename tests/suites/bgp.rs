@@ -1,6 +1,5 @@
 //! Announcements by BGP to BIRD, FRR and GoBGP, which run on the router between the nodes, and
 //! native routing.
-#![allow(clippy::unwrap_used)]
 
 mod announcement;
 mod failures;

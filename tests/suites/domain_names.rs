@@ -1,6 +1,5 @@
 //! Egress rules with `domainNames`: dnsmasq behind a translated address, and a fake API server.
 //! `tests/kubernetes` has CoreDNS.
-#![allow(clippy::unwrap_used)]
 
 mod commands;
 mod outages;

@@ -86,7 +86,7 @@ fn wait_for_promise(machine: &Machine) -> Result {
     })
 }
 
-/// Waits until the list is in force, and has this number of electors, which all run.
+/// Waits until the list is applied, and has this number of electors, which all run.
 fn wait_for_electors(member: &Member, count: usize) -> Result {
     wait::until(2 * wait::TIMEOUT, "the electors", || {
         let status: Value = member.heddle("electors -o json").ok()?.parse()?;

@@ -245,7 +245,7 @@ fn ip_blocks_match_other_nodes_by_their_node_addresses() -> Result {
     Ok(())
 }
 
-/// The plugin returns when the policies are in force.
+/// The plugin returns when the policies are applied.
 fn new_pods_are_isolated_from_the_start() -> Result {
     let testbed = Testbed::new()?;
     let server = testbed.add(1, "server", "app=server")?;

@@ -179,7 +179,7 @@ pub fn serve_domain(router: &Space) -> Result<(Server, TcpEcho)> {
 }
 
 /// Repeats an attempt until the refused flows contain `text`. Nothing listens at `to`, so the
-/// attempt also fails before the rules are in force.
+/// attempt also fails before the rules are applied.
 fn cause_refusal(member: &Member, from: &Placed, to: SocketAddr, text: &str) -> Result {
     wait::until(wait::TIMEOUT, "refused flow", || {
         let attempt = || TcpStream::connect_timeout(&to, Duration::from_millis(100));

@@ -16,7 +16,7 @@ use crate::refusal::expect_refused;
 use crate::shared_cluster::{SharedCluster, TIMEOUT, pod_spec};
 
 const IDLE_WINDOW: Duration = Duration::from_secs(10);
-/// The time until a change is in force if the daemon follows the API server.
+/// The time until a change is applied if the daemon follows the API server.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than the grace period of the Nodes and than any back-off of the daemon.
 const MIN_OUTAGE: Duration = Duration::from_secs(40);

@@ -1,4 +1,4 @@
-//! What a daemon reports while its policies are not in force, and what it leaves behind.
+//! What a daemon reports while its policies are not applied, and what it leaves behind.
 use std::os::unix::net::UnixStream;
 
 use anyhow::ensure;

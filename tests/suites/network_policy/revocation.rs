@@ -28,7 +28,7 @@ pub fn revoked_connections_end_on_the_fast_path() -> Result {
     end_revoked_connections("fast_path = true")
 }
 
-/// As soon as a policy is in force, no packet of a forbidden connection arrives, and no other one
+/// As soon as a policy is applied, no packet of a forbidden connection arrives, and no other one
 /// is lost.
 fn end_revoked_connections(config: &str) -> Result {
     let testbed = Testbed::with(24, config)?;

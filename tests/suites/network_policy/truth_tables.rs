@@ -112,7 +112,7 @@ impl NinePods {
         })
     }
 
-    /// Replaces all policies and waits until they are in force.
+    /// Replaces all policies and waits until they are applied.
     fn set_policies(&self, policies: &[Value]) -> Result {
         let objects = &self.testbed.objects;
         for policy in objects.all("networkpolicies") {

@@ -1,8 +1,4 @@
 //! Counts calls, measures their duration, and records the owner of each address.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a poisoned lock means that the test has already failed"
-)]
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
