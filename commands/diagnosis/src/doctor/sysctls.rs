@@ -108,7 +108,7 @@ fn proxy_arp(context: &Context) -> Option<NodeProblem> {
     let key = format!("net/ipv4/conf/{}/proxy_arp", context.config.bridge);
     (context.sysctl(&key)? == "1").then(|| {
         let cause = format!("the value is 1, so the node answers ARP requests between its {workload}s, and their packets are lost");
-        NodeProblem::sysctl(&key, cause, "0")
+        NodeProblem::sysctl(&key, &cause, "0")
     })
 }
 
