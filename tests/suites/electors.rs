@@ -38,7 +38,7 @@ fn one_command_changes_electors_while_a_node_is_absent() -> Result {
     n3.stop(true)?;
     let output = n1.heddle("electors set n2").ok()?;
     ensure!(
-        output.contains("this list (version 1) is in force"),
+        output.contains("this list (version 1) is applied"),
         "{output}"
     );
     n1.stop(true)?;

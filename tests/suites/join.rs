@@ -135,7 +135,7 @@ fn node_that_leaves_releases_its_cidr() -> Result {
     n1.wait_ready(1)?;
     expect_refusal(n1, "leave", "this node is an elector")?;
     let placed = n2.add_pod("web")?;
-    expect_refusal(n2, "leave --force", "it still has pods")?;
+    expect_refusal(n2, "leave --force", "it still has containers")?;
     n2.delete_pod(&placed.pod)?;
 
     // Any node can issue a token.

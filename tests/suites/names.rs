@@ -52,7 +52,7 @@ fn names_follow_containers_and_commands() -> Result {
     expect_refusal(
         n2,
         &format!("add db {address}"),
-        "not in the CIDRs of this node",
+        "not in the subnets of this node",
     )?;
     expect_refusal(n1, &format!("add a/b..c {address}"), "not a valid name")?;
     expect_refusal(n3, "remove web", "this node has no such name")?;

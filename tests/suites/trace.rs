@@ -254,14 +254,14 @@ fn faults() -> Vec<Fault> {
             "ip netns exec pod ip route flush via 10.32.1.1",
             2,
             "route to",
-            "the pod has no route",
+            "the container has no route",
             "ip netns exec pod ip route add default via 10.32.1.1",
         ),
         fault(
             "ip netns exec pod ip link set eth0 down",
             2,
             "route to",
-            "the pod",
+            "the container",
             "ip netns exec pod ip link set eth0 up; ip netns exec pod ip route add default via 10.32.1.1",
         ),
         fault(

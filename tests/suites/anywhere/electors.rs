@@ -63,7 +63,7 @@ pub fn lost_elector_is_replaced_and_returns() -> Result {
         output.status.success()
             && output
                 .stderr
-                .contains("both parts can give away the same CIDR"),
+                .contains("both parts can give away the same subnet"),
         "{output:?}"
     );
 

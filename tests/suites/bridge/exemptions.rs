@@ -169,7 +169,7 @@ pub fn exempt_pods_reach_other_nodes_and_dropped_pods_are_reported() -> Result {
         .and_then(|pod| pod["container"].as_str())
         .context("no pod")?;
     let findings = doctor()?;
-    let expected = format!("pod {sender}: the source check has dropped");
+    let expected = format!("container {sender}: the source check has dropped");
     ensure!(
         findings.contains(&expected) && findings.contains("source_exemptions"),
         "{findings}"

@@ -51,7 +51,7 @@ fn full_state_directory(cluster: &mut Cluster) -> Result {
     })?;
     let fourth = &mut cluster.members[3];
     fourth.start()?;
-    wait_for_problem(fourth, "no pod CIDR")?;
+    wait_for_problem(fourth, "no subnet")?;
     std::thread::sleep(Duration::from_secs(3));
     ensure!(
         fourth.status()?["pod_cidrs"] == serde_json::json!([]),

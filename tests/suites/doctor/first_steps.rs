@@ -28,7 +28,12 @@ pub fn healthy_hosts_get_no_alarm() -> Result {
         true,
         &["is not encrypted", "UDP 7946, 7947, 8472"],
     )?;
-    let findings = expect_output(&first, "doctor --verbose", true, &["this node has no pods"])?;
+    let findings = expect_output(
+        &first,
+        "doctor --verbose",
+        true,
+        &["this node has no containers"],
+    )?;
     ensure!(!findings.contains("not enforced"), "{findings}");
     expect_no_drops_for_multicasts(&first)?;
 

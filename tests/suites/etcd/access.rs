@@ -36,13 +36,12 @@ pub fn certificates_and_passwords_are_required() -> Result {
     stranger.start()?;
     stranger.wait_for("the unknown authority", |status| {
         let problems = status["problems"].to_string();
-        problems.contains("it has no pod CIDR yet") && problems.contains("invalid peer certificate")
+        problems.contains("it has no subnet yet") && problems.contains("invalid peer certificate")
     })?;
     install_certificate(&stranger, &authority.certificate, &other)?;
     stranger.wait_for("the rejected client certificate", |status| {
         let problems = status["problems"].to_string();
-        problems.contains("it has no pod CIDR yet")
-            && !problems.contains("invalid peer certificate")
+        problems.contains("it has no subnet yet") && !problems.contains("invalid peer certificate")
     })?;
     // The certificates are read again.
     install_certificate(&stranger, &authority.certificate, &authority)?;

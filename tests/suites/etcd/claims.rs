@@ -90,7 +90,7 @@ pub fn running_node_keeps_its_name_and_cidrs() -> Result {
     others[1].start()?;
     others[1].wait_for("the exhausted range", |status| {
         let problems = status["problems"].to_string();
-        problems.contains("all 2 pod CIDRs are owned by other nodes")
+        problems.contains("all 2 subnets are owned by other nodes")
     })?;
     ensure!(store.claims(0)? == owned);
     first[0].wait_ready(1)?;

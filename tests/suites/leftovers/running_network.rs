@@ -26,13 +26,13 @@ pub fn node_condition_is_left_alone() -> Result {
     )?;
     for member in &mut cluster.members[1..] {
         member.start()?;
-        expect_problem(member, "no pod CIDR")?;
+        expect_problem(member, "no subnet")?;
     }
     // The control starts last. Its pods depend on Heddle.
     let multus = json!({"type": "multus-shim", "clusterNetwork": "/host/10-heddle.conflist"});
     configure(&cluster.members[0], "00-multus.conflist", &multus)?;
     cluster.members[0].start()?;
-    expect_condition(&server, "True", "no pod CIDR")?;
+    expect_condition(&server, "True", "no subnet")?;
     for node in ["n2", "n3"] {
         assert_eq!(server.patched_condition(node), Value::Null);
     }
@@ -99,7 +99,7 @@ pub fn podman_network_does_not_prevent_the_taint() -> Result {
         &format!("echo '{conflist}' >/etc/cni/net.d/87-podman-bridge.conflist"),
     )?;
     member.start()?;
-    expect_condition(&server, "True", "no pod CIDR")
+    expect_condition(&server, "True", "no subnet")
 }
 
 /// The daemon starts before flannel does. The table is that of an earlier release.

@@ -17,7 +17,7 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
     n2.sh("cd /etc/heddle; chgrp 4 heddle.toml; chmod 640 heddle.toml")?;
     let output = member.heddle("config set routing vxlan").ok()?;
     ensure!(
-        output.contains("\nin force") && output.contains("all other hosts"),
+        output.contains("\napplied") && output.contains("all other hosts"),
         "{output}"
     );
     assert_eq!(member.heddle("config get routing").ok()?, "vxlan\n");
@@ -55,7 +55,7 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
         member.pid()?
     ))?;
     ensure!(
-        output.contains("\nin force") && output.contains("cannot open TCP port 80"),
+        output.contains("\napplied") && output.contains("cannot open TCP port 80"),
         "{output}"
     );
     expect_traffic(&n1, &n2, "web")?;
@@ -66,7 +66,7 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
         member
             .heddle("config unset routing")
             .ok()?
-            .contains("not in force")
+            .contains("not applied")
     );
     ensure!(member.heddle("config set node_prefix_v4 23").ok().is_err());
     member

@@ -156,7 +156,7 @@ pub fn rules_hold_without_the_daemon_and_after_a_boot() -> Result {
     let reused = all.disconnect("shop-web", "shop")?;
     ensure_fails_with(
         all.connect_with(n2, "heir", "heddle", &reused, "{}"),
-        "rules for the container's networks are not in force",
+        "rules for the container's networks are not applied",
     )?;
     all.connect(n2, "late", "heddle")?;
     n3.wait_for("the end of n2", |status| {

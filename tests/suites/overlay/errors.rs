@@ -197,7 +197,7 @@ pub fn partial_problems_are_reported_and_the_rest_works() -> Result {
     let status = first.wait_for("both conflicts", |status| {
         let problems = status["problems"].to_string();
         problems.contains("n8: its underlay address 192.0.1.12 is that of n2")
-            && problems.contains("n9: its pod CIDR 10.32.1.0/24 overlaps this node's own")
+            && problems.contains("n9: its subnet 10.32.1.0/24 overlaps this node's own")
     })?;
     ensure!(
         status["peers"]["n2"]["state"] == "established" && status["ready"] == true,

@@ -55,7 +55,7 @@ pub fn node_with_another_key_is_ignored() -> Result {
     stranger.start()?;
     stranger.wait_for("a missing pod CIDR", |status| {
         let problems = status["problems"].to_string();
-        status["ready"] == false && problems.contains("no pod CIDR")
+        status["ready"] == false && problems.contains("no subnet")
     })?;
     let status = cluster.members[0].status()?;
     let peers = status["peers"].as_object().map_or(0, serde_json::Map::len);
@@ -229,7 +229,7 @@ pub fn exhausted_cluster_cidr_is_reported() -> Result {
     ensure!(
         rejected["problems"]
             .to_string()
-            .contains("all 2 pod CIDRs are owned by other nodes: widen the range"),
+            .contains("all 2 subnets are owned by other nodes: widen the range"),
         "{rejected:#}"
     );
     Ok(())

@@ -217,7 +217,7 @@ pub fn cleanup_restores_the_node() -> Result {
     member.stop(false)?;
     let refused = member.heddle("cleanup").output()?;
     ensure!(
-        !refused.status.success() && refused.stderr.contains("cbr0: it still has pods"),
+        !refused.status.success() && refused.stderr.contains("cbr0: it still has containers"),
         "{refused:?}"
     );
     member.start()?;

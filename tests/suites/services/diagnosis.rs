@@ -115,7 +115,7 @@ pub fn services_are_listed_with_their_endpoints_and_problems() -> Result {
         member,
         "status",
         true,
-        &["services: 2 in force, 11 frontends, 8 endpoints, 1 problems"],
+        &["services: 2 applied, 11 frontends, 8 endpoints, 1 problems"],
     )?;
     let findings = findings(member)?;
     ensure!(

@@ -32,13 +32,13 @@
 
   press('Escape');
   await selected('n1 (this node)');
-  results.ownDetails = ['in force for 3 pods', '7 packets in the last 10 seconds: __proto__', '192.0.2.1: established, BFD up, announced 10.32.1.0/24']
+  results.ownDetails = ['applied to 3 pods', '7 packets in the last 10 seconds: __proto__', '192.0.2.1: established, BFD up, announced 10.32.1.0/24']
     .every(text => document.getElementById('detail').textContent.includes(text));
   results.pods = ['2 pods', '10.32.1.3, fd32::3', '__proto__/<img src=x', 'Deployment <img']
     .every(text => document.getElementById('pods-part').textContent.includes(text));
   document.getElementById('services').open = true;
   await until(() => document.querySelector('#services dd'));
-  results.services = ['3 in force, 4 frontends, 5 endpoints, 1 problems', '80/TCP: 1 of 2 endpoints in use; 192.0.2.9 announced by <img', '> and BGP; <img', 'lists 2 more']
+  results.services = ['3 applied, 4 frontends, 5 endpoints, 1 problems', '80/TCP: 1 of 2 endpoints in use; 192.0.2.9 announced by <img', '> and BGP; <img', 'lists 2 more']
     .every(text => document.getElementById('detail').textContent.includes(text));
 
   const filter = document.getElementById('filter');

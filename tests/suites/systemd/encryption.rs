@@ -29,7 +29,7 @@ pub fn config_set_enables_encryption_behind_ufw() -> Result {
         for host in &hosts {
             let output = host.sh(command)?;
             ensure!(
-                output.contains("opened in ufw") && output.contains("\nin force"),
+                output.contains("opened in ufw") && output.contains("\napplied"),
                 "{output}"
             );
         }

@@ -194,7 +194,10 @@ impl Host {
         let service = || self.property("UnitFileState,ActiveState,InvocationID");
         let before = service()?;
         let output = self.expect_failure(self.format.remove)?;
-        ensure!(output.stderr.contains("it still has pods"), "{output:?}");
+        ensure!(
+            output.stderr.contains("it still has containers"),
+            "{output:?}"
+        );
         let after = service()?;
         ensure!(after == before, "before: {before}, after: {after}");
         self.sh("test -x /usr/bin/heddle; test -x /opt/cni/bin/heddle-bridge")

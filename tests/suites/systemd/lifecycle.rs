@@ -54,7 +54,7 @@ fn upgrade_and_uninstall(release: &str) -> Result {
     hosts[2].sh(UPGRADE)?;
 
     let before = hosts[0].sh(INVOCATIONS)?;
-    expect_refusal(&hosts[0], "heddle uninstall", "it still has pods")?;
+    expect_refusal(&hosts[0], "heddle uninstall", "it still has containers")?;
     assert_eq!(hosts[0].sh(INVOCATIONS)?, before);
     for host in &hosts[..2] {
         host.sh("heddle cnitool del heddle /run/netns/web; ip netns delete web")?;

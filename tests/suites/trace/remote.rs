@@ -80,7 +80,7 @@ pub fn faults_on_the_destination_node_are_reported() -> Result {
         n3.node.space(),
         "ip link delete $(ls /sys/class/net/cbr0/brif)",
     )?;
-    let reason = "its lease remains from a deleted pod";
+    let reason = "its lease remains from a deleted container";
     expect_loss_at("n3", n1, [&from, &to3], "pod", reason)?;
 
     // A strict reverse path filter, with a route back that uses another interface.

@@ -197,7 +197,7 @@ pub const FAULTS: [Fault; 37] = [
             "rm /var/lib/cni/networks/heddle/10.32.1.77",
         ],
         [
-            "belong to no pod on this node: 10.32.1.77",
+            "belong to no container on this node: 10.32.1.77",
             "heddle gc --dry-run",
         ],
     ),
@@ -209,7 +209,7 @@ pub const FAULTS: [Fault; 37] = [
             "mkdir /run/leases; mv /var/lib/cni/networks/heddle/10.32.1.* /var/lib/cni/networks/heddle/fd32:* /run/leases",
             "mv /run/leases/* /var/lib/cni/networks/heddle; rmdir /run/leases",
         ],
-        ["2 pods have no lease", "delete these pods"],
+        ["2 containers have no lease", "recreate these containers"],
     ),
     fault(
         "an isolated bridge port",
@@ -229,7 +229,7 @@ pub const FAULTS: [Fault; 37] = [
             "ip link set dev $(ls /sys/class/net/cbr0/brif | head -n 1) down",
             "ip link set dev $(ls /sys/class/net/cbr0/brif | head -n 1) up",
         ],
-        ["the interface is down, so its pod", "up"],
+        ["the interface is down, so its container", "up"],
     ),
     fault(
         "a foreign route",
@@ -260,7 +260,7 @@ pub const FAULTS: [Fault; 37] = [
             "umount /var/lib/cni/networks",
         ],
         [
-            "the file system is full, so new pods get no address",
+            "the file system is full, so new containers get no address",
             "df -i /var/lib/cni/networks",
         ],
     ),
@@ -285,7 +285,7 @@ pub const FAULTS: [Fault; 37] = [
             "ip netns exec beside ip address add $(ip netns exec pod ip -4 -o address show dev eth0 | awk '{print $4}') dev eth0",
             "ip netns exec beside ip address delete $(ip netns exec pod ip -4 -o address show dev eth0 | awk '{print $4}') dev eth0",
         ],
-        ["2 pods have this address", "have no lease"],
+        ["2 containers have this address", "have no lease"],
     ),
     fault(
         "a pod without a default route",
@@ -295,7 +295,7 @@ pub const FAULTS: [Fault; 37] = [
             "ip netns exec pod ip route delete default",
             "ip netns exec pod ip route add default via 10.32.1.1",
         ],
-        ["has no IPv4 default route", "delete the pod"],
+        ["has no IPv4 default route", "recreate the container"],
     ),
     fault(
         "a pod with its interface down",
@@ -307,7 +307,7 @@ pub const FAULTS: [Fault; 37] = [
             for range in default 10.32.0.0/16; do ip -n pod route add $range via 10.32.1.1; done
             for range in default fd32::/48; do ip -n pod -6 route replace $range via fd32:0:0:1::1; done",
         ],
-        ["the interface is down in the pod", "delete the pod"],
+        ["the interface is down in the container", "recreate the container"],
     ),
     fault(
         "an address that another host uses",
@@ -482,6 +482,6 @@ pub const FAULTS: [Fault; 37] = [
             "for port in /sys/class/net/cbr0/brif/*; do bridge link set dev ${port##*/} hairpin off; done",
             "for port in /sys/class/net/cbr0/brif/*; do bridge link set dev ${port##*/} hairpin on; done",
         ],
-        ["hairpin", "delete the pod, so that it is created again"],
+        ["hairpin", "recreate the container"],
     ),
 ];

@@ -62,7 +62,7 @@ pub fn missing_ranges_are_discovered_and_grow() -> Result {
     let output = cluster.members[0]
         .heddle("config set --force flow_history true")
         .ok()?;
-    ensure!(output.contains("\nin force"), "{output}");
+    ensure!(output.contains("\napplied"), "{output}");
     Ok(())
 }
 
@@ -81,7 +81,7 @@ pub fn family_without_a_range_is_not_used() -> Result {
     let status = first.wait_for("readiness", |status| status["ready"] == true)?;
     let warning = status["warnings"].to_string();
     ensure!(
-        warning.contains("no range for the pod CIDR fd32:0:0:1::/64"),
+        warning.contains("no range for the subnet fd32:0:0:1::/64"),
         "{status:#}"
     );
     wait::until(wait::TIMEOUT, "a conflist without IPv6", || {
