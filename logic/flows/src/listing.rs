@@ -51,7 +51,7 @@ pub struct Coverage {
     /// Whether the flows include all of the node's open connections.
     #[serde(default)]
     pub open: bool,
-    /// When the node's oldest pod started. Only set if `open` is true.
+    /// When the node's oldest pod started. Only set if open connections were requested.
     #[serde(default)]
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub oldest_pod: Option<Timestamp>,

@@ -1,5 +1,5 @@
 // Round trip times and losses over time.
-// The round trip times and losses since the page was opened, at most of the last hour.
+// Samples are collected while the page is open, and kept for up to an hour.
 const SAMPLE_MS = 10000, MAX_SAMPLES = 360;
 const samples = new Map();
 let sampled = 0;
@@ -14,7 +14,7 @@ function sample() {
     if (all.length > MAX_SAMPLES) all.shift();
   }
 }
-/** A line of the round trip times, and marks below it where probes were lost. */
+/** Plots the round trip times, with marks below the line where probes were lost. */
 function chart(name) {
   const all = samples.get(name) || [], known = all.filter(one => has(one.rtt_us)), wide = 360, tall = 60;
   if (!known.length) return [];

@@ -1,8 +1,8 @@
 // Details of the selected node.
 const MAX_SERVICES = 100;
 /**
- * Where a peer's page is: at the same port, if this one has the address of its node. Otherwise at a
- * port that SSH forwards.
+ * Links to a peer's page. If this page was opened by the node's name or address, the link uses the
+ * same port on the peer. On localhost, it uses a port that SSH has to forward.
  */
 function pageOf(name, peer) {
   if (!peer.endpoint) return [];
@@ -31,8 +31,8 @@ function serviceSummary({ ports, external_addresses, problems }) {
     ...problems.map(problem => problem.text)].join('; ');
 }
 /**
- * The first Services, which are requested only while the list is open. Like the pods, only root can
- * read them.
+ * Lists the first MAX_SERVICES Services, which are fetched only while the list is open. As with the
+ * pods, only root can read them.
  */
 function serviceList() {
   if (!pods || !status.services) return [];

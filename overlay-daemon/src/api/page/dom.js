@@ -1,5 +1,5 @@
-// Elements and texts. All values are set by text() or attributes(), never as HTML, because names
-// come from other nodes.
+// DOM and formatting helpers. Values are always set with text() or attributes(), never as HTML,
+// because names come from other nodes.
 const SVG = 'http://www.w3.org/2000/svg';
 const $ = id => document.getElementById(id);
 function text(element, value) {
@@ -28,14 +28,14 @@ function replace(element, ...children) {
   element.replaceChildren(...children);
   if (id && document.activeElement.id !== id) $(id)?.focus({ preventScroll: true });
 }
-/** A part that is hidden until somebody opens it. It stays open when it is drawn again. */
+/** A collapsible section. If it is open, it stays open when redrawn. */
 function folded(id, title, content) {
   const open = $(id)?.open ? { open: '' } : {};
   return html('details', { id, ...open }, html('summary', { id: id + '-title' }, title), content);
 }
 const has = value => value !== null && value !== undefined;
 const or = (value, unit = '') => has(value) ? value + unit : '–';
-/** Shortens a name in the middle: names of nodes often differ only at the end. */
+/** Shortens a name in the middle, because node names often differ only at the end. */
 function short(name, most) {
   const letters = [...name];
   if (letters.length <= most) return name;
@@ -43,14 +43,14 @@ function short(name, most) {
   return letters.slice(0, most - 1 - end).join('') + '…' + letters.slice(-end).join('');
 }
 const natural = new Intl.Collator('en', { numeric: true }).compare;
-/** The children for a message, in which commands stand between backticks. */
+/** Splits a message into child nodes, turning text between backticks into code elements. */
 const withCode = message => message.split(/`([^`]+)`/).map((part, i) => i % 2 ? html('code', {}, part) : part);
 function facts(pairs) {
   return html('dl', {}, ...pairs.flatMap(([name, value]) => [html('dt', {}, name), html('dd', {}, ...[value].flat())]));
 }
 /**
- * As replace(), but only if the content differs, so that a text that somebody has marked stays
- * marked.
+ * Like replace(), but does nothing if the content is unchanged, which keeps the user's text
+ * selection.
  */
 function update(element, ...children) {
   const old = [...element.childNodes], fresh = [...html('div', {}, ...children).childNodes];
@@ -61,12 +61,12 @@ function dataTable(heads, lines) {
     html('tbody', {}, ...lines.map(cells => html('tr', {}, ...cells.map(cell => html('td', {}, ...[cell].flat()))))));
 }
 const counted = (number, noun) => `${number.toLocaleString('en')} ${noun}${number === 1 ? '' : 's'}`;
-/** A local time, with its date unless that is today. */
+/** Formats a timestamp as local time, with the date unless it is today. */
 function clock(timestamp) {
   const when = new Date(timestamp), isToday = when.toDateString() === new Date().toDateString();
   return (isToday ? '' : when.toLocaleDateString('sv') + ' ') + when.toLocaleTimeString('en-GB');
 }
-/** The items by their key, in the order of the first appearance of each key. */
+/** Groups items by key. The groups are in order of first appearance. */
 function grouped(items, key) {
   const groups = new Map();
   for (const item of items) (groups.get(key(item)) || groups.set(key(item), []).get(key(item))).push(item);

@@ -1,4 +1,4 @@
-// The events.
+// The event list.
 function line(event) {
   const when = new Date(event.at), item = html('li', {},
     html('time', { datetime: event.at, title: event.at }, when.toLocaleTimeString('en-GB')), ' ');
@@ -8,7 +8,7 @@ function line(event) {
   if (event.remedy) item.append(html('span', { class: 'remedy' }, ...withCode(event.remedy)));
   return item;
 }
-/** An event with its effects, which are folded. */
+/** Renders an event, with its effects in a collapsed section. */
 function entry({ cause, effects }) {
   const item = line(cause), [last] = effects;
   if (last) item.append(folded(`effects-${cause.id}`, `${effects.length} more, last: ${last.object}: ${last.text}`,

@@ -1,4 +1,4 @@
-// The choice between the two views, and their updates.
+// Switches between the node view and the map, and refreshes them.
 const INTERVAL_MS = 2000;
 let since = null;
 const isMapOpen = () => /^#map(&|$)/.test(location.hash);

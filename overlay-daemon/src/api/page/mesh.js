@@ -1,4 +1,4 @@
-// The diagram of the peers: a star if there is space for all labels, otherwise tiles.
+// The peer diagram: a star if all labels fit, otherwise tiles.
 let layout = '', views = new Map(), columns = 1, at = '';
 function view(name, all, ...children) {
   const node = svg('g', { class: 'node', role: 'button', tabindex: -1, 'data-name': name, ...all }, ...children);

@@ -1,4 +1,4 @@
-// The view of this node: its data, the header, the filter and the selection.
+// The node view: its data, header, filter and selection.
 let status = null, events = [], pods = null, podNames = [], networks = [], services = null;
 let sort = 'state', descending = false, only = '', chosen = '';
 

@@ -19,7 +19,7 @@ function rtt(us) {
   return us < 1000 ? us + ' µs' : (us / 1000).toPrecision(us < 100000 ? 3 : 4) + ' ms';
 }
 const loss = peer => has(peer.loss_percent) ? peer.loss_percent + ' % lost' : 'loss unknown';
-/** The CSS class for the state of a peer: it selects the colour and the line style. */
+/** The CSS class for a peer's state, which selects the colour and line style. */
 function quality(peer) {
   if (['unreachable', 'down', 'failed'].includes(peer.state)) return 'dead';
   if (['waiting', 'probing'].includes(peer.state)) return 'wait';
@@ -49,8 +49,8 @@ function sign(state) {
   return [svg('path', { d: shape, class: inside }), svg('path', { d: mark, class: kind })];
 }
 /**
- * Draws a path: a double line for VXLAN, a single one for direct, three lines for both, a thick one
- * for WireGuard.
+ * Draws a path: a double line for VXLAN, a single line for direct routing, three lines for both,
+ * and a thick line for WireGuard.
  */
 function way(path, d) {
   const line = kind => svg('path', { d, class: 'way ' + kind });

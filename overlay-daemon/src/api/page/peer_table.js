@@ -1,4 +1,4 @@
-// The table of the peers.
+// The peer table.
 const COLUMNS = {
   peer: ['', ([name]) => name, ([name]) => name],
   state: ['', ([, peer]) => peer.state, ([, peer]) => String(WORST.indexOf(peer.state))],
@@ -31,7 +31,7 @@ function table(list) {
       rows.set(name, row);
     }
     Object.values(COLUMNS).forEach(([, cell], i) => { if (i) text(row.children[i], cell([name, peer])); });
-    // The colours for the round trip time belong to its own column.
+    // A slow round trip colours only the RTT column, not the state.
     const isSound = peer.state === 'established' && !peer.loss_percent;
     attributes(row.children[1], { class: isSound ? 'fast' : quality(peer) });
     attributes(row.children[3], { class: isSound ? quality(peer) : '' });

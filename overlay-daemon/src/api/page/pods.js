@@ -1,5 +1,4 @@
-// The pods or containers of this node. The TCP port, where everybody could read them, does not list
-// them.
+// This node's pods or containers. They aren't served on the TCP port, where anyone could read them.
 function podTable() {
   if (!pods) return update($('pods'), `Only the page from the Unix socket lists the ${TERMS.pod}s.`);
   const names = new Map(podNames.map(({ address, pod }) => [address, pod]));
@@ -16,8 +15,8 @@ function podLines(attachments) {
   return { heads: ['pod', 'workload', 'addresses', 'container'], lines };
 }
 /**
- * With Docker, each interface of a container has its own id, so only the name shows which ones
- * belong together.
+ * With Docker, each of a container's interfaces has its own ID, so they are grouped by container
+ * name.
  */
 function containerLines(attachments) {
   const byAddress = networksBy(networks, ({ addresses }) => addresses);
@@ -29,7 +28,9 @@ function containerLines(attachments) {
   });
   return { heads: ['container', 'networks', 'addresses'], lines };
 }
-/** The names of the networks in a response of `networks`, by each key of their containers. */
+/**
+ * Maps each container key from `keysOf` to its network names. `listed` is the `networks` response.
+ */
 function networksBy(listed, keysOf) {
   const names = new Map();
   for (const { name, containers } of listed)

@@ -1,5 +1,5 @@
-// What differs between Kubernetes and plain hosts. The daemon writes its configuration into the
-// attributes of the body.
+// Wording that differs between Kubernetes and plain hosts. The daemon passes its configuration in
+// the body's data attributes.
 const IS_KUBERNETES = document.body.dataset.kubernetes === '1';
 const HAS_NETWORKS = document.body.dataset.networks === '1';
 const TERMS = IS_KUBERNETES ? {
@@ -17,8 +17,8 @@ attributes($('map-namespace'), { 'aria-label': TERMS.namespace });
 $('map-kubectl').hidden = !IS_KUBERNETES;
 
 /**
- * sshd connects to the socket as the user who has logged in. `cat` keeps the session open until
- * Ctrl-C.
+ * The SSH command that forwards a local port to the page's socket. sshd connects as the logged-in
+ * user, hence the chown. `cat` keeps the session open until Ctrl-C.
  */
 function forwardCommand(port, address) {
   const socket = '/run/heddle/page.sock';

@@ -37,10 +37,10 @@ const RATES_V6: &str = "rates6";
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The capacity of the blocked-address and token-bucket sets. A node has fewer pods than this.
 const MAX_PODS: u32 = 65_536;
-/// The floor for a pod's connection rate limit. Both the burst and the per-second rate equal the
-/// pod's connection limit, or this value if that is higher. The rate limit bounds how many entries
-/// a flood creates before the daemon reacts. The floor is needed because closed connections don't
-/// count towards the connection limit, so a small limit says nothing about the legitimate rate.
+/// The lowest rate limit for a pod, in new connections per second. The rate limit keeps a flood
+/// from filling the conntrack table before the daemon blocks the pod. Its rate and burst are the
+/// pod's connection limit, but never less than this value: a pod with a small connection limit may
+/// still open and close many short connections, since closed ones don't count towards that limit.
 const MIN_CONNECTION_RATE: u32 = 65_536;
 
 /// How many connections per second local non-root processes may open to the status port. Without a

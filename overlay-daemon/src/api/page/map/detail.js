@@ -5,13 +5,13 @@ const verdictMark = connection =>
   html('span', { class: 'verdict ' + outcome(connection) }, `${MARKS[outcome(connection)]} ${connection.verdict}`);
 const amount = (connection, count) => counted(count, isRefused(connection) ? 'packet' : 'connection');
 const isSingle = selection => !selection.box && !selection.client.isGroup && !selection.server.isGroup;
-/** The names of the policies whose content the details show. */
+/** The names of the policies to show in the details. */
 function policiesOf(selection) {
   const ports = selection && isSingle(selection) ? selection.parts[0].ports : [];
   return [...new Set(ports.flatMap(({ reason }) => [...reason.egress, ...reason.ingress]))];
 }
 
-/** The title and the content. */
+/** Returns the title of the details pane, followed by its content. */
 function mapDetail(selection, view, shownConnections, objects) {
   if (!view.select) return overview(shownConnections);
   if (!selection) return ['Not recorded', html('p', {}, `The selected connection or ${TERMS.workload} has no records in this period.`)];
@@ -50,13 +50,13 @@ function portDetail(connection, port) {
     ['policy', deciders(port).length || !IS_KUBERNETES ? null : isRefused(connection) ? 'not known' : 'none applies']];
   return [html('h3', {}, portName(port)), facts(pairs.filter(([, value]) => has(value)))];
 }
-/** NetworkPolicies refuse by isolating a pod without allowing the connection. */
+/** A NetworkPolicy refuses a connection by isolating the pod without allowing that connection. */
 function decision(connection, names) {
   const verb = !isRefused(connection) ? 'allowed' : names[0].startsWith(CLUSTER_POLICY) ? 'denied' : 'isolated and not allowed';
   return `${verb} by ${names.join(', ')}`;
 }
 const selectButton = (place, id, title) => html('button', { ...selectable(place, id), type: 'button', class: 'link' }, title);
-/** `own` is the workload at the end `end` of all connections, which is not repeated. */
+/** Lists connections. The workload `own` is omitted where it appears on the side named by `end`. */
 function connectionList(connections, end = '', own = null) {
   const items = connections.slice(0, MAX_LISTED).map(connection => {
     const ends = ['client', 'server'].filter(side => side !== end || connection[side] !== own).map(side => connection[side].title);

@@ -1,14 +1,14 @@
 // The map as boxes and arrows, from left to right or from top to bottom.
 const MAX_GRAPH_BOXES = 30, MAX_GRAPH_ARROWS = 48;
-/** Texts are not legible at a smaller scale. */
+/** Below this scale, the text is illegible. */
 const MIN_SCALE = 0.8;
 const BOX_SIZE = [148, 42], LABEL_SIZE = [92, 20], MARGIN = 26, ARROWHEAD = 9;
 /** The space between layers, and between the slots of a layer. */
 const MIN_GAP = 30, MAX_GAP = 110, PADDING = 8;
-/** The index of the coordinate in which the layers follow each other. */
+/** The axis along which the layers are placed, as an index into [x, y]. */
 const RIGHTWARDS = 0, DOWNWARDS = 1;
 
-/** Null if the diagram is too large for a graph of this width. */
+/** Draws the graph, or returns null if the diagram is too large for this width. */
 function graph(diagram, width, selected, hasLanes = true) {
   if (diagram.boxes.length > MAX_GRAPH_BOXES || diagram.arrows.length > MAX_GRAPH_ARROWS) return null;
   const { layers, routes } = layered(diagram, hasLanes);
@@ -36,7 +36,7 @@ function arrange(layers, along, width) {
   const point = (first, second) => along ? [second, first] : [first, second];
   const extent = placeSlots(layers, slot => PADDING + (slot.box ? BOX_SIZE[1 - along] + PADDING : slot.label ? LABEL_SIZE[1 - along] : 4));
   const depths = layers.map((_, i) => (i % 2 ? LABEL_SIZE : BOX_SIZE)[along]), filled = total(depths, depth => depth) + 2 * MARGIN;
-  // Lines that run almost parallel to a layer are hard to follow.
+  // Widen the gap for lines that would run almost parallel to a layer, which are hard to follow.
   const sideways = layer => Math.max(0, ...layer.flatMap(slot => slot.before.map(other => Math.abs(other.place - slot.place))));
   const gap = layer => Math.max(MIN_GAP, Math.min(MAX_GAP, Math.floor(along ? sideways(layer) / 5 : (width - filled) / (layers.length - 1))));
   let start = MARGIN;
@@ -48,12 +48,12 @@ function arrange(layers, along, width) {
   return point(start + MARGIN, extent + 2 * MARGIN);
 }
 
-/** A wide line for the mouse, the visible line, and the arrowhead. */
+/** Returns a wide line as the mouse target, the visible line, and the arrowhead. */
 function arrowLines(path, along) {
   const moved = (point, forward, sideways = 0) => point.map((value, axis) => value + (axis === along ? forward : sideways));
   const isLoop = path[0] === path.at(-1);
   /**
-   * Where the line from a slot to a neighbour starts. The lines of a box are spread over its side.
+   * Where the line from a slot to its neighbour starts. A box's lines are spread along its side.
    */
   const exit = (slot, to, turn) => {
     const sign = Math.sign(to.layer - slot.layer), side = (sign > 0 ? slot.after : slot.before).toSorted((a, b) => a.place - b.place);

@@ -1,10 +1,10 @@
-// The items of the map that can be selected. Each list of them has one tab stop, and arrow keys
+// Keyboard navigation for the map's selectable items. Each list has one tab stop, and arrow keys
 // move within it.
-/** The attributes of an item. `place` distinguishes the items that select the same thing. */
+/** An item's attributes. `place` tells apart items that select the same thing. */
 const selectable = (place, id, selected) => ({ id: `${place} ${id}`, 'data-select': id, 'aria-pressed': id === selected, tabindex: -1 });
 const itemsOf = container => [...container.querySelectorAll('[data-select][id]')];
 
-/** As update(). The tab stop stays on the item with the same id. */
+/** Like update(), but keeps the tab stop on the item with the same id. */
 function updateItems(container, ...children) {
   const old = container.querySelector('[data-select][tabindex="0"]')?.id, items = itemsOf(html('div', {}, ...children));
   const stop = items.find(item => item.id === old) ?? items.find(item => item.getAttribute('aria-pressed') === 'true') ?? items[0];
@@ -34,7 +34,7 @@ function moveTabStop(container, item) {
   container.querySelector('[data-select][tabindex="0"]')?.setAttribute('tabindex', -1);
   return attributes(item, { tabindex: 0 });
 }
-/** The nearest item below (1) or above (-1) another, preferably in its column. */
+/** The nearest item below (`sign` 1) or above (-1) `from`, preferably in the same column. */
 function nearestItem(items, from, sign) {
   const origin = from.getBoundingClientRect();
   const distances = items.map(item => {

@@ -3,7 +3,7 @@
 // that it crosses, so that nothing overlaps. Each namespace has a lane across all layers, if there
 // is room.
 const SWEEPS = 8;
-/** The space on both sides of the lane of a namespace. */
+/** The margin on each side of a namespace's lane. */
 const LANE_MARGIN = 16;
 
 /**
@@ -20,7 +20,7 @@ function layered({ boxes, arrows }, hasLanes) {
     return slot;
   };
   const slots = new Map(boxes.map(box => [box, addSlot(2 * ranks.get(box), { box, lane: laneOf(box) })]));
-  // Sorted, so that the drawing does not change with the times of the connections.
+  // Sort, so that the drawing doesn't depend on when the connections happened.
   const routes = arrows.toSorted((a, b) => natural(a.id, b.id)).map(arrow => {
     const ends = [slots.get(arrow.client), slots.get(arrow.server)], [low, high] = ends.toSorted((a, b) => a.layer - b.layer);
     const path = [low, addSlot(low.layer + 1, { label: arrow, lane: low.lane })];
@@ -33,7 +33,7 @@ function layered({ boxes, arrows }, hasLanes) {
   return { layers, routes };
 }
 
-/** The largest lane first, and after each one those that it has arrows with. */
+/** Orders the lanes: the largest first, each followed by the lanes that it shares arrows with. */
 function orderLanes(boxes, arrows, laneOf) {
   const bySize = [...grouped(boxes, laneOf)].sort(([, a], [, b]) => b.length - a.length).map(([lane]) => lane), order = new Set();
   const pairs = arrows.map(({ client, server }) => [client, server].map(laneOf));
@@ -46,7 +46,7 @@ function orderLanes(boxes, arrows, laneOf) {
   return [...order];
 }
 
-/** Clients come before their servers, except in cycles, and as close to them as possible. */
+/** Ranks clients before their servers (except in cycles), and as close to them as possible. */
 function rankBoxes(boxes, arrows) {
   const outgoing = grouped(arrows, ({ client }) => client), isServer = box => arrows.some(one => one.server === box && one.client !== box);
   const seen = new Set(), order = [];
@@ -70,8 +70,8 @@ function rankBoxes(boxes, arrows) {
 const meanPlace = (slots, otherwise) => slots.length ? total(slots, slot => slot.place) / slots.length : otherwise;
 
 /**
- * Reduces crossings: sorts each layer by the mean place of its neighbours, forwards and backwards
- * in turn.
+ * Reduces crossings by sorting each layer by its neighbours' mean position, in alternating forward
+ * and backward sweeps.
  */
 function orderLayers(layers) {
   const number = layer => layer.forEach((slot, i) => { slot.place = (i + 0.5) / layer.length; });
@@ -86,8 +86,8 @@ function orderLayers(layers) {
 }
 
 /**
- * Sets `place`, the centre of each slot within its layer: near its neighbours, in order, and within
- * the extent, which is returned.
+ * Sets each slot's `place`, its centre within the layer. Slots keep their order and move close to
+ * their neighbours. Returns the extent that all slots fit into.
  */
 function placeSlots(layers, size) {
   let end = 0;
@@ -103,8 +103,8 @@ function placeSlots(layers, size) {
   return end;
 }
 /**
- * The places nearest to the wanted ones without overlap: slots that would overlap join a block
- * (pool adjacent violators).
+ * Places slots as close to the wanted positions as possible without overlap. Slots that would
+ * overlap are merged into a block (pool adjacent violators algorithm).
  */
 function pack({ slots: layer, start, extent }, wanted, size) {
   const blocks = [];

@@ -2,8 +2,8 @@
 const MAX_MATRIX_BOXES = 60;
 
 /**
- * Returns the table, and whether boxes were left out. Those with refused and with recent
- * connections are kept.
+ * Returns the table, and whether boxes were left out. Boxes with refused or recent connections are
+ * kept first.
  */
 function matrix({ boxes, arrows }, selected) {
   const [allClients, allServers] = ['client', 'server'].map(end => [...new Set(arrows.map(arrow => arrow[end]))]);

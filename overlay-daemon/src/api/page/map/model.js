@@ -1,10 +1,10 @@
 // What the map shows: the response of `cluster/map`, filtered and grouped into boxes and arrows. It
 // does not access the document.
-/** With more workloads, each namespace is one box. */
+/** Above this many workloads, each namespace collapses into one box. */
 const MAX_UNGROUPED = 24;
 const PROTOCOLS = { 1: 'ICMP', 6: 'TCP', 17: 'UDP', 58: 'ICMPv6', 132: 'SCTP' };
 /**
- * The groups of what has no namespace, by the role of the workload. No namespace has such a name.
+ * Group names for workloads without a namespace, by role. They can't clash with a real namespace.
  */
 const GROUPS = { pods: '(containers)', node: '(nodes)', api: '(nodes)', unnamed: `(unknown ${TERMS.pod}s)`, outside: '(outside)' };
 
@@ -15,14 +15,14 @@ const isRefused = ({ verdict }) => verdict === 'refused';
 const total = (items, value) => items.reduce((sum, item) => sum + value(item), 0);
 
 /**
- * Gives workloads and connections the ids that identify them in later responses, and the texts that
- * the filter searches.
+ * Gives workloads and connections IDs that are stable across responses, and the text that the
+ * filter searches.
  */
 function indexMap(response, listedNetworks) {
   const byContainer = networksBy(listedNetworks, ({ name }) => [name]);
   const workloads = response.workloads.map(workload => {
-    // On plain hosts, the networks of a container take the place of a namespace. They list the name
-    // as in DNS.
+    // On plain hosts, a container's networks stand in for the namespace. Networks list containers
+    // by their lowercase DNS name.
     const own = workload.role === 'pods' && byContainer.get(workload.name.toLowerCase()) || [];
     const namespace = own.join(', ') || workload.namespace, group = namespace ?? GROUPS[workload.role];
     return { ...workload, namespace, group, networks: own, id: [workload.role, workload.kind, qualified(workload)].join(':'),
@@ -55,7 +55,9 @@ function filterConnections(connections, view) {
       && (!view.around || ends.some(end => end.id === view.around));
   });
 }
-/** Without the allowed probes of kubelet and DNS queries; nothing if these are all. */
+/**
+ * Removes allowed kubelet probes and DNS queries from a connection. Returns [] if nothing is left.
+ */
 function withoutRoutine(connection) {
   const ports = connection.ports.filter(({ routine }) => !routine);
   const count = connection.count - total(connection.ports, port => port.routine ? port.count : 0);
@@ -64,8 +66,8 @@ function withoutRoutine(connection) {
 const endsOf = arrows => [...new Set(arrows.flatMap(({ client, server }) => [client, server]))];
 
 /**
- * Groups the workloads by namespace if they are many, except those that the view asks for. Arrows
- * keep the order of the connections.
+ * Groups the workloads by namespace if there are many, except for the workloads that the view asks
+ * for. Arrows keep the order of the connections.
  */
 function diagramOf(connections, view) {
   const workloads = endsOf(connections), words = wordsOf(view);
@@ -82,12 +84,12 @@ function diagramOf(connections, view) {
     ({ id, parts, client: boxes.get(parts[0].client), server: boxes.get(parts[0].server), verdict: parts[0].verdict }));
   return { boxes: endsOf(arrows).sort(byName), arrows };
 }
-/** Workloads before groups, and both by namespace and name. */
+/** Sorts workloads before groups, then by namespace and name. */
 const byName = (a, b) => !!a.isGroup - !!b.isGroup || natural(a.group, b.group) || natural(a.name, b.name) || natural(a.id, b.id);
 
 /**
- * The box or the arrow with an id, whatever the grouping, and its connections as `parts`. Undefined
- * if it has none.
+ * Finds the box or arrow with this ID, regardless of grouping, and returns it with its connections
+ * as `parts`. Returns undefined if it has no connections.
  */
 function findSelected(connections, id) {
   const boxWith = (workload, wanted) => [workload, groupBox(workload.group)].find(box => box.id === wanted);
@@ -114,8 +116,8 @@ const MARKS = { allowed: '✓', unconfirmed: '→', unanswered: '?', refused: '�
 const MARKS_LEGEND = '✓ answered, ? unanswered, → allowed (not TCP), ✕ refused.';
 const isTcp = port => protocolName(port) === 'TCP';
 /**
- * The key in MARKS and the CSS class for an arrow or a connection. Only TCP earns a tick, because
- * the nodes record no other answers.
+ * The MARKS key and CSS class for an arrow or a connection. Only TCP gets a tick, because the nodes
+ * don't record replies for other protocols.
  */
 function outcome(item) {
   const hasTcp = (item.parts ?? [item]).some(({ ports }) => ports.some(isTcp));

@@ -1,7 +1,7 @@
-// The policies that have decided about a connection, with their content.
+// Shows the policies that allowed or refused a connection, with their content.
 const CLUSTER_POLICY = 'ClusterNetworkPolicy/';
 
-/** `objects` is the response of `policy/objects`, an Error, or null while it is requested. */
+/** `objects` is the `policy/objects` response, an Error, or null while the request is pending. */
 function policyPart(name, objects) {
   const isClusterWide = name.startsWith(CLUSTER_POLICY);
   const title = html('h3', {}, isClusterWide ? name.replace('/', ' ') : 'NetworkPolicy ' + name);
@@ -15,7 +15,7 @@ function policyPart(name, objects) {
 const policyAge = objects => objects?.outdated ? `The policies may be outdated: ${objects.outdated}`
   : 'Policies are shown as they are now. They may have changed since the connection.';
 
-/** A JSON value in YAML's block style, without the fields that are null. */
+/** Formats a JSON value as block-style YAML, omitting null fields. */
 function yamlLines(value) {
   if (typeof value !== 'object') return [yamlScalar(value)];
   if (Array.isArray(value))

@@ -1,11 +1,10 @@
-// The view of the map: its requests, its controls and its parts. The fragment of the URL holds
-// filter and selection.
+// The map view: its requests, controls and sections. The URL fragment holds filter and selection.
 /** Each request makes the daemon ask all nodes. */
 const MAP_INTERVAL_MS = 15000, MAP_TIMEOUT_MS = 60000;
 const MAX_TABLE_ROWS = 200;
 const VIEW_KEYS = ['filter', 'namespace', 'around', 'refused', 'routine', 'minutes', 'select'];
 const SWITCHES = ['refused', 'routine'];
-/** `minutes` and `at` describe the last request, and `objects` is as policyPart() expects it. */
+/** `minutes` and `at` describe the last request. See policyPart() for `objects`. */
 const cluster = { map: null, error: null, minutes: null, at: 0, isLoading: false, objects: null, areObjectsCurrent: false, drawn: '' };
 
 function currentView() {
@@ -21,7 +20,7 @@ function changeView(change) {
 }
 
 /**
- * Draws the map, and requests it when it is due. Nothing is requested while another view or tab is
+ * Draws the map, and fetches it again when due. Nothing is fetched while another view or tab is
  * open.
  */
 function showMap() {
@@ -77,7 +76,7 @@ function drawMap(map, view, width) {
   text($('map-detail-title'), title);
   updateItems($('map-detail'), ...content);
   drawConnections(connections, view.select);
-  // If the focused element is gone, the keyboard continues in its part.
+  // If the focused element is gone, keep the focus in the same section.
   if (document.activeElement === document.body) focusedPart?.querySelector('h2[tabindex], [tabindex="0"]')?.focus({ preventScroll: true });
 }
 function scopeLine(map, connections, view) {
