@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use base::{subnet_of, with_prefix};
 use cni::admission;
 use hickory_proto::op::ResponseCode;
 use ipnetwork::IpNetwork;
@@ -257,8 +258,6 @@ impl Resolver {
             .node_prefixes
             .iter()
             .find(|(cluster_cidr, _)| cluster_cidr.contains(address))?;
-        // Neither call can fail: the prefix length comes from a CIDR of the same family.
-        let first_address = IpNetwork::new(address, prefix).ok()?.network();
-        IpNetwork::new(first_address, prefix).ok()
+        Some(subnet_of(with_prefix(address, prefix)))
     }
 }

@@ -13,7 +13,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use base::IpFamily;
+use base::{IpFamily, subnet_of};
 use futures_util::future::join_all;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
@@ -204,7 +204,7 @@ fn common_range(range: IpNetwork, cidr: IpNetwork) -> Option<IpNetwork> {
 /// its family.
 fn widened(cidr: IpNetwork, prefix: u8) -> Option<IpNetwork> {
     let with_host_bits = IpNetwork::new(cidr.ip(), prefix).ok()?;
-    IpNetwork::new(with_host_bits.network(), prefix).ok()
+    Some(subnet_of(with_host_bits))
 }
 
 /// The ranges in the ConfigMaps. Many distributions have neither ConfigMap, so an error is not
