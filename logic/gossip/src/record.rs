@@ -111,25 +111,29 @@ impl Record {
 
     /// Signs this version. `key` must be the private key for [`Record::key`].
     pub fn sign(&mut self, key: &PrivateKey) {
-        self.signature = key.sign(Purpose::Record, &self.signed_content());
+        let content = self.signed_content();
+        debug_assert!(content.is_ok(), "{content:?}");
+        // A record that can't be encoded can't be sent either, so it needs no signature.
+        if let Ok(content) = content {
+            self.signature = key.sign(Purpose::Record, &content);
+        }
     }
 
     /// Whether the node has signed this version.
     pub fn is_signed(&self) -> bool {
-        let content = self.signed_content();
-        self.key.verify(Purpose::Record, &content, &self.signature)
+        self.signed_content()
+            .is_ok_and(|content| self.key.verify(Purpose::Record, &content, &self.signature))
     }
 
     /// The bytes that the signature covers: the encoded record with `signature` and `forgotten`
     /// reset.
-    fn signed_content(&self) -> Vec<u8> {
+    fn signed_content(&self) -> postcard::Result<Vec<u8>> {
         let unsigned = Self {
             forgotten: false,
             signature: Signature::default(),
             ..self.clone()
         };
-        // Encoding a record into a `Vec` cannot fail: all its sequences have a known length.
-        postcard::to_allocvec(&unsigned).unwrap_or_default()
+        postcard::to_allocvec(&unsigned)
     }
 
     /// Hash of name, key and version. Nodes compare it in digests, so its input and their order are

@@ -12,7 +12,7 @@ use rand::{Rng, RngExt};
 use crate::limits::MAX_PAYLOAD;
 use crate::record::{BUCKETS, Record};
 use crate::signature::PrivateKey;
-use crate::wire::{Buckets, Message};
+use crate::wire::{Buckets, Message, encoded_size};
 
 /// Maximum number of datagrams sent in reply to one digest.
 const MAX_ANSWER_DATAGRAMS: usize = 12;
@@ -267,10 +267,4 @@ impl RecordStore {
         }
         packed
     }
-}
-
-/// A record's size in a message. Encoding into a `Vec` cannot fail; if it did, the record would
-/// count as too large.
-fn encoded_size(record: &Record) -> usize {
-    postcard::to_allocvec(record).map_or(MAX_PAYLOAD, |bytes| bytes.len())
 }

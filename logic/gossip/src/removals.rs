@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::record::name_hash;
 use crate::signature::PublicKey;
 use crate::transit::NodeId;
+use crate::wire::encoded_hash;
 
 /// Beyond this number, the oldest removal is dropped.
 const MAX_REMOVALS: usize = 1024;
@@ -42,8 +42,7 @@ impl Removal {
     /// The first 64 bits of the SHA-256 hash of the encoded removal. Nodes compare it, so it is
     /// part of the protocol.
     fn hash(&self) -> u64 {
-        // Encoding numbers and a key into a `Vec` cannot fail.
-        let hash = Sha256::digest(postcard::to_allocvec(self).unwrap_or_default());
+        let hash = encoded_hash(&[], self);
         u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
     }
 }

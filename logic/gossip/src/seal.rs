@@ -196,19 +196,18 @@ impl Seal {
         }
     }
 
-    /// Encrypts a payload for a receiver. If no key or no randomness is available, returns an empty
-    /// datagram, which every receiver rejects.
-    pub fn seal(&mut self, payload: &[u8], receiver: IpAddr) -> Vec<u8> {
+    /// Encrypts a payload for a receiver. Returns `None` if no key or no randomness is available.
+    pub fn seal(&mut self, payload: &[u8], receiver: IpAddr) -> Option<Vec<u8>> {
         let Some(cipher) = self.ciphers.first() else {
             tracing::debug!("cannot encrypt a datagram without a key");
-            return Vec::new();
+            return None;
         };
         // Get each nonce from the kernel. An in-process generator would repeat its output in a
         // cloned VM.
         let mut nonce = [0; NONCE_BYTES];
         if let Err(error) = SysRng.try_fill_bytes(&mut nonce) {
             tracing::debug!(%error, "cannot generate a nonce for a datagram");
-            return Vec::new();
+            return None;
         }
         self.counter += 1;
         let header: HeaderFields<'_> = (&self.name, self.session, self.counter, self.public_key);
@@ -216,7 +215,7 @@ impl Seal {
             Ok(encoded) => encoded,
             Err(error) => {
                 tracing::debug!(%error, "cannot encode the header of a datagram");
-                return Vec::new();
+                return None;
             }
         };
         body.extend_from_slice(payload);
@@ -227,13 +226,13 @@ impl Seal {
         let encrypted = cipher.encrypt_in_place(&XNonce::from(nonce), &additional_data, &mut body);
         if let Err(error) = encrypted {
             tracing::debug!(%error, "cannot encrypt a datagram");
-            return Vec::new();
+            return None;
         }
         let mut datagram = Vec::with_capacity(1 + NONCE_BYTES + body.len());
         datagram.push(VERSION);
         datagram.extend_from_slice(&nonce);
         datagram.extend_from_slice(&body);
-        datagram
+        Some(datagram)
     }
 
     /// The bytes that are authenticated but not sent. Their order is part of the protocol: version,

@@ -301,7 +301,9 @@ fn send_in_name(net: &mut Net, sender: u8, name: &str, to: u8, message: &wire::M
     let keys = [Key::from_secret(b"k")];
     let mut seal = seal::Seal::new(&keys, "test", name.into(), private_key(sender));
     seal.set_session(net.time().wall.as_micros() as u64);
-    let bytes = seal.seal(&message.encode().unwrap(), address(to).ip());
+    let bytes = seal
+        .seal(&message.encode().unwrap(), address(to).ip())
+        .unwrap();
     let from = address(sender);
     net.command(to, Input::Datagram { from, bytes });
 }

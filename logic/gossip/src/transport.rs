@@ -231,18 +231,23 @@ impl Gossip {
         self.mismatches.insert(from, (mismatch, now));
     }
 
-    /// Replaces the payload of each [`Output::Send`] by the encrypted datagram, and counts it.
+    /// Replaces the payload of each [`Output::Send`] by the encrypted datagram, and counts it. A
+    /// payload that can't be encrypted is dropped, like a lost datagram.
     fn encrypt(&mut self, mut outputs: Vec<Output>) -> Vec<Output> {
-        for output in &mut outputs {
+        outputs.retain_mut(|output| {
             if let Output::Send {
                 receiver, bytes, ..
             } = output
             {
-                *bytes = self.seal.seal(bytes, *receiver);
+                let Some(datagram) = self.seal.seal(bytes, *receiver) else {
+                    return false;
+                };
+                *bytes = datagram;
                 self.counters.sent_datagrams += 1;
                 self.counters.sent_bytes += bytes.len() as u64;
             }
-        }
+            true
+        });
         outputs
     }
 

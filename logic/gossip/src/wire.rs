@@ -11,9 +11,11 @@ use std::net::SocketAddr;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::election::{ElectorList, Holders, Reply, Request};
 use crate::keyring::Step;
+use crate::limits::MAX_PAYLOAD;
 use crate::record::{BUCKETS, Identity, Record};
 use crate::removals::Removal;
 use crate::transit::NodeId;
@@ -357,6 +359,26 @@ impl Message {
     pub fn decode(bytes: &[u8]) -> postcard::Result<Self> {
         postcard::take_from_bytes(bytes).map(|(message, _)| message)
     }
+}
+
+/// The number of bytes that `value` takes in a message. A value that can't be encoded is a bug, and
+/// counts as filling a whole datagram.
+pub(crate) fn encoded_size(value: &(impl Serialize + ?Sized)) -> usize {
+    let encoded = postcard::to_allocvec(value);
+    debug_assert!(encoded.is_ok(), "{encoded:?}");
+    encoded.map_or(MAX_PAYLOAD, |bytes| bytes.len())
+}
+
+/// The SHA-256 hash of `prefix` followed by the encoding of `value`. A value that can't be encoded
+/// is a bug.
+pub(crate) fn encoded_hash(prefix: &[u8], value: &impl Serialize) -> [u8; 32] {
+    let mut hasher = Sha256::new_with_prefix(prefix);
+    let encoded = postcard::to_allocvec(value);
+    debug_assert!(encoded.is_ok(), "{encoded:?}");
+    if let Ok(bytes) = encoded {
+        hasher.update(bytes);
+    }
+    hasher.finalize().into()
 }
 
 /// Takes the next value from the bytes after a message. Older releases don't append it, so a

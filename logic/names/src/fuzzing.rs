@@ -43,7 +43,9 @@ pub fn datagram(bytes: &[u8]) {
                 body,
                 ..message
             };
-            receive(&mut replica, &with_echo.encode());
+            if let Some(datagram) = with_echo.encode() {
+                receive(&mut replica, &datagram);
+            }
         }
     }
     let hash = Table::decode(bytes).map_or(empty_hash, |table| table.hash());
@@ -72,7 +74,9 @@ pub fn datagram(bytes: &[u8]) {
             body,
             ..query
         };
-        receive(&mut replica, &message.encode());
+        if let Some(datagram) = message.encode() {
+            receive(&mut replica, &datagram);
+        }
     }
 }
 

@@ -66,9 +66,11 @@ impl Body<'_> {
 }
 
 impl<'a> Message<'a> {
-    pub fn encode(&self) -> Vec<u8> {
-        // Writing to a Vec cannot fail.
-        postcard::to_extend(self, MAGIC.to_vec()).unwrap_or_default()
+    /// The datagram for this message. `None` indicates a bug, and the caller sends nothing.
+    pub fn encode(&self) -> Option<Vec<u8>> {
+        let datagram = postcard::to_extend(self, MAGIC.to_vec());
+        debug_assert!(datagram.is_ok(), "{datagram:?}");
+        datagram.ok()
     }
 
     /// `None` if the datagram is too long or malformed; the caller counts it. Bytes after the

@@ -164,7 +164,9 @@ impl Replica {
                     seen: 0,
                     ..peer.message(&self.own, Body::Status)
                 };
-                self.send(from, reply.encode());
+                if let Some(reply) = reply.encode() {
+                    self.send(from, reply);
+                }
             }
             return;
         }
@@ -213,7 +215,7 @@ impl Replica {
                 self.outputs.push_back(Output::Changed(address));
             }
             let request = match kind {
-                RequestKind::Push => Some(peer.prepare_push(&mut self.own)),
+                RequestKind::Push => peer.prepare_push(&mut self.own),
                 RequestKind::Fetch => peer.fetch_request(&self.own),
             };
             if let Some(request) = request {

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use node_api::config::{BgpPeer, Config, Secret};
 use node_api::state_files::StateFile;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::watch;
 
 use crate::core::State;
@@ -66,7 +66,12 @@ struct StoredRecord {
     /// Serializing redacts the password of the record's peer.
     record: SessionRecord,
     /// The password in clear text. Only the file in `run_dir` has it.
-    password: Option<String>,
+    #[serde(serialize_with = "reveal")]
+    password: Option<Secret>,
+}
+
+fn reveal<S: Serializer>(password: &Option<Secret>, to: S) -> Result<S::Ok, S::Error> {
+    password.as_ref().map(Secret::reveal).serialize(to)
 }
 
 /// The records with their two files: one in `run_dir`, and one without passwords in `state_dir`,
@@ -91,9 +96,7 @@ impl RecordStore {
             password,
         } in entries.unwrap_or_default()
         {
-            // Deserializing is the only way to make a `Secret`. It cannot fail for a string or
-            // null.
-            record.peer.password = serde_json::from_value(password.into()).unwrap_or_default();
+            record.peer.password = password;
             former.push(record);
         }
         let mut current = Vec::new();
@@ -150,10 +153,9 @@ impl RecordStore {
         let mut without_passwords = Vec::new();
         let records = self.records.borrow();
         for record in records.all() {
-            let password = record.peer.password.as_ref().map(Secret::reveal);
             with_passwords.push(StoredRecord {
                 record: record.clone(),
-                password: password.map(str::to_owned),
+                password: record.peer.password.clone(),
             });
             without_passwords.push(StoredRecord {
                 record: record.clone(),

@@ -14,7 +14,7 @@ pub fn token(bytes: &[u8]) {
     // Most inputs are not valid tokens, which is fine.
     let parsed = String::from_utf8_lossy(bytes).parse::<Token>().ok();
     for token in parsed.into_iter().chain(token::decode_fields(bytes)) {
-        assert_eq!(token.encode().parse(), Ok(token));
+        assert_eq!(token.encode().map(|text| text.parse()), Ok(Ok(token)));
     }
 }
 

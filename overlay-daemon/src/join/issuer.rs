@@ -333,16 +333,14 @@ impl Issuer {
 
     /// Writes `store` to the file, and makes it the current store if that succeeds.
     async fn commit(&mut self, store: TokenStore) -> Result<(), Problem> {
-        // Serializing cannot fail: the store has no map whose keys JSON can't represent.
-        let bytes = serde_json::to_vec(&store).unwrap_or_default();
-        state_files::write(self.path(), bytes)
+        let path = self.path();
+        let failed = |error: std::io::Error| {
+            Problem::new(path.display(), format!("cannot write the tokens: {error}"))
+        };
+        let bytes = serde_json::to_vec(&store).map_err(|error| failed(error.into()))?;
+        state_files::write(path.clone(), bytes)
             .await
-            .map_err(|error| {
-                Problem::new(
-                    self.path().display(),
-                    format!("cannot write the tokens: {error}"),
-                )
-            })?;
+            .map_err(failed)?;
         self.store = store;
         Ok(())
     }

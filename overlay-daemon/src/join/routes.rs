@@ -8,6 +8,7 @@ use node_api::Problem;
 use node_api::socket::tokens::ListedToken;
 
 use super::issuer::{IssuerCommand, TokenLimits, ask};
+use super::token::Token;
 use crate::core::State;
 use crate::membership::gossip::retire;
 use crate::membership::source::Membership;
@@ -34,7 +35,13 @@ async fn create(
     let uses = (uses > 0).then_some(uses);
     let limits = TokenLimits { seconds, uses };
     let created = ask(&state, |result| IssuerCommand::Create(limits, result)).await;
-    respond(created.map(|result| result.map(|token| token.encode())))
+    respond(created.map(|result| token_text(&result?)))
+}
+
+fn token_text(token: &Token) -> Result<String, Problem> {
+    token
+        .encode()
+        .map_err(|error| Problem::new("this node", format!("cannot encode the token: {error}")))
 }
 
 async fn revoke(

@@ -67,15 +67,14 @@ impl Token {
     }
 
     /// Encodes the token as text, including the secret.
-    pub(super) fn encode(&self) -> String {
-        // Serializing numbers and addresses into a vector cannot fail.
-        let mut bytes = postcard::to_allocvec(self).unwrap_or_default();
+    pub(super) fn encode(&self) -> postcard::Result<String> {
+        let mut bytes = postcard::to_allocvec(self)?;
         if let Some(public) = &self.public {
             bytes.extend(public.to_string().into_bytes());
         }
 
         bytes.extend(checksum(&bytes));
-        format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
+        Ok(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes)))
     }
 }
 
@@ -188,7 +187,7 @@ mod tests {
 
     #[test]
     fn pasted_token_is_accepted() {
-        let text = example().encode();
+        let text = example().encode().unwrap();
         let (start, end) = text.split_at(71);
         for pasted in [
             format!("\"{text}\""),
@@ -207,7 +206,7 @@ mod tests {
 
     #[test]
     fn replaced_character_is_named() {
-        let mut text = example().encode();
+        let mut text = example().encode().unwrap();
         text.replace_range(30..32, "–");
         let error = text.parse::<Token>().unwrap_err().to_string();
         assert!(error.contains("'–' (U+2013)"), "{error}");
@@ -216,7 +215,7 @@ mod tests {
     #[test]
     fn each_mistyped_or_missing_character_is_noticed() {
         let token = example();
-        let text = token.encode();
+        let text = token.encode().unwrap();
         assert_eq!(format!(" {text}\r\n").parse(), Ok(token));
         for at in 0..text.len() {
             let (before, after) = (&text[..at], &text[at + 1..]);

@@ -57,7 +57,9 @@ use self::ownership::{Ownership, StateOrigin, random_id};
 use self::peers::Peers;
 use self::records::{EtcdRecords, NodeRecord};
 use self::refusal::EtcdRefusal;
-use self::registration::{OwnRegistration, RegistrationObstacle, next_update, own_cidrs};
+use self::registration::{
+    OwnRegistration, OwnValues, RegistrationObstacle, next_update, own_cidrs,
+};
 use self::stranded::Stranded;
 use self::watch::{Changes, Watch};
 use super::cache;
@@ -407,8 +409,11 @@ impl EtcdDriver {
     /// records any obstacle and saves the CIDRs that etcd confirmed.
     async fn register(&mut self, presence: HeldLease, ownership: HeldLease) -> Result<(), Error> {
         for _ in 0..MAX_UPDATES {
+            let values =
+                OwnValues::encode(&self.config.node_name, &self.record).map_err(Error::encoding)?;
             let own = OwnRegistration {
                 record: &self.record,
+                values,
                 cidrs: self.ownership.cidrs(),
                 last_name: self.ownership.last_name(),
                 presence: presence.id,

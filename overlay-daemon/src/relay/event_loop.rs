@@ -201,8 +201,12 @@ impl EventLoop {
     async fn send(&self, kind: Kind, probe: LaneProbe, length: usize) {
         let source = self.paths.transit.own.id.address(probe.lane);
         let to = SocketAddr::new(probe.peer.address(probe.lane), self.config.probe_port);
-        let bytes = probe.message.encode(kind, length);
-        self.channel.send(Some(source), to, &bytes).await;
+        match probe.message.encode(kind, length) {
+            Ok(bytes) => {
+                self.channel.send(Some(source), to, &bytes).await;
+            }
+            Err(error) => debug!(%error, "cannot encode a lane probe"),
+        }
     }
 
     /// The address from which the WireGuard packets of a peer arrive. The kernel is read at most

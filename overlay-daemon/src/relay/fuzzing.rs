@@ -22,9 +22,10 @@ pub fn lanes(bytes: &[u8]) {
     let Some(message) = LaneMessage::decode(&datagram) else {
         return;
     };
+    let encoded = message.encode(Kind::LaneReply, LENGTH);
     assert_eq!(
-        LaneMessage::decode(&message.encode(Kind::LaneReply, LENGTH)),
-        Some(message)
+        encoded.map(|bytes| LaneMessage::decode(&bytes)),
+        Ok(Some(message))
     );
     let hidden = |id| TransitNode {
         id: NodeId(id),
@@ -49,9 +50,8 @@ pub fn lanes(bytes: &[u8]) {
             };
             paths.record_reply(probe);
             let reply = paths.answer_probe(probe);
-            assert!(
-                reply.is_some_and(|reply| reply.encode(Kind::LaneReply, LENGTH).len() == LENGTH)
-            );
+            let encoded = reply.map(|reply| reply.encode(Kind::LaneReply, LENGTH));
+            assert!(matches!(encoded, Some(Ok(bytes)) if bytes.len() == LENGTH));
         }
     }
     for choice in paths.choices().values() {

@@ -33,12 +33,11 @@ pub(super) struct LaneMessage {
 impl LaneMessage {
     /// The datagram of this message, padded with zeros to `length` bytes, but at least to
     /// [`LENGTH`].
-    pub fn encode(&self, kind: Kind, length: usize) -> Vec<u8> {
-        // Serialization into a vector cannot fail. The id in the header is 0: lane and length
-        // identify a probe.
-        let mut bytes = postcard::to_extend(self, kind.header(0)).unwrap_or_default();
+    pub fn encode(&self, kind: Kind, length: usize) -> postcard::Result<Vec<u8>> {
+        // The id in the header is 0: lane and length identify a probe.
+        let mut bytes = postcard::to_extend(self, kind.header(0))?;
         bytes.resize(length.max(LENGTH), 0);
-        bytes
+        Ok(bytes)
     }
 
     /// The message in a datagram; `None` if the datagram is too short or malformed.

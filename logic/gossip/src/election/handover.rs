@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::{ElectorList, Page, Request};
 use crate::claim::Grant;
 use crate::limits::MAX_PAYLOAD;
+use crate::wire::encoded_size;
 
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for the remaining previous electors once a majority has answered. Their copies
@@ -206,8 +207,7 @@ pub fn page<'a>(grants: impl Iterator<Item = &'a Grant>, serves: u64, from: u32)
     };
     let mut size = PAGE_OVERHEAD;
     for of_slot in rest.chunk_by(|a, b| a.slot == b.slot) {
-        // Encoding into a `Vec` cannot fail. If it did, the slot would get a page of its own.
-        size += postcard::to_allocvec(of_slot).map_or(MAX_PAYLOAD, |bytes| bytes.len());
+        size += encoded_size(of_slot);
         // Each `Grant::is_kept` takes a byte after the message.
         size += of_slot.len();
         if size > MAX_PAYLOAD && !page.grants.is_empty() {

@@ -13,8 +13,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use sha2::{Digest, Sha256};
-
 use super::Machine;
 use crate::interface::Time;
 use crate::node::Reach;
@@ -22,7 +20,7 @@ use crate::parts::nat::MAX_PINGS_PER_ROUND;
 use crate::parts::sender::Sender;
 use crate::record::Record;
 use crate::transit::{Lane, NodeId, is_private, is_transit};
-use crate::wire::{Challenge, Message};
+use crate::wire::{Challenge, Message, encoded_hash};
 
 /// Answers that arrive later than this after the ping are ignored.
 const PING_TIMEOUT_SECONDS: u64 = 10;
@@ -252,11 +250,7 @@ impl Machine {
     /// Builds a ping's content. The cookie is a hash of the other fields and this process's secret
     /// seed, so that answers can be verified statelessly.
     fn challenge(&self, node: NodeId, address: SocketAddr, sent: u64) -> Challenge {
-        // Encoding numbers and an address into a `Vec` cannot fail.
-        let fields = postcard::to_allocvec(&(node, address, sent)).unwrap_or_default();
-        let hash = Sha256::new_with_prefix(self.settings.seed)
-            .chain_update(fields)
-            .finalize();
+        let hash = encoded_hash(&self.settings.seed, &(node, address, sent));
         Challenge {
             node,
             address,

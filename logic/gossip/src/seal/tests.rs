@@ -25,7 +25,7 @@ const RECEIVER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
 impl Seal {
     fn seal_to_receiver(&mut self, payload: &[u8]) -> Vec<u8> {
-        self.seal(payload, RECEIVER)
+        self.seal(payload, RECEIVER).unwrap()
     }
 
     fn received(&mut self, datagram: &[u8]) -> Result<Opened, Rejected> {
@@ -101,10 +101,8 @@ fn datagram_is_accepted_once_by_holders_of_the_key() {
         seal(&[], "b", 1).received(&a.seal_to_receiver(b"x")),
         Err(Rejected::WrongKey)
     );
-    assert_eq!(
-        b.received(&seal(&[], "a", 1).seal_to_receiver(b"x")),
-        Err(Rejected::Malformed)
-    );
+    assert_eq!(seal(&[], "a", 1).seal(b"x", RECEIVER), None);
+    assert_eq!(b.received(&[]), Err(Rejected::Malformed));
 }
 
 #[test]

@@ -145,7 +145,7 @@ impl ReplicationPeer {
 
     /// Returns the datagram that updates the peer's copy: a delta from the acknowledged table if
     /// that fits, otherwise a query.
-    pub fn prepare_push(&mut self, own: &mut OwnTable) -> Vec<u8> {
+    pub fn prepare_push(&mut self, own: &mut OwnTable) -> Option<Vec<u8>> {
         if let Some(from) = &self.acknowledged
             && from.hash() != own.table.hash()
         {
@@ -171,7 +171,7 @@ impl ReplicationPeer {
             table: transfer.hash,
             offset: transfer.bytes.len() as u32,
         };
-        Some(self.message(own, body).encode())
+        self.message(own, body).encode()
     }
 
     /// A message to the peer with this body, and with the current state of both directions.
@@ -221,7 +221,7 @@ impl ReplicationPeer {
         // acknowledgement.
         let needs_reply = message.body.is_request() || is_restarted || effects.has_fetched;
         if needs_reply && effects.reply.is_none() {
-            effects.reply = Some(self.message(own, Body::Status).encode());
+            effects.reply = self.message(own, Body::Status).encode();
         }
         effects
     }
@@ -247,9 +247,7 @@ impl ReplicationPeer {
                 // After an invalid delta, the copy stays as it is, and the reply tells the peer so.
                 self.replace_copy(table, message.hash);
             }
-            Body::Fetch { table, offset } => {
-                effects.reply = Some(self.offer_chunk(own, table, offset))
-            }
+            Body::Fetch { table, offset } => effects.reply = self.offer_chunk(own, table, offset),
             Body::Chunk {
                 table,
                 offset,
@@ -292,7 +290,7 @@ impl ReplicationPeer {
     /// Builds the datagram with the requested chunk of our table, and keeps that version for the
     /// next request. If the wanted version is gone, the chunk is the start of the current table
     /// instead.
-    fn offer_chunk(&mut self, own: &OwnTable, wanted: Hash, offset: u32) -> Vec<u8> {
+    fn offer_chunk(&mut self, own: &OwnTable, wanted: Hash, offset: u32) -> Option<Vec<u8>> {
         let source = match &self.offered {
             Some(offered) if offered.hash() == wanted => Arc::clone(offered),
             _ => Arc::clone(&own.table),

@@ -117,7 +117,7 @@ fn a_sender_that_cannot_receive_changes_nothing() {
         token: [7; 8],
         ..Message::decode(&delta[0]).unwrap()
     };
-    pair.deliver(0, &[forged.encode()]);
+    pair.deliver(0, &[forged.encode().unwrap()]);
     assert_eq!(pair.copy().table, table(0..1));
     pair.nodes[1].receive(address(2), &delta[0], pair.now);
     assert_eq!(pair.nodes[1].counters().rejected, 1);

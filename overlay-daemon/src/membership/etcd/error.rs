@@ -31,6 +31,9 @@ pub(super) enum Error {
     /// The certificates cannot be read.
     #[error("{0}")]
     Configuration(#[from] Problem),
+    /// A request or a value has no JSON form, which is a bug.
+    #[error("cannot encode a request: {0}")]
+    Encoding(String),
     /// The watch failed to report a change that we know happened.
     #[error("{0} does not report changes")]
     SilentWatch(String),
@@ -73,6 +76,10 @@ impl Error {
         }
     }
 
+    pub fn encoding(error: serde_json::Error) -> Self {
+        Self::Encoding(error.to_string())
+    }
+
     pub fn watch_ended(endpoint: &str, cause: impl ToString) -> Self {
         Self::WatchEnded {
             endpoint: endpoint.to_owned(),
@@ -89,13 +96,15 @@ impl Error {
 
     /// Whether the error may be specific to this endpoint, so that another one is worth trying.
     pub fn is_local(&self) -> bool {
-        !matches!(self, Self::Configuration(_)) && self.refusal().is_none_or(EtcdRefusal::is_local)
+        !matches!(self, Self::Configuration(_) | Self::Encoding(_))
+            && self.refusal().is_none_or(EtcdRefusal::is_local)
     }
 
     /// What the operator can do about the error.
     pub fn remedy(&self) -> &'static str {
         match self {
             Self::Configuration(_) => "the file is read again every few seconds",
+            Self::Encoding(_) => "report this as a bug in Heddle",
             Self::Unreachable { .. } => {
                 "test it with `etcdctl endpoint status`, and compare scheme, address and port in \"etcd_endpoints\" with the member's --listen-client-urls, or --listen-client-http-urls if it is set"
             }

@@ -52,7 +52,8 @@ pub async fn import_flannel(
     let mut result = Vec::new();
     for (cidr, address) in subnets {
         if !records.claims.contains_key(&cidr) {
-            write(&mut client, &reserve(config, cidr, address), &mut records).await?;
+            let update = reserve(config, cidr, address).map_err(failed)?;
+            write(&mut client, &update, &mut records).await?;
         }
         let claim = records
             .claims
@@ -149,17 +150,18 @@ fn failed(error: Error) -> Problem {
 }
 
 /// The update that reserves a free CIDR for the node with this address.
-fn reserve(config: &Config, cidr: IpNetwork, address: IpAddr) -> Update {
+fn reserve(config: &Config, cidr: IpNetwork, address: IpAddr) -> Result<Update, Error> {
     let key = claim_key(&config.etcd_prefix, cidr);
     let claim = Claim {
         node: address.to_string(),
         instance: None,
     };
-    Update {
+    let value = claim.encode().map_err(Error::encoding)?;
+    Ok(Update {
         expected: vec![(key.clone(), ABSENT)],
-        put: vec![(key, claim.encode(), NO_LEASE)],
+        put: vec![(key, value, NO_LEASE)],
         delete: Vec::new(),
-    }
+    })
 }
 
 /// The CIDRs of a subnet and the address of its node. The key ends with `10.5.34.0-24` or, with

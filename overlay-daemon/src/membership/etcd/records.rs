@@ -36,9 +36,8 @@ pub(super) struct Claim {
 
 impl Claim {
     /// The value of the claim's key.
-    pub fn encode(&self) -> Vec<u8> {
-        // Serializing strings cannot fail.
-        serde_json::to_vec(self).unwrap_or_default()
+    pub fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        serde_json::to_vec(self)
     }
 }
 

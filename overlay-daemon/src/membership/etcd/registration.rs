@@ -22,6 +22,7 @@ use super::records::{Claim, EtcdRecords, NodeRecord, Stored};
 #[derive(Clone, Debug)]
 pub(super) struct OwnRegistration<'a> {
     pub record: &'a NodeRecord,
+    pub values: OwnValues,
     /// The CIDRs that this node owned last. It claims them again if etcd has lost its data.
     pub cidrs: &'a [IpNetwork],
     /// The name under which this node owned `cidrs`.
@@ -30,6 +31,28 @@ pub(super) struct OwnRegistration<'a> {
     pub presence: i64,
     /// The lease of `owners/INSTANCE`.
     pub ownership: i64,
+}
+
+/// The encoded values that this node writes to etcd.
+#[derive(Clone, Debug)]
+pub(super) struct OwnValues {
+    /// The value of `nodes/NAME`.
+    record: Vec<u8>,
+    /// The value of each of its `claims/CIDR`.
+    claim: Vec<u8>,
+}
+
+impl OwnValues {
+    pub fn encode(node_name: &str, record: &NodeRecord) -> serde_json::Result<Self> {
+        let claim = Claim {
+            node: node_name.to_owned(),
+            instance: Some(record.instance.clone()),
+        };
+        Ok(Self {
+            record: serde_json::to_vec(record)?,
+            claim: claim.encode()?,
+        })
+    }
 }
 
 /// Why this node cannot register itself or claim a CIDR until something changes.
@@ -212,8 +235,7 @@ fn register(
         let claim = revision(records.claims.get(&cidr));
         expected.push((claim_key(names.prefix, cidr), claim));
     }
-    // Serializing strings, addresses and a key cannot fail.
-    let record = serde_json::to_vec(own.record).unwrap_or_default();
+    let record = own.values.record.clone();
     let name = config.node_name.clone().into_bytes();
     Ok(Some(Update {
         expected,
@@ -253,18 +275,9 @@ fn rename(
         update
             .expected
             .push((key.clone(), revision(records.claims.get(&cidr))));
-        update.put.push((key, own_claim(own, config), NO_LEASE));
+        update.put.push((key, own.values.claim.clone(), NO_LEASE));
     }
     (!update.expected.is_empty()).then_some(update)
-}
-
-/// The value of this node's claims.
-fn own_claim(own: &OwnRegistration<'_>, config: &Config) -> Vec<u8> {
-    let claim = Claim {
-        node: config.node_name.clone(),
-        instance: Some(own.record.instance.clone()),
-    };
-    claim.encode()
 }
 
 /// Deletes a claim that this node does not use, left over from an interrupted claim or a change of
@@ -330,7 +343,7 @@ fn claim(
                 .expected
                 .push((owner_key(names.prefix, previous), ABSENT));
         }
-        update.put.push((key, own_claim(own, config), NO_LEASE));
+        update.put.push((key, own.values.claim.clone(), NO_LEASE));
     }
     // With two address families, both claims may have had the same owner.
     update.expected.sort();

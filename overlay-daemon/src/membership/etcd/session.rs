@@ -79,7 +79,7 @@ impl Session {
         request: &impl Serialize,
         read: impl Fn(String, Incoming) -> F,
     ) -> Result<T, Error> {
-        let body = encode(request);
+        let body = encode(request)?;
         let mut errors = Vec::new();
         for _ in 0..self.endpoints.len() {
             match self.send_logged_in(method, &body, &read).await {
@@ -126,7 +126,7 @@ impl Session {
             return Ok(Login::Anonymous);
         };
         let password = password.reveal();
-        let request = encode(&AuthenticateRequest { name, password });
+        let request = encode(&AuthenticateRequest { name, password })?;
         match self
             .exchange("auth/authenticate", request, &http::message)
             .await
@@ -161,7 +161,7 @@ impl Session {
     }
 }
 
-fn encode(request: &impl Serialize) -> Bytes {
-    // Requests consist of strings, integers and lists, which have a JSON form.
-    serde_json::to_vec(request).unwrap_or_default().into()
+fn encode(request: &impl Serialize) -> Result<Bytes, Error> {
+    let json = serde_json::to_vec(request).map_err(Error::encoding)?;
+    Ok(json.into())
 }

@@ -130,6 +130,7 @@ impl SimulatedNode {
     fn step(&mut self, store: &mut Store) -> Result<bool, RegistrationObstacle> {
         let own = OwnRegistration {
             record: &self.record,
+            values: OwnValues::encode(&self.config.node_name, &self.record).unwrap(),
             cidrs: &self.cidrs,
             last_name: Some(&self.first_name),
             presence: self.lease,
