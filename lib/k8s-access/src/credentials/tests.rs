@@ -1,4 +1,8 @@
 //! Credentials that change while the client runs. `k8s-client` tests their way to the server.
+#![allow(
+    clippy::unwrap_used,
+    reason = "clippy misses `test` in a compound `cfg`"
+)]
 
 use std::fs;
 use std::time::Duration;
