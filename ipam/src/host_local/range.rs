@@ -72,10 +72,9 @@ impl Range {
             && (number(self.start)..=number(self.end)).contains(&number(address))
     }
 
-    /// `address` with the prefix length of the subnet.
+    /// Adds the subnet's prefix length to `address`, which must be in this range.
     pub fn with_prefix(&self, address: IpAddr) -> IpNetwork {
-        // `new` cannot fail: the prefix length is valid for the subnet.
-        IpNetwork::new(address, self.subnet.prefix()).unwrap_or(self.subnet)
+        base::with_prefix(address, self.subnet.prefix())
     }
 
     fn overlaps(&self, other: &Self) -> bool {
@@ -271,10 +270,10 @@ fn number(address: IpAddr) -> u128 {
     }
 }
 
-/// The inverse of [`number`], for the address family of `subnet`.
+/// The inverse of [`number`], for the address family of `subnet`. Saturates at the highest
+/// address.
 fn address_at(subnet: IpNetwork, number: u128) -> IpAddr {
     match subnet {
-        // The conversion cannot fail: an IPv4 address fits in 32 bits.
         IpNetwork::V4(_) => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
         IpNetwork::V6(_) => Ipv6Addr::from(number).into(),
     }

@@ -29,3 +29,14 @@ pub fn all_addresses(family: IpFamily) -> IpNetwork {
     let unspecified = family.choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into());
     with_prefix(unspecified, 0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subnet_has_no_host_bits() {
+        let subnet = subnet_of("10.1.2.77/24".parse().unwrap());
+        assert_eq!(subnet.to_string(), "10.1.2.0/24");
+    }
+}

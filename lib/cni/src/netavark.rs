@@ -144,11 +144,10 @@ fn add_despite_orphans(
 /// units at the same time as the daemon, and podman doesn't retry a failed setup. If the wait times
 /// out, ADD reports the cause.
 fn wait_for_first_status(list: &Conflist) {
-    // Parsing cannot fail: `list` was parsed from these bytes.
-    let conf: Value = serde_json::from_slice(&list.bytes).unwrap_or_default();
     // Only the daemon's conflist names a status file. The file is below `/run`, so it is missing
     // after a boot.
-    let Some(file) = conf["plugins"][0]["statusFile"].as_str() else {
+    let first_plugin = list.plugins.first();
+    let Some(file) = first_plugin.and_then(|plugin| plugin.string("statusFile")) else {
         return;
     };
     let start = Instant::now();

@@ -258,7 +258,8 @@ pub fn format_json(doc: &Value) -> Vec<u8> {
     let mut serializer =
         Serializer::with_formatter(&mut out, PrettyFormatter::with_indent(b"    "));
     // Serializing cannot fail: all keys are strings, and writing to a Vec always succeeds.
-    let _ = doc.serialize(&mut serializer);
+    let written = doc.serialize(&mut serializer);
+    debug_assert!(written.is_ok());
     out
 }
 

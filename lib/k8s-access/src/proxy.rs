@@ -84,8 +84,9 @@ impl Proxy {
     pub fn authorization(&self) -> Option<HeaderValue> {
         let ProxyCredentials { user, password } = self.credentials.as_ref()?;
         let encoded = STANDARD.encode(format!("{user}:{password}"));
-        // The conversion cannot fail: base64 has only characters that a header may contain.
-        let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
+        let value = HeaderValue::try_from(format!("Basic {encoded}"));
+        debug_assert!(value.is_ok(), "base64 is valid in a header");
+        let mut value = value.ok()?;
         value.set_sensitive(true);
         Some(value)
     }

@@ -75,7 +75,9 @@ impl ActiveServer {
         parts.path_and_query = uri.path_and_query().cloned();
         // `from_parts` cannot fail: the server's URL has a scheme and an authority, and each
         // request has a path.
-        if let Ok(redirected) = Uri::from_parts(parts) {
+        let redirected = Uri::from_parts(parts);
+        debug_assert!(redirected.is_ok());
+        if let Ok(redirected) = redirected {
             *uri = redirected;
         }
     }

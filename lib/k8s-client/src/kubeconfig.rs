@@ -109,12 +109,13 @@ fn access_by(
 ) -> Result<Access, Problem> {
     // Without a kubeconfig, this is the ClusterIP of `default/kubernetes`.
     let named_server = config.url.clone();
-    // Config validation has already rejected URLs that do not parse.
-    let mut urls: Vec<Uri> = keys
-        .api_servers
-        .iter()
-        .filter_map(|url| url.parse().ok())
-        .collect();
+    let mut urls = Vec::new();
+    for text in &keys.api_servers {
+        let url = text.parse::<Uri>().map_err(|error| {
+            Problem::new("api_servers", format!("{text:?} is not a URL: {error}"))
+        })?;
+        urls.push(url);
+    }
     match urls.first() {
         Some(first) => config.url = first.clone(),
         None => urls.push(config.url.clone()),

@@ -14,7 +14,7 @@ mod replies;
 
 use std::net::IpAddr;
 
-use base::IpFamily;
+use base::{IpFamily, subnet_of};
 use ipnetwork::IpNetwork;
 
 pub use self::peers::{PeerRoute, PeerRoutes, route_peers};
@@ -118,9 +118,7 @@ impl AdditionalInterface {
                 batch.push(route.replace());
             }
         };
-        // Cannot fail: the prefix length comes from a valid network.
-        let subnet = IpNetwork::new(own.network(), own.prefix()).unwrap_or(own);
-        push_route(subnet, None);
+        push_route(subnet_of(own), None);
         for destination in &self.destinations {
             if IpFamily::of(destination.ip()) == IpFamily::of(gateway) {
                 push_route(*destination, Some(gateway));

@@ -1,6 +1,7 @@
 //! Calculates the rules and routes of an ADD from the current state of the pod. This module has no
 //! side effects.
 
+use base::subnet_of;
 use cni::IpConfig;
 use netlink::route::MAIN_TABLE;
 use netlink::{Route, SourceRule};
@@ -75,7 +76,7 @@ fn source_hints(ips: &[&IpConfig], moved: &[Route]) -> Vec<Route> {
     let mut hints = Vec::new();
     for route in moved {
         let mut ips = ips.iter();
-        let own = ips.find(|ip| subnet::of(route.dst) == subnet::of(ip.address));
+        let own = ips.find(|ip| subnet_of(route.dst) == subnet_of(ip.address));
         let is_on_link = route.gw.is_none() && route.dst.prefix() > 0;
         if own.is_some() || is_on_link {
             hints.push(Route {
@@ -166,7 +167,7 @@ fn applies_to(route: &Route, ip: &IpConfig, ips: &[&IpConfig]) -> bool {
 }
 
 fn is_subnet_route(route: &Route, ip: &IpConfig) -> bool {
-    route.gw.is_none() && subnet::of(route.dst) == subnet::of(ip.address)
+    route.gw.is_none() && subnet_of(route.dst) == subnet_of(ip.address)
 }
 
 impl PodState<'_> {

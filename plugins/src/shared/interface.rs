@@ -6,6 +6,7 @@ pub mod check;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 
+use base::subnet_of;
 use cni::{AddResult, Call, Code, Error, Interface, Result};
 use ipnetwork::IpNetwork;
 use netlink::netns::Netns;
@@ -217,7 +218,7 @@ pub fn gateway_routes(index: u32, result: &AddResult) -> Vec<route::Route> {
             gw: Some(*gateway),
             dev: Some(index),
             src: Some(address.ip()),
-            ..route::Route::to(subnet::of(*address))
+            ..route::Route::to(subnet_of(*address))
         });
     // Addresses can share a gateway or a subnet; the first route to each destination is kept.
     let mut routes: Vec<route::Route> = Vec::new();

@@ -8,9 +8,9 @@ use serde::Deserialize;
 pub const ALLOWED_SOURCES: &str = "ALLOWED_SOURCES";
 
 /// Smallest MTU for IPv4, in bytes (RFC 791; `ETH_MIN_MTU` in the kernel).
-const MIN_MTU: i64 = 68;
+const MIN_MTU: u32 = 68;
 /// Largest MTU of an Ethernet device, in bytes (`ETH_MAX_MTU`, include/uapi/linux/if_ether.h).
-pub const MAX_MTU: i64 = 65_535;
+pub const MAX_MTU: u32 = 65_535;
 
 /// The `dns` key, parsed so that missing fields can be distinguished from empty lists.
 #[derive(Debug, Default, Deserialize)]
@@ -54,10 +54,9 @@ pub struct RawMac {
 /// # Errors
 /// Code 7 if the value is out of range.
 pub fn mtu(value: i64, automatic: &str) -> Result<Option<u32>> {
-    match value {
-        0 => Ok(None),
-        // The conversion cannot fail in this range.
-        MIN_MTU..=MAX_MTU => Ok(u32::try_from(value).ok()),
+    match u32::try_from(value) {
+        Ok(0) => Ok(None),
+        Ok(mtu @ MIN_MTU..=MAX_MTU) => Ok(Some(mtu)),
         _ => Err(Error::invalid_config(format!(
             "\"mtu\": {value} is not an MTU: write {MIN_MTU} to {MAX_MTU}, or 0 for {automatic}"
         ))),

@@ -7,6 +7,7 @@
 
 mod reference;
 
+use base::subnet_of;
 use cni::{Call, Result, identity};
 use ipnetwork::IpNetwork;
 use netlink::nft::{Expr, Handle, Hook, IpFamily, Key, Op, Type};
@@ -123,7 +124,7 @@ fn key(address: IpNetwork) -> (&'static str, Key) {
 /// The element for one of a pod's addresses, along with the chain shared by all pods in the same
 /// network and subnet.
 fn entry(network: &str, address: IpNetwork) -> JumpEntry {
-    let subnet = subnet::of(address);
+    let subnet = subnet_of(address);
     let (map, key) = key(address);
     // With `br_netfilter`, packets to these destinations pass the chain on their way to other pods
     // of the bridge.

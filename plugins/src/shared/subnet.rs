@@ -55,12 +55,6 @@ pub fn same_family(a: IpAddr, b: IpAddr) -> bool {
     a.is_ipv4() == b.is_ipv4()
 }
 
-/// The subnet of an address with a prefix length: `10.0.0.0/24` for `10.0.0.7/24`.
-pub fn of(address: IpNetwork) -> IpNetwork {
-    // Cannot fail: the prefix length is valid for this address family.
-    IpNetwork::new(address.network(), address.prefix()).unwrap_or(address)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,14 +68,6 @@ mod tests {
         assert_eq!(
             first_host("fd00:1::7/64".parse().unwrap()).to_string(),
             "fd00:1::1"
-        );
-    }
-
-    #[test]
-    fn subnet_has_no_host_bits() {
-        assert_eq!(
-            of("10.1.2.77/24".parse().unwrap()).to_string(),
-            "10.1.2.0/24"
         );
     }
 }

@@ -35,7 +35,7 @@ pub fn link(handle: &mut Handle) -> Result<Option<Link>> {
 pub fn mtu(handle: &mut Handle) -> Result<u32> {
     let mtu = link(handle)?.map(|uplink| uplink.mtu);
     // The MTU of `lo` is too large for an Ethernet device.
-    let usable = mtu.filter(|mtu| i64::from(*mtu) <= MAX_MTU);
+    let usable = mtu.filter(|mtu| *mtu <= MAX_MTU);
     Ok(usable.unwrap_or(FALLBACK_MTU))
 }
 

@@ -172,6 +172,11 @@ impl PluginConf {
         })
     }
 
+    /// The string value of `key`, which is matched case-sensitively.
+    pub(crate) fn string(&self, key: &str) -> Option<&str> {
+        self.conf.get(key)?.as_str()
+    }
+
     /// Describes the plugin for error messages, as libcni does.
     pub(super) fn description(&self) -> String {
         let name = go_json::find_key(&self.conf, "name").and_then(|(_, name)| name.as_str());

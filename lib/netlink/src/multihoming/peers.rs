@@ -14,9 +14,9 @@
 //! numbers above `BASE`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use base::IpFamily;
+use base::{IpFamily, all_addresses, subnet_of};
 use ipnetwork::IpNetwork;
 
 use super::{BASE, PRIORITY, PROTOCOL};
@@ -88,21 +88,16 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
 
 /// The two rules that send packets to [`TABLE`] unless their source is already in `source`'s
 /// subnet, in the order in which they must be added.
-fn rules(source: IpNetwork) -> impl Iterator<Item = SourceRule> {
-    // `IpNetwork::new` cannot fail: both prefix lengths are valid for the family.
-    let rule = |address: IpAddr, prefix: u8, table: u32, priority: u32| {
-        Some(SourceRule {
-            source: IpNetwork::new(address, prefix).ok()?,
-            table,
-            priority: Some(priority),
-            protocol: Some(PROTOCOL),
-        })
+fn rules(source: IpNetwork) -> [SourceRule; 2] {
+    let rule = |source: IpNetwork, table: u32, priority: u32| SourceRule {
+        source,
+        table,
+        priority: Some(priority),
+        protocol: Some(PROTOCOL),
     };
-    let any = IpFamily::of(source.ip()).choose(
-        IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    );
-    let from_subnet = rule(source.network(), source.prefix(), MAIN_TABLE, PRIORITY + 1);
-    let from_all = rule(any, 0, TABLE, PRIORITY + 2);
-    from_subnet.into_iter().chain(from_all)
+    let any = all_addresses(IpFamily::of(source.ip()));
+    [
+        rule(subnet_of(source), MAIN_TABLE, PRIORITY + 1),
+        rule(any, TABLE, PRIORITY + 2),
+    ]
 }

@@ -489,7 +489,7 @@ fn set_bits(bits: &[u8]) -> Step {
 
 fn mask_and_xor(mask: Vec<u8>, xor: Vec<u8>) -> Step {
     // A mask has at most 16 bytes.
-    let length = u32::try_from(mask.len()).unwrap_or_default();
+    let length = u32::try_from(mask.len()).unwrap_or(u32::MAX);
     Expressions::Bitwise(vec![
         Bitwise::SourceRegister(Register::Reg1),
         Bitwise::DestinationRegister(Register::Reg1),

@@ -133,6 +133,7 @@ fn numbers(values: &[u32]) -> Vec<u8> {
 
 /// Encodes one field. Every value in this file fits the one-byte length.
 fn field(kind: u8, value: &[u8]) -> Vec<u8> {
-    let length = u8::try_from(value.len()).unwrap_or_default();
+    debug_assert!(value.len() <= usize::from(u8::MAX));
+    let length = u8::try_from(value.len()).unwrap_or(u8::MAX);
     [&[kind, length], value].concat()
 }

@@ -346,9 +346,10 @@ impl Transaction {
     pub fn set_changes(&self) -> impl Iterator<Item = (&str, SetChange)> {
         self.messages().filter_map(|(kind, payload)| {
             let keys = || {
-                // Parsing cannot fail: we encoded the message ourselves.
-                let elements = element::parse(payload).unwrap_or_default();
-                elements.into_iter().map(|element| element.key).collect()
+                let elements = element::parse(payload);
+                debug_assert!(elements.is_ok(), "we encoded this message ourselves");
+                let elements = elements.into_iter().flatten();
+                elements.map(|element| element.key).collect()
             };
             let change = match kind {
                 NEW_ELEMENT => SetChange::Add(keys()),

@@ -5,6 +5,7 @@
 //! changes by other software: `tcpdump` enabling promiscuous mode, `tuning` setting a different
 //! MTU, `sbr` moving routes to another table, or a VPN client taking over the default route.
 
+use base::subnet_of;
 use cni::{AddResult, Call, Code, Error, Interface, IpConfig, Result};
 use netlink::{Handle, Link, Route, RouteFilter};
 
@@ -87,7 +88,7 @@ fn check_addresses(call: &Call, pod: &mut Handle, eth: &Link, result: &AddResult
 fn check_routes(call: &Call, pod: &mut Handle, result: &AddResult) -> Result<()> {
     let mut expected: Vec<Route> = attachment_ips(call, result)
         .filter(|ip| !subnet::is_host(ip.address))
-        .map(|ip| Route::to(subnet::of(ip.address)))
+        .map(|ip| Route::to(subnet_of(ip.address)))
         .collect();
     expected.extend(result.routes.iter().map(|route| Route {
         // Like the reference plugins, accept any default route.
@@ -111,7 +112,7 @@ pub fn require_routes(pod: &mut Handle, expected: &[Route]) -> Result<()> {
         // The kernel treats the gateway 0.0.0.0 as none.
         let gateway = expected.gw.filter(|gateway| !gateway.is_unspecified());
         actual.iter().any(|route| {
-            subnet::of(route.dst) == subnet::of(expected.dst)
+            subnet_of(route.dst) == subnet_of(expected.dst)
                 && (gateway.is_none() || route.gw == gateway)
                 && (expected.table.is_none() || route.table == expected.table)
         })
@@ -119,7 +120,7 @@ pub fn require_routes(pod: &mut Handle, expected: &[Route]) -> Result<()> {
     match expected.iter().find(|route| !is_present(route)) {
         Some(missing) => Err(check_failed(format!(
             "the pod does not have the route to {} any more",
-            subnet::of(missing.dst)
+            subnet_of(missing.dst)
         ))),
         None => Ok(()),
     }

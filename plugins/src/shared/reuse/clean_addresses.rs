@@ -14,12 +14,12 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
+use base::subnet_of;
 use cni::{Call, clock, identity};
 use ipnetwork::IpNetwork;
 
 use super::address_flags::{AddressFlags, TAG};
 use crate::shared::lock::{self, Lock};
-use crate::shared::subnet;
 
 /// A network's notes file, locked. Networks are hashed onto a fixed set of files, which bounds
 /// their number.
@@ -53,7 +53,7 @@ pub fn take(call: &Call, addresses: &[IpNetwork], leased_at: Option<Duration>) -
     let mut subject = call.conf.name.clone();
     for address in addresses {
         subject.push(' ');
-        subject.push_str(&subnet::of(*address).to_string());
+        subject.push_str(&subnet_of(*address).to_string());
     }
     let tag = identity::digest(&subject, TAG);
     let file = format!("clean-addresses-{}", &tag[..1]);

@@ -1,13 +1,13 @@
 //! Exemptions from the source check: the additional sources that a pod requests, and the
 //! `sourceExemptions` key with which the operator allows them.
 
+use base::subnet_of;
 use cni::{Call, Error, Result};
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 use serde::Deserialize;
 
 use crate::shared::keys::ALLOWED_SOURCES;
-use crate::shared::subnet;
 
 const KEY: &str = "sourceExemptions";
 /// The `runtimeConfig` key that holds a pod's annotations. The runtime passes it to plugins that
@@ -184,7 +184,7 @@ fn parse_range(text: &str) -> Option<IpNetwork> {
         Some(prefix) => IpNetwork::new(address, prefix.parse().ok()?).ok()?,
         None => address.into(),
     };
-    (subnet::of(range) == range).then_some(range)
+    (subnet_of(range) == range).then_some(range)
 }
 
 #[cfg(test)]

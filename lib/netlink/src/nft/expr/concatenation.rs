@@ -294,7 +294,7 @@ impl Position {
     fn mask_and_xor(self, mask: &[u8], xor: &[u8]) -> Step {
         const NFTA_BITWISE_LEN: u16 = 3;
         // A mask has at most 16 bytes.
-        let length = u32::try_from(mask.len()).unwrap_or_default();
+        let length = u32::try_from(mask.len()).unwrap_or(u32::MAX);
         let fields = [
             attribute(NFTA_BITWISE_SREG, &self.register().to_be_bytes()),
             attribute(NFTA_BITWISE_DREG, &self.register().to_be_bytes()),
