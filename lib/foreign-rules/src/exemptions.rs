@@ -14,7 +14,7 @@ use netlink::netfilter::{NFPROTO_IPV4, NFPROTO_IPV6};
 use netlink::nft::IpFamily;
 use netlink::raw::{NETLINK_NETFILTER, Socket};
 
-use super::passage::BaseChain;
+use super::packet_flow::BaseChain;
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict, equalities};
 use super::{LegacyTable, nftables};
 

@@ -8,7 +8,7 @@ use netlink::nft::IpFamily;
 
 use super::bits::{Byte, Truth, known, known_address};
 use super::evaluate::{Evaluator, Packets};
-use super::passage::{NAME_LENGTH, family_of, interface_name};
+use super::packet_flow::{NAME_LENGTH, family_of, interface_name};
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict};
 
 /// The bit for the `new` state, in both nftables and iptables matches.

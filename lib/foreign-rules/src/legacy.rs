@@ -29,7 +29,7 @@ use self::socket::{get_option, knows_option};
 use super::extension::{self, u16_at, u32_at};
 use super::first_packet::FirstPacket;
 use super::nat::NatRule;
-use super::passage::BaseChain;
+use super::packet_flow::BaseChain;
 use super::refusal::{ChainRefusal, FilterHook};
 use super::steps::{
     DecodedRule, Field, Header, IpHeader, Step, Verdict, compare_masked, has_any_bit,

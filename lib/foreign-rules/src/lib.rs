@@ -13,15 +13,15 @@
 //! - `nftables`, `legacy`, `extension`: decode the kernel's rules into a common form, `steps`
 //! - `harmless`: expressions that `nftables` can treat as having no effect
 //! - `sets`, `ipset`: which sets limit or count packets
-//! - `passage`, `first_packet`, `bits`: what is known about the packets
+//! - `packet_flow`, `first_packet`, `bits`: what is known about the packets
 //! - `evaluate`: evaluates a rule against that knowledge
 //!
 //! The fast path bypasses the firewall, so it must not take over a connection if some rule needs to
-//! see every packet. A *passage* describes the packets in one direction of a connection. A *view*
-//! is a passage as one hook sees it, with that hook's interfaces.
+//! see every packet. A *flow* describes the packets in one direction of a connection. A *view*
+//! is a flow as one hook sees it, with that hook's interfaces.
 //!
 //! A rule is a list of *steps* that operate on nftables registers. It is evaluated for all packets
-//! of a passage at once. Every bit that it loads, and the result of every condition (a `Truth`), is
+//! of a flow at once. Every bit that it loads, and the result of every condition (a `Truth`), is
 //! either known, *constant* (unknown, but the same in all packets) or *varying* (may differ between
 //! packets). An *effect* is a step that needs to see every packet.
 
@@ -37,7 +37,7 @@ mod ipset;
 mod legacy;
 mod nat;
 mod nftables;
-mod passage;
+mod packet_flow;
 mod per_packet;
 mod port_forwards;
 mod refusal;
@@ -55,8 +55,8 @@ pub use self::exemptions::{Exemption, nat_exemptions};
 pub use self::first_packet::FirstPacket;
 pub use self::legacy::{LegacyTable, has_legacy_ebtables};
 pub use self::nat::{NatRule, nat_rules, reachable_chains};
-use self::passage::BaseChain;
-pub use self::passage::{Interface, Passage, Role};
+use self::packet_flow::BaseChain;
+pub use self::packet_flow::{Interface, Passage, Role};
 pub use self::port_forwards::{PortForward, port_forwards};
 pub use self::refusal::{ChainRefusal, FilterHook, RefusingChain, RulePosition, refusing_chains};
 use self::sets::StatefulSets;
@@ -171,20 +171,20 @@ impl Ruleset {
         self.timeout_policies.first().map(String::as_str)
     }
 
-    /// Finds the first rule that needs to see every packet of `passage`.
+    /// Finds the first rule that needs to see every packet of `flow`.
     ///
     /// # Errors
     /// If a chain cannot be read.
-    pub fn packet_rule(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
-        if let Some(found) = self.packet_rule_of_nftables(passage)? {
+    pub fn packet_rule(&mut self, flow: &Passage<'_>) -> Result<Option<PacketRule>> {
+        if let Some(found) = self.packet_rule_of_nftables(flow)? {
             return Ok(Some(found));
         }
-        self.packet_rule_of_legacy(passage)
+        self.packet_rule_of_legacy(flow)
     }
 
     /// The nftables half of [`Self::packet_rule`]. Reads and caches the chains that the packets
     /// reach.
-    fn packet_rule_of_nftables(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
+    fn packet_rule_of_nftables(&mut self, flow: &Passage<'_>) -> Result<Option<PacketRule>> {
         for base in &self.base_chains {
             let mut read_chain = |chain: &str| {
                 let key = (base.family, base.table.clone(), chain.to_owned());
@@ -196,7 +196,7 @@ impl Ruleset {
                 self.chains.insert(key, Arc::clone(&rules));
                 Ok(rules)
             };
-            let findings = per_packet::evaluate(base, passage, &mut read_chain)?;
+            let findings = per_packet::evaluate(base, flow, &mut read_chain)?;
             // `first_rule` also considers the sets that the packets reach, whose elements may limit
             // or count them.
             if let Some(mut found) = self.sets.first_rule(&mut self.socket, base, findings)? {
@@ -209,11 +209,11 @@ impl Ruleset {
     }
 
     /// The iptables-legacy half of [`Self::packet_rule`].
-    fn packet_rule_of_legacy(&mut self, passage: &Passage<'_>) -> Result<Option<PacketRule>> {
+    fn packet_rule_of_legacy(&mut self, flow: &Passage<'_>) -> Result<Option<PacketRule>> {
         for table in &self.legacy {
             let mut read_chain = |chain: &str| Ok(table.rules(chain));
             for base in &table.base_chains {
-                let findings = per_packet::evaluate(base, passage, &mut read_chain)?;
+                let findings = per_packet::evaluate(base, flow, &mut read_chain)?;
                 if let Some(mut found) = self.sets.first_rule(&mut self.socket, base, findings)? {
                     found.chain = format!("{} ({} -t {})", found.chain, table.program, base.table);
                     return Ok(Some(found));

@@ -34,7 +34,7 @@ use netlink_packet_core::DefaultNla;
 use super::evaluate::REGISTERS_LENGTH;
 use super::extension;
 use super::harmless::{is_harmless, is_harmless_in_element};
-use super::passage::{BaseChain, PREROUTING};
+use super::packet_flow::{BaseChain, PREROUTING};
 use super::steps::{DecodedRule, Field, Header, Register, SetId, Step, Verdict};
 
 /// The name prefix that `nft` gives to anonymous sets, whose elements cannot change.

@@ -12,7 +12,7 @@ use netlink::Result;
 
 use super::bits::Truth;
 use super::evaluate::{ChainReader, Evaluator, MAX_DEPTH};
-use super::passage::{BaseChain, Passage, View};
+use super::packet_flow::{BaseChain, Passage, View};
 use super::steps::{DecodedRule, Field, IpHeader, SetId, Step, Verdict};
 use super::{Need, PacketRule};
 
@@ -35,16 +35,16 @@ pub(super) struct SetLookup {
     pub set: SetId,
 }
 
-/// Follows a passage's packets through the `base` chain and every chain that they can reach from
+/// Follows a flow's packets through the `base` chain and every chain that they can reach from
 /// it.
 pub(super) fn evaluate(
     base: &BaseChain,
-    passage: &Passage<'_>,
+    flow: &Passage<'_>,
     read: ChainReader<'_>,
 ) -> Result<Findings> {
     let mut lookups = Vec::new();
     let mut rule = None;
-    for view in passage.views(base) {
+    for view in flow.views(base) {
         let mut evaluation = Evaluation {
             view,
             read,

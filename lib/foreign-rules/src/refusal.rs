@@ -13,7 +13,7 @@ use super::bits::Truth;
 use super::evaluate::{ChainReader, MAX_DEPTH};
 use super::first_packet::FirstPacket;
 use super::nftables;
-use super::passage::{BaseChain, FORWARD, INPUT, PREROUTING};
+use super::packet_flow::{BaseChain, FORWARD, INPUT, PREROUTING};
 use super::steps::Verdict;
 
 /// A base chain that drops or rejects a packet.

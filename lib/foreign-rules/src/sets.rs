@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use netlink::Result;
 use netlink::raw::Socket;
 
-use super::passage::BaseChain;
+use super::packet_flow::BaseChain;
 use super::per_packet::Findings;
 use super::steps::SetId;
 use super::{Need, PacketRule, ipset, nftables};

@@ -52,7 +52,7 @@ pub struct Passage<'a> {
     pub bridge: &'a Interface,
 }
 
-/// What the host does with the packets of a passage.
+/// What the host does with the packets of a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The host forwards the packets as they are.
@@ -89,10 +89,10 @@ pub(crate) struct BaseChain {
     pub devices: Vec<String>,
 }
 
-/// A passage as a chain sees it.
+/// A flow as a chain sees it.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
-    passage: &'a Passage<'a>,
+    flow: &'a Passage<'a>,
     /// The input and output interfaces at the chain's hook; `None` if the hook has none.
     input: Option<&'a Interface>,
     output: Option<&'a Interface>,
@@ -103,7 +103,7 @@ impl<'a> Passage<'a> {
     /// bridge ports can be either bridged or routed.
     pub(super) fn views(&'a self, chain: &BaseChain) -> Vec<View<'a>> {
         let view = |input: Option<&'a Interface>, output: Option<&'a Interface>| View {
-            passage: self,
+            flow: self,
             input,
             output,
         };
@@ -275,7 +275,7 @@ impl<'a> Passage<'a> {
 
 impl Packets for View<'_> {
     fn load(&self, field: &Field) -> Vec<Byte> {
-        let role = self.passage.role;
+        let role = self.flow.role;
         // The kernel reports a missing interface as the index 0 and an empty name.
         let index =
             |link: Option<&Interface>| known(&link.map_or(0, |link| link.index).to_ne_bytes());
@@ -283,15 +283,15 @@ impl Packets for View<'_> {
         match field {
             Field::Value(bytes) => known(bytes),
             Field::Header(header, offset, length) => {
-                let bytes = self.passage.header(*header).into_iter().skip(*offset);
+                let bytes = self.flow.header(*header).into_iter().skip(*offset);
                 bytes
                     .chain(std::iter::repeat(Byte::VARYING))
                     .take(*length)
                     .collect()
             }
-            Field::EtherType => self.passage.ether_type(),
-            Field::Family => known(&[self.passage.family()]),
-            Field::Protocol => known(&[self.passage.protocol]),
+            Field::EtherType => self.flow.ether_type(),
+            Field::Family => known(&[self.flow.family()]),
+            Field::Protocol => known(&[self.flow.protocol]),
             // Tunnel packets have unknown links and no conntrack entry.
             Field::InputIndex
             | Field::OutputIndex
@@ -318,8 +318,8 @@ impl Packets for View<'_> {
                 // one applies.
                 Role::Translated => partly_known(CT_STATE_ESTABLISHED, IPTABLES_NAT),
             },
-            Field::Direction => known(&[self.passage.is_reply.into()]),
-            Field::Status => self.passage.status(),
+            Field::Direction => known(&[self.flow.is_reply.into()]),
+            Field::Status => self.flow.status(),
             // `NAME_LENGTH` is also the size of a register, which is enough for any of these
             // fields.
             Field::Mark | Field::Origin | Field::IsLocal | Field::Constant => {
