@@ -122,7 +122,7 @@ pub struct Config {
     /// Maximum number of tracked connections per pod; new connections beyond it are dropped. 0
     /// disables the limit. Requires `masquerade`.
     pub max_connections_per_pod: u32,
-    /// Guards (Heddle's built-in packet filters) to turn off.
+    /// Guards (built-in firewall rules) to turn off.
     pub disabled_guards: Vec<Guard>,
     /// Whether to drop a pod's frames unless their source is the pod's MAC address and one of its
     /// IP addresses (anti-spoofing).
