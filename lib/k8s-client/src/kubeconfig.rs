@@ -112,7 +112,7 @@ fn access_by(
     let mut urls = Vec::new();
     for text in &keys.api_servers {
         let url = text.parse::<Uri>().map_err(|error| {
-            Problem::new("api_servers", format!("{text:?} is not a URL: {error}"))
+            Problem::new("\"api_servers\"", format!("{text:?} is not a URL: {error}"))
         })?;
         urls.push(url);
     }
