@@ -38,11 +38,10 @@ pub trait SignedMessage: Serialize + DeserializeOwned {
 }
 
 /// Encodes and signs a message.
-pub fn sign<M: SignedMessage>(message: &M, key: &PrivateKey) -> Vec<u8> {
-    // Serialization into a vector cannot fail.
-    let content = postcard::to_allocvec(message).unwrap_or_default();
+pub fn sign<M: SignedMessage>(message: &M, key: &PrivateKey) -> postcard::Result<Vec<u8>> {
+    let content = postcard::to_allocvec(message)?;
     let signature = key.sign(M::PURPOSE, &content);
-    [&M::KIND.magic()[..], signature.bytes(), &content].concat()
+    Ok([&M::KIND.magic()[..], signature.bytes(), &content].concat())
 }
 
 /// Receives and verifies signed messages of one kind.

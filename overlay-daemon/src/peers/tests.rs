@@ -122,8 +122,8 @@ fn only_the_content_that_the_owner_has_signed_is_accepted() {
         sequence: 7,
         node: 1,
     };
-    assert_eq!(inbox.verify(&sign(&claim, &key(2))), None);
-    let datagram = sign(&claim, &key(1));
+    assert_eq!(inbox.verify(&sign(&claim, &key(2)).unwrap()), None);
+    let datagram = sign(&claim, &key(1)).unwrap();
     for index in 0..datagram.len() {
         let mut changed = datagram.clone();
         changed[index] ^= 1;
@@ -138,7 +138,7 @@ fn repeated_messages_are_ignored() {
     let mut inbox = channel().register_signed::<Claim>(1);
     let mut accept = |node, sequence| {
         inbox
-            .verify(&sign(&Claim { sequence, node }, &key(node)))
+            .verify(&sign(&Claim { sequence, node }, &key(node)).unwrap())
             .is_some()
     };
     assert!(accept(1, 5) && accept(1, 6) && accept(2, 5));

@@ -74,7 +74,13 @@ pub(super) async fn send(
         }
         // The sequence number must increase with every notification, even across restarts.
         sequence = microseconds().max(sequence + 1);
-        let datagram = sign(&Notification { sequence, pods }, &key);
+        let datagram = match sign(&Notification { sequence, pods }, &key) {
+            Ok(datagram) => datagram,
+            Err(error) => {
+                tracing::warn!(%error, "cannot encode a notification of new pods");
+                continue;
+            }
+        };
         let peers = report.borrow().peers.clone();
         // `paths` has the reachable pod CIDRs of a peer. One datagram to each peer is enough.
         let cidrs = peers.values().filter_map(|peer| peer.paths.first());
