@@ -1,35 +1,38 @@
 // SPDX-License-Identifier: Apache-2.0
-// The fast path: packets of busy connections of pods bypass the bridge, netfilter and routing.
+// The fast path: lets packets of busy pod connections bypass the bridge, netfilter and routing.
 //
-// `replay_*` sees each packet that arrives, and `learn_*` sees it again when it leaves after the
-// slow path. `learn_*` reports busy flows to the daemon. If neither connection tracking nor a rule
-// of the host needs their packets, the daemon offloads both directions to the flow table `ways`.
-// `learn_*` then caches what the slow path did with a packet: output link, Ethernet header, mark
-// and priority. For one second, `replay_*` does the same with equal packets of the flow, including
-// NAT. Then one takes the slow path again, so that changed routes and rules apply, and the
-// conntrack entry does not expire.
+// `replay_*` sees each packet on arrival, and `learn_*` sees it again when it leaves after the slow
+// path. `learn_*` reports busy flows to the daemon. If neither conntrack nor one of the host's
+// rules needs to see a connection's packets, the daemon offloads both directions to the flow table,
+// `ways`. `learn_*` then caches what the slow path did with a packet: output link, Ethernet header,
+// mark and priority. For one second, `replay_*` does the same to matching packets of the flow,
+// including NAT. The next packet takes the slow path again, so that changed routes and rules take
+// effect and the conntrack entry does not expire.
 //
-// If the daemon enables it in the variable `permit`, packets of all connections take a shortcut
-// past the VXLAN devices (tunnel.h), by headers that are cached equally long for each peer.
+// The daemon can also enable a shortcut (tunnel.h) through the `permit` variable. Packets of all
+// connections then bypass the VXLAN devices, using outer headers that are cached per peer, also for
+// one second.
 //
-// With encryption, the WireGuard devices have programs too, and a cached path into one is encrypted
-// like any other. There is no shortcut then. If encryption is required, `record` never caches a
-// plain path for the packets from or to a pod's address, even while the barriers are missing.
+// With encryption, the programs are also attached to the WireGuard devices, which encrypt packets
+// from a cached path like any others. The shortcut is then off. If encryption is required, `record`
+// never caches an unencrypted path for packets to or from a pod address, even while the barriers
+// (the routes and nftables rules that drop unencrypted packets) are missing.
 //
-// Packets are equal if they arrive on the same link (other pods can forge the addresses) with the
-// same Ethernet header, DSCP, hop limit, mark and priority, and are not longer than the recorded
-// one (the path MTU may be smaller). Fragments, packets with IP options, TCP packets with SYN, FIN,
-// RST or URG, and other protocols always take the slow path.
+// A packet matches a cached path if it arrives on the same link as the recorded packet (other pods
+// can forge the addresses), has the same Ethernet header, DSCP, hop limit, mark and priority, and
+// is not longer (it might exceed the path MTU). Fragments, packets with IP options, TCP packets
+// with SYN, FIN, RST or URG, and protocols other than TCP and UDP always take the slow path.
 //
-// The programs that are attached to links only call these, through a map that the kernel empties
-// when the daemon ends. Then all packets take the slow path. Attaching by tcx would do the same,
-// but for each link the kernel would wait for an RCU grace period and change no other link
-// meanwhile, and it requires Linux 6.6. Only the uplink and the overlay devices use it.
+// The tc filters on the links are only stubs. They tail-call the real programs through a map that
+// the kernel empties when the daemon exits, so all packets then take the slow path. Attaching with
+// tcx has the same effect, but requires Linux 6.6, and the kernel waits for an RCU grace period for
+// each link, blocking changes to all other links meanwhile. So only the uplink and the overlay
+// devices use tcx.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers
-// (`allow_ptr_leaks` in kernel/bpf/verifier.c). Direct packet access needs that, hence the helpers
-// that copy headers. The verifier also follows mispredicted branches, so a pointer may only be used
-// after its first comparison with null. The code assumes a little-endian machine.
+// (`allow_ptr_leaks` in kernel/bpf/verifier.c). That rules out direct packet access, so we copy
+// headers with helpers instead. The verifier also follows mispredicted branches, so a pointer may
+// only be used after its first null check. The code assumes a little-endian machine.
 //
 // `make fast-path` compiles this file. The object is committed, so that building Heddle does not
 // require a BPF compiler.
@@ -106,7 +109,8 @@ SEC("classifier") int replay_decrypted(struct __sk_buff *skb)
 	return replay(skb, WIREGUARD_LINK);
 }
 
-// The programs above, in the order of PROGRAMS in overlay-daemon/src/fast_path/programs.rs.
+// The tail call targets: the programs above, in the order of PROGRAMS in
+// overlay-daemon/src/fast_path/programs.rs.
 struct {
 	__uint(type, BPF_MAP_TYPE_PROG_ARRAY);
 	__uint(max_entries, 6);

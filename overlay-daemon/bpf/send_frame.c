@@ -1,12 +1,14 @@
-// SPDX-License-Identifier: Apache-2.0 Sends an Ethernet frame of the daemon: see
-// overlay-daemon/src/load_balancer/announcement.rs. The program is attached to nothing.
+// SPDX-License-Identifier: Apache-2.0
+// Sends an Ethernet frame on behalf of the daemon: see
+// overlay-daemon/src/load_balancer/announcement.rs. The daemon runs this program directly, without
+// attaching it to a link.
 //
 // `make fast-path` compiles this file. The object is committed, so that building Heddle does not
 // require a BPF compiler.
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
-// The mark is the index of the link. Returns 0, or a negative error number.
+// The daemon passes the output link's index in the packet mark. Returns 0 or a negative errno.
 SEC("classifier")
 int heddle_announce(struct __sk_buff *skb)
 {

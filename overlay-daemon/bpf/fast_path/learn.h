@@ -1,13 +1,14 @@
-// SPDX-License-Identifier: Apache-2.0 Looks at packets that leave after the slow path: reports busy
-// flows, observes TCP, and caches paths.
+// SPDX-License-Identifier: Apache-2.0
+// Handles packets that leave after the slow path: reports busy flows, tracks TCP state and caches
+// paths.
 
-// Connection tracking extends the timeout of a UDP flow at the first packet after two seconds
-// (`stream_ts` in net/netfilter/nf_conntrack_proto_udp.c). Until then it sees packets at shorter
-// intervals, so that it does not miss that one. With NAT it always does: a proxy deletes the entry
-// when the endpoint is removed.
+// Conntrack extends a UDP flow's timeout when it sees a packet after the first two seconds
+// (`stream_ts` in net/netfilter/nf_conntrack_proto_udp.c). Until then, paths get the short
+// lifetime, so that conntrack does not miss that packet. UDP flows with NAT always get the short
+// lifetime, because a service proxy deletes the conntrack entry when the endpoint is removed.
 #define YOUTH (2 * SECOND)
 #define SHORT_LIFETIME (SECOND / 16)
-// As in overlay-daemon/src/fast_path/correction.rs.
+// Must match the constant in overlay-daemon/src/fast_path/correction.rs.
 #define MAX_RETRANSMISSIONS 3
 
 // Sequence numbers wrap around (RFC 9293, section 3.4).
@@ -23,8 +24,8 @@ static __always_inline void note_progress(struct packet *packet, struct way *way
 	advance(&way->acknowledged, packet->acknowledgement);
 }
 
-// The receiver accepts a RST only with the sequence number that it expects next (RFC 5961, section
-// 3.2).
+// Whether the receiver will ignore this RST. It only accepts a RST with the sequence number that it
+// expects next (RFC 5961, section 3.2).
 static __always_inline int is_stray(struct packet *reset, struct way *way, struct way *opposite)
 {
 	if (!way->sent || !opposite->acknowledged || way->ends || opposite->ends)
@@ -32,8 +33,8 @@ static __always_inline int is_stray(struct packet *reset, struct way *way, struc
 	return reset->sequence - opposite->acknowledged > way->sent - opposite->acknowledged;
 }
 
-// Notes what connection tracking cannot conclude from a packet after it has missed others. Returns
-// whether the daemon must know at once.
+// Records the TCP events that conntrack cannot detect once it has missed packets. Returns whether
+// the daemon must be told at once.
 static __always_inline int observe(struct packet *packet, struct way *way, struct way *opposite)
 {
 	way->slow_packets++;
@@ -53,16 +54,16 @@ static __always_inline int observe(struct packet *packet, struct way *way, struc
 	}
 	__u8 new_ends = packet->unusual_flags & (FIN | SYN | RST) & ~way->ends;
 	way->ends |= new_ends;
-	// Connection tracking must see all further packets: it would not leave the state LAST_ACK,
-	// or keep the short timeout for a zero window.
+	// Expire both paths so that conntrack sees the packets that follow. Otherwise its entry
+	// would stay in LAST_ACK, or keep the short timeout that it sets for a zero window.
 	if (way->ends || packet->has_zero_window)
 		way->learned = way->expires = opposite->learned = opposite->expires = 0;
 	return new_ends & RST || (way->is_dormant && (new_ends || way->retransmissions >= MAX_RETRANSMISSIONS));
 }
 
-// Whether the path is one that the barriers for unencrypted packets forbid. It can appear while they
-// are missing, or if a delayed packet has the ticket of a forged one. The source of the replies is
-// the destination after NAT.
+// Whether this path carries unencrypted packets that the barriers should block. We can see such a
+// path while the barriers are missing, or if a delayed packet has the same ticket as a forged one.
+// `opposite` tells us about the destination after NAT, which is the source of the replies.
 static __always_inline int evades_encryption(struct last_packet *last, struct way *way, struct way *opposite, enum link_kind to)
 {
 	return (last->is_unencrypted && way->needs_encryption) || (to == PLAIN_LINK && opposite->needs_encryption);
@@ -75,23 +76,25 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 	struct last_packet *last = &scratch->last;
 	if (packet->unusual_flags || packet->has_zero_window || way->ends || opposite->ends)
 		return;
-	// This precedes all writes, because another CPU can renew the path at any time.
+	// Check this before writing to the entry, because another CPU can renew the path at any
+	// time.
 	if (evades_encryption(last, way, opposite, to))
 		return;
-	// The packet has been changed in a way that `replay` does not repeat.
+	// Don't cache the path if the slow path changed the packet in a way that `replay` cannot
+	// repeat.
 	__u8 hops = last->arrival.hop_limit - packet->hop_limit;
 	if (hops > 1 || packet->dscp != last->arrival.dscp)
 		return;
 	way->expires = 0;
 	way->arrival = last->arrival;
-	// A bridge copies a frame to all ports if the FDB entry has expired, so the link must be
-	// that on which the pod's packets arrive.
+	// A bridge floods a frame to all ports if the FDB entry has expired, so only accept the
+	// link on which the destination pod's own packets arrive.
 	int is_flooded = is_to_pod && opposite->arrival.link != skb->ifindex;
-	// A packet that was delayed or has changed its CPU can have the ticket of a forged one. The
-	// replies show which link is the pod's.
+	// A packet that was delayed or moved to another CPU can have the same ticket as a forged
+	// one. The replies' output link shows which link really belongs to the pod.
 	int is_forged = last->arrival.is_from_pod && opposite->link && opposite->link != last->arrival.link;
 	if (is_flooded || is_forged) {
-		// Otherwise a record of the replies would renew this path.
+		// Otherwise, recording a reply would renew this path too.
 		way->learned = 0;
 		return;
 	}
@@ -101,7 +104,8 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 		return;
 	__u64 now = bpf_ktime_get_coarse_ns();
 	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;
-	// A longer packet that was recorded less than a second ago keeps its length and time.
+	// If a longer packet was recorded on this link less than a second ago, keep its length and
+	// timestamp.
 	if (way->link != skb->ifindex || longest >= way->longest || now - way->learned >= LIFETIME) {
 		way->longest = longest;
 		way->learned = now;
@@ -111,8 +115,9 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 	way->priority = skb->priority;
 	way->is_to_pod = is_to_pod;
 	if (packet->flow.protocol == IPPROTO_TCP) {
-		// Both directions change to the fast path together. The last packet that connection
-		// tracking saw is then no repetition, for which it would keep a short timeout.
+		// Switch both directions to the fast path together. That way, the last packet that
+		// conntrack sees is not a retransmission, which would leave its entry with a short
+		// timeout.
 		__u64 older = way->learned < opposite->learned ? way->learned : opposite->learned;
 		way->expires = opposite->expires = older ? older + LIFETIME : 0;
 		return;
@@ -145,7 +150,8 @@ static __always_inline void learn(struct __sk_buff *skb, struct scratch *scratch
 		report_busy(skb, scratch, is_to_pod);
 	if (!parse(skb, network_offset(to), skb->protocol, packet))
 		return;
-	// Only the entry of the replies can be found by the flow after NAT.
+	// The table is keyed by flows before NAT, but this packet has been translated. So find the
+	// replies' entry first, and get from there to the packet's own entry.
 	struct way *opposite = way_of_replies(scratch, &packet->flow);
 	if (!opposite)
 		return;

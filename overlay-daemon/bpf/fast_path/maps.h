@@ -1,28 +1,29 @@
-// SPDX-License-Identifier: Apache-2.0 What the programs share with each other and with the daemon.
+// SPDX-License-Identifier: Apache-2.0
+// The maps and structures that the programs share with each other and with the daemon.
 // overlay-daemon/src/fast_path/maps.rs mirrors the structures.
 
 #define SECOND 1000000000ULL
-// How long a record of the slow path is valid.
+// How long a cached path or a peer's cached headers stay valid.
 #define LIFETIME SECOND
 #define RATES 8192
 
-// The port of the peers' VXLAN devices in network byte order. The daemon sets it.
+// The UDP port of the peers' VXLAN devices, in network byte order. Set by the daemon.
 const volatile __be16 vxlan_port = 0;
-// The first port of the WireGuard devices in host byte order, and the number of ports, which is 0
-// without encryption. The daemon sets them, so the verifier removes the code for the other case.
+// The first WireGuard port, in host byte order, and the number of ports (0 without encryption). The
+// daemon sets both before loading, so the verifier can remove the code for the unused case.
 const volatile __u16 wireguard_port = 0;
 const volatile __u16 wireguard_ports = 0;
 
 // A plain link is the uplink or a VXLAN device.
 enum link_kind { POD_LINK, PLAIN_LINK, WIREGUARD_LINK };
 
-// The VXLAN devices that packets may bypass. The daemon writes it. It is the only variable in the
-// section `.bss`.
+// The shortcut's configuration, written by the daemon: which VXLAN devices packets may bypass, and
+// until when. This is the only variable in the `.bss` section.
 struct permit {
 	__u64 until;
 	// Interface indexes; 0 for a device that must see all packets.
 	__u32 devices[2];
-	// The range of source ports for VXLAN packets, without its last port.
+	// The VXLAN source port range: its first port, and its size not counting the last port.
 	__u16 first_port, ports;
 } permit;
 
@@ -44,12 +45,12 @@ struct arrival {
 	__u8 dscp;
 	__u8 hop_limit;
 	__u16 is_from_pod;
-	// The first two words of `struct frame`: the source check and the bridge decide by the MAC
-	// addresses.
+	// The first two words of `struct frame`. The source check and the bridge both depend on the
+	// MAC addresses.
 	__u64 ethernet[2];
 };
 
-// The first 16 bytes of TCP, or the 8 bytes of UDP.
+// The first 16 bytes of a TCP header, or the 8 bytes of a UDP header.
 union transport {
 	struct udphdr udp;
 	struct {
@@ -62,12 +63,13 @@ union transport {
 	};
 };
 
-// What follows the outer IP header of VXLAN (RFC 7348, section 5).
+// The headers between a VXLAN packet's outer and inner IP headers: UDP, VXLAN and the inner
+// Ethernet header (RFC 7348, section 5).
 struct envelope {
 	struct udphdr udp;
 	__u32 vxlan[2];
 	__u16 destination[3], source[3], protocol;
-	// No part of the packet, and always zero.
+	// Not part of the packet; always zero.
 	__u16 padding;
 };
 
@@ -100,23 +102,23 @@ struct frame {
 
 // What a VXLAN device and the outer IP stack did with a packet to a peer.
 struct peer {
-	// The headers are added until the first time, and removed until the second one.
+	// The programs may encapsulate packets until `expires`, and decapsulate them until
+	// `accepted_until`.
 	__u64 expires;
 	__u64 accepted_until;
-	// The rules for outer packets can depend on the priority, which they get from the inner
-	// one.
+	// The outer packet inherits the inner packet's priority, and rules may match on it.
 	__u32 inner_priority;
 	__u32 device;
 	__u32 uplink;
 	__u32 mark;
 	__u32 priority;
-	// Length of the longest inner packet that left in one piece.
+	// Length of the longest inner packet that was sent without fragmentation.
 	__u32 longest;
 	__u32 is_ipv4;
 	struct frame frame;
 };
 
-// By the MAC of the peer's device.
+// Keyed by the MAC address of the peer's VXLAN device.
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, 2048);
@@ -124,10 +126,9 @@ struct {
 	__type(value, struct peer);
 } peers SEC(".maps");
 
-// An entry of the flow table: one direction of a connection. Its key is the flow of the arriving
-// packets.
+// A flow table entry: one direction of a connection. Its key is the flow as it arrives, before NAT.
 struct way {
-	// Packets take the cached path until then.
+	// When the cached path expires.
 	__u64 expires;
 	__u64 learned;
 	__u64 first_learned;
@@ -138,40 +139,43 @@ struct way {
 	__u32 priority;
 	// Length of the longest IP packet that took the slow path.
 	__u16 longest;
-	// Set by the daemon: whether packets must not stay in the send buffer of their socket.
+	// Set by the daemon: whether to forward a clone, so that a queued packet does not count
+	// against its socket's send buffer.
 	__u8 must_leave_socket;
 	// Set by the daemon: whether packets arrive on a VXLAN device.
 	__u8 is_from_device;
 	__u32 slow_packets;
-	// The sequence number of the last data on the slow path.
+	// The sequence number of the last data segment that took the slow path.
 	__u32 sequence;
-	// The highest sequence number that was sent, and the highest acknowledgement; 0 before the
+	// The highest sequence and acknowledgement numbers sent in this direction; 0 before the
 	// first packet.
 	__u32 sent;
 	__u32 acknowledged;
 	__u8 ethernet[ETH_HLEN];
-	// Whether the packet was routed and not only bridged.
+	// Whether the recorded packet was routed, rather than only bridged.
 	__u8 is_routed;
 	__u8 is_to_pod;
-	// The flags FIN, SYN and RST that have passed.
+	// Which of the TCP flags FIN, SYN and RST have been seen.
 	__u8 ends;
-	// How often that data was sent again without a packet in the other direction.
+	// How many times the segment at `sequence` was retransmitted without a packet in the other
+	// direction.
 	__u8 retransmissions;
 	// Set by the daemon: whether the path may be cached.
 	__u8 is_permitted;
-	// Set by the daemon: whether it checks the connection only after a report.
+	// Set by the daemon when it has stopped its frequent checks of the connection, and relies
+	// on reports instead.
 	__u8 is_dormant;
-	// Whether a RST has passed that the receiver will ignore. The daemon clears it.
+	// Whether we have seen a RST that the receiver will ignore. The daemon clears this flag.
 	__u8 has_stray_reset;
-	// Set by the daemon: whether packets from this source address, and to it, must not use a
+	// Set by the daemon: whether packets to or from this flow's source address must not use a
 	// plain link.
 	__u8 needs_encryption;
 	// Set by the daemon: the flow after NAT.
 	struct flow leaving;
 };
 
-// The flow table. Only the daemon adds and deletes entries, so that it can correct the conntrack
-// entry of each.
+// The flow table. Only the daemon adds and deletes entries, so that it knows every connection whose
+// conntrack entry it may have to correct.
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
@@ -183,14 +187,14 @@ struct {
 struct rate {
 	__u64 since;
 	__u64 next_report;
-	// Until then, no other flow takes the entry.
+	// No other flow may take over the entry before this time.
 	__u64 reserved_until;
 	__u32 hash;
 	__u32 packets;
 };
 
-// The recent packets on the slow path, by a hash of the flow. Busy flows with the same entry use it
-// one after the other.
+// Counts recent slow path packets, indexed by flow hash. Busy flows that collide take turns using
+// the entry.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, RATES);
@@ -201,7 +205,7 @@ struct {
 enum reason { IS_BUSY, HAS_CHANGED, NODE_IS_BUSY };
 
 struct report {
-	// Of the arriving packets.
+	// The flow as it arrives, before NAT.
 	struct flow flow;
 	__u32 from, to;
 	__u16 is_from_pod, is_to_pod;
@@ -216,7 +220,8 @@ struct {
 struct packet {
 	struct frame frame;
 	struct flow flow;
-	// Length of the IP packet, and of each of its segments if it has several (GSO).
+	// `total` is the length of the IP packet. `length` is the length of each segment with GSO,
+	// and otherwise equals `total`.
 	__u32 total;
 	__u32 length;
 	__u32 sequence;
@@ -227,35 +232,36 @@ struct packet {
 	__u8 ecn;
 	__u8 hop_limit;
 	__u8 has_zero_window;
-	// The TCP flags FIN, SYN, RST and URG that are set, and ACK if it is missing.
+	// Which of the TCP flags FIN, SYN, RST and URG are set. The ACK bit is inverted: it is set
+	// here if the packet lacks it.
 	__u8 unusual_flags;
-	// Whether it is one segment with a checksum, and ends with the frame.
+	// Whether the packet is a single segment, has a checksum, and is not followed by padding.
 	__u8 is_plain;
-	// Set if `parse` fails, but knows the flow.
+	// Set if `parse` failed but could still identify the flow.
 	__u8 has_flow;
 };
 
-// The last packet on this CPU that `learn` has to look at. It is the one that `learn` sees, unless
-// that was delayed.
+// The last packet on this CPU that `replay` marked for `learn`. Unless a packet is delayed on the
+// slow path, this is the packet that `learn` sees next.
 struct last_packet {
 	struct flow flow;
 	struct arrival arrival;
 	__u32 ticket;
-	// Whether `learn` reports it.
+	// Whether `learn` should report the flow as busy.
 	__u16 is_busy;
-	// Whether it has arrived on a plain link.
+	// Whether the packet arrived on a plain link.
 	__u16 is_unencrypted;
 };
 
-// The packets that wait in a queue of this CPU.
+// Tracks the packets waiting in one of this CPU's queues (see queues.h).
 struct queue {
-	// Each flow has one of the bits.
+	// A bitmap of the waiting flows. Each flow hashes to one bit.
 	__u64 flows;
 	__u64 last_ticket;
 };
 
-// The variables of the programs. On the stack, the first write to each word would cost a barrier
-// against speculative execution, and Linux 6.1 would forbid writing a part of a word.
+// The programs' working variables. They are kept off the stack, where the first write to each word
+// would cost a speculation barrier, and where Linux 6.1 would forbid writing part of a word.
 struct scratch {
 	struct packet packet, outer;
 	struct peer peer;
@@ -263,14 +269,15 @@ struct scratch {
 	struct flow key;
 	__u64 mac;
 	__u64 now;
-	// Of `packet.flow`.
+	// The hash of `packet.flow`.
 	__u32 hash;
 	__u32 position;
-	// These outlast a packet.
+	// The remaining fields persist from one packet to the next.
 	struct last_packet last;
-	// The decapsulated packets, and those that were left to a VXLAN device.
+	// `backlog` tracks the packets that we decapsulated, and `device` the packets that we left
+	// to a VXLAN device.
 	struct queue backlog, device;
-	// The packets that the shortcut would serve.
+	// Counts the packets that could use the shortcut.
 	struct rate load;
 	// The number of source ports that the VXLAN devices use; 0 until it is known.
 	__u32 ports;
@@ -290,8 +297,8 @@ static __always_inline struct scratch *own_scratch(void)
 	return bpf_map_lookup_elem(&scratches, &first);
 }
 
-// The layout on which the daemon relies. A test in overlay-daemon/src/fast_path/layout.rs compares
-// these lines with its constants.
+// The layout that the daemon relies on. A test in overlay-daemon/src/fast_path/layout.rs compares
+// these lines with the daemon's constants.
 #define SIZE(type, bytes) _Static_assert(sizeof(struct type) == bytes, #type)
 #define OFFSET(type, field, bytes) _Static_assert(__builtin_offsetof(struct type, field) == bytes, #field)
 SIZE(permit, 24);

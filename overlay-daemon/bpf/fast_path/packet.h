@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 // Reads and rewrites the headers of TCP and UDP packets.
 
-// The fields that identify a fragment: IP_MF and IP_OFFSET (include/net/ip.h).
+// The bits that identify a fragment: IP_MF and IP_OFFSET (include/net/ip.h).
 #define MORE_FRAGMENTS 0x2000
 #define FRAGMENT_OFFSET 0x1fff
-// The fourteenth byte of a TCP header (RFC 9293, section 3.1).
+// The flags in the fourteenth byte of a TCP header (RFC 9293, section 3.1).
 #define FIN 0x01
 #define SYN 0x02
 #define RST 0x04
@@ -21,11 +21,11 @@
 // to a pointer in one instruction.
 #define END_OF_BRANCH(name) asm volatile("# " name ::: "memory")
 
-// Makes the compiler finish a value here. It would load all operands first and keep them on the
-// stack, where each costs a barrier.
+// Forces the compiler to compute a value at this point. Otherwise it would load all operands first
+// and spill them to the stack, where each costs a speculation barrier.
 #define FINISH(value) asm volatile("" : "+r"(value)::"memory")
 
-// `total` is the length that the IP header states.
+// `total` is the packet length according to the IP header.
 static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, __u32 network, __u32 total, union transport *transport,
 					   struct packet *packet)
 {
@@ -53,16 +53,16 @@ static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, _
 		return 0;
 	}
 	packet->length = skb->gso_size ? headers + skb->gso_size : packet->total;
-	// Inconsistent lengths are left to the kernel. The checksum of UDP, for one, ends with the
-	// datagram, not with the packet.
+	// Leave packets with inconsistent lengths to the kernel. For example, the UDP checksum
+	// covers only the datagram, which may be shorter than the IP packet.
 	if (is_consistent && headers <= packet->total && packet->total <= skb->len - start)
 		return 1;
 	packet->has_flow = 1;
 	return 0;
 }
 
-// For a first fragment, or a packet with options. It always takes the slow path, but the later
-// packets of its flow have to follow it.
+// Identifies the flow of a first fragment or a packet with options. Such a packet always takes the
+// slow path, but we need its flow to keep later packets from overtaking it.
 static __always_inline int find_ports(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 {
 	packet->has_flow = !bpf_skb_load_bytes(skb, offset, &packet->flow.ports, sizeof(packet->flow.ports));
@@ -89,8 +89,8 @@ static __always_inline int load_headers(struct __sk_buff *skb, __u32 start, __u3
 	return !bpf_skb_load_bytes(skb, start - ETH_HLEN, packet->frame.ethernet, ETH_HLEN + network + sizeof(struct udphdr));
 }
 
-// Reads the IP packet at `start`. Returns 0 unless it is TCP or UDP, and can be forwarded without
-// looking further.
+// Parses the IP packet at offset `start`. Returns 0 unless it is a TCP or UDP packet that can be
+// forwarded without further inspection.
 static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ether_type, struct packet *packet)
 {
 	struct flow *flow = &packet->flow;
@@ -127,8 +127,8 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 	flow->protocol = ip->nexthdr;
 	flow->is_ipv4 = 0;
 	if (ip->nexthdr == IPPROTO_HOPOPTS || ip->nexthdr == IPPROTO_ROUTING || ip->nexthdr == IPPROTO_FRAGMENT || ip->nexthdr == IPPROTO_DSTOPTS) {
-		// The header of a fragment has a zero in place of the length. Later fragments have
-		// other bytes than the ports.
+		// This also works for a fragment header, which has a zero in place of the length.
+		// In any fragment but the first, the bytes read are not really ports.
 		struct ipv6_opt_hdr *extension = (void *)&packet->frame.headers.v6.transport;
 		flow->protocol = extension->nexthdr;
 		return find_ports(skb, start + sizeof(*ip) + 8 * (1 + extension->hdrlen), packet);
@@ -171,7 +171,8 @@ static __always_inline int is_same_flow(struct flow *one, struct flow *other)
 	return !difference;
 }
 
-// The entry of the replies to packets that leave with this flow. Its key is left in `scratch->key`.
+// Looks up the flow table entry for the replies to packets that leave with the flow `leaving`.
+// Leaves that entry's key in `scratch->key`.
 static __always_inline struct way *way_of_replies(struct scratch *scratch, struct flow *leaving)
 {
 	struct flow *key = &scratch->key;
@@ -211,21 +212,21 @@ static __always_inline __u16 negated(__u64 sum)
 	return ~folded(sum);
 }
 
-// Changes the ports, and the checksum of TCP or UDP. `difference` is what NAT adds to the sum of
-// the addresses.
+// Rewrites the ports and updates the TCP or UDP checksum. `difference` is the amount that NAT adds
+// to the sum of the addresses.
 static __always_inline int translate_transport(struct __sk_buff *skb, struct flow *old, struct flow *new, __u32 difference)
 {
 	__u32 start = ETH_HLEN + network_length(old->is_ipv4);
 	__u32 check = start + (old->protocol == IPPROTO_TCP ? TCP_CHECKSUM : offsetof(struct udphdr, check));
-	// In UDP, zero stands for no checksum.
+	// In UDP, a checksum of zero means "no checksum".
 	__u64 flags = old->protocol == IPPROTO_TCP ? 0 : BPF_F_MARK_MANGLED_0;
 	return bpf_l4_csum_replace(skb, check, 0, difference, flags | BPF_F_PSEUDO_HDR) ||
 	       bpf_l4_csum_replace(skb, check, old->ports, new->ports, flags | sizeof(old->ports)) ||
 	       bpf_skb_store_bytes(skb, start, &new->ports, sizeof(new->ports), 0);
 }
 
-// Does what routing and NAT do, to the packet and to `packet->frame.headers`. Fails only without
-// memory for a copy of the headers.
+// Makes the changes that routing and NAT would make, both in the packet and in
+// `packet->frame.headers`. Fails only if the kernel has no memory to copy the headers.
 static __always_inline int rewrite(struct __sk_buff *skb, struct packet *packet, struct way *way)
 {
 	struct flow *old = &packet->flow, *new = &way->leaving;
@@ -239,7 +240,8 @@ static __always_inline int rewrite(struct __sk_buff *skb, struct packet *packet,
 	}
 	if (old->is_ipv4) {
 		struct iphdr *ip = &packet->frame.headers.v4.ip;
-		// RFC 1624, equation 3. The sum of the header stays the same.
+		// Incremental update (RFC 1624, equation 3). The sum over the whole header stays
+		// the same.
 		ip->check = negated((__u16)~ip->check + difference + (__u16)~(way->is_routed * bpf_htons(0x0100)));
 		ip->ttl -= way->is_routed;
 		ip->saddr = new->source[1] >> 32;

@@ -1,25 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
-// Recognises a packet on a later link, and keeps the packets of a flow in order.
+// Tags a packet with a ticket, a number by which the program on a later link recognises it, and
+// uses the tickets to keep each flow's packets in order.
 //
-// The ingress of a VXLAN device gets its packets through the CPU's backlog: those that a program
-// has decapsulated at once, and those of the device after the rest of their batch. (With GRO, the
-// device would have a queue of its own, so the daemon permits no shortcut.) A packet is
-// decapsulated only if no earlier one of its flow is on its way through the device, and forwarded
-// from the uplink only if none is in the backlog either. A queue is empty when the last packet has
-// left it; if that one is lost, the next one takes its place.
+// Packets reach a VXLAN device's ingress hook through the CPU's backlog queue. A packet that we
+// decapsulate enters the backlog at once, whereas a packet that the device decapsulates enters it
+// only after the rest of its batch. (With GRO, the device would have its own queue, so the daemon
+// disables the shortcut.) To avoid reordering, we decapsulate a packet only if no earlier packet of
+// its flow is still on its way through the device, and forward it straight from the uplink only if
+// none is in the backlog either. A queue counts as empty once the last packet to enter it has left.
+// If that packet is lost, the next one to enter takes over its role.
 
-// The bits of `skb->tc_index` for a packet's number. Unlike the mark, neither rules nor routes can
-// depend on it. The queueing discipline GRED uses the lowest four bits.
+// The bits of `skb->tc_index` that hold the ticket. We use this field rather than the mark because
+// neither rules nor routes can depend on it. The GRED queueing discipline uses the lowest four
+// bits.
 #define TICKET 0xffc0
 #define TICKET_STEP 0x40
-// `learn` need not see the packet. The program on the next link only takes the ticket.
+// `learn` does not need to see this packet. The program on the next link only collects the ticket.
 #define IS_DONE 0x20
-// The packet passes the device so that its shortcut can be recorded.
+// This packet goes through the VXLAN device so that we can cache the result for the shortcut.
 #define IS_ON_TRIAL 0x10
 #define OWN_BITS (TICKET | IS_DONE | IS_ON_TRIAL)
 #define ALL_FLOWS (~0ULL)
 
-// In C, the compiler would keep a pointer to the field, which the verifier forbids.
+// Written in assembly because the compiler would otherwise keep a pointer to the field, which the
+// verifier forbids.
 static __always_inline void change_bits(struct __sk_buff *skb, __u32 cleared, __u32 set)
 {
 	__u64 bits;

@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-// Looks at packets that arrive, and forwards those with a cached path.
+// Handles arriving packets, and forwards them directly if they have a cached path.
 
-// A flow is busy after so many slow packets within this time. An admission costs the daemon about
-// what these packets and their answers would have saved, and the rate pays for its checks.
+// A flow is busy once BUSY of its packets take the slow path within BUSY_WINDOW. Offloading a
+// connection costs the daemon about as much as the fast path would have saved on that many packets
+// and their replies. At this packet rate, the savings also pay for the daemon's periodic checks.
 #define BUSY 128
 #define BUSY_WINDOW (8 * SECOND)
-// Likewise for the shortcut, with all packets of a second on one CPU.
+// The corresponding threshold for the shortcut: packets per second on one CPU, across all flows.
 #define NODE_BUSY 256
 
-// Counts a packet, and returns its number in the current window.
+// Counts a packet, and returns the count for the current window.
 static __always_inline __u32 add_packet(struct rate *rate, __u64 now, __u64 window)
 {
 	if (now - rate->since >= window) {
@@ -18,7 +19,7 @@ static __always_inline __u32 add_packet(struct rate *rate, __u64 now, __u64 wind
 	return ++rate->packets;
 }
 
-// True if the flow is busy and has to be reported.
+// Counts a slow path packet. Returns true if its flow is busy and should be reported.
 static __always_inline int count(struct scratch *scratch, int will_report)
 {
 	if (scratch->packet.unusual_flags)
@@ -59,7 +60,8 @@ static __always_inline __u64 ethernet_word(struct packet *packet, int position)
 	return ((__u64 *)&packet->frame)[position];
 }
 
-// Makes `learn` look at the packet. It never sees those of short connections.
+// Marks the packet for `learn`. Packets of short connections are never marked, so `learn` skips
+// them.
 static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch, int is_busy, enum link_kind from)
 {
 	struct last_packet *last = &scratch->last;
@@ -77,20 +79,20 @@ static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch
 	last->ticket = issue_ticket(skb, scratch);
 }
 
-// The bridge or the IP stack would drop the packet.
+// Whether the IPv4 header checksum is wrong. The bridge or the IP stack would drop such a packet.
 static __always_inline int has_damaged_header(struct packet *packet)
 {
 	return packet->flow.is_ipv4 && negated(sum_of(&packet->frame.headers.v4.ip, sizeof(struct iphdr)));
 }
 
-// `link` is that on which the packet arrives.
+// Whether the packet, arriving on `link`, may take the cached path.
 static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratch *scratch, struct way *way, __u32 link)
 {
 	struct packet *packet = &scratch->packet;
 	struct arrival *arrival = &way->arrival;
-	// Until the IP stack has seen it, such a packet has the transport offset of its outer
-	// header. No helper corrects that, and recent kernels drop the packet when it leaves
-	// (`qdisc_pkt_len_segs_init` in net/core/dev.c).
+	// A GSO packet from a VXLAN device keeps its outer header's transport offset until the IP
+	// stack has processed it. No helper can correct the offset, and recent kernels drop such a
+	// packet on transmission (`qdisc_pkt_len_segs_init` in net/core/dev.c).
 	if (way->is_from_device && skb->gso_size)
 		return 0;
 	return scratch->now < way->expires && !packet->unusual_flags && packet->length <= way->longest && link == arrival->link &&
@@ -99,14 +101,15 @@ static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratc
 	       ethernet_word(packet, 1) == arrival->ethernet[1] && !has_damaged_header(packet);
 }
 
-// Adds room for the Ethernet header that a decrypted packet lacks. Returns 0 without memory.
+// Adds room for the Ethernet header that a decrypted packet lacks. Returns 0 if out of memory.
 static __always_inline int make_frame(struct __sk_buff *skb, enum link_kind from)
 {
 	return from != WIREGUARD_LINK || !bpf_skb_change_head(skb, ETH_HLEN, 0);
 }
 
-// The slow path takes a packet from its socket (`skb_orphan` in `ip_rcv_core`), so a shaper's queue
-// does not fill the send buffer. No helper does that, but a clone has no socket.
+// The slow path detaches a packet from its socket (`skb_orphan` in `ip_rcv_core`), so that packets
+// queued in a shaper don't fill the send buffer. No helper does that, so where it matters we send a
+// clone, which has no socket.
 static __always_inline int transmit(struct __sk_buff *skb, struct way *way, __u32 link)
 {
 	if (!way->must_leave_socket)
@@ -141,15 +144,15 @@ static __always_inline int leave_to_device(struct __sk_buff *skb, struct scratch
 	return TC_ACT_UNSPEC;
 }
 
-// For a VXLAN packet on the uplink. Unless it is forwarded, the packet meets `replay` again on the
-// VXLAN device.
+// Handles a VXLAN packet that arrives on the uplink. Unless we forward it here, `replay` sees the
+// inner packet again on the VXLAN device.
 static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratch *scratch)
 {
 	struct packet *packet = &scratch->packet;
 	if (scratch->now >= permit.until)
 		return leave_to_device(skb, scratch, ALL_FLOWS);
 	int is_ordinary = parse_inner(skb, scratch);
-	// The packet may be the last fragment of any flow.
+	// The inner flow is unknown: this could be the last fragment of a packet from any flow.
 	if (!is_ordinary && !packet->has_flow)
 		return leave_to_device(skb, scratch, ALL_FLOWS);
 	scratch->hash = hash_of(&packet->flow);
@@ -169,7 +172,8 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 		return forward(skb, scratch, way, 0);
 	if (bpf_skb_store_bytes(skb, 0, packet->frame.ethernet, ETH_HLEN, 0))
 		return TC_ACT_SHOT;
-	// The device's program reports a busy flow.
+	// The program on the VXLAN device only needs to look at flows that are in the flow table or
+	// busy. It is also the one that reports a busy flow.
 	if (!way && !count(scratch, 0))
 		change_bits(skb, 0, IS_DONE);
 	enter(skb, scratch, &scratch->backlog, flow_bit(scratch));
@@ -178,17 +182,19 @@ device:
 	return leave_to_device(skb, scratch, flow_bit(scratch));
 }
 
-// A slow packet waits for the rest of its batch (`__netif_receive_skb_list_core` in
-// net/core/dev.c), which must not overtake it. `learn` renews the path after the last has left. A
-// packet on another link may be forged.
+// Expires the path so that later packets cannot overtake this one: on the slow path, it waits for
+// the rest of its batch (`__netif_receive_skb_list_core` in net/core/dev.c). `learn` renews the
+// path once the last slow packet has left. Packets from any other link are ignored, since they may
+// be forged.
 static __always_inline void hold_back(struct __sk_buff *skb, struct way *way)
 {
 	if (skb->ifindex == way->arrival.link)
 		way->expires = 0;
 }
 
-// With encryption, the outer packets of the overlay are only of interest on the device that unwraps
-// them. Relayed ones arrive on a WireGuard device.
+// Whether this is an outer VXLAN or WireGuard packet. With encryption, we ignore these and handle
+// their contents on the device that unwraps them. Relayed outer packets arrive on a WireGuard
+// device.
 static __always_inline int is_for_overlay_device(struct packet *packet)
 {
 	__u16 position = bpf_ntohs(packet->flow.ports >> 16) - wireguard_port;
@@ -201,10 +207,10 @@ static __always_inline int replay(struct __sk_buff *skb, enum link_kind from)
 	struct scratch *scratch = own_scratch();
 	if (!scratch)
 		return TC_ACT_UNSPEC;
-	// Only a packet on a VXLAN device has any.
+	// These bits are only set on packets that arrive on a VXLAN device.
 	__u32 bits = leave_queue(skb, scratch);
-	// An uplink also receives frames for other hosts. Those of pods are for the bridge or
-	// another pod.
+	// An uplink also receives frames for other hosts. Frames from pods are exempt from this
+	// check, because they are addressed to the bridge or to another pod.
 	if (!is_from_pod && (bits & IS_DONE || skb->pkt_type != PACKET_HOST))
 		return TC_ACT_UNSPEC;
 	struct packet *packet = &scratch->packet;

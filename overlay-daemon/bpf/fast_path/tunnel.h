@@ -1,30 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
-// Adds and removes the headers of VXLAN, as the device did for an earlier packet of the same peer.
+// The shortcut: adds and removes VXLAN headers the way the device did for an earlier packet to or
+// from the same peer.
 //
-// Packets with several segments are left to the device, whose cost they share. A program cannot
-// request outer checksums for the segments (SKB_GSO_UDP_TUNNEL_CSUM), and the kernel would still
-// segment a decapsulated packet as one of a tunnel.
+// GSO packets are left to the device, where the cost is spread over their segments. A program
+// cannot request outer checksums for the segments (SKB_GSO_UDP_TUNNEL_CSUM), and the kernel would
+// still segment a decapsulated packet as if it were tunnelled.
 
-// Since Linux 6.3. The uplink has the programs since 6.6.
+// BPF_F_ADJ_ROOM_DECAP_L3_IPV4 and _IPV6, added in Linux 6.3. They are always available where we
+// use them, because attaching to the uplink requires Linux 6.6.
 #define DECAPSULATES_IPV4 (1ULL << 7)
 #define DECAPSULATES_IPV6 (1ULL << 8)
-// POD_SOURCE_PORTS in overlay-daemon/src/overlay/firewall/overlay_ports.rs.
+// The end of POD_SOURCE_PORTS in overlay-daemon/src/overlay/firewall/overlay_ports.rs.
 #define LAST_POD_PORT 1023
-// RFC 3168, section 5.
+// ECN codepoints (RFC 3168, section 5).
 #define NOT_ECT 0
 #define ECT_0 2
 #define CE 3
 
-// As INET_ECN_encapsulate() in include/net/inet_ecn.h.
+// Mirrors INET_ECN_encapsulate() in include/net/inet_ecn.h.
 static __always_inline __u8 outer_ecn(__u8 inner)
 {
 	return inner == CE ? ECT_0 : inner;
 }
 
-// The sum that the outer UDP checksum covers. It needs no payload: with its own checksum, the inner
-// segment adds up to the negative of its pseudo-header
-// (Documentation/networking/checksum-offloads.rst, "LCO"), whose addresses cancel those of the
-// inner IP header.
+// Computes the sum for the outer UDP checksum without reading the payload. Including its own
+// checksum, the inner segment sums to the negative of its pseudo-header ("LCO" in
+// Documentation/networking/checksum-offloads.rst). The pseudo-header's addresses then cancel out
+// the addresses in the inner IP header.
 static __always_inline __u64 outer_sum(const void *addresses, int bytes, struct envelope *envelope, struct packet *inner)
 {
 	__u64 sum = sum_of(addresses, bytes) + bpf_htons(IPPROTO_UDP) + envelope->udp.len + sum_of(envelope, sizeof(*envelope));
@@ -34,14 +36,15 @@ static __always_inline __u64 outer_sum(const void *addresses, int bytes, struct 
 	return sum + negated(bpf_htons(inner->flow.protocol) + bpf_htons(segment));
 }
 
-// As udp_flow_src_port() in include/net/udp.h.
+// Mirrors udp_flow_src_port() in include/net/udp.h.
 static __always_inline __be16 port_among(__u32 hash, __u32 ports)
 {
 	return bpf_htons(permit.first_port + ((__u64)(hash ^ hash << 16) * ports >> 32));
 }
 
-// Only some kernels use the last port of the range. Returns 0 if that matters, and no packet of the
-// device has shown it yet.
+// Returns the source port that the device would choose. Only some kernels use the last port of the
+// range, which we learn by watching the device's packets. Returns 0 if we don't know yet and it
+// makes a difference for this packet.
 static __always_inline __be16 source_port(struct __sk_buff *skb, struct scratch *scratch)
 {
 	__u32 hash = bpf_get_hash_recalc(skb);
@@ -61,8 +64,8 @@ static __always_inline void complete_envelope(struct __sk_buff *skb, __be16 port
 	envelope->udp.check = negated(outer_sum(addresses, bytes, envelope, inner)) ?: 0xffff;
 }
 
-// Returns 0 if the packet is unchanged, for example because it is one of the pod's own tunnel, and
-// a negative number if it is lost.
+// Returns 1 on success, and a negative number if the packet must be dropped. Returns 0 if the
+// packet is unchanged, for example because it belongs to the pod's own tunnel.
 static __always_inline int encapsulate(struct __sk_buff *skb, struct scratch *scratch, struct peer *peer)
 {
 	const __u64 flags = BPF_F_ADJ_ROOM_ENCAP_L4_UDP | BPF_F_ADJ_ROOM_ENCAP_L2_ETH | BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN);
@@ -76,7 +79,8 @@ static __always_inline int encapsulate(struct __sk_buff *skb, struct scratch *sc
 		struct iphdr *ip = &frame->headers.v4.ip;
 		ip->tos = (ip->tos & ~3) | outer_ecn(inner->ecn);
 		ip->tot_len = bpf_htons(sizeof(*ip) + ENVELOPE + inner->total);
-		// Routers may fragment the packet. A counter could run in step with the kernel's.
+		// Routers may fragment the packet, so it needs an ID. Use a random one: a counter
+		// of our own could run in step with the kernel's and keep colliding with it.
 		ip->id = bpf_get_prandom_u32();
 		ip->check = 0;
 		ip->check = negated(sum_of(ip, sizeof(*ip)));
@@ -105,9 +109,9 @@ static __always_inline struct peer *find_peer(struct scratch *scratch, const voi
 	return bpf_map_lookup_elem(&peers, &scratch->mac);
 }
 
-// Turns a packet that leaves on `device` into one for the uplink, and returns its index. Other
-// results are those of `encapsulate`. The caller leaves packets with a mark to the device, which
-// looks up a route for each of them (`ip_tunnel_dst_cache_usable`).
+// Encapsulates a packet that would leave on `device`, and returns the uplink's index. Zero and
+// negative results mean the same as for `encapsulate`. Callers must leave marked packets to the
+// device, which does a route lookup for each of them (`ip_tunnel_dst_cache_usable`).
 static __always_inline int skip_device(struct __sk_buff *skb, struct scratch *scratch, __u32 device, const void *ethernet)
 {
 	struct peer *peer = find_peer(scratch, ethernet);
@@ -122,8 +126,8 @@ static __always_inline int skip_device(struct __sk_buff *skb, struct scratch *sc
 	return peer->uplink;
 }
 
-// For a packet that leaves on a VXLAN device. Those of the node itself still belong to their
-// sockets.
+// Handles a packet that leaves on a VXLAN device. The node's own packets are left to the device,
+// because they still belong to their sockets.
 static __always_inline int send_to_peer(struct __sk_buff *skb, struct scratch *scratch)
 {
 	scratch->now = bpf_ktime_get_coarse_ns();
@@ -146,8 +150,8 @@ static __always_inline int is_vxlan(struct packet *packet)
 	return packet->flow.protocol == IPPROTO_UDP && packet->flow.ports >> 16 == vxlan_port;
 }
 
-// Moves the VXLAN packet in `scratch->packet` to `scratch->outer`, and reads the inner one in its
-// place.
+// Moves the VXLAN packet from `scratch->packet` to `scratch->outer`, and parses the inner packet
+// into `scratch->packet`.
 static __always_inline int parse_inner(struct __sk_buff *skb, struct scratch *scratch)
 {
 	struct packet *outer = &scratch->outer;
@@ -169,8 +173,8 @@ static __always_inline int parse_inner(struct __sk_buff *skb, struct scratch *sc
 	return parse(skb, start + ENVELOPE, ether_type, &scratch->packet);
 }
 
-// For a packet that leaves on the uplink. `scratch` still has what `send_to_peer` wrote, unless it
-// was delayed.
+// Caches a peer's outer headers from a VXLAN packet that leaves on the uplink. Unless the packet
+// was delayed, `scratch` still holds the values that `send_to_peer` wrote for it.
 static __always_inline void record_peer(struct __sk_buff *skb, struct scratch *scratch)
 {
 	struct packet *packet = &scratch->packet, *outer = &scratch->outer;
@@ -192,7 +196,8 @@ static __always_inline void record_peer(struct __sk_buff *skb, struct scratch *s
 	new->longest = packet->length > always_fits ? packet->length : always_fits;
 	new->is_ipv4 = outer->flow.is_ipv4;
 	new->frame = outer->frame;
-	// The map would give a replaced entry to another peer while other CPUs read it.
+	// Overwrite an existing entry in place. If we replaced it, the map could reuse its memory
+	// for another peer while other CPUs are still reading it.
 	struct peer *old = bpf_map_lookup_elem(&peers, &scratch->mac);
 	if (!old)
 		bpf_map_update_elem(&peers, &scratch->mac, new, BPF_NOEXIST);
@@ -200,7 +205,8 @@ static __always_inline void record_peer(struct __sk_buff *skb, struct scratch *s
 		*old = *new;
 }
 
-// For a packet that arrives on a VXLAN device, and has so passed the guards and the host's rules.
+// Allows decapsulation for a peer whose packet has arrived on a VXLAN device, which shows that it
+// passed the guards and the host's rules.
 static __always_inline void accept_peer(struct __sk_buff *skb, struct scratch *scratch)
 {
 	struct peer *peer = find_peer(scratch, scratch->packet.frame.ethernet + ETH_ALEN);
@@ -219,8 +225,8 @@ static __always_inline int is_answer_to(struct envelope *sent, struct envelope *
 	return !difference && bpf_ntohs(received->udp.source) > LAST_POD_PORT && received->udp.len == bpf_htons(ENVELOPE + inner->total);
 }
 
-// Whether the device treats the packet in `scratch->outer` like the others of this peer, and leaves
-// its content as it is.
+// Whether the device would treat the packet in `scratch->outer` like this peer's other packets, and
+// leave the inner packet unchanged.
 static __always_inline int may_decapsulate(struct __sk_buff *skb, struct scratch *scratch, struct peer *peer)
 {
 	struct packet *outer = &scratch->outer, *inner = &scratch->packet;
@@ -252,7 +258,8 @@ static __always_inline int decapsulate(struct __sk_buff *skb, struct scratch *sc
 	__u64 family = scratch->packet.flow.is_ipv4 ? DECAPSULATES_IPV4 : DECAPSULATES_IPV6;
 	if (bpf_skb_adjust_room(skb, -length, BPF_ADJ_ROOM_MAC, family | BPF_F_ADJ_ROOM_NO_CSUM_RESET))
 		return 0;
-	// The first checksum that the network card has verified was the outer one.
+	// The first checksum that the network card verified was the outer one, which we have just
+	// removed.
 	bpf_csum_level(skb, BPF_CSUM_LEVEL_DEC);
 	return 1;
 }
