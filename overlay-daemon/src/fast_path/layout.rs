@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_compiler_of_the_programs_checks_each_constant() {
+    fn layout_constants_match_the_assertions_in_the_c_header() {
         let header = include_str!("../../bpf/fast_path/maps.h");
         for (assertion, bytes) in [
             ("SIZE(peer", PEER_SIZE),

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use foreign_rules::{Interface, PacketRule, Passage, Role, Ruleset, UDP, has_legacy_ebtables};
+use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP, has_legacy_ebtables};
 use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
 use netlink::{Handle, nft, xfrm};
@@ -376,7 +376,7 @@ impl ObstacleFinder {
             let leaving = answer.reversed();
             let stages = [arriving, arriving.routed(&leaving), leaving];
             for packets in stages.into_iter().dedup() {
-                let passage = Passage {
+                let flow = PacketFlow {
                     protocol,
                     packets,
                     is_reply: arriving != original,
@@ -385,7 +385,7 @@ impl ObstacleFinder {
                     to,
                     bridge: &self.bridge,
                 };
-                if let Some(rule) = self.rules.packet_rule(&passage)? {
+                if let Some(rule) = self.rules.packet_rule(&flow)? {
                     return Err(Obstacle::Rule(rule));
                 }
             }

@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use foreign_rules::{Interface, PacketRule, Passage, Role, Ruleset, UDP};
+use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP};
 use netlink::conntrack::Tuple;
 use netlink::{Handle, Link, ethtool, sysctl};
 use node_api::names::DEVICES;
@@ -171,7 +171,7 @@ fn check_rules(
         };
         // The tunnel device is `from`. The outer packets pass neither a known output link nor the
         // bridge, so the device fills those fields too.
-        let passage = Passage {
+        let flow = PacketFlow {
             protocol: UDP,
             packets,
             is_reply: false,
@@ -180,7 +180,7 @@ fn check_rules(
             to: device,
             bridge: device,
         };
-        if let Some(rule) = rules.packet_rule(&passage)? {
+        if let Some(rule) = rules.packet_rule(&flow)? {
             return Err(ShortcutObstacle::Rule(rule));
         }
     }

@@ -375,7 +375,7 @@ fn only_established_connections_are_offloaded() {
 }
 
 #[test]
-fn either_direction_admits_a_connection_once() {
+fn report_for_either_direction_offloads_the_connection_once() {
     let directions = [OUTBOUND, OUTBOUND.reversed()];
     let flows = Flow::of(&tcp(1).connection);
     for first in [0, 1] {
@@ -402,7 +402,7 @@ fn dormant_connection_returns_with_its_counters_and_a_new_window() {
 }
 
 #[test]
-fn checks_examine_the_recorded_links_and_follow_the_result() {
+fn check_reexamines_the_cached_links_and_updates_the_mode() {
     let mut node = node();
     let key = node.open(tcp(1));
     let mut moved = OUTBOUND.reversed();
@@ -495,7 +495,7 @@ fn timeout_of_a_stalled_connection_restarts_only_with_a_packet() {
 }
 
 #[test]
-fn new_handshake_ends_the_following_without_a_correction() {
+fn new_syn_forgets_the_connection_without_correcting_its_entry() {
     let openers: [fn(&mut Node) -> Flow; 2] = [|node| node.open(tcp(1)), Node::open_dormant];
     for open in openers {
         let mut node = node();
@@ -608,7 +608,7 @@ fn connections_of_pods_are_adopted_from_the_previous_daemon() {
 }
 
 #[test]
-fn full_map_gives_up_only_dormant_connections() {
+fn full_flow_table_evicts_only_dormant_connections() {
     let mut node = node();
     let count = u16::try_from(MAX_CONNECTIONS).unwrap();
     for port in 0..count {

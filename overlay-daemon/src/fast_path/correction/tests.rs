@@ -102,7 +102,7 @@ fn most_final_observation_of_either_direction_decides() {
 }
 
 #[test]
-fn unacknowledged_data_leaves_the_timeout_of_the_state() {
+fn clearing_unacknowledged_flag_restores_the_state_timeout() {
     let flags = DATA_UNACKNOWLEDGED | MAXACK_SET;
     for (state, name) in [
         (Established, "established"),
@@ -184,7 +184,7 @@ fn timeout_is_set_again_only_if_a_packet_has_advanced_the_state() {
 }
 
 #[test]
-fn entry_may_have_the_other_direction_but_no_other_translation() {
+fn reversed_entry_matches_but_entry_with_different_nat_does_not() {
     let mut reversed = entry(Established, 0);
     let connection = &mut reversed.connection;
     std::mem::swap(&mut connection.original, &mut connection.reply);
