@@ -15,7 +15,7 @@ pub use crate::join::{
 };
 pub use crate::membership::etcd::{Imported, import_flannel};
 pub use crate::membership::gossip::{
-    Standing, begin_installation, end_installation, resolve_reach, standing,
+    InstallationState, begin_installation, end_installation, installation_state, resolve_reach,
 };
 use crate::membership::{etcd, static_file};
 use crate::multicast;

@@ -2,14 +2,14 @@
 //!
 //! - [`compiled`], [`grants`]: write the rules and the resolved addresses to an nftables table
 //! - [`ConnectionEnforcer`]: ends existing connections that new rules refuse
-//! - [`SharedBook`]: the DNS answers on which rules with domain names depend
+//! - [`SharedAnswerStore`]: the DNS answers on which rules with domain names depend
 //!
 //! The `policy` crate defines the terms for rules, and `domain_rules` the terms for grants.
 
-mod book;
+mod answer_store;
 pub mod compiled;
 mod connections;
 pub mod grants;
 
-pub use self::book::SharedBook;
+pub use self::answer_store::SharedAnswerStore;
 pub use self::connections::{Bypass, ConnectionEnforcer};

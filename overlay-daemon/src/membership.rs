@@ -60,7 +60,7 @@ const ABOUT_API: About = About::new("api");
 /// Warnings about the effect of the node's key on NetworkPolicies.
 const ABOUT_POLICY: About = About::new("policy");
 
-produces!(MembershipFeature: Membership, NodeFacts, Role, OwnNode, Command, RequestCounts, source::GossipInForce, ::gossip::Counters);
+produces!(MembershipFeature: Membership, NodeFacts, Role, OwnNode, Command, RequestCounts, source::AppliedGossip, ::gossip::Counters);
 
 /// The entry point. Its input is the [`OwnNode`], its output the [`Membership`].
 #[derive(Debug)]

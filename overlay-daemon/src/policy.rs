@@ -19,8 +19,8 @@
 //! - *static pod*: one that kubelet runs from a file. The API server knows only its *mirror pod*,
 //!   which has the labels, and can be missing at any time.
 //! - *scope*: whether we watch only this node's pods or all pods in the cluster
-//! - *book*: the DNS answers of the local pods. Its *grants* are the set elements that let a pod
-//!   reach an address which it has resolved.
+//! - *answer store*: the DNS answers of the local pods. Its *grants* are the set elements that let
+//!   a pod reach an address which it has resolved.
 //! - *sighting*: a connection as reported by the kernel
 //! - `policy.json`: the copy of the objects that release 0.1.0 kept on disk. After an upgrade, it
 //!   is used until the API server has listed them.
@@ -82,7 +82,7 @@ use crate::core::conditions::Conditions;
 use crate::core::events::{self, EventDetails};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
-use crate::enforcement::{ConnectionEnforcer, SharedBook};
+use crate::enforcement::{ConnectionEnforcer, SharedAnswerStore};
 use crate::fast_path::SharedFlowTable;
 use crate::kube;
 use crate::membership::OwnNode;
@@ -92,7 +92,7 @@ use crate::peers::{Channel, Sockets};
 /// The subject of this feature's warnings.
 const ABOUT: About = About::new("policy");
 
-produces!(Policy: Option<Enforcer>, Option<PolicyState>, notices::PolicyNotices, SharedBook);
+produces!(Policy: Option<Enforcer>, Option<PolicyState>, notices::PolicyNotices, SharedAnswerStore);
 produces!(Policy: selection::SelectedPods, selection::WaitingPod);
 
 /// The capacity of the notifier's send and receive queues. If one overflows, peers learn the

@@ -151,13 +151,13 @@ pub enum PolicyCommand {
 
 /// The positional argument of `flows`.
 #[derive(Clone, Debug)]
-pub enum FlowsOf {
+pub enum FlowsTarget {
     /// A container or pod, as for `--pod`.
     Name(String),
     Object(Subject),
 }
 
-impl FromStr for FlowsOf {
+impl FromStr for FlowsTarget {
     type Err = <Subject as FromStr>::Err;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -174,7 +174,7 @@ pub struct Flows {
     /// Show only flows to or from this container, pod, workload or Service, such as web, deploy/web
     /// or sts/shop/db
     #[arg(value_name = "[TYPE/]NAME")]
-    pub subject: Option<FlowsOf>,
+    pub subject: Option<FlowsTarget>,
     /// Show only refused connections
     #[arg(long)]
     pub refused: bool,

@@ -48,7 +48,7 @@ use serde::Serialize;
 
 use self::context::Context;
 pub use self::first_results::settled_status;
-pub use self::kernel::expect_usable_kernel;
+pub use self::kernel::check_kernel_usable;
 pub use self::names::dns_option_advice;
 use self::problem::NodeProblem;
 pub use self::problem::Sysctl;

@@ -14,7 +14,7 @@ use node_api::config::{Config, REDACTED};
 use node_api::escape;
 use node_api::socket::events::Event;
 use node_api::status::{ListedService, Status};
-use overlay_daemon::inspect::keys_in_force;
+use overlay_daemon::inspect::applied_keys;
 use serde::Serialize;
 use tar::{Builder, Header};
 
@@ -118,7 +118,7 @@ fn write(
     stamp: ArchiveStamp,
 ) -> io::Result<()> {
     // After a rotation, the daemon's state has gossip keys that the configuration lacks.
-    let rotated = keys_in_force(config);
+    let rotated = applied_keys(config);
     let configured_secrets = config.keys.iter().map(|key| key.reveal());
     let rotated_secrets = rotated.iter().flatten().map(|key| key.reveal());
     let mut archive = Archive {

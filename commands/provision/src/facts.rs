@@ -6,8 +6,6 @@ use ipnetwork::IpNetwork;
 use node_api::config::{Encryption, MembershipKind};
 use serde::{Deserialize, Serialize};
 
-pub use self::MembershipState as Standing;
-
 /// What a provisioning tool needs to know about a host. It contains no secrets.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

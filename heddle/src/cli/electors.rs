@@ -22,7 +22,7 @@ use node_api::config::{Config, MembershipKind};
 use node_api::socket::electors::{
     ChangeState, ElectorsStatus, RotationProgress, Verb, count_changes,
 };
-use overlay_daemon::inspect::keys_in_force;
+use overlay_daemon::inspect::applied_keys;
 use tokio::time::sleep;
 
 use super::Settings;
@@ -135,7 +135,7 @@ impl GossipCommand {
                 format.print(&status, text)?;
             }
             Self::GossipKey(KeyCommand::Show) => {
-                let keys = keys_in_force(&config)?;
+                let keys = applied_keys(&config)?;
                 print(&keys.iter().map(|key| key.reveal()).join("\n"))?;
             }
             Self::GossipKey(KeyCommand::Rotate { force }) => {

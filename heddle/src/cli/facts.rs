@@ -11,7 +11,7 @@ use netlink::Handle;
 use node_api::config::{Config, ConfigText, MembershipKind, PublicAddress};
 use node_api::state_files::UPGRADE;
 use overlay_daemon::{commands, inspect};
-use provision::facts::{Cluster, Daemon, Facts, Installed, Standing};
+use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
 use super::install::location;
 use super::{Settings, process, setup, status, upgrade};
@@ -54,17 +54,17 @@ pub async fn run(settings: &Settings, format: Format) -> Result {
 
 fn cluster(config: &Config) -> Cluster {
     let is_gossip = config.membership == MembershipKind::Gossip;
-    let standing = is_gossip.then(|| match commands::standing(config) {
-        commands::Standing::New => Standing::New,
-        commands::Standing::Joining => Standing::Joining,
-        commands::Standing::Member(_) => Standing::Member,
-        commands::Standing::Lost => Standing::Lost,
-        commands::Standing::Ended => Standing::Ended,
+    let standing = is_gossip.then(|| match commands::installation_state(config) {
+        commands::InstallationState::New => MembershipState::New,
+        commands::InstallationState::Joining => MembershipState::Joining,
+        commands::InstallationState::Member(_) => MembershipState::Member,
+        commands::InstallationState::Lost => MembershipState::Lost,
+        commands::InstallationState::Ended => MembershipState::Ended,
     });
     let configured = config.keys.iter();
     let configured = configured.map(|key| gossip::Key::from_secret(key.reveal().as_bytes()));
     // Damaged state yields no keys; the standing reports the damage.
-    let keys = configured.chain(inspect::keys_in_force(config).unwrap_or_default());
+    let keys = configured.chain(inspect::applied_keys(config).unwrap_or_default());
     let fingerprints = keys.map(|key| format!("{:016x}", key.fingerprint()));
     Cluster {
         membership: config.membership,

@@ -13,7 +13,7 @@ use std::hash::Hash;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use cli_common::options::{Flows, FlowsOf};
+use cli_common::options::{Flows, FlowsTarget};
 use cli_common::output::{
     Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped_line,
 };
@@ -41,10 +41,10 @@ const MAX_NAMED_NODES: usize = 5;
 pub async fn run(options: Flows, config: &Config, route: &str) -> Result {
     let (subject, pod) = match (options.subject, options.pod) {
         (None, pod) => (None, pod),
-        (Some(FlowsOf::Object(subject)), pod) => (Some(subject), pod),
-        (Some(FlowsOf::Name(word)), pod) if LIST_VERBS.contains(&word.as_str()) => (None, pod),
-        (Some(FlowsOf::Name(name)), None) => (None, Some(name)),
-        (Some(FlowsOf::Name(name)), Some(_)) => {
+        (Some(FlowsTarget::Object(subject)), pod) => (Some(subject), pod),
+        (Some(FlowsTarget::Name(word)), pod) if LIST_VERBS.contains(&word.as_str()) => (None, pod),
+        (Some(FlowsTarget::Name(name)), None) => (None, Some(name)),
+        (Some(FlowsTarget::Name(name)), Some(_)) => {
             return Err(Failure::usage(format!(
                 "{name:?} and --pod both select a pod: use one of them"
             )));

@@ -56,7 +56,7 @@ pub use self::first_packet::FirstPacket;
 pub use self::legacy::{LegacyTable, has_legacy_ebtables};
 pub use self::nat::{NatRule, nat_rules, reachable_chains};
 use self::packet_flow::BaseChain;
-pub use self::packet_flow::{Interface, Passage, Role};
+pub use self::packet_flow::{Interface, PacketFlow, Role};
 pub use self::port_forwards::{PortForward, port_forwards};
 pub use self::refusal::{ChainRefusal, FilterHook, RefusingChain, RulePosition, refusing_chains};
 use self::sets::StatefulSets;
@@ -175,7 +175,7 @@ impl Ruleset {
     ///
     /// # Errors
     /// If a chain cannot be read.
-    pub fn packet_rule(&mut self, flow: &Passage<'_>) -> Result<Option<PacketRule>> {
+    pub fn packet_rule(&mut self, flow: &PacketFlow<'_>) -> Result<Option<PacketRule>> {
         if let Some(found) = self.packet_rule_of_nftables(flow)? {
             return Ok(Some(found));
         }
@@ -184,7 +184,7 @@ impl Ruleset {
 
     /// The nftables half of [`Self::packet_rule`]. Reads and caches the chains that the packets
     /// reach.
-    fn packet_rule_of_nftables(&mut self, flow: &Passage<'_>) -> Result<Option<PacketRule>> {
+    fn packet_rule_of_nftables(&mut self, flow: &PacketFlow<'_>) -> Result<Option<PacketRule>> {
         for base in &self.base_chains {
             let mut read_chain = |chain: &str| {
                 let key = (base.family, base.table.clone(), chain.to_owned());
@@ -209,7 +209,7 @@ impl Ruleset {
     }
 
     /// The iptables-legacy half of [`Self::packet_rule`].
-    fn packet_rule_of_legacy(&mut self, flow: &Passage<'_>) -> Result<Option<PacketRule>> {
+    fn packet_rule_of_legacy(&mut self, flow: &PacketFlow<'_>) -> Result<Option<PacketRule>> {
         for table in &self.legacy {
             let mut read_chain = |chain: &str| Ok(table.rules(chain));
             for base in &table.base_chains {

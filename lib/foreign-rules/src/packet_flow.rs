@@ -37,7 +37,7 @@ pub(super) const NAME_LENGTH: usize = 16;
 /// The packets have no IP options, are not fragments, and share the same DSCP, hop limit, mark and
 /// priority. TCP packets have ACK set, and SYN, FIN, RST and URG clear.
 #[derive(Clone, Copy, Debug)]
-pub struct Passage<'a> {
+pub struct PacketFlow<'a> {
     /// The IP protocol number: TCP or UDP.
     pub protocol: u8,
     /// Addresses and ports.
@@ -92,13 +92,13 @@ pub(crate) struct BaseChain {
 /// A flow as a chain sees it.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
-    flow: &'a Passage<'a>,
+    flow: &'a PacketFlow<'a>,
     /// The input and output interfaces at the chain's hook; `None` if the hook has none.
     input: Option<&'a Interface>,
     output: Option<&'a Interface>,
 }
 
-impl<'a> Passage<'a> {
+impl<'a> PacketFlow<'a> {
     /// Returns one view for each time the packets can traverse the chain. Packets between two
     /// bridge ports can be either bridged or routed.
     pub(super) fn views(&'a self, chain: &BaseChain) -> Vec<View<'a>> {

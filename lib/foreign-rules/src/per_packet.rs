@@ -12,7 +12,7 @@ use netlink::Result;
 
 use super::bits::Truth;
 use super::evaluate::{ChainReader, Evaluator, MAX_DEPTH};
-use super::packet_flow::{BaseChain, Passage, View};
+use super::packet_flow::{BaseChain, PacketFlow, View};
 use super::steps::{DecodedRule, Field, IpHeader, SetId, Step, Verdict};
 use super::{Need, PacketRule};
 
@@ -39,7 +39,7 @@ pub(super) struct SetLookup {
 /// it.
 pub(super) fn evaluate(
     base: &BaseChain,
-    flow: &Passage<'_>,
+    flow: &PacketFlow<'_>,
     read: ChainReader<'_>,
 ) -> Result<Findings> {
     let mut lookups = Vec::new();

@@ -10,24 +10,24 @@
 //!   an expired grant.
 //!
 //! # Layout
-//! - `book`: [`Book`], the names behind each address that a pod resolved, and the resulting
+//! - `store`: [`AnswerStore`], the names behind each address that a pod resolved, and the resulting
 //!   [`Grant`]s
 //! - `grant`: what the kernel stores for a grant
 //! - `reply`: extracts DNS messages from a resolver's packets; `stream` reassembles them for TCP
 //! - `answer`: the names and addresses in one message
 
 mod answer;
-mod book;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod grant;
 mod reply;
+mod store;
 mod stream;
 
 pub use answer::Answer;
-pub use book::Book;
 pub use grant::{Grant, GrantChanges};
 pub use reply::{Reply, Streams};
+pub use store::AnswerStore;
 
 /// The port that DNS resolvers listen on.
 pub const PORT: u16 = 53;

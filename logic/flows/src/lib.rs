@@ -51,7 +51,7 @@ mod wording;
 mod workload;
 
 pub use basis::{Basis, MIN_PERIOD};
-pub use cluster_facts::{ClusterFacts, ClusterFacts as Surroundings, Entrance};
+pub use cluster_facts::{ClusterFacts, Entrance};
 pub use end::{End, Pod, Workload};
 pub use filter::{Filter, InvalidFilter};
 pub use flow::{Flow, Reason, Service, Verdict};

@@ -24,7 +24,7 @@ use netlink::conntrack::{Connection, Handle, Tuple};
 use policy::{Changes, Protocol, RuleSet};
 use tracing::warn;
 
-use super::book::SharedBook;
+use super::answer_store::SharedAnswerStore;
 
 /// The minimum interval between conntrack dumps, so that a burst of changes does not hog the CPU.
 const LIST_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +41,7 @@ pub trait Bypass: Send {
 pub struct ConnectionEnforcer {
     paths: Box<dyn Bypass>,
     conntrack: Handle,
-    book: SharedBook,
+    answer_store: SharedAnswerStore,
     /// Requests a dump of the UDP connections.
     requests: SyncSender<()>,
     /// The addresses of pods that have gone away since the last dump.
@@ -65,13 +65,16 @@ impl ConnectionEnforcer {
             conntrack,
             requests,
             ended: BTreeSet::new(),
-            book: SharedBook::default(),
+            answer_store: SharedAnswerStore::default(),
         })
     }
 
-    /// Uses the DNS answers in `book` to evaluate rules with domain names.
-    pub fn with_names(self, book: SharedBook) -> Self {
-        Self { book, ..self }
+    /// Uses the DNS answers in `answer_store` to evaluate rules with domain names.
+    pub fn with_names(self, answer_store: SharedAnswerStore) -> Self {
+        Self {
+            answer_store,
+            ..self
+        }
     }
 
     /// Must be called after each committed change of the rules; `changes` is `None` if the whole
@@ -106,7 +109,14 @@ impl ConnectionEnforcer {
                     return true;
                 }
                 let port = connection.reply.source_port;
-                refuses(rules, &self.book, Protocol::Udp, source, destination, port)
+                refuses(
+                    rules,
+                    &self.answer_store,
+                    Protocol::Udp,
+                    source,
+                    destination,
+                    port,
+                )
             })
             .copied()
             .collect();
@@ -127,7 +137,7 @@ impl ConnectionEnforcer {
             let Some(protocol) = Protocol::from_number(protocol) else {
                 return false;
             };
-            is_refused(conntrack, rules, &self.book, protocol, packet)
+            is_refused(conntrack, rules, &self.answer_store, protocol, packet)
         });
     }
 }
@@ -137,13 +147,13 @@ impl ConnectionEnforcer {
 fn is_refused(
     conntrack: &mut Handle,
     rules: &RuleSet,
-    book: &SharedBook,
+    answer_store: &SharedAnswerStore,
     protocol: Protocol,
     packet: &Tuple,
 ) -> bool {
     let as_original = refuses(
         rules,
-        book,
+        answer_store,
         protocol,
         packet.source,
         packet.destination,
@@ -151,7 +161,7 @@ fn is_refused(
     );
     let as_reply = refuses(
         rules,
-        book,
+        answer_store,
         protocol,
         packet.destination,
         packet.source,
@@ -173,14 +183,14 @@ fn is_refused(
 /// Whether the rules refuse a connection from `source` to this port of `destination`.
 fn refuses(
     rules: &RuleSet,
-    book: &SharedBook,
+    answer_store: &SharedAnswerStore,
     protocol: Protocol,
     source: IpAddr,
     destination: IpAddr,
     port: u16,
 ) -> bool {
-    let book = book.lock();
-    let names = book.names(source, destination);
+    let answer_store = answer_store.lock();
+    let names = answer_store.names(source, destination);
     rules
         .decide_named(source, destination, &names, Some(protocol), Some(port))
         .is_refused()

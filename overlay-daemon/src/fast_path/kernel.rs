@@ -69,8 +69,11 @@ impl Conntrack for FastPathKernel {
     fn tcp_timeout(&self, name: &str) -> Option<u32> {
         let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
         match self.sysctls.get(&key) {
-            // The kernel prints the seconds as a decimal number, so parsing does not fail.
-            Ok(seconds) => seconds.parse().ok(),
+            Ok(text) => {
+                let seconds = text.parse().ok();
+                debug_assert!(seconds.is_some(), "{key} is not a number: {text:?}");
+                seconds
+            }
             Err(error) => {
                 debug!(%error, "cannot correct the timeout of a conntrack entry");
                 None

@@ -379,9 +379,10 @@ impl Bypass for SharedFlowTable {
     }
 }
 
-/// The `N` bytes at an offset; zeros if `bytes` is too short, which `layout` rules out.
+/// The `N` bytes at an offset. The assertions described in `layout` keep it within bounds.
 fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
+    debug_assert!(field.is_some(), "no field of {N} bytes at offset {offset}");
     field.copied().unwrap_or([0; N])
 }
 

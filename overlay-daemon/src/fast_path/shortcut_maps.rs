@@ -58,9 +58,11 @@ impl ShortcutMap {
 
 /// When a configuration written now expires, in nanoseconds on the programs' clock.
 fn end_of_validity() -> u64 {
-    match ClockId::CLOCK_MONOTONIC.now() {
+    let now = ClockId::CLOCK_MONOTONIC.now();
+    debug_assert!(now.is_ok(), "Linux always has a monotonic clock");
+    match now {
         Ok(now) => (Duration::from(now) + VALIDITY).as_nanos() as u64,
-        // Reading this clock cannot fail. If it did, a time of zero would disable the shortcut.
+        // A time of zero disables the shortcut.
         Err(_) => 0,
     }
 }

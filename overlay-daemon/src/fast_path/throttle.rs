@@ -66,8 +66,9 @@ impl Throttle {
 }
 
 fn cpu_time() -> Duration {
-    // Linux always has this clock. Without it, every read would just get the minimum pause.
     let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+    debug_assert!(time.is_ok(), "Linux always has a thread CPU clock");
+    // Without the clock, every read would just get the minimum pause.
     time.map_or(Duration::ZERO, Duration::from)
 }
 

@@ -10,7 +10,7 @@ use node_api::config::Config;
 
 use super::messages::{Admission, CLUSTER_KEYS, ConnectionEnds};
 use crate::core::State;
-use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
+use crate::membership::source::{AppliedGossip, Membership, OwnNode, PeerLiveness};
 use crate::overlay::OverlayReport;
 
 const MAX_LISTED_NODES: usize = 5;
@@ -34,7 +34,7 @@ impl Admission {
         connection: Option<ConnectionEnds>,
         source: IpAddr,
     ) -> Result<Self, Problem> {
-        let mut applied = state.watch::<GossipInForce>().borrow().clone();
+        let mut applied = state.watch::<AppliedGossip>().borrow().clone();
         if applied.keys.is_empty() {
             return Err(Problem::new("this node", "it is not ready"));
         }

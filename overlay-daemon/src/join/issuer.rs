@@ -32,7 +32,7 @@ use super::{applicant, dial_back, tls};
 use crate::core::State;
 use crate::core::state_files::{self, WriteRetry};
 use crate::membership::gossip::newcomers;
-use crate::membership::source::{GossipInForce, Membership, OwnNode, PeerLiveness};
+use crate::membership::source::{AppliedGossip, Membership, OwnNode, PeerLiveness};
 use crate::system::port_holder::bind_error;
 use crate::system::random::random;
 use crate::system::sockets::listen_tcp;
@@ -215,12 +215,12 @@ impl Issuer {
             );
         }
         let addresses = self.state.shared::<OwnNode>().endpoints.borrow().clone();
-        let GossipInForce {
+        let AppliedGossip {
             keys,
             public_address: public,
             ..
         } = self.applied_gossip();
-        // `GossipInForce` has `Auto` only while the public address has not been discovered yet.
+        // `AppliedGossip` has `Auto` only while the public address has not been discovered yet.
         if matches!(public, Some(PublicAddress::Hidden | PublicAddress::Auto)) {
             return Err(Problem::new(
                 "this node",
@@ -327,8 +327,8 @@ impl Issuer {
         Ok(admission)
     }
 
-    fn applied_gossip(&self) -> GossipInForce {
-        self.state.watch::<GossipInForce>().borrow().clone()
+    fn applied_gossip(&self) -> AppliedGossip {
+        self.state.watch::<AppliedGossip>().borrow().clone()
     }
 
     /// Writes `store` to the file, and makes it the current store if that succeeds.

@@ -55,11 +55,13 @@ use self::api::GossipRequest;
 pub(crate) use self::api::retire;
 pub use self::dns_names::resolve_reach;
 use self::dns_names::{RESOLVE_INTERVAL, electors_at_start, reach_at_start};
-pub use self::installation::{Standing, begin_installation, end_installation, standing};
+pub use self::installation::{
+    InstallationState, begin_installation, end_installation, installation_state,
+};
 use self::state_file::{GossipFile, OutgoingDatagram, RETRY_INTERVAL};
 use super::reachability::AnsweringPeers;
 use super::source::{
-    Command, GossipInForce, Membership, OwnNode, SourceInputs, publish_problem, wait_for_endpoint,
+    AppliedGossip, Command, Membership, OwnNode, SourceInputs, publish_problem, wait_for_endpoint,
 };
 use crate::core::{ExitGuard, publish};
 use crate::system::clocks::{boot_time, wall_time};
@@ -75,7 +77,7 @@ const REJECTED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_QUEUED_REQUESTS: usize = 8;
 
 /// The gossip keys that the daemon is using, or would use if started. The first one encrypts.
-pub fn keys_in_force(config: &Config) -> Result<Vec<Key>, Problem> {
+pub fn applied_keys(config: &Config) -> Result<Vec<Key>, Problem> {
     let state = state_file::load(&GOSSIP.path(&config.state_dir))?;
     let rotation = state.and_then(|state| state.rotation);
     let keyring = Keyring::new(&configured_keys(config), rotation);
@@ -266,7 +268,7 @@ struct GossipDriver {
     started: Duration,
     gossip_counters: watch::Sender<Counters>,
     out: watch::Sender<Membership>,
-    applied: watch::Sender<GossipInForce>,
+    applied: watch::Sender<AppliedGossip>,
     lanes: watch::Receiver<BTreeMap<NodeId, Lane>>,
     config: Config,
     rejections_logged_at: Instant,

@@ -122,7 +122,7 @@ pub enum PeerLiveness {
 /// The `electors` and `keys` currently in effect, which commands can change without editing the
 /// configuration file. Empty until the gossip source has read its state, and with other sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GossipInForce {
+pub struct AppliedGossip {
     /// The value of `electors` for a new node.
     pub electors: Vec<String>,
     /// The value of `electors` for a new node in this node's site, whose router may not support

@@ -2,7 +2,7 @@
 //! flows.
 //!
 //! ```text
-//! resolver ─▶ table ─▶ queue ─▶ reader ─▶ learner ─▶ book ─▶ inet heddle_policy
+//! resolver ─▶ table ─▶ queue ─▶ reader ─▶ learner ─▶ store ─▶ inet heddle_policy
 //!               └────▶ nflog ─▶ observer ───▲  ▲
 //!                                      resolvers
 //! ```

@@ -42,7 +42,7 @@ use super::selection::SelectedPods;
 use super::store::{ObjectStore, WatchedKind};
 use super::writer::{TableWriter, WriteOutcome};
 use crate::core::{State, cache, publish};
-use crate::enforcement::SharedBook;
+use crate::enforcement::SharedAnswerStore;
 use crate::nft::ManagedTable;
 
 /// The period of [`EventLoop::maintain`].
@@ -60,7 +60,7 @@ pub(super) struct EventLoop<T, H> {
     host: H,
     /// The notifier's queue.
     new_pods: mpsc::Sender<NewPod>,
-    book: SharedBook,
+    answer_store: SharedAnswerStore,
     /// See [`PolicyState::domain_problem`].
     domain_problem: Option<String>,
     daemon: State,
@@ -107,7 +107,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             writer: TableWriter::new(table, config),
             host,
             new_pods,
-            book: state.shared(),
+            answer_store: state.shared(),
             domain_problem: None,
             daemon: state.clone(),
             network: state.watch(),
@@ -192,7 +192,7 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 // The new sandbox must not inherit the DNS answers of a previous pod with its
                 // address.
                 for address in &request.pod.addresses {
-                    self.book.lock().forget_pod(*address);
+                    self.answer_store.lock().forget_pod(*address);
                 }
                 self.admissions
                     .request(request, admitted, &mut self.inventory);
@@ -336,16 +336,18 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         }
         let rules = self.inventory.rules();
         let others = self.inventory.admitted.others();
-        let mut book = self.book.lock();
-        // If no rule has domain names, the book is only needed for the names in flows.
+        let mut answer_store = self.answer_store.lock();
+        // If no rule has domain names, the answer store is only needed for the names in flows.
         let needs_names = self.needs_all_pods || !self.inventory.domain_policies().is_empty();
         let pods = needs_names.then(|| self.inventory.local_addresses());
-        book.set_pods(pods.into_iter().flatten(), |pod| rules.domains_of(pod));
-        let written = self.writer.write(rules, &changes, &mut book, others)?;
-        let pods_with_rules = book.pods_with_rules();
-        // The threads that read DNS answers lock the book, and `hold_answers` may wait for them to
-        // exit.
-        drop(book);
+        answer_store.set_pods(pods.into_iter().flatten(), |pod| rules.domains_of(pod));
+        let written = self
+            .writer
+            .write(rules, &changes, &mut answer_store, others)?;
+        let pods_with_rules = answer_store.pods_with_rules();
+        // The threads that read DNS answers lock the answer store, and `hold_answers` may wait for
+        // them to exit.
+        drop(answer_store);
         self.domain_problem = self.host.hold_answers(pods_with_rules);
         match written {
             WriteOutcome::Nothing => {}
@@ -447,7 +449,10 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         };
         for ExplanationRequest { sightings, reply } in self.explanation_requests.drain(..) {
             self.host.read_answers();
-            let explain = |sighting| self.inventory.explain(sighting, scope, &self.book.lock());
+            let explain = |sighting| {
+                self.inventory
+                    .explain(sighting, scope, &self.answer_store.lock())
+            };
             // The requester may have stopped waiting, which is harmless.
             let _ = reply.send(sightings.iter().map(explain).collect());
         }

@@ -20,7 +20,7 @@ use super::objects::{ApiPod, Watched};
 use super::selection;
 use super::store::WatchedObject;
 use crate::core::State;
-use crate::enforcement::SharedBook;
+use crate::enforcement::SharedAnswerStore;
 use crate::kube;
 use crate::membership::Membership;
 
@@ -81,7 +81,7 @@ async fn lookups(
     extract::State(state): extract::State<State>,
     extract::Path(pod): extract::Path<IpAddr>,
 ) -> Json<Lookups> {
-    Json(state.shared::<SharedBook>().lock().lookups(pod))
+    Json(state.shared::<SharedAnswerStore>().lock().lookups(pod))
 }
 
 /// The namespaces, policies and nodes. If no cluster CIDRs are configured, all nodes' pod CIDRs are

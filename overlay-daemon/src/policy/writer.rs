@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use domain_rules::{Book, GrantChanges};
+use domain_rules::{AnswerStore, GrantChanges};
 use ipnetwork::IpNetwork;
 use nix::errno::Errno;
 use node_api::config::Config;
@@ -63,8 +63,8 @@ impl<T: ManagedTable> TableWriter<T> {
         }
     }
 
-    /// Updates the table to match `rules` and the grants in `book`. `changes` is how `rules`
-    /// differs from the previous call. `others` holds the sorted addresses of pods outside
+    /// Updates the table to match `rules` and the grants in `answer_store`. `changes` is how
+    /// `rules` differs from the previous call. `others` holds the sorted addresses of pods outside
     /// Kubernetes.
     ///
     /// # Errors
@@ -73,7 +73,7 @@ impl<T: ManagedTable> TableWriter<T> {
         &mut self,
         rules: &RuleSet,
         changes: &Changes,
-        book: &mut Book,
+        answer_store: &mut AnswerStore,
         others: impl Iterator<Item = &'a IpAddr> + Clone,
     ) -> netlink::Result<WriteOutcome> {
         let were_unselected = self.note_selection(rules, others.clone());
@@ -83,7 +83,7 @@ impl<T: ManagedTable> TableWriter<T> {
             && written.iter().eq(others.clone())
             && self.table.is_intact()
         {
-            let grants = book.take_changes();
+            let grants = answer_store.take_changes();
             if changes.is_empty() && grants == GrantChanges::default() {
                 return Ok(WriteOutcome::Nothing);
             }
@@ -107,7 +107,7 @@ impl<T: ManagedTable> TableWriter<T> {
         let others: BTreeSet<IpAddr> = others.copied().collect();
         let known = &rules.known | &others;
         self.others = Some(others);
-        self.replace(&known, rules, &book.take_all())?;
+        self.replace(&known, rules, &answer_store.take_all())?;
         Ok(WriteOutcome::Table)
     }
 

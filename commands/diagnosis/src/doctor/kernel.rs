@@ -48,7 +48,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 ///
 /// # Errors
 /// Returns the first missing feature that containers cannot work without.
-pub fn expect_usable_kernel(config: &Config) -> Result<(), Problem> {
+pub fn check_kernel_usable(config: &Config) -> Result<(), Problem> {
     // Probe each feature separately, so that one failed probe doesn't hide the other results.
     let is_missing = |used: &FeatureUse| {
         features::missing(&[used.feature]).is_some_and(|missing| !missing.is_empty())

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cli_common::output::{Failure, Result};
 use cli_common::period::Period;
 use diagnosis::client;
-use flows::{Filter, Listing, Objects, Pod, Surroundings};
+use flows::{ClusterFacts, Filter, Listing, Objects, Pod};
 use node_api::config::Config;
 use serde::de::DeserializeOwned;
 
@@ -13,7 +13,7 @@ pub async fn objects(config: &Config) -> Result<Objects> {
     get(config, "/policy/objects").await
 }
 
-pub async fn surroundings(config: &Config) -> Result<Surroundings> {
+pub async fn surroundings(config: &Config) -> Result<ClusterFacts> {
     get(config, "/policy/surroundings").await
 }
 

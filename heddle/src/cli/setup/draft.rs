@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use cli_common::output::{Failure, Result, print};
-use diagnosis::doctor::expect_usable_kernel;
+use diagnosis::doctor::check_kernel_usable;
 use netlink::{Handle, features};
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
@@ -101,7 +101,7 @@ impl Draft {
             let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard");
             return Err(problem.with_remedy(features::WIREGUARD.remedy()));
         }
-        expect_usable_kernel(&config)?;
+        check_kernel_usable(&config)?;
         Ok((self.text, config))
     }
 }

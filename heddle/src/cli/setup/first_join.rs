@@ -1,7 +1,7 @@
 //! `heddle join` on a host that has never been a node.
 
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::doctor::expect_usable_kernel;
+use diagnosis::doctor::check_kernel_usable;
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, PublicAddress};
 use overlay_daemon::commands::{
@@ -36,7 +36,7 @@ pub async fn join_as_new(
         masquerade: false,
         ..Config::default()
     };
-    expect_usable_kernel(&minimal).map_err(unsuitable)?;
+    check_kernel_usable(&minimal).map_err(unsuitable)?;
     let host = Introduction {
         node_name: draft.node_name.clone(),
         is_host_name,

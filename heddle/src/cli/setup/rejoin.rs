@@ -7,9 +7,10 @@ use node_api::config::{Config, ConfigText, MembershipKind, Secret};
 use node_api::status::{PeerState, Status};
 use node_host::host_addresses;
 use overlay_daemon::commands::{
-    AdmittedAs, Introduction, Standing, Token, end_installation, request_admission, standing,
+    AdmittedAs, InstallationState, Introduction, Token, end_installation, installation_state,
+    request_admission,
 };
-use overlay_daemon::inspect::keys_in_force;
+use overlay_daemon::inspect::applied_keys;
 use toml::Table;
 
 use super::admission::{ENCRYPTION, accept_name, is_host_name, keep_encryption};
@@ -45,12 +46,14 @@ pub async fn run(
     }
     let has_gossip_key = has_key_of(token, &config);
     let unchanged = check_options_match_file(settings, start, None);
-    let may_work = match standing(&config) {
-        Standing::New if !has_gossip_key => return Err(other_cluster(settings)),
-        Standing::New | Standing::Member(_) => unchanged.map(|()| has_gossip_key)?,
-        Standing::Lost => unchanged.map(|()| false)?,
-        Standing::Joining => has_gossip_key && unchanged.is_ok(),
-        Standing::Ended => false,
+    let may_work = match installation_state(&config) {
+        InstallationState::New if !has_gossip_key => return Err(other_cluster(settings)),
+        InstallationState::New | InstallationState::Member(_) => {
+            unchanged.map(|()| has_gossip_key)?
+        }
+        InstallationState::Lost => unchanged.map(|()| false)?,
+        InstallationState::Joining => has_gossip_key && unchanged.is_ok(),
+        InstallationState::Ended => false,
     };
     let mut repair = Repair {
         token,
@@ -135,17 +138,17 @@ impl Repair<'_> {
             has_gossip_key,
             keeps_settings,
         } = *self;
-        let standing = standing(config);
-        if standing == Standing::Joining {
+        let state = installation_state(config);
+        if state == InstallationState::Joining {
             return join_as_new(token, text, settings, start, Some(config)).await;
         }
         let host = Introduction {
             node_name: config.node_name.clone(),
-            is_host_name: (standing != Standing::Lost || text.has_generated_name())
+            is_host_name: (state != InstallationState::Lost || text.has_generated_name())
                 && is_host_name(&text, settings),
             has_suffix: text.has_generated_name(),
-            node_key: match standing {
-                Standing::Member(key) => Some(key),
+            node_key: match state {
+                InstallationState::Member(key) => Some(key),
                 _ => None,
             },
             has_gossip_key,
@@ -208,7 +211,7 @@ impl Repair<'_> {
 /// Whether the token's cluster has one of this node's gossip keys, configured or active.
 fn has_key_of(token: &Token, config: &Config) -> bool {
     // Damaged state yields no keys; the join will replace it.
-    let applied = keys_in_force(config).unwrap_or_default();
+    let applied = applied_keys(config).unwrap_or_default();
     // The keys in the file may have been replaced, but they identify the token with which this node
     // joined.
     let keys = config.keys.iter().map(Secret::reveal);

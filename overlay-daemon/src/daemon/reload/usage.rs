@@ -13,7 +13,7 @@ use node_host::leases::leases;
 use tracing::debug;
 
 use crate::core::State;
-use crate::membership::source::GossipInForce;
+use crate::membership::source::AppliedGossip;
 use crate::overlay::underlay::Underlay;
 
 /// What a configuration change could disrupt. Anything that can't be read counts as a reason to
@@ -44,7 +44,7 @@ impl Usage {
         let peers: Vec<Peer> = status.peers.into_values().filter(may_work).collect();
         let mut pod_cidrs = status.pod_cidrs;
         pod_cidrs.extend(peers.iter().flat_map(|peer| &peer.pod_cidrs));
-        let keys = state.watch::<GossipInForce>().borrow().keys.clone();
+        let keys = state.watch::<AppliedGossip>().borrow().keys.clone();
         Self {
             peers,
             pod_cidrs,

@@ -1,5 +1,4 @@
 //! The loop on a fake kernel, whose clock jumps to each deadline.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::VecDeque;
 

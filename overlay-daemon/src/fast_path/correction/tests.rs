@@ -1,5 +1,3 @@
-#![allow(clippy::unwrap_used)]
-
 use std::collections::VecDeque;
 
 use netlink::conntrack::BE_LIBERAL;

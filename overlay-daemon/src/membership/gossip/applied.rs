@@ -8,13 +8,13 @@ use std::net::{IpAddr, SocketAddr};
 use gossip::{Gossip, Reach, Time};
 use node_api::config::{Config, PublicAddress};
 
-use crate::membership::source::GossipInForce;
+use crate::membership::source::AppliedGossip;
 
 /// During a handover, a new node is given the previous elector list. The new node treats its list
 /// as number 0, and an elector that has not heard of the change would still grant under that
 /// number. The previous list is safe: a majority of it has heard of the change, or it is list 0
 /// itself.
-pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
+pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> AppliedGossip {
     let state = gossip.electors(now);
     let list = &state.list;
     // A forced list has no previous one.
@@ -34,7 +34,7 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> GossipInForce {
     }
     // `supports_roaming` means that the member's version supports public addresses and relays.
     let older = gossip.nodes().filter(|member| !member.supports_roaming);
-    GossipInForce {
+    AppliedGossip {
         electors,
         site_electors,
         other_addresses: super::nat::other_addresses(gossip, &state),

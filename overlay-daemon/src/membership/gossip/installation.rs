@@ -20,7 +20,7 @@ use crate::system::random::random;
 
 /// A configured host's status in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum InstallationState {
     /// The host has not met the cluster yet.
     New,
     /// The host was admitted by a token, but has never had a CIDR, so it has nothing to lose.
@@ -33,23 +33,27 @@ pub enum Standing {
     Lost,
 }
 
-pub fn standing(config: &Config) -> Standing {
+pub fn installation_state(config: &Config) -> InstallationState {
     let state = match state_file::load(&GOSSIP.path(&config.state_dir)) {
         Ok(Some(state)) => state,
-        Ok(None) if was_node(config) => return Standing::Lost,
-        Ok(None) => return Standing::New,
+        Ok(None) if was_node(config) => return InstallationState::Lost,
+        Ok(None) => return InstallationState::New,
         // The daemon won't start with this file either, and reports the cause.
-        Err(_) => return Standing::Ended,
+        Err(_) => return InstallationState::Ended,
     };
     match state.private_key.as_ref().map(PrivateKey::public) {
-        Some(key) if state.removals.iter().any(|removal| removal.key == key) => Standing::Ended,
-        _ if state.claim.is_none() && state.arrival == Arrival::Lost => Standing::Lost,
+        Some(key) if state.removals.iter().any(|removal| removal.key == key) => {
+            InstallationState::Ended
+        }
+        _ if state.claim.is_none() && state.arrival == Arrival::Lost => InstallationState::Lost,
         _ if state.arrival == Arrival::Joined && !state.is_claim_kept && !was_node(config) => {
-            Standing::Joining
+            InstallationState::Joining
         }
         // A host that has a claim or knows another node has met the cluster.
-        Some(key) if state.claim.is_some() || !state.known.is_empty() => Standing::Member(key),
-        _ => Standing::New,
+        Some(key) if state.claim.is_some() || !state.known.is_empty() => {
+            InstallationState::Member(key)
+        }
+        _ => InstallationState::New,
     }
 }
 

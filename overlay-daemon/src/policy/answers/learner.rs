@@ -17,7 +17,7 @@ use tracing::{debug, warn};
 use super::resolvers::Resolvers;
 use super::worker::StopSignal;
 use crate::core::State;
-use crate::enforcement::SharedBook;
+use crate::enforcement::SharedAnswerStore;
 use crate::enforcement::grants;
 use crate::membership::Membership;
 use crate::nft::{KernelTable, ManagedTable};
@@ -28,14 +28,14 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between conntrack dumps, as a multiple of the last dump's duration.
 const DUMP_PAUSE: u32 = 10;
 
-/// Records trusted resolvers' answers in the book, and writes the resulting grants to the policy
-/// table. Shared by the threads that read answers.
+/// Records trusted resolvers' answers in the answer store, and writes the resulting grants to the
+/// policy table. Shared by the threads that read answers.
 pub struct Learner {
     pub resolvers: Resolvers,
-    book: SharedBook,
-    /// Locked after the book.
+    answer_store: SharedAnswerStore,
+    /// Locked after the answer store.
     table: Mutex<KernelTable>,
-    /// Locked before the book.
+    /// Locked before the answer store.
     cluster: Mutex<ClusterAddresses>,
     enforcer: Enforcer,
     min_ttl: u32,
@@ -55,12 +55,12 @@ struct ClusterAddresses {
 impl Learner {
     /// Takes over the grants already in the kernel. `table` is the policy table.
     pub fn new(config: &Config, state: &State, table: KernelTable, enforcer: Enforcer) -> Self {
-        let book = state.shared::<SharedBook>();
+        let answer_store = state.shared::<SharedAnswerStore>();
         let mut membership = state.watch::<Membership>();
         match grants::read(POLICY_TABLE) {
             Ok(grants) => {
                 for grant in &grants {
-                    book.lock().restore(grant, Instant::now());
+                    answer_store.lock().restore(grant, Instant::now());
                 }
             }
             Err(error) => {
@@ -71,7 +71,7 @@ impl Learner {
         membership.mark_changed();
         Self {
             resolvers: Resolvers::new(config, state),
-            book,
+            answer_store,
             table: Mutex::new(table),
             cluster: Mutex::new(ClusterAddresses {
                 membership,
@@ -85,17 +85,17 @@ impl Learner {
         }
     }
 
-    /// Whether the book tracks answers for the pod with this address.
+    /// Whether the answer store tracks answers for the pod with this address.
     pub(super) fn knows(&self, pod: IpAddr) -> bool {
-        !self.book.lock().addresses_of(pod).is_empty()
+        !self.answer_store.lock().addresses_of(pod).is_empty()
     }
 
-    /// Records one packet's answers in the book, omitting special and cluster addresses. Packets
-    /// from untrusted resolvers are noted but not parsed. `streams` holds the pod's incomplete TCP
-    /// messages.
+    /// Records one packet's answers in the answer store, omitting special and cluster addresses.
+    /// Packets from untrusted resolvers are noted but not parsed. `streams` holds the pod's
+    /// incomplete TCP messages.
     pub(super) fn learn(&self, reply: &Reply, streams: &mut Streams) {
         if !self.resolvers.is_trusted(reply.resolver) {
-            self.book
+            self.answer_store
                 .lock()
                 .distrust(reply.pod, reply.resolver, Instant::now());
             return;
@@ -110,7 +110,10 @@ impl Learner {
             for (_, ttl) in answer.addresses.iter_mut() {
                 *ttl = self.min_ttl.max(*ttl);
             }
-            let has_room = self.book.lock().learn(reply.pod, &answer, Instant::now());
+            let has_room = self
+                .answer_store
+                .lock()
+                .learn(reply.pod, &answer, Instant::now());
             if has_room {
                 continue;
             }
@@ -124,10 +127,11 @@ impl Learner {
         }
     }
 
-    /// Writes the book's changed grants to the kernel. Returns whether a transaction was necessary.
+    /// Writes the answer store's changed grants to the kernel. Returns whether a transaction was
+    /// necessary.
     pub(super) fn write(&self) -> bool {
-        let mut book = self.book.lock();
-        let changes = book.take_changes();
+        let mut answer_store = self.answer_store.lock();
+        let changes = answer_store.take_changes();
         if changes == GrantChanges::default() {
             return false;
         }
@@ -150,7 +154,7 @@ impl Learner {
             // Called only for its side effect of removing grants.
             drop(self.refresh_cluster());
             let start = Instant::now();
-            self.book.lock().expire(start);
+            self.answer_store.lock().expire(start);
             if start >= next_dump {
                 if let Err(error) = self.evict(start) {
                     warn!(%error, "cannot list the connections, so resolved addresses stay in memory");
@@ -164,8 +168,8 @@ impl Learner {
     /// Evicts answers from pods that have too many. Pods with domain rules keep the addresses to
     /// which they have an open connection.
     fn evict(&self, now: Instant) -> netlink::Result<()> {
-        let overfull = self.book.lock().overfull();
-        let with_rules = &overfull & &self.book.lock().pods_with_rules();
+        let overfull = self.answer_store.lock().overfull();
+        let with_rules = &overfull & &self.answer_store.lock().pods_with_rules();
         let mut open = HashSet::new();
         if !with_rules.is_empty() {
             conntrack::Handle::new()?.visit_open(
@@ -176,7 +180,7 @@ impl Learner {
             )?;
         }
         for pod in overfull {
-            self.book
+            self.answer_store
                 .lock()
                 .evict(pod, now, |address| open.contains(&(pod, address)));
         }
@@ -189,7 +193,7 @@ impl Learner {
         let mut cluster = self.cluster.lock();
         let has_changed = cluster.update();
         if has_changed {
-            self.book
+            self.answer_store
                 .lock()
                 .forget_addresses(|address| cluster.contains(address));
         }

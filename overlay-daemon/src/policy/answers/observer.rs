@@ -63,8 +63,8 @@ impl Observer {
         Ok(Self { copies, _worker })
     }
 
-    /// Reads any copies that the thread has not got to yet. The caller must not hold the book's
-    /// lock.
+    /// Reads any copies that the thread has not got to yet. The caller must not hold the answer
+    /// store's lock.
     pub fn catch_up(&self) {
         if let Err(error) = self.copies.lock().read() {
             debug!(%error, "flows may lack the latest domain names");

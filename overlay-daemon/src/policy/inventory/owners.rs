@@ -13,7 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use domain_rules::Book;
+use domain_rules::AnswerStore;
 use flows::{Outcome, Sighting, Workload};
 use itertools::Itertools;
 use jiff::{SignedDuration, Timestamp};
@@ -47,8 +47,13 @@ struct Handover {
 impl Inventory {
     /// Finds a sighting's pods, policies and domain names. `scope` is the scope for which the pods
     /// are up to date.
-    pub fn explain(&self, sighting: &Sighting, scope: PodScope, book: &Book) -> Explanation {
-        let mut lookup = book.lookup(sighting.client, sighting.server);
+    pub fn explain(
+        &self,
+        sighting: &Sighting,
+        scope: PodScope,
+        answer_store: &AnswerStore,
+    ) -> Explanation {
+        let mut lookup = answer_store.lookup(sighting.client, sighting.server);
         // Explain a refusal with the names that were valid for a new connection, and possibly
         // mention an untrusted resolver. For an allowed connection, use all names, because an
         // answer may have expired since.
@@ -56,7 +61,7 @@ impl Inventory {
             lookup.valid_names()
         } else {
             lookup.untrusted_resolver = None;
-            book.names(sighting.client, sighting.server)
+            answer_store.names(sighting.client, sighting.server)
         };
         Explanation {
             client: self.owner(sighting.client, sighting.time, scope),

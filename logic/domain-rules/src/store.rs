@@ -1,9 +1,9 @@
 //! The DNS answers that a node's pods have received, and the grants derived from them.
 //!
-//! [`Book::learn`] stores each address of an answer as a resolution of the receiving pod. Each
-//! change marks its (pod, address) pair as changed, and [`Book::take_changes`] compares those
-//! pairs' grants with the grants in the kernel. In the signatures, `own` is a pod's own address,
-//! and `address` is one that it resolved.
+//! [`AnswerStore::learn`] stores each address of an answer as a resolution of the receiving pod.
+//! Each change marks its (pod, address) pair as changed, and [`AnswerStore::take_changes`] compares
+//! those pairs' grants with the grants in the kernel. In the signatures, `own` is a pod's own
+//! address, and `address` is one that it resolved.
 //!
 //! Expired answers are kept until the pod has used up its share of memory, because open connections
 //! and the names in flows still need them.
@@ -37,7 +37,7 @@ const UNTRUSTED_PERIOD: Duration = Duration::from_secs(300);
 
 /// The answers of all pods of a node. A pod with two addresses counts as two.
 #[derive(Debug, Default)]
-pub struct Book {
+pub struct AnswerStore {
     pods: BTreeMap<IpAddr, PodAnswers>,
     /// The (pod, address) pairs whose grants may differ from the kernel's.
     changed: BTreeSet<(IpAddr, IpAddr)>,
@@ -63,7 +63,7 @@ struct PodAnswers {
     untrusted: Option<(IpAddr, Instant)>,
 }
 
-impl Book {
+impl AnswerStore {
     /// Turns a grant that a previous daemon left in the kernel back into a resolution, so the pod
     /// need not resolve the name again. The TTL restarts, unless the grant has expired. Call this
     /// for all grants before `set_pods`. The pair is not marked as changed, because the daemon's

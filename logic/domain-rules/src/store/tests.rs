@@ -8,11 +8,11 @@ use super::*;
 const POD: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
 const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 3));
 
-fn with_rule(mut book: Book, pattern: &str) -> Book {
-    book.set_pods([POD, OTHER].chunks(1), |_| {
+fn with_rule(mut store: AnswerStore, pattern: &str) -> AnswerStore {
+    store.set_pods([POD, OTHER].chunks(1), |_| {
         vec![Domains::new([pattern]).unwrap().into()]
     });
-    book
+    store
 }
 
 fn host(number: u32) -> IpAddr {
@@ -28,40 +28,46 @@ fn answer(name: &str, number: u32, ttl: u32) -> Answer {
 
 #[test]
 fn later_answers_neither_shorten_nor_displace_a_grant() {
-    let (mut book, now) = (with_rule(Book::default(), "*.git.test"), Instant::now());
-    book.learn(POD, &answer("a.git.test", 1, 100), now);
-    assert_eq!(book.take_changes().added[0].comment, "100 a.git.test");
-    book.learn(POD, &answer("a.git.test", 1, 1), now);
+    let (mut store, now) = (
+        with_rule(AnswerStore::default(), "*.git.test"),
+        Instant::now(),
+    );
+    store.learn(POD, &answer("a.git.test", 1, 100), now);
+    assert_eq!(store.take_changes().added[0].comment, "100 a.git.test");
+    store.learn(POD, &answer("a.git.test", 1, 1), now);
     for number in 0..100 {
-        book.learn(POD, &answer(&format!("{number}.other.test"), 1, 500), now);
+        store.learn(POD, &answer(&format!("{number}.other.test"), 1, 500), now);
     }
-    book.expire(now + Duration::from_secs(99));
-    assert_eq!(book.take_changes(), GrantChanges::default());
-    assert_eq!(book.names(POD, host(1)).len(), 101);
-    book.expire(now + Duration::from_secs(100));
-    let GrantChanges { added, removed } = book.take_changes();
+    store.expire(now + Duration::from_secs(99));
+    assert_eq!(store.take_changes(), GrantChanges::default());
+    assert_eq!(store.names(POD, host(1)).len(), 101);
+    store.expire(now + Duration::from_secs(100));
+    let GrantChanges { added, removed } = store.take_changes();
     assert!(Domains::is_expired(added[0].number) && !Domains::is_expired(removed[0].number));
-    book.set_pods([OTHER].chunks(1), |_| Vec::new());
-    assert_eq!(book.take_changes().removed[0].number, added[0].number);
+    store.set_pods([OTHER].chunks(1), |_| Vec::new());
+    assert_eq!(store.take_changes().removed[0].number, added[0].number);
 }
 
 #[test]
 fn pod_at_its_memory_limit_keeps_open_connections_and_does_not_affect_other_pods() {
-    let (mut book, now) = (with_rule(Book::default(), "*.git.test"), Instant::now());
+    let (mut store, now) = (
+        with_rule(AnswerStore::default(), "*.git.test"),
+        Instant::now(),
+    );
     let learned = (0..100_000)
-        .take_while(|number| book.learn(POD, &answer("a.git.test", *number, 9), now))
+        .take_while(|number| store.learn(POD, &answer("a.git.test", *number, 9), now))
         .count();
     assert!((8_000..10_000).contains(&learned), "{learned}");
     assert!(
-        book.learn(POD, &answer("a.git.test", 0, 9), now)
-            && book.learn(OTHER, &answer("a.git.test", 1, 9), now)
+        store.learn(POD, &answer("a.git.test", 0, 9), now)
+            && store.learn(OTHER, &answer("a.git.test", 1, 9), now)
     );
-    book.evict(POD, now, |_| false);
-    assert_eq!(book.overfull(), [POD].into());
-    book.evict(POD, now + MIN_AGE, |address| address == host(0));
-    let grants = book.take_changes().added;
+    store.evict(POD, now, |_| false);
+    assert_eq!(store.overfull(), [POD].into());
+    store.evict(POD, now + MIN_AGE, |address| address == host(0));
+    let grants = store.take_changes().added;
     assert!(
-        book.overfull().is_empty()
+        store.overfull().is_empty()
             && (1_500..2_000).contains(&grants.len())
             && grants[0].address == host(0)
     );
@@ -69,53 +75,53 @@ fn pod_at_its_memory_limit_keeps_open_connections_and_does_not_affect_other_pods
 
 #[test]
 fn each_name_of_an_address_lasts_for_its_ttl() {
-    let mut book = with_rule(Book::default(), "*.store.test");
+    let mut store = with_rule(AnswerStore::default(), "*.store.test");
     let now = Instant::now();
     for number in 0..1_000 {
-        book.learn(
+        store.learn(
             POD,
             &answer(&format!("{number}.store.test"), 1, 100 + number),
             now,
         );
     }
-    assert!(book.overfull().is_empty());
-    assert_eq!(book.lookups(POD).addresses[&host(1)].names.len(), 1_000);
-    let mut book = with_rule(book, "0.store.test");
-    assert_eq!(book.take_all().added[0].comment, "100 0.store.test");
-    let of_flow = book.lookup(POD, host(1)).names;
+    assert!(store.overfull().is_empty());
+    assert_eq!(store.lookups(POD).addresses[&host(1)].names.len(), 1_000);
+    let mut store = with_rule(store, "0.store.test");
+    assert_eq!(store.take_all().added[0].comment, "100 0.store.test");
+    let of_flow = store.lookup(POD, host(1)).names;
     assert_eq!(of_flow.len(), 17);
     assert_eq!(
         [&*of_flow[0], &*of_flow[16]],
         ["999.store.test", "0.store.test"]
     );
-    book.expire(now + Duration::from_secs(100));
-    assert!(Domains::is_expired(book.take_changes().added[0].number));
+    store.expire(now + Duration::from_secs(100));
+    assert!(Domains::is_expired(store.take_changes().added[0].number));
 }
 
 #[test]
 fn many_names_for_an_address_in_use_evict_no_grant() {
-    let mut book = with_rule(Book::default(), "*.git.test");
+    let mut store = with_rule(AnswerStore::default(), "*.git.test");
     let mut now = Instant::now();
-    book.learn(POD, &answer("idle.git.test", 1, 600), now);
-    book.learn(POD, &answer("open.git.test", 2, 0), now);
+    store.learn(POD, &answer("idle.git.test", 1, 600), now);
+    store.learn(POD, &answer("open.git.test", 2, 0), now);
     for number in 0..6_000 {
         now += Duration::from_millis(10);
         let domain = ["git", "other"][number % 2];
-        assert!(book.learn(
+        assert!(store.learn(
             POD,
             &answer(&format!("{number}.{domain}.test"), 3, 600),
             now
         ));
-        assert!(book.learn(POD, &answer(&format!("{number}.other.test"), 2, 600), now));
+        assert!(store.learn(POD, &answer(&format!("{number}.other.test"), 2, 600), now));
         if number % 100 == 99 {
-            book.expire(now);
-            for pod in book.overfull() {
-                book.evict(pod, now, |address| address != host(1));
+            store.expire(now);
+            for pod in store.overfull() {
+                store.evict(pod, now, |address| address != host(1));
             }
-            assert!(book.overfull().is_empty());
+            assert!(store.overfull().is_empty());
         }
     }
-    let grants = book.take_changes().added;
+    let grants = store.take_changes().added;
     let comments = Vec::from_iter(grants.iter().map(|grant| grant.comment.as_str()));
     assert_eq!(
         comments,
@@ -145,14 +151,14 @@ fn flows_show_the_queried_name_unless_it_is_a_cluster_name() {
         ),
     ] {
         let names: Arc<[Arc<str>]> = chain.split(' ').map(Arc::from).collect();
-        let mut book = with_rule(Book::default(), "*.git.test");
+        let mut store = with_rule(AnswerStore::default(), "*.git.test");
         let answer = Answer {
             names: Arc::clone(&names),
             addresses: vec![(host(1), 9)],
         };
-        book.learn(POD, &answer, Instant::now());
+        store.learn(POD, &answer, Instant::now());
         assert_eq!(
-            book.lookup(POD, host(1)).names,
+            store.lookup(POD, host(1)).names,
             names[expected..=expected],
             "{chain}"
         );
@@ -161,18 +167,21 @@ fn flows_show_the_queried_name_unless_it_is_a_cluster_name() {
 
 #[test]
 fn restored_grants_are_compared_with_the_current_rules() {
-    let (mut book, now) = (with_rule(Book::default(), "*.git.test"), Instant::now());
-    book.learn(POD, &answer("a.git.test", 1, 0), now);
-    book.learn(
+    let (mut store, now) = (
+        with_rule(AnswerStore::default(), "*.git.test"),
+        Instant::now(),
+    );
+    store.learn(POD, &answer("a.git.test", 1, 0), now);
+    store.learn(
         POD,
         &answer(&format!("{}git.test", "long.".repeat(40)), 2, 9),
         now,
     );
-    book.expire(now);
-    let grants = book.take_all().added;
+    store.expire(now);
+    let grants = store.take_all().added;
     assert_eq!(grants.len(), 2);
     for (pattern, expected) in [("*.git.test", &grants[..]), ("b.git.test", &[])] {
-        let mut next = Book::default();
+        let mut next = AnswerStore::default();
         grants.iter().for_each(|grant| next.restore(grant, now));
         assert_eq!(with_rule(next, pattern).take_all().added, expected);
     }
