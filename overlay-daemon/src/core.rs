@@ -42,7 +42,7 @@ pub trait Feature: Any + Sync + std::fmt::Debug {
     /// Starts the tasks and threads, if the configuration enables the feature.
     ///
     /// # Errors
-    /// If the daemon must not run without the feature.
+    /// If the feature cannot start, and the daemon must not run without it.
     fn start(&self, context: &mut Context) -> Result<(), Error>;
 
     /// Adds problems and warnings. The daemon calls this after each change of a

@@ -65,7 +65,8 @@ pub const SOCKET: &str = "heddle.sock";
 pub const PAGE_SOCKET: &str = "page.sock";
 
 /// All keys. Each can also be set as `HEDDLE_<KEY>` in the environment. `conf/heddle.toml` is a
-/// commented example.
+/// commented example. A prefix such as "`kubernetes`:" on a key's description names the membership
+/// or feature to which the key applies.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {

@@ -3,7 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use feature_types::members::TunnelKeys;
 
-/// The last part of the text while peers should use the second device.
+/// The suffix in `KEY,KEY,second`, which tells peers to use the node's second WireGuard device.
 const SECOND: &str = "second";
 
 pub fn encode_key(key: &[u8; 32]) -> String {

@@ -265,7 +265,7 @@ fn connect(peer: &BgpPeer, mut source: SocketAddr) -> io::Result<BlockingSocket>
     for _ in 0..MAX_BIND_ATTEMPTS {
         // If the RNG fails, fall back to the lowest port, which is as valid as any other.
         let random = SysRng.try_next_u32().unwrap_or_default() as u16;
-        // The minimum has the two highest bits set, so the result lies between it and 65535.
+        // `MIN_SOURCE_PORT` is 0xC000, so ORing in random bits gives a port up to 65535.
         source.set_port(MIN_SOURCE_PORT | random);
         result = BlockingSocket::bind(source);
         if result.is_ok() {

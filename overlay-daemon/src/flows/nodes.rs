@@ -76,7 +76,8 @@ impl NodeIndex {
     fn add(&mut self, name: &Arc<str>, endpoints: &[IpAddr], cidrs: &[IpNetwork]) {
         let names = endpoints.iter().map(|address| (*address, name.clone()));
         self.by_endpoint.extend(names);
-        // Only the overlay addresses of other nodes are shown as their underlay addresses.
+        // Flows show a peer's underlay address in place of its overlay address. This node's own
+        // overlay addresses are shown as they are.
         let endpoints = if self.is_own(name) { &[] } else { endpoints };
         self.pod_cidrs.extend(cidrs.iter().map(|cidr| {
             let same_family = endpoints

@@ -155,7 +155,7 @@ impl<T: Transport> Replication<T> {
         self.is_settled = membership.is_settled;
         self.remove_peers_from_replica(&former);
         self.add_peers_to_replica();
-        // The entry of a node contains its CIDRs, which may have changed.
+        // Refresh each new or changed peer's directory entry, which has a copy of its CIDRs.
         let mut changed = Vec::new();
         for (address, peer) in &self.peers {
             if former.get(address).is_none_or(|old| old.node != peer.node) {

@@ -90,9 +90,9 @@ fn chain_name(network: &str, attachment: &Attachment) -> String {
     reference::object_name(CHAIN_PREFIX, CHAIN_DIGITS, network, attachment)
 }
 
-/// Removes the rules that carry the container's id. If the container may live on with mappings in
-/// other networks, only rules for the addresses in `prevResult` are removed, provided the runtime
-/// passed any.
+/// Removes the rules that carry the container's id. Unless this DEL ends a pod, the container may
+/// still have mappings in other networks, so only the rules for the addresses in `prevResult` go.
+/// Without such addresses, all of its rules do.
 fn remove_hostport_rules(nft: &mut Handle, table: Table, call: &Call) -> Result<()> {
     let addresses = reference::pod_addresses(call);
     let is_own = |rule: &RuleHandle| {

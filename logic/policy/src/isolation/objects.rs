@@ -45,9 +45,9 @@ pub struct Member {
     pub is_internal: bool,
     /// Whether it runs on the node that the rules are for.
     pub is_local: bool,
-    /// The nodes that haven't acknowledged this local address's networks. Our information about
-    /// their addresses may be equally stale. If two containers share no network, at least one is
-    /// outside the default network, so only addresses outside it need to be closed to these nodes.
+    /// For a local address: the nodes that haven't acknowledged which networks it is in. Our view
+    /// of their containers may be out of date too, so the address is closed to them. Only addresses
+    /// outside the default network need this, because two containers inside it may always talk.
     pub unaware_nodes: BTreeSet<String>,
 }
 
