@@ -1,6 +1,6 @@
 //! The leader's loop: watches Services and Nodes, plans, and sends the writes.
 //!
-//! Each write is conditional on the Service version it was planned for. Whatever the response, we
+//! Each patch is conditional on the Service version it was planned for. Whatever the response, we
 //! treat the outcome as unknown until the watch shows a later version, and count the addresses as
 //! assigned in the meantime ([`Service::promised`]).
 

@@ -21,8 +21,8 @@ pub struct Write {
 }
 
 impl Write {
-    /// Patches the Service and records Events on it. Fails with a conflict if the Service's version
-    /// has changed.
+    /// Patches the Service if there is a change, and records Events on it. The patch fails with a
+    /// conflict if the Service's version has changed.
     pub async fn send(&self, client: &Client) -> Result<(), ApiError> {
         let Decision {
             key,

@@ -48,7 +48,7 @@ pub(crate) enum Step {
     Set(SetId),
     /// An iptables match that we don't evaluate.
     Condition(Truth),
-    /// Sets a mark or the priority from a register, or to a constant if `None`.
+    /// Sets a mark, a label or the priority from a register, or to a constant if `None`.
     Assign(Option<Register>),
     Comment(String),
     Counter,

@@ -45,7 +45,7 @@ pub struct Conflist {
     policy_socket: Option<PathBuf>,
     /// The daemon's socket, if it isolates networks.
     network_socket: Option<PathBuf>,
-    /// The daemon's UDP and TCP ports, in the format that `portmap` expects.
+    /// The daemon's ports that `portmap` must not hand out, in the format that it expects.
     reserved_ports: Vec<String>,
     has_fast_path: bool,
     is_fast_path_cautious: bool,

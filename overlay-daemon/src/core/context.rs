@@ -26,7 +26,7 @@ const COMPARISON_DELAY: Duration = Duration::from_secs(1);
 /// With more than 1,000 peers the delay is longer, because a comparison blocks the other tasks for
 /// about a microsecond per peer.
 const DELAY_PER_PEER: Duration = Duration::from_millis(1);
-/// For this long after startup, problems don't cause events.
+/// After startup, problems cause no events until the node is ready, or for this long at most.
 const START_TIME: Duration = Duration::from_secs(10);
 
 /// Passed to each feature when it starts.

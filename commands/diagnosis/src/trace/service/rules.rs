@@ -61,7 +61,7 @@ pub enum ProxyMatch<'a> {
     None,
     /// The packet is translated to a backend of this port.
     Port(&'a ProxyPort),
-    /// Packets are dropped or sent to the default route.
+    /// Packets are dropped, rejected or sent to the default route.
     Lost(HopProblem),
 }
 
