@@ -12,7 +12,7 @@ use std::time::Duration;
 use base::IpFamily;
 use node_api::channel::Kind;
 use node_api::channel::probe::payload;
-use node_api::config::{Config, MembershipKind};
+use node_api::config::{Config, MembershipKind, PublicAddress};
 use node_api::status::{Peer, PeerState, Relay, RelayCause, Status};
 
 use super::context::Context;
@@ -41,10 +41,12 @@ const SEE_PEERS: &str = "heddle peers shows the reason";
 /// Reports peers that don't respond or have an unusual path, then peers that lose IPv6 packets.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = context.daemon_status()?;
+    // A hidden host opens all connections itself, so its closed ports don't explain a silent peer.
+    let is_hidden = context.config.public_address == Some(PublicAddress::Hidden);
     let own_blockade = context
         .blockades
         .iter()
-        .find(|blockade| blockade.is_certain && blockade.separates_nodes());
+        .find(|blockade| !is_hidden && blockade.is_certain && blockade.separates_nodes());
     let mut probed = 0;
     let mut problems = Vec::new();
     for (name, peer) in &status.peers {
