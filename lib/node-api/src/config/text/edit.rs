@@ -10,6 +10,7 @@ use toml_edit::{Document, DocumentMut, Item, Table, TableLike, Value};
 use super::{ConfigText, MARKS};
 use crate::Problem;
 use crate::config::SettingKey;
+use crate::config::former_names::ALIASES;
 
 impl ConfigText {
     /// Sets a key to a value from the command line. [`Self::load_with_placeholders`] validates the
@@ -156,6 +157,12 @@ fn spans_of_table(table: &Table) -> Vec<Range<usize>> {
 /// a comment, and adds new keys after the existing ones.
 pub(super) fn with_line(text: &str, key: &str, line: &str) -> String {
     let mut text: String = text.lines().flat_map(|line| [line, "\n"]).collect();
+    // The former name would contradict the new value.
+    if let Some((former, _)) = ALIASES.iter().find(|(_, current)| *current == key)
+        && let Some(lines) = find_assignment(&text, former)
+    {
+        text.replace_range(lines.start..=lines.end, "");
+    }
     match find_assignment(&text, key).or_else(|| find_example(&text, key)) {
         Some(lines) => text.replace_range(lines, line),
         None => text.insert_str(0, &format!("{line}\n")),

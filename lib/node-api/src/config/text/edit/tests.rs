@@ -139,3 +139,14 @@ fn setting_node_name_removes_the_generated_mark() {
     text.assign(&SettingKey::new("node_name"), "db-1").unwrap();
     assert!(!text.has_generated_name());
 }
+
+#[test]
+fn new_line_replaces_the_former_name_of_its_key() {
+    for text in [
+        "peers = ['a']\nvni = 7\n",
+        "electors = ['a']\nvni = 7\npeers = ['a']",
+    ] {
+        let edited = super::with_line(text, "electors", "electors = []");
+        assert_eq!(edited, "electors = []\nvni = 7\n");
+    }
+}
