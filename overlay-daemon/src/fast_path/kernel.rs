@@ -69,11 +69,8 @@ impl Conntrack for FastPathKernel {
     fn tcp_timeout(&self, name: &str) -> Option<u32> {
         let key = format!("net/netfilter/nf_conntrack_tcp_timeout_{name}");
         match self.sysctls.get(&key) {
-            Ok(text) => {
-                let seconds = text.parse().ok();
-                debug_assert!(seconds.is_some(), "{key} is not a number: {text:?}");
-                seconds
-            }
+            // The kernel also accepts a negative timeout, which we leave alone.
+            Ok(text) => text.parse().ok(),
             Err(error) => {
                 debug!(%error, "cannot correct the timeout of a conntrack entry");
                 None
