@@ -285,12 +285,10 @@ impl Links {
                 _ => {}
             }
         }
-        if self.encryption != Encryption::Off {
-            state.link_obstacles = self.link_obstacles();
-        }
+        state.link_obstacles = self.link_obstacles();
     }
 
-    /// Explains which links of an encrypted node lack the programs.
+    /// Explains which links lack the programs.
     fn link_obstacles(&self) -> Vec<String> {
         let mut obstacles = Vec::new();
         let mut has_slow_pods = false;
@@ -307,7 +305,8 @@ impl Links {
                 _ => {}
             }
         }
-        if has_slow_pods {
+        // After an upgrade from 0.5.0, all pods of an encrypted node are slow.
+        if has_slow_pods && self.encryption != Encryption::Off {
             obstacles.push(SLOW_PODS.to_owned());
         }
         obstacles

@@ -50,7 +50,7 @@ pub struct FastPathState {
     /// Why packets could not bypass the VXLAN device when the node was last busy.
     #[serde(default)]
     pub shortcut_obstacle: Option<String>,
-    /// With encryption: why some pods or overlay devices cannot use the fast path.
+    /// Why some overlay devices, or with encryption some pods, cannot use the fast path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_obstacles: Vec<String>,
     /// Why the fast path is not available.
