@@ -98,6 +98,12 @@ pub fn lost_ipv6_that_never_worked_fails_only_when_used() -> Result {
 
     let pods = cluster.pods()?;
     let server = SocketAddr::new(pods[2].addresses[1], 80);
+    // The probe of `trace` is not a waiting client.
+    let trace = format!("trace {} {server} --json", pods[0].addresses[1]);
+    let output = n1.heddle(&trace).output()?;
+    ensure!(output.stdout.contains("no_answer"), "{output:?}");
+    n1.heddle("doctor").ok()?;
+
     let connect = || TcpStream::connect_timeout(&server, Duration::from_secs(2));
     ensure!(pods[0].pod.run(connect).is_err(), "IPv6 works");
     let output = n1.heddle("doctor").output()?;

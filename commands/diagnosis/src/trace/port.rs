@@ -12,6 +12,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::thread;
 
+use netlink::conntrack::{self, Tuple};
 use netlink::netns::Netns;
 use netlink::{Handle, nft};
 use node_api::config::Config;
@@ -173,7 +174,12 @@ struct Source {
 
 impl Source {
     fn probe(&self, to: SocketAddr) -> io::Result<Response> {
-        run_in(self.netns.as_ref(), || syn::probe(self.address, to))
+        let (response, from) = run_in(self.netns.as_ref(), || syn::probe(self.address, to))?;
+        if let (Response::Silence | Response::Unreachable(_), Some(from)) = (&response, from) {
+            // The result stands even if the entry stays; it expires after two minutes.
+            let _ = forget_probe(from, to);
+        }
+        Ok(response)
     }
 
     /// Whether this is a Kata Containers pod, whose namespace forwards all received packets to a
@@ -185,4 +191,18 @@ impl Source {
         let links = Handle::in_netns(netns).and_then(|mut inside| inside.links());
         links.is_ok_and(|links| links.iter().any(|link| link.name.ends_with("_kata")))
     }
+}
+
+/// Deletes an unanswered probe's conntrack entry on the node. `heddle doctor` would take it for a
+/// client that is waiting for this server.
+fn forget_probe(from: SocketAddr, to: SocketAddr) -> netlink::Result<()> {
+    let syn = Tuple {
+        source: from.ip(),
+        source_port: from.port(),
+        destination: to.ip(),
+        destination_port: to.port(),
+    };
+    let mut handle = conntrack::Handle::new()?;
+    let entry = handle.connection(base::Protocol::Tcp.number(), &syn)?;
+    handle.delete(entry.as_slice())
 }

@@ -51,25 +51,26 @@ pub enum Origin {
 }
 
 /// Probes `to` from the network namespace of the calling thread. Without `from`, the kernel selects
-/// the source address.
+/// the source address. Also returns the SYN's source, unless it had no route.
 ///
 /// # Errors
 /// If the probe cannot be set up, for example without `CAP_NET_RAW`.
-pub fn probe(from: Option<IpAddr>, to: SocketAddr) -> io::Result<Response> {
+pub fn probe(from: Option<IpAddr>, to: SocketAddr) -> io::Result<(Response, Option<SocketAddr>)> {
     let sender = raw_socket(to, Protocol::TCP)?;
     if let Some(from) = from {
         sender.bind(&SocketAddr::new(from, 0).into())?;
     }
     let sender = UdpSocket::from(sender);
     if let Err(error) = sender.connect((to.ip(), 0)) {
-        return Ok(Response::NotSent(error));
+        return Ok((Response::NotSent(error), None));
     }
     // This socket only keeps other programs from using the source port.
     let reservation = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
     reservation.bind(&SocketAddr::new(sender.local_addr()?.ip(), 0).into())?;
     let local = reservation.local_addr()?.as_socket();
     let local = local.ok_or(ErrorKind::AddrNotAvailable)?;
-    Probe::new(local, to)?.run(&sender)
+    let response = Probe::new(local, to)?.run(&sender)?;
+    Ok((response, Some(local)))
 }
 
 struct Probe {
