@@ -50,7 +50,9 @@ fn node_writes(cluster: &SharedCluster) -> Result<usize> {
     let logs = cluster.kubectl().run(logs)?;
     let writes = logs
         .lines()
-        .filter(|line| line.contains("of the Node updated"))
+        .filter(|line| {
+            line.contains("the annotations of this Node") || line.contains("this Node's condition")
+        })
         .count();
     ensure!(writes > 0, "the daemons have logged no write to a Node");
     Ok(writes)
