@@ -10,7 +10,7 @@ use lab::{Fabric, Result};
 use serde_json::Value;
 
 use super::mistakes::AS_NAMESAKE;
-use super::{cidrs, expect_traffic, hosts, place, wait_for_electors};
+use super::{cidrs, expect_traffic, hosts, place, start_v0_4, wait_for_electors};
 use crate::compatibility::programs::Programs;
 
 pub fn ten_namesakes_join_and_leave_at_once() -> Result {
@@ -173,9 +173,7 @@ pub fn older_daemon_hands_over_before_it_leaves() -> Result {
     // This makes n1 the only elector.
     n3.member()?.heddle("leave").ok()?;
     wait_for_electors(n1.member()?, 1)?;
-    n1.stop(false)?;
-    Programs::of_release(V0_4)?.install(n1.member()?)?;
-    n1.member_mut()?.start()?;
+    start_v0_4(&mut n1)?;
     n1.member()?.wait_ready(1)?;
     Programs::current()?.install(n1.member()?)?;
     n2.sh(

@@ -4,9 +4,8 @@ use anyhow::ensure;
 use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Internet, PROGRAM};
-use lab::releases::V0_4;
 
-use super::{expect_traffic, hosts};
+use super::{expect_traffic, hosts, start_v0_4};
 use crate::compatibility::programs::Programs;
 
 const SHOW_FILE: &str = "cd /etc/heddle; stat -c '%i %y' heddle.toml; cat heddle.toml";
@@ -146,9 +145,7 @@ pub fn stopped_node_refuses_unsafe_changes_under_any_file_path() -> Result {
 
 pub fn older_daemon_blocks_changes_only_to_its_own_file() -> Result {
     let [mut host] = hosts("")?;
-    host.stop(false)?;
-    Programs::of_release(V0_4)?.install(host.member()?)?;
-    host.member_mut()?.start()?;
+    start_v0_4(&mut host)?;
     let member = host.member()?;
     member.wait_ready(0)?;
     Programs::current()?.install(member)?;
