@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::docker::IMAGE;
@@ -181,7 +182,8 @@ fn expect_pages(site: &Site, front: &Host, upstreams: &[Host]) -> Result {
         let stream = site
             .router()
             .run(|| TcpStream::connect((front.addresses[0], 8080)))?;
-        stream.set_read_timeout(Some(wait::TIMEOUT))?;
+        // nginx may have cached a deleted container's address, and waits a minute for it.
+        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         let response = http_request(stream, "GET / HTTP/1.1\r\nHost: app.test")?;
         missing.retain(|id| !response.contains(id));
         ensure!(missing.is_empty(), "{missing:?} are missing: {response}");
