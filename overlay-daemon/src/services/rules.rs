@@ -67,7 +67,7 @@ const CHAINS: [(&str, Option<Hook>); 15] = [
     (FORWARD, Some(Hook::FORWARD.shifted(-5))),
 ];
 
-/// If any of these chains is empty, no Service works.
+/// If any of these chains is empty, the table counts as not installed.
 pub(super) const REQUIRED_CHAINS: [&str; 5] = [
     ENTRIES[0].0,
     ENTRIES[1].0,

@@ -26,8 +26,8 @@ async fn check_host(request: Request, next: Next) -> Response {
     }
 }
 
-/// Whether `Host` is an IP address, `localhost`, or `heddle`, which our CLI sends. A missing header
-/// is accepted, because browsers always send one.
+/// Whether `Host` is an IP address, `localhost`, or `heddle`, as in the manual's curl example. A
+/// missing header is accepted, because browsers always send one.
 fn is_this_host(headers: &HeaderMap) -> bool {
     let Some(host) = headers.get(header::HOST) else {
         return true;
