@@ -1,7 +1,7 @@
 //! The work of an ADD does not grow with the number of concurrent ones.
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
-use std::thread;
+use std::{process, thread};
 
 use anyhow::{Context, ensure};
 use lab::inspect::{conntrack, sh};
@@ -144,11 +144,17 @@ fn lock(node: &Node, path: &str) -> Result<File> {
     })
 }
 
-/// Fails unless a process is blocked on the lock of the file with this inode.
+/// Fails unless a process is blocked on this case's lock of the file with this inode.
+///
+/// `/proc/locks` also lists the locks of other cases, whose nodes use the same inode numbers. A
+/// waiter's line follows the holder's, and each case is a process.
 fn expect_waiter(inode: u64) -> Result {
     let locks = fs::read_to_string("/proc/locks")?;
-    let is_waiter = |line: &str| line.contains("->") && line.contains(&format!(":{inode} "));
-    ensure!(locks.lines().any(is_waiter), "nobody waits: {locks}");
+    let (holder, file) = (format!(" WRITE {} ", process::id()), format!(":{inode} "));
+    let is_ours = |line: &&str| line.contains(&holder) && line.contains(&file);
+    let next = locks.lines().skip_while(|line| !is_ours(line)).nth(1);
+    let has_waiter = next.is_some_and(|line| line.contains("->"));
+    ensure!(has_waiter, "nobody waits: {locks}");
     Ok(())
 }
 
