@@ -15,9 +15,9 @@ use socket2::{Domain, Socket, Type};
 /// The timeout of each attempt. Twice the expected round trip time is added.
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(30), Duration::from_millis(120)];
 
-/// The timeout for one extra attempt if the query has a port. Only the reply can distinguish a
-/// firewall's reset from a closed port, so it is worth waiting for a busy node.
-const PORT_TIMEOUT: Duration = Duration::from_millis(850);
+/// The timeouts of the extra attempts if the query has a port. Only the reply can distinguish a
+/// firewall's reset from a closed port, so it is worth retrying: a busy node drops queries.
+const PORT_TIMEOUTS: [Duration; 2] = [Duration::from_millis(350), Duration::from_millis(500)];
 
 /// The timeout for a TCP handshake. Twice the expected round trip time is added.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -58,8 +58,8 @@ pub fn query<const N: usize>(
         socket: addresses.and_then(|addresses| connect(addresses, port).ok()),
         result: QueryResult::Timeout,
     });
-    let last_attempt = query.tcp_port.map(|_| PORT_TIMEOUT);
-    for timeout in TIMEOUTS.into_iter().chain(last_attempt) {
+    let extra_attempts = query.tcp_port.into_iter().flat_map(|_| PORT_TIMEOUTS);
+    for timeout in TIMEOUTS.into_iter().chain(extra_attempts) {
         for socket in queries.iter().filter_map(QueryOnPath::waiting_socket) {
             // Treat a send error like a lost packet.
             let _ = socket.send(&bytes);
@@ -154,5 +154,35 @@ fn receive(socket: &UdpSocket, id: u64) -> QueryResult {
         // Either nothing has arrived yet, or an ICMP error says that the node is unreachable, which
         // we treat as a lost query.
         Err(_) => QueryResult::Timeout,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn query_with_a_port_is_repeated_for_a_busy_node() {
+        let local = IpAddr::from(Ipv4Addr::LOCALHOST);
+        let remote = local;
+        for (tcp_port, attempts) in [(None, 2), (Some(80), 4)] {
+            let node = UdpSocket::bind((remote, 0)).unwrap();
+            let port = node.local_addr().unwrap().port();
+            let packet = PathQuery {
+                src: local,
+                dst: remote,
+                is_vxlan: false,
+                tcp_port,
+            };
+            let paths = [Some(AddressPair { local, remote })];
+            let results = query(paths, port, &packet, Duration::ZERO);
+            assert_eq!(results, [QueryResult::Timeout]);
+
+            node.set_nonblocking(true).unwrap();
+            let received = std::iter::from_fn(|| node.recv(&mut [0; QUERY_LENGTH]).ok());
+            assert_eq!(received.count(), attempts);
+        }
     }
 }
