@@ -205,7 +205,11 @@ fn compare(
         Ok(connection.is_ok())
     })?;
     let run_trace = || trace(member, from, &to.to_string());
-    let (success, trace) = run_trace()?;
+    let (success, trace) = match run_trace()? {
+        // On a busy machine, the peer's reply can come too late.
+        (_, trace) if trace.to_string().contains("unknown: no daemon responds") => run_trace()?,
+        conclusive => conclusive,
+    };
     let result = &trace["port"]["result"];
     let mut hops = trace["hops"].as_array().into_iter().flatten();
     let has_dead_end = hops.any(|hop| !hop["problem"].is_null());

@@ -78,14 +78,14 @@ pub fn probe_tolerates_loss_and_reports_untested_ports() -> Result {
     let neither = "does not arrive; no answer from port 8080 over IPv4 and IPv6";
     site.expect_last_line(&both, false, neither)?;
     let untested = "arrives; port 8080 was not tested";
-    wait::until(TIMEOUT, "a trace of UDP", || {
-        site.expect_last_line(&format!("{to} --proto udp"), true, untested)
-    })?;
+    site.expect_last_line(&format!("{to} --proto udp"), true, untested)?;
     let without_raw_sockets = format!(
         "setpriv --bounding-set -net_raw {PROGRAM} trace {} {to} | tail -1 | grep '^{untested}'",
         site.source()
     );
-    site.run(Place::ClientHost, &without_raw_sockets)?;
+    wait::until(TIMEOUT, "a trace without raw sockets", || {
+        site.run(Place::ClientHost, &without_raw_sockets)
+    })?;
 
     let _sidecar = listen(&site, Place::Client)?;
     let redirect = "nft 'table inet mesh { chain c { type nat hook output priority 0; tcp dport 8080 redirect to 9000; }; }'";

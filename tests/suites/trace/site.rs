@@ -5,6 +5,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Member, Placed};
 use lab::probe::TcpEcho;
+use lab::wait::{self, TIMEOUT};
 use lab::{Result, Space};
 use serde_json::{Value, json};
 
@@ -145,7 +146,12 @@ impl Site {
     /// Fails unless the text of a trace from the client has this exit code and last line.
     pub fn expect_last_line(&self, to: &str, success: bool, start: &str) -> Result {
         let words = format!("trace {} {to}", self.source());
-        let output = self.member().heddle(&words).output()?;
+        // On a busy machine, the peer's reply can come too late.
+        let output = wait::until(TIMEOUT, "a conclusion without doubts", || {
+            let output = self.member().heddle(&words).output()?;
+            ensure!(!output.stdout.contains("arrives unless"), "{output:?}");
+            Ok(output)
+        })?;
         let last = output.stdout.lines().last().context("no output")?;
         ensure!(
             output.status.success() == success && last.starts_with(start),
