@@ -20,6 +20,7 @@ use super::protocol::optional;
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// `True` for a container of `docker compose run`, which inherits its service's labels.
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+const SHORT_ID_LENGTH: usize = 12;
 
 /// Host ports, keyed by container port (e.g. `80/tcp`).
 type PortMap = BTreeMap<String, Option<Vec<HostPort>>>;
@@ -158,10 +159,11 @@ impl Inspection {
     fn is_outside_service(&self, connection: &Connection) -> bool {
         let labels = &self.config.labels;
         let is_one_off = labels.get(ONE_OFF_LABEL).is_some_and(|it| it == "True");
-        // Older versions of Docker list the hostname as an alias too.
-        let has_service_name = labels
-            .get(SERVICE_LABEL)
-            .is_some_and(|name| connection.aliases.contains(name) && *name != self.config.hostname);
+        // Docker before version 26 appends the short id, and then the hostname.
+        let short_id = self.id.get(..SHORT_ID_LENGTH);
+        let aliases = connection.aliases.iter();
+        let mut requested = aliases.take_while(|alias| Some(alias.as_str()) != short_id);
+        let has_service_name = requested.any(|alias| Some(alias) == labels.get(SERVICE_LABEL));
         is_one_off && !has_service_name
     }
 
@@ -241,15 +243,18 @@ mod tests {
 
     #[test]
     fn one_off_container_has_the_healthy_name_only_with_the_services_name() {
-        for (one_off, alias, hostname, has_name) in [
-            ("False", "shop-app-1", "1a2b", true),
-            ("True", "shop-app-run", "1a2b", false),
-            ("True", "app", "1a2b", true),
-            ("True", "app", "app", false),
+        for (one_off, aliases, hostname, has_name) in [
+            ("False", &["shop-app-1"][..], "1a2b", true),
+            ("True", &["shop-app-run"], "1a2b", false),
+            ("True", &["app"], "1a2b", true),
+            ("True", &["app"], "app", true),
+            ("True", &["app", "0123456789ab"], "app", true),
+            ("True", &["0123456789ab", "app"], "app", false),
         ] {
             let labels = json!({LABEL: "live", ONE_OFF_LABEL: one_off, SERVICE_LABEL: "app"});
-            let connection = json!({"EndpointID": "e", "Aliases": [alias]});
+            let connection = json!({"EndpointID": "e", "Aliases": aliases});
             let inspection = json!({
+                "Id": "0123456789abcdef",
                 "Name": "/container",
                 "Config": {"Hostname": hostname, "Labels": labels},
                 "NetworkSettings": {"Networks": {"heddle": connection}},
