@@ -118,7 +118,8 @@ fn opens_only_the_vpn(firewall: &Firewall) -> Result {
     Ok(())
 }
 
-/// The rules imitate those of tailscaled, first with and then without `--snat-subnet-routes`.
+/// The rules imitate tailscaled with and without `--snat-subnet-routes`, in both backends of
+/// iptables, and with `--netfilter-mode=off`.
 fn recognises_a_tailscale_gateway() -> Result {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
@@ -126,15 +127,23 @@ fn recognises_a_tailscale_gateway() -> Result {
     let host = machine(&fabric, &UFW, 3)?;
     let _tunnel = vpn.connect(host.space()?, 1)?;
     host.sh("iptables -I FORWARD -o tailscale0 -j ACCEPT; iptables -t nat -N ts-postrouting")?;
+    let no_rules = "iptables -D FORWARD -j ts-forward; iptables -F ts-forward
+        iptables -X ts-forward; iptables -t nat -X ts-postrouting";
+    let legacy = "iptables-legacy -N ts-forward; iptables-legacy -t nat -N ts-postrouting
+        iptables-legacy -t nat -A ts-postrouting -j MASQUERADE";
     for (change, is_gateway) in [
-        ("-A ts-postrouting -j MASQUERADE", false),
-        ("-F ts-postrouting", true),
+        ("iptables -t nat -A ts-postrouting -j MASQUERADE", false),
+        ("iptables -t nat -F ts-postrouting", true),
+        (no_rules, true),
+        (legacy, false),
+        ("iptables-legacy -t nat -F ts-postrouting", true),
     ] {
-        host.sh(&format!("iptables -t nat {change}"))?;
+        host.sh(change)?;
         host.sh("/root/heddle init --underlay tailscale0")?;
         let rules = host.sh(UFW.settings)?;
         let is_open = rules.contains("allow to 100.64.0.0/10 port 7946");
-        ensure!(is_open == is_gateway, "{rules}");
+        ensure!(is_open == is_gateway, "after {change}: {rules}");
+        host.sh("heddle leave --force")?;
     }
     Ok(())
 }

@@ -3,8 +3,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use base::Protocol;
-use foreign_rules::{FilterHook, FirstPacket};
+use base::{IpFamily, Protocol};
+use foreign_rules::{FilterHook, FirstPacket, LegacyTable};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::{Handle, Link, nft};
@@ -50,7 +50,7 @@ pub fn gateway_ranges(
     };
     let mut nft = nft::Handle::new()?;
     // Tailscale forwards into its interface on every host, so its filter doesn't reveal a gateway.
-    if vpn.is_tailscale() && !is_tailscale_nat_off(&mut nft)? {
+    if vpn.is_tailscale() && is_ordinary_tailscale_host(&mut nft)? {
         return Ok(Vec::new());
     }
     let links = route.links()?;
@@ -83,14 +83,26 @@ pub fn gateway_ranges(
     Ok(ranges.into_iter().unique().collect())
 }
 
-/// Whether Tailscale runs with `--snat-subnet-routes=false`, as a site-to-site gateway does.
-fn is_tailscale_nat_off(nft: &mut nft::Handle) -> netlink::Result<bool> {
-    let table = nft::Table {
-        family: nft::Family::Ipv4,
-        name: "nat",
-    };
-    let chain = "ts-postrouting";
-    Ok(nft.chain(table, chain)?.is_some() && nft.rule_handles(table, chain)?.is_empty())
+/// Whether Tailscale's rules show that this is not a site-to-site gateway. A gateway runs either with
+/// `--snat-subnet-routes=false`, which empties the NAT chain, or with `--netfilter-mode=off`.
+fn is_ordinary_tailscale_host(nft: &mut nft::Handle) -> netlink::Result<bool> {
+    let has_rules = chain_length(nft, "filter", "ts-forward")?.is_some();
+    Ok(has_rules && chain_length(nft, "nat", "ts-postrouting")? != Some(0))
+}
+
+/// The number of rules in an IPv4 chain of nftables or iptables-legacy; `None` if neither has it.
+fn chain_length(
+    nft: &mut nft::Handle,
+    name: &'static str,
+    chain: &str,
+) -> netlink::Result<Option<usize>> {
+    let family = nft::Family::Ipv4;
+    let table = nft::Table { family, name };
+    if nft.chain(table, chain)?.is_some() {
+        return Ok(Some(nft.rule_handles(table, chain)?.len()));
+    }
+    let legacy = LegacyTable::read(IpFamily::Ipv4, name)?;
+    Ok(legacy.and_then(|table| table.chain_length(chain)))
 }
 
 /// Whether the link leads to other hosts. This excludes the overlay, and container or VM bridges,
