@@ -91,12 +91,12 @@ fn stop_independently(system: &'static str) -> Result {
     machine.sh(&format!(
         "{RUN} --name slow --stop-timeout 12 busybox busybox sleep 600"
     ))?;
+    machine.sh("cp /run/docker.pid /run/former.pid")?;
     let state = machine.sh("systemctl stop docker; sleep 2; systemctl is-active docker || true")?;
     assert_eq!(state.trim(), "inactive");
 
     // A killed dockerd leaves its PID file. A new driver has not seen that dockerd stop.
-    machine.sh("systemctl start docker; cp /run/docker.pid /root; systemctl stop docker")?;
-    machine.sh("cp /root/docker.pid /run; systemctl restart heddle-docker")?;
+    machine.sh("mv /run/former.pid /run/docker.pid; systemctl restart heddle-docker")?;
     let state =
         machine.sh("heddle doctor >/dev/null || true; systemctl is-active docker || true")?;
     assert_eq!(state.trim(), "inactive");
