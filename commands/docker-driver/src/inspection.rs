@@ -20,6 +20,7 @@ use super::protocol::optional;
 const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// `True` for a container of `docker compose run`, which inherits its service's labels.
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+const VERSION_LABEL: &str = "com.docker.compose.version";
 const SHORT_ID_LENGTH: usize = 12;
 
 /// Host ports, keyed by container port (e.g. `80/tcp`).
@@ -159,10 +160,14 @@ impl Inspection {
     fn is_outside_service(&self, connection: &Connection) -> bool {
         let labels = &self.config.labels;
         let is_one_off = labels.get(ONE_OFF_LABEL).is_some_and(|it| it == "True");
-        // Docker before version 26 appends the short id, and then the hostname.
-        let short_id = self.id.get(..SHORT_ID_LENGTH);
+        // Docker before version 26 appends the short id, and then the hostname. Compose 1 requests
+        // the short id itself, in any position.
+        let is_compose_1 = labels
+            .get(VERSION_LABEL)
+            .is_some_and(|it| it.starts_with("1."));
+        let separator = self.id.get(..SHORT_ID_LENGTH).filter(|_| !is_compose_1);
         let aliases = connection.aliases.iter();
-        let mut requested = aliases.take_while(|alias| Some(alias.as_str()) != short_id);
+        let mut requested = aliases.take_while(|alias| Some(alias.as_str()) != separator);
         let has_service_name = requested.any(|alias| Some(alias) == labels.get(SERVICE_LABEL));
         is_one_off && !has_service_name
     }
@@ -243,20 +248,26 @@ mod tests {
 
     #[test]
     fn one_off_container_has_the_healthy_name_only_with_the_services_name() {
-        for (one_off, aliases, hostname, has_name) in [
-            ("False", &["shop-app-1"][..], "1a2b", true),
-            ("True", &["shop-app-run"], "1a2b", false),
-            ("True", &["app"], "1a2b", true),
-            ("True", &["app"], "app", true),
-            ("True", &["app", "0123456789ab"], "app", true),
-            ("True", &["0123456789ab", "app"], "app", false),
+        for (one_off, version, aliases, has_name) in [
+            ("False", "2.40.0", &["shop-app-1"][..], true),
+            ("True", "2.40.0", &["shop-app-run"], false),
+            ("True", "2.40.0", &["app"], true),
+            ("True", "2.40.0", &["app", "0123456789ab"], true),
+            ("True", "2.40.0", &["0123456789ab", "app"], false),
+            ("True", "1.29.2", &["0123456789ab", "app"], true),
+            ("True", "1.29.2", &["0123456789ab"], false),
         ] {
-            let labels = json!({LABEL: "live", ONE_OFF_LABEL: one_off, SERVICE_LABEL: "app"});
+            let labels = json!({
+                LABEL: "live",
+                ONE_OFF_LABEL: one_off,
+                SERVICE_LABEL: "app",
+                VERSION_LABEL: version,
+            });
             let connection = json!({"EndpointID": "e", "Aliases": aliases});
             let inspection = json!({
                 "Id": "0123456789abcdef",
                 "Name": "/container",
-                "Config": {"Hostname": hostname, "Labels": labels},
+                "Config": {"Hostname": "app", "Labels": labels},
                 "NetworkSettings": {"Networks": {"heddle": connection}},
             });
             let inspection = Inspection::deserialize(inspection).unwrap();
