@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use cni::AddResult;
 use cni::identity::host_link_name;
+use cni::runtime::RuntimeConf;
 use netlink::Handle;
 use node_api::config::{Config, MembershipKind};
 use node_host::port_mapping::PortMapping;
@@ -81,17 +83,59 @@ pub fn pods(config: &Config) -> Result<Vec<Pod>, Error> {
 
 /// The endpoints of Docker's containers, one for each network, with all their leased addresses.
 pub(crate) fn docker_leases(network: &str) -> Vec<Pod> {
-    runtime::local()
-        .results(network)
-        .into_iter()
+    docker_endpoints(&runtime::local().results(network))
+}
+
+/// The driver publishes a new endpoint's DNS names before it stores the container's name. Until
+/// then, the endpoint takes the name from the container's other endpoints.
+fn docker_endpoints(results: &[(RuntimeConf, AddResult)]) -> Vec<Pod> {
+    let names: BTreeMap<&str, String> = results
+        .iter()
+        .filter_map(|(conf, _)| Some((docker_sandbox(conf)?, runtime::pod_name(conf)?)))
+        .collect();
+    results
+        .iter()
         .filter(|(conf, _)| conf.capability_args.contains_key(runtime::DOCKER_DETAILS))
         .map(|(conf, result)| Pod {
-            name: runtime::pod_name(&conf),
+            name: runtime::pod_name(conf).or_else(|| names.get(docker_sandbox(conf)?).cloned()),
             addresses: result.ips.iter().map(|ip| ip.address.ip()).collect(),
             interface: Some(host_link_name(&conf.attachment)),
             ports: Vec::new(),
-            netns: conf.netns,
-            container: conf.attachment.container_id,
+            netns: conf.netns.clone(),
+            container: conf.attachment.container_id.clone(),
         })
         .collect()
+}
+
+/// The path of a Docker endpoint's network namespace, once it has joined a container.
+fn docker_sandbox(conf: &RuntimeConf) -> Option<&str> {
+    conf.capability_args.get(runtime::DOCKER_DETAILS)?["sandbox"].as_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn new_docker_endpoint_has_the_name_of_its_container() {
+        let endpoint = |name: Option<&str>, sandbox: Option<&str>| {
+            let mut conf = RuntimeConf::default();
+            conf.args
+                .extend(name.map(|name| ("K8S_POD_NAME".into(), name.into())));
+            conf.capability_args
+                .insert(runtime::DOCKER_DETAILS.into(), json!({"sandbox": sandbox}));
+            (conf, AddResult::default())
+        };
+        let endpoints = docker_endpoints(&[
+            endpoint(None, Some("/a")),
+            endpoint(Some("web"), Some("/a")),
+            endpoint(None, Some("/b")),
+            endpoint(Some("left"), None),
+            endpoint(None, None),
+        ]);
+        let names: Vec<_> = endpoints.iter().map(|it| it.name.as_deref()).collect();
+        assert_eq!(names, [Some("web"), Some("web"), None, Some("left"), None]);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use lab::docker::{Docker, IMAGE, Release};
 use lab::failure::{Failure, ensure_fails, ensure_fails_with};
 use lab::inspect::sh;
@@ -141,8 +141,11 @@ impl Site {
             let remote = self.remote.pod.space();
             shipped::wait_for_fast_path(remote, &web, ipv4, || self.local().status())?;
         }
-        let pods = self.pods()?;
-        assert!(pods[0]["netns"].is_string(), "CHECK has failed: {pods:#}");
+        wait::until(wait::TIMEOUT, "successful CHECK", || {
+            let pods = self.pods()?;
+            ensure!(pods[0]["netns"].is_string(), "{pods:#}");
+            Ok(())
+        })?;
         let doctor = self.docker.command(HEDDLE, "doctor --json").output()?;
         let errors: Value = serde_json::from_str(&doctor.stdout)?;
         assert!(!errors.to_string().contains("docker-"), "{errors:#}");

@@ -38,10 +38,11 @@ impl Site {
             "network create -d heddle --ipam-driver heddle front",
             "network create -d heddle --ipam-driver heddle back",
             &format!("run -d --name old --network front {LABEL}=live {IMAGE} sleep 600"),
-            "network connect back old",
         ] {
             self.docker.run(words)?;
         }
+        self.expect_pods(&["old"])?;
+        self.docker.run("network connect back old")?;
         let expect_records = |state: &str| {
             wait::until(wait::TIMEOUT, state, || {
                 let names = self.heddle("names")?;
