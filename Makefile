@@ -9,8 +9,8 @@ TOOLS   := $(CURDIR)/target/tools
 export PATH := $(TOOLS):$(PATH):/usr/local/bin:/usr/sbin:/sbin
 # Huge pages save rustc most of its page faults.
 export MALLOC_CONF ?= thp:always,metadata_thp:always
-# The commit of the last release, 0.5.0, from which the tests upgrade and with which the benchmark compares.
-PREVIOUS := 3c9d5199
+# The commit of the last release, 0.6.0, from which the tests upgrade and with which the benchmark compares.
+PREVIOUS := d0feab5c
 # The checks of the machine come before the builds. Cargo itself uses all processors.
 .NOTPARALLEL:
 

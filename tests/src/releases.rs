@@ -7,7 +7,7 @@ use anyhow::ensure;
 use crate::{Result, find};
 
 /// The last release.
-pub const PREVIOUS: &str = "3c9d5199";
+pub const PREVIOUS: &str = "d0feab5c";
 /// 0.4.0, the last release without `heddle config set` and without reservations of names.
 pub const V0_4: &str = "b69c4c3d";
 /// 0.3.0, the last release that lets Docker create `docker_gwbridge`.

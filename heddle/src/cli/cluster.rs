@@ -125,7 +125,7 @@ fn difference_text(difference: &Difference, membership: MembershipKind, columns:
     text
 }
 
-/// Formats the groups as `0.5.0 on n1, n2; 0.6.0 on n3`.
+/// Formats the groups as `0.6.0 on n1, n2; 0.7.0 on n3`.
 fn groups(nodes_by_value: &BTreeMap<&str, Vec<&str>>) -> String {
     nodes_by_value
         .iter()
