@@ -6,6 +6,7 @@
 //! - [`channel`]: the datagrams between nodes
 //! - [`ports`], [`state_files`]: the lists from which the manual is generated
 //! - [`host`]: the local files that the configuration depends on
+//! - [`release`]: the oldest release that this one works with
 //! - the other modules: nodes, and the names of kernel objects
 
 #[macro_use]
@@ -20,6 +21,7 @@ pub mod names;
 mod networks;
 pub mod node_lists;
 pub mod ports;
+pub mod release;
 pub mod socket;
 pub mod state_files;
 pub mod status;

@@ -1,0 +1,33 @@
+//! The oldest release that this one supports: as a peer, as the daemon beside a command, and as
+//! the start of an upgrade.
+
+use semver::Version;
+
+/// The oldest supported release. It displays as `0.6.0`.
+pub const OLDEST_SUPPORTED: Version = Version::new(0, 6, 0);
+
+/// Whether `version` precedes [`OLDEST_SUPPORTED`], as that release's own pre-releases do.
+///
+/// Every release reports a semantic version. Any other text comes from a custom build of unknown
+/// age, which does not count as too old.
+pub fn is_too_old(version: &str) -> bool {
+    Version::parse(version).is_ok_and(|version| version < OLDEST_SUPPORTED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_versions_before_the_oldest_supported_release_are_too_old() {
+        let oldest = OLDEST_SUPPORTED.to_string();
+        for version in ["0.0.9", &format!("{oldest}-rc.1")] {
+            assert!(is_too_old(version), "{version}");
+        }
+        let build = format!("{oldest}+build.1");
+        let own = env!("CARGO_PKG_VERSION");
+        for version in [&oldest, &build, own, "0.100.0", "1.0.0-rc.1", "", "custom"] {
+            assert!(!is_too_old(version), "{version}");
+        }
+    }
+}
