@@ -30,7 +30,7 @@ runtime-deps: machine-deps # The container runtimes of the machines with systemd
 	@$(CURRENT_DOCKER)
 	@scripts/conda-forge.sh $(TOOLS)/podman5/bin libseccomp netavark podman
 
-test-runtimes: runtime-deps tailscale programs packages previous-release programs-of-0b3aa207 programs-of-b69c4c3d ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
+test-runtimes: runtime-deps tailscale programs packages previous-release ## Three machines with systemd: containers of Docker, Compose, podman 5 and Nomad reach each other by name
 	@scripts/require.sh socat:socat
 	@$(AS_ROOT) tests/fresh.sh examples
 	HEDDLE_RUNTIMES="$(CURDIR)/target/fresh/runtimes" HEDDLE_COMPOSE="$(CURDIR)/target/fresh/compose" \

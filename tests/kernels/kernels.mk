@@ -12,7 +12,7 @@ test-kernels: kernel-deps build test-deps ## Suites in virtual machines with Deb
 	@KERNEL="$(KERNEL)" SUITES="$(or $(SUITES),$(KERNEL_SUITES))" FOCUS="$(FOCUS)" tests/kernels/run.sh $(if $(SUITES)$(FOCUS),,--features) \
 	env $(SHIPPED) $(CARGO_TEST) --test suites -- $(VERBOSE) $(if $(SUITES)$(FOCUS),,$(SLOW_CASES:%=--skip %)) $(SKIP:%=--skip %)
 
-test-relays: firewall-system packages previous-release older-release ## Hosts behind NAT on Linux 6.12: the suite `relays`, and the package behind each pair of routers and behind ufw
+test-relays: firewall-system packages previous-release ## Hosts behind NAT on Linux 6.12: the suite `relays`, and the package behind each pair of routers and behind ufw
 	@$(AS_ROOT) tests/fresh.sh systemd
 	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES) $(LONG) \
 	$(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="relays systemd::nat:: systemd::encryption::"

@@ -1,4 +1,4 @@
-//! The releases whose programs the tests run, by their commits.
+//! The programs of a release, by its commit.
 use std::env;
 use std::path::PathBuf;
 
@@ -8,16 +8,6 @@ use crate::{Result, find};
 
 /// The last release.
 pub const PREVIOUS: &str = "d0feab5c";
-/// 0.4.0, the last release without `heddle config set` and without reservations of names.
-pub const V0_4: &str = "b69c4c3d";
-/// 0.3.0, the last release that lets Docker create `docker_gwbridge`.
-pub const V0_3: &str = "0b3aa207";
-/// 0.2.0, the last release whose plugins save no records.
-pub const V0_2: &str = "4c1992c0";
-/// The last release without networks and relays.
-pub const OLDER: &str = "8ead46c2";
-/// The first release that forms a cluster with today's programs.
-pub const OLDEST: &str = "322f57a";
 
 /// The directory with `heddle` and `heddle-cni` of a release, below `$HEDDLE_RELEASES` or
 /// `target/tools`.

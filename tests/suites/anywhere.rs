@@ -11,7 +11,7 @@ mod vpn;
 use lab::overlay::NEEDS;
 use lab::{Case, Need, cases, nat};
 
-pub use self::public_addresses::{complete_checksums, expect_connectivity, sites_are_connected};
+pub use self::public_addresses::{expect_connectivity, sites_are_connected};
 
 const ETHTOOL: [Need; 1] = [Need::Program("ethtool")];
 

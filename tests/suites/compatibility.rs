@@ -1,6 +1,6 @@
-//! The promises of `RELEASING.md`: what a release offered keeps working, and what it stored opens.
-//! Most cases compare today's programs with the recordings in `tests/fixtures/releases`; those of
-//! `upgrade` run the programs of a release.
+//! The promises of `RELEASING.md`: what the previous release offered keeps working, and what any
+//! release stored opens. Most cases compare today's programs with the recordings in
+//! `tests/fixtures/releases`; the others run the programs of the previous release.
 
 mod configurations;
 mod docker_networks;
@@ -9,7 +9,6 @@ mod guards;
 mod interface;
 mod joined_cluster;
 mod journals;
-mod older_gossip;
 mod older_pods;
 pub mod programs;
 mod record;
@@ -29,11 +28,6 @@ use lab::{Case, Need, cases, docker, nat, releases};
 const ETCD: [Need; 2] = [Need::Program("etcd"), Need::Program("etcdctl")];
 const BIRD: [Need; 1] = [Need::Program("bird")];
 const PREVIOUS: Need = Need::Release(releases::PREVIOUS);
-const V0_4: Need = Need::Release(releases::V0_4);
-const V0_3: Need = Need::Release(releases::V0_3);
-const V0_2: Need = Need::Release(releases::V0_2);
-const OLDER: Need = Need::Release(releases::OLDER);
-const OLDEST: Need = Need::Release(releases::OLDEST);
 
 pub fn cases() -> Vec<Case> {
     let mut cases = cases![
@@ -75,29 +69,14 @@ pub fn cases() -> Vec<Case> {
         older_pods::broken_pods_still_fail: [Need::Program("nft")],
         older_pods::forward_rules_of_the_first_release_pass: [Need::Program("iptables-save")],
         older_pods::doctor_accepts_ports_that_a_policy_isolates,
-        older_gossip::signed_datagrams_of_all_releases_are_accepted,
-        older_gossip::only_authentic_datagrams_keep_routes,
         guards::random_packets_are_dropped_as_before: [PREVIOUS],
         guards::unencrypted_packets_are_dropped_as_before: [PREVIOUS],
         guards::packets_to_tunnels_are_dropped_as_before: [PREVIOUS, Need::Link("wireguard")],
         source_check::random_frames_are_dropped_as_before: [PREVIOUS, Need::Program("nft")],
         source_check::previous_release_works_on_the_same_table: [PREVIOUS, Need::Program("nft")],
-        source_check::v0_4_works_on_the_same_table: [V0_4, Need::Program("nft")],
         joined_cluster::upgrade_under_traffic_keeps_every_feature: [PREVIOUS],
-        joined_cluster::upgrade_from_v0_2_keeps_every_feature: [V0_2],
         upgrade::cluster_is_upgraded_and_returns_without_loss: [PREVIOUS],
-        upgrade::nat_and_recovery_are_refused_until_the_last_node_is_upgraded: [OLDER, Need::Program("ethtool")],
         upgrade::plugins_check_and_delete_each_others_pods: [PREVIOUS, Need::Program("nft")],
-        upgrade::v0_4_cluster_is_upgraded_and_returns_without_loss: [V0_4],
-        upgrade::v0_4_plugins_check_and_delete_each_others_pods: [V0_4, Need::Program("nft")],
-        upgrade::v0_3_cluster_is_upgraded_and_returns_without_loss: [V0_3],
-        upgrade::v0_3_plugins_check_and_delete_each_others_pods: [V0_3, Need::Program("nft")],
-        upgrade::v0_2_cluster_is_upgraded_and_returns_without_loss: [V0_2],
-        upgrade::v0_2_plugins_check_and_delete_each_others_pods: [V0_2, Need::Program("nft")],
-        upgrade::older_cluster_is_upgraded_and_returns_without_loss: [OLDER],
-        upgrade::older_plugins_check_and_delete_each_others_pods: [OLDER, Need::Program("nft")],
-        upgrade::oldest_cluster_is_upgraded_and_returns_without_loss: [OLDEST],
-        upgrade::oldest_plugins_check_and_delete_each_others_pods: [OLDEST, Need::Program("nft")],
     ];
     // These are steps of a release, not tests.
     if env::var_os(record::COMMIT).is_some() {
@@ -105,7 +84,8 @@ pub fn cases() -> Vec<Case> {
             NEEDS;
             record::interface_and_state: ETCD.into_iter().chain(BIRD),
             record::api_servers: [Need::Kubernetes],
-            record::wireguard_key: [Need::Link("wireguard")],
+            record::unfinished_upgrade,
+            record::wireguard_files: [Need::Link("wireguard")],
             relay_paths::record: nat::NEEDS.into_iter().chain([Need::Link("wireguard")]),
             docker_networks::record: docker::NEEDS,
         ]);

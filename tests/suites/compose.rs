@@ -12,7 +12,7 @@ mod site;
 mod upgrade;
 
 use lab::docker::{self, Release};
-use lab::releases::{PREVIOUS, V0_2, V0_3, V0_4};
+use lab::releases::PREVIOUS;
 use lab::{Case, Need, cases, overlay};
 
 pub fn cases() -> Vec<Case> {
@@ -32,10 +32,7 @@ pub fn cases() -> Vec<Case> {
         gwbridge::published_ports_work_with_a_user_created_gwbridge,
         kill_switch::deleted_default_routes_stay_deleted,
         upgrade::previous_containers_keep_their_connections: [Need::Release(PREVIOUS)],
-        upgrade::v0_3_containers_keep_their_connections: [Need::Release(V0_3)],
-        upgrade::v0_2_containers_keep_their_connections: [Need::Release(V0_2)],
         upgrade::previous_ports_survive_upgrade_and_return: [Need::Release(PREVIOUS)],
-        upgrade::v0_4_ports_survive_upgrade_and_return: [Need::Release(V0_4)],
         upgrade::restored_container_with_three_networks_restarts,
         programs::nginx_follows_its_upstreams_on_other_hosts: [Need::Program("nginx")],
         programs::traefik_finds_the_port: [Need::Program("traefik")],

@@ -1,12 +1,12 @@
 //! `heddle electors` and `heddle gossip-key` in a running cluster. The protocol under faults is
 //! tested in `logic/gossip/tests/simulation`.
-use std::{fs, thread};
+use std::thread;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, GOSSIP_KEY, Member, NEEDS, gossip_config};
 use lab::probe::ping;
-use lab::{Case, Need, Result, cases, find, releases, wait};
+use lab::{Case, Need, Result, cases, wait};
 use serde_json::{Value, json};
 
 pub fn cases() -> Vec<Case> {
@@ -14,7 +14,6 @@ pub fn cases() -> Vec<Case> {
         NEEDS;
         one_command_changes_electors_while_a_node_is_absent,
         one_command_replaces_the_key: [Need::Program("tar")],
-        older_node_prevents_changes_until_it_is_upgraded: [Need::Release(releases::OLDEST)],
     ]
 }
 
@@ -129,29 +128,6 @@ fn one_command_replaces_the_key() -> Result {
     })?;
     edit(n3, "keys", &[&third])?;
     cluster.ready()
-}
-
-fn older_node_prevents_changes_until_it_is_upgraded() -> Result {
-    let cluster = cluster()?;
-    let directory = releases::directory(releases::OLDEST)?;
-    cluster.members[2].replace_program(&fs::read(directory.join("heddle"))?)?;
-    let mut cluster = start(cluster)?;
-    let before = cidrs(&cluster)?;
-    let [n1, n2, n3] = &mut cluster.members[..] else {
-        unreachable!()
-    };
-    n3.stop(false)?;
-    for command in ["electors add n2", "gossip-key rotate --force"] {
-        refused(n2, command, "an older version of Heddle is on n3")?;
-    }
-    n3.replace_program(&fs::read(find::heddle()?)?)?;
-    n3.start()?;
-    wait::until(wait::TIMEOUT, "the change after the upgrade", || {
-        n2.heddle("electors set n1 n2 n3").ok()
-    })?;
-    wait_for_list(n1, &["n1", "n2", "n3"])?;
-    ensure!(cidrs(&cluster)? == before);
-    Ok(())
 }
 
 /// n1 is the only elector.

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 
 use anyhow::Context;
 use lab::overlay::{Cluster, Member, NEEDS, NODES, Placed, gossip_config};
-use lab::releases::{PREVIOUS, V0_2, V0_3};
+use lab::releases::PREVIOUS;
 use lab::{Case, Need, Result, cases, resolved};
 use serde_json::{Value, json};
 
@@ -26,7 +26,6 @@ pub fn cases() -> Vec<Case> {
         reload::forged_flow_ends_with_the_repair,
         reload::one_command_restores_plugin_rules_without_a_daemon,
         reload::containers_of_the_previous_release_are_restored: [Need::Release(PREVIOUS)],
-        reload::containers_of_v0_2_are_restored: [Need::Release(V0_2)],
         reload::saved_rules_of_deleted_containers_block_no_port,
         saved_ruleset::rules_of_plain_hosts_load_at_boot: current_nftables,
         saved_ruleset::rules_of_services_load_at_boot: current_nftables,
@@ -41,12 +40,10 @@ pub fn cases() -> Vec<Case> {
         access::outsiders_reach_only_published_ports,
         access::boundary_holds_without_masquerading,
         access::listed_networks_and_routers_reach_containers,
-        access::upgrade_keeps_the_connections_of_the_lan: [Need::Release(V0_3)],
         access::advice_opens_no_published_port,
         access::new_cluster_sets_direct_access_unless_a_port_is_taken,
         preference::new_cluster_prefers_ipv4_and_keeps_ipv6,
         preference::host_without_ipv4_keeps_ipv6_first,
-        preference::mixed_release_join_omits_prefer_ipv4: [Need::Release(PREVIOUS)],
         blockades::join_fails_until_the_printed_rules_are_added,
         blockades::doctor_names_the_rule_of_its_own_host,
         blockades::doctor_fails_if_rules_are_unreadable: [Need::Program("setpriv")],

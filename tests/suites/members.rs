@@ -10,11 +10,9 @@ mod settings;
 
 use anyhow::{Context, ensure};
 use lab::overlay::{Machine, Member, NEEDS, Place};
-use lab::releases::V0_4;
+use lab::releases::PREVIOUS;
 use lab::{Case, Fabric, Need, Result, cases, wait};
 use serde_json::Value;
-
-use crate::compatibility::programs::Programs;
 
 const STATE: &str = "/var/lib/heddle/gossip.json";
 
@@ -35,16 +33,14 @@ pub fn cases() -> Vec<Case> {
         mistakes::join_repairs_an_unfinished_attempt_without_lowering_encryption,
         mistakes::init_avoids_the_site_and_warns_of_public_addresses,
         fleet::ten_namesakes_join_and_leave_at_once,
-        fleet::namesakes_of_two_releases_get_their_own_ranges: [Need::Release(V0_4)],
+        fleet::namesakes_of_two_releases_get_their_own_ranges: [Need::Release(PREVIOUS)],
         fleet::generated_name_evicts_no_host,
         fleet::outdated_issuer_changes_no_working_host,
         fleet::last_host_leaves_after_the_others_are_gone,
-        fleet::older_daemon_hands_over_before_it_leaves: [Need::Release(V0_4), Need::Program("nft")],
         settings::change_is_applied_or_leaves_the_file,
         settings::unset_warns_of_its_consequences,
         settings::failed_change_leaves_the_file_and_the_firewall,
         settings::stopped_node_refuses_unsafe_changes_under_any_file_path,
-        settings::older_daemon_blocks_changes_only_to_its_own_file: [Need::Release(V0_4)],
         settings::concurrent_changes_before_init_are_all_kept,
         settings::kubernetes_node_is_referred_to_the_chart,
         manual::host_is_replaced,
@@ -75,14 +71,6 @@ fn hosts<const N: usize>(options: &str) -> Result<[Machine; N]> {
         wait_for_promise(machine)?;
     }
     Ok(machines)
-}
-
-/// Replaces the daemon of one of the [`hosts`] with 0.4.0's, which does not know `prefer_ipv4`.
-fn start_v0_4(host: &mut Machine) -> Result {
-    host.stop(false)?;
-    host.sh("sed -i /^prefer_ipv4/d /etc/heddle/heddle.toml")?;
-    Programs::of_release(V0_4)?.install(host.member()?)?;
-    host.member_mut()?.start()
 }
 
 fn place(number: u8) -> Place {

@@ -12,7 +12,7 @@ use lab::inspect::{ruleset, sh};
 use lab::overlay::{Cluster, Member, NEEDS, gossip_config};
 use lab::podman::{self, IMAGE, Podman};
 use lab::probe::{TcpEcho, UdpEcho, exchange, exchange_datagram};
-use lab::releases::{PREVIOUS, V0_4};
+use lab::releases::PREVIOUS;
 use lab::{Case, Need, Result, cases, find, wait};
 
 use crate::host::preference::set_preference;
@@ -28,7 +28,6 @@ pub fn cases() -> Vec<Case> {
         containers_are_connected_from_installation_to_removal: podman::NEEDS_5,
         networks::containers_join_several_networks: podman::NEEDS_5,
         upgrade::previous_ports_survive_upgrade_and_return: podman::NEEDS_5.into_iter().chain([Need::Release(PREVIOUS)]),
-        upgrade::v0_4_ports_survive_upgrade_and_return: podman::NEEDS_5.into_iter().chain([Need::Release(V0_4)]),
         requests::failures_leave_nothing_behind,
         requests::setup_at_boot_waits_for_the_daemon,
     ]

@@ -13,11 +13,9 @@ use anyhow::ensure;
 use lab::etcd::Store;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, NEEDS, gossip_config};
-use lab::releases::OLDER;
 use lab::{Case, Need, Result, cases};
 
 use self::containers::Containers;
-use crate::compatibility::programs::Programs;
 
 pub fn cases() -> Vec<Case> {
     cases![
@@ -26,7 +24,6 @@ pub fn cases() -> Vec<Case> {
         many_changes_give_the_expected_connectivity,
         packets_within_a_network_pass_one_chain,
         etcd_cluster_is_isolated: [Need::Program("etcd"), Need::Program("etcdctl")],
-        older_node_has_only_the_default_network: [Need::Release(OLDER)],
         boundaries::hosts_and_published_ports_are_open_except_to_internal_networks: [Need::BridgeNetfilter],
         boundaries::no_frame_bypasses_the_rules: [Need::BridgeNetfilter],
         changes::disconnecting_ends_busy_connections,
@@ -145,18 +142,4 @@ fn etcd_cluster_is_isolated() -> Result {
     }
     let cluster = started(cluster)?;
     Containers::of_two_projects(&cluster.members[0], &cluster.members[2])?.expect_matrix()
-}
-
-fn older_node_has_only_the_default_network() -> Result {
-    let cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "names = true"))?;
-    Programs::of_release(OLDER)?.install(&cluster.members[2])?;
-    let cluster = started(cluster)?;
-    let mut all = Containers::of_two_projects(&cluster.members[0], &cluster.members[1])?;
-    all.connect(&cluster.members[0], "both", "shop,heddle")?;
-    all.connect(&cluster.members[2], "old", "heddle")?;
-    all.expect_matrix()?;
-    all["old"].wait_for_answer("both", &[all["both"].ipv4()])?;
-    all["both"].wait_for_answer("old", &[all["old"].ipv4()])?;
-    all["old"].expect_failure("db.heddle.internal", "NXDomain")?;
-    all["old"].expect_failure("db.shop.heddle.internal", "NXDomain")
 }

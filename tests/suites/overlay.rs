@@ -37,7 +37,6 @@ pub fn cases() -> Vec<Case> {
         mtu::pods_survive_a_changed_uplink_in_both_directions,
         mtu::path_without_fragments_carries_tcp_and_recovers,
         idle::idle_cluster_goes_quiet_and_still_detects_a_dead_node,
-        idle::v0_2_stays_connected_to_quiet_nodes: [Need::Release(lab::releases::V0_2)],
         guards::connections::connections_of_a_pod_are_limited: [Need::Program("conntrack")],
         guards::connections::only_open_connections_of_the_pod_itself_count,
         guards::ports::ports_of_pods_and_other_hosts_are_not_guarded,

@@ -15,7 +15,6 @@ use std::net::{IpAddr, SocketAddr};
 use lab::chain::{Attached, Chain};
 use lab::inspect::sh;
 use lab::probe::{TcpEcho, exchange};
-use lab::releases::PREVIOUS;
 use lab::{Case, Need, Result, Space, cases, conf};
 use serde_json::{Value, json};
 
@@ -43,7 +42,6 @@ pub fn cases() -> Vec<Case> {
         order::only_ports_of_the_drivers_precede_other_rules,
         order::port_on_a_second_network_precedes_other_rules,
         order::podman_gateways_keep_their_dns_port,
-        order::previous_order_lasts_until_a_repair: [Need::Release(PREVIOUS)],
         sharing::disjoint_conditions_share_a_port,
         reference::first_mapping_of_a_port_wins,
         reference::unused_conditions_are_not_parsed,

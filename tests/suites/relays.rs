@@ -16,15 +16,11 @@ use lab::inspect::{addresses, sh};
 use lab::nat::{self, Nat, Site};
 use lab::overlay::{Internet, Member, NEEDS, Placed};
 use lab::probe::{LossMeter, UdpEcho, ping_within};
-use lab::releases::{OLDER, PREVIOUS, V0_2};
+use lab::releases::PREVIOUS;
 use lab::{Case, Need, Result, Space, cases, wait};
 
 use crate::compatibility::relay_paths::direct_paths_stored_by_releases_are_loaded;
-use crate::compatibility::upgrade::{
-    encrypted_cluster_is_upgraded_and_returns_without_loss,
-    older_encrypted_cluster_is_upgraded_and_returns_without_loss,
-    v0_2_encrypted_cluster_is_upgraded_and_returns_without_loss,
-};
+use crate::compatibility::upgrade::encrypted_cluster_is_upgraded_and_returns_without_loss;
 use crate::networks::containers::Containers;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(10);
@@ -50,8 +46,6 @@ pub fn cases() -> Vec<Case> {
         routers::direct_path_crosses_a_router_without_an_input_filter,
         routers::hosts_reconnect_after_either_host_or_the_relay_crashes,
         encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(PREVIOUS)],
-        v0_2_encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(V0_2)],
-        older_encrypted_cluster_is_upgraded_and_returns_without_loss: [Need::Release(OLDER)],
         direct_paths_stored_by_releases_are_loaded,
     ]
 }

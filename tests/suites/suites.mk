@@ -1,5 +1,5 @@
 # The suites of the lab, on this machine's kernel.
-.PHONY: can-demo can-test programs try test-part test-all test-docs previous-release older-release oldest-release soak
+.PHONY: can-demo can-test programs try test-part test-all test-docs previous-release soak
 
 RUNNER = $(AS_ROOT)
 # With `--workspace`, all commands use the same features of the dependencies, which are then compiled once.
@@ -44,15 +44,13 @@ try: can-test test-deps programs ## Cases of the lab, with their output: T=suite
 test-part: programs ## One part of tests/slow.txt (PART=name); the steps in .ci prepare what it needs
 	$(if $(filter long,$(PART)),HEDDLE_PART=long $(SLOW_TEST),$(call run_part,$(PART)))
 
-test-all: test test-docs deps build previous-release older-release oldest-release ## The quick tests, the examples in the documentation and the slow tests
+test-all: test test-docs deps build previous-release ## The quick tests, the examples in the documentation and the slow tests
 	$(SLOW_TEST)
 
 test-docs: compiler # The examples in the documentation of the crates.
 	cargo test --locked --workspace --doc --quiet
 
 previous-release: programs-of-$(PREVIOUS)
-older-release: programs-of-b69c4c3d programs-of-0b3aa207 programs-of-4c1992c0 programs-of-8ead46c2
-oldest-release: programs-of-322f57a
 
 programs-of-%: compiler
 	@scripts/build-release.sh $* $(RELEASES)/$*/bin

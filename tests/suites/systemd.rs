@@ -22,7 +22,7 @@ mod unit;
 mod vpn;
 mod vpn_ports;
 
-use lab::releases::{PREVIOUS, V0_3, V0_4};
+use lab::releases::PREVIOUS;
 use lab::{Case, Need, cases, systemd};
 
 pub fn cases() -> Vec<Case> {
@@ -45,9 +45,7 @@ pub fn cases() -> Vec<Case> {
         docker_units::current_docker_and_heddle_stop_independently,
         docker_units::debian_docker_and_heddle_stop_independently,
         docker_units::containers_survive_the_upgrade: [Need::Release(PREVIOUS)],
-        docker_units::v0_3_containers_survive_the_upgrade: [Need::Release(V0_3)],
         docker_units::containers_survive_the_upgrade_of_the_package: [Need::Release(PREVIOUS), Need::Variable(host::RELEASE)],
-        docker_units::v0_3_containers_survive_the_upgrade_of_the_package: [Need::Release(V0_3), Need::Variable(host::RELEASE)],
     ]);
     cases.extend(cases![
         [Need::Variable(firewalls::SYSTEM), Need::Variable(host::RELEASE), Need::Link("wireguard")];
@@ -56,7 +54,6 @@ pub fn cases() -> Vec<Case> {
     cases.extend(cases![
         [Need::Variable(runtimes::CURRENT_DOCKER), Need::Link("vxlan"), Need::Release(PREVIOUS)];
         lifecycle::cluster_is_upgraded_under_traffic_and_uninstalled,
-        lifecycle::v0_4_cluster_is_upgraded_under_traffic_and_uninstalled: [Need::Release(V0_4)],
         lifecycle::lost_peer_fails_every_run_until_it_returns,
         lifecycle::killed_upgrade_is_finished_by_the_next_run,
         lifecycle::refused_upgrade_changes_nothing,

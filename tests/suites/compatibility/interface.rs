@@ -1,5 +1,5 @@
-//! What a version offers, as one line for each item. Today's lines must include those of every
-//! release.
+//! What a version offers, as one line for each item. Today's lines must include those of the
+//! previous release.
 
 pub mod fields;
 pub mod offers;
@@ -15,9 +15,7 @@ use super::testbed::{TIMEOUT, Testbed};
 pub fn commands_keys_and_schemas_remain() -> Result {
     let read = |path: &str| std::fs::read_to_string(find::workspace().join(path)).ok();
     let today = offers::of_programs(&Programs::current()?, read)?;
-    Release::each_with("offers.txt", |release| {
-        require_all(release, "offers.txt", &today)
-    })
+    require_all("offers.txt", &today)
 }
 
 pub fn gossip_node_keeps_the_released_interface() -> Result {
@@ -63,17 +61,15 @@ fn node_offers_everything(setup: &'static str) -> Result {
     // Some metrics appear with their first measurement.
     wait::until(TIMEOUT, "complete interface", || {
         let today = offers::of_node(&testbed.first)?;
-        Release::each_with(&file, |release| require_all(release, &file, &today))
+        require_all(&file, &today)
     })
 }
 
-/// `corrected.txt` lists the lines of a release that were wrong.
-fn require_all(release: &Release, file: &str, today: &Lines) -> Result {
-    let recorded = release.text(file)?;
-    let corrected = release.text("corrected.txt").unwrap_or_default();
+fn require_all(file: &str, today: &Lines) -> Result {
+    let recorded = Release::previous().text(file)?;
     let missing: Vec<&str> = recorded
         .lines()
-        .filter(|line| !is_offered(line, today) && !corrected.lines().any(|wrong| wrong == *line))
+        .filter(|line| !is_offered(line, today))
         .collect();
     ensure!(missing.is_empty(), "no longer offered: {missing:#?}");
     Ok(())

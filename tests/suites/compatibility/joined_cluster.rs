@@ -1,11 +1,12 @@
-//! A cluster that `heddle init` and `heddle join` of a release have made is upgraded node by node.
+//! A cluster that `heddle init` and `heddle join` of the previous release have made is upgraded
+//! node by node.
 
 use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::probe::{LossMeter, TcpEcho, UdpEcho, echo_byte, open_echo};
-use lab::releases::{PREVIOUS, V0_2};
+use lab::releases::PREVIOUS;
 use lab::{Result, wait};
 
 use super::programs::Programs;
@@ -23,21 +24,13 @@ struct Flow {
     _servers: (UdpEcho, TcpEcho),
 }
 
-pub fn upgrade_under_traffic_keeps_every_feature() -> Result {
-    upgrade_under_traffic(PREVIOUS)
-}
-
-pub fn upgrade_from_v0_2_keeps_every_feature() -> Result {
-    upgrade_under_traffic(V0_2)
-}
-
 /// After each node, addresses, networks, names, ports and `doctor` are compared with the model of
 /// the scenarios. Half way, a host of each version joins with a token of the other one, and the key
 /// is replaced. No datagram is lost, and no connection ends.
-fn upgrade_under_traffic(release: &str) -> Result {
-    let old = Programs::of_release(release)?;
+pub fn upgrade_under_traffic_keeps_every_feature() -> Result {
+    let old = Programs::of_release(PREVIOUS)?;
     let new = Programs::current()?;
-    World::new(0)?.run(&format!("upgrade-{release}"), |world| {
+    World::new(0)?.run("upgrade", |world| {
         world.found(HOSTS, &old)?;
         for index in 0..HOSTS {
             start_containers(world, index)?;

@@ -1,13 +1,12 @@
 //! Records a release in `tests/fixtures/releases`. `RELEASING.md` has the commands.
 use std::env;
 use std::fs;
-use std::net::UdpSocket;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use lab::inspect::sh;
 use lab::kubernetes::ControlPlane;
 use lab::overlay::Member;
-use lab::probe::uninterrupted;
 use lab::{Fabric, Node, Result, find, wait};
 use serde_json::json;
 
@@ -16,7 +15,7 @@ use super::interface::offers::{self, Lines};
 use super::programs::Programs;
 use super::release::{BOOT_ID, Release, output_file};
 use super::testbed::{
-    GOSSIP, KUBECONFIG, SETUPS, TIMEOUT, Testbed, WITH_FLOW_HISTORY, json_of, knowledge, read_text,
+    KUBECONFIG, SETUPS, TIMEOUT, Testbed, WITH_FLOW_HISTORY, json_of, knowledge, read_text,
 };
 use super::usage::{BGP_ADDRESS, DOMAIN, LAYER2_ADDRESS, RESOLVER};
 
@@ -41,26 +40,43 @@ pub fn interface_and_state() -> Result {
     release.write("defaults.toml", defaults.to_string())?;
     for setup in SETUPS {
         let testbed = Testbed::new(setup, &programs)?;
-        let is_supported = testbed.first.heddle("config check").ok().is_ok();
-        if is_supported {
-            record_node(&release, setup, testbed).context(setup)?;
-        }
+        record_node(&release, setup, testbed).context(setup)?;
     }
     Ok(())
 }
 
-pub fn wireguard_key() -> Result {
+/// The key, and the record of an administrator's qdisc.
+pub fn wireguard_files() -> Result {
     let (programs, release) = programs_and_release()?;
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let config = format!("{MINIMAL}\nencryption = \"required\"");
     let mut member = Member::new(&fabric, "n1", 1, 11, &config)?;
     programs.install(&member)?;
+    sh(
+        member.node.space(),
+        "ip link add wg.heddle type wireguard; tc qdisc add dev wg.heddle ingress",
+    )?;
     member.start()?;
-    let key = wait::until(TIMEOUT, "key", || {
-        read_text(&member, "/var/lib/heddle/wireguard.key")
-    })?;
-    release.write("wireguard.key", key)
+    for name in ["wireguard.key", "wireguard-ingress"] {
+        record_state_file(&release, &member, name)?;
+    }
+    Ok(())
+}
+
+/// `upgrade` cannot restart a daemon that runs outside the unit, so it leaves its file behind.
+pub fn unfinished_upgrade() -> Result {
+    let (programs, release) = programs_and_release()?;
+    let mut testbed = Testbed::new("gossip", &programs)?;
+    testbed.start()?;
+    let (heddle, plugins) = (programs.heddle.display(), programs.heddle_cni.display());
+    let script = format!(
+        "mount -t tmpfs lab /usr/local; {heddle} install --daemon
+         mkdir /usr/local/new; cp {heddle} {plugins} /usr/local/new; echo >>/usr/local/new/heddle
+         ! /usr/local/new/heddle upgrade"
+    );
+    sh(testbed.first.node.space(), &script)?;
+    record_state_file(&release, &testbed.first, "upgrade.json")
 }
 
 /// The daemon follows the endpoints only of a server with TLS, so this file needs a real one.
@@ -72,10 +88,14 @@ pub fn api_servers() -> Result {
     let member = &mut testbed.first;
     member.node.run(|| fs::write(KUBECONFIG, kubeconfig))?;
     member.start()?;
-    let servers = wait::until(TIMEOUT, "endpoints", || {
-        read_text(member, "/var/lib/heddle/api-servers.json")
-    });
-    release.write("api-servers.json", servers.with_context(|| member.log())?)
+    record_state_file(&release, member, "api-servers.json")
+}
+
+/// Waits for one file of the state directory, and puts it at the top of the recording.
+fn record_state_file(release: &Release, member: &Member, name: &str) -> Result {
+    let path = format!("/var/lib/heddle/{name}");
+    let content = wait::until(TIMEOUT, name, || read_text(member, &path));
+    release.write(name, content.with_context(|| member.log())?)
 }
 
 pub fn programs_and_release() -> Result<(Programs, Release)> {
@@ -144,11 +164,7 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
         // The history of flows is written at the exit.
         testbed.first.stop(false)?;
     }
-    release.record_files(setup, &testbed.first.node)?;
-    if setup == "gossip" {
-        release.write("gossip/datagram", next_datagram(&mut testbed.first)?)?;
-    }
-    Ok(())
+    release.record_files(setup, &testbed.first.node)
 }
 
 /// What the release shows of the state that it stores.
@@ -175,16 +191,6 @@ fn record_outputs(release: &Release, setup: &str, member: &Member) -> Result {
         write(&output_file(command), format!("{output:#}\n"))?;
     }
     Ok(())
-}
-
-/// Takes the place of the daemon, and receives a datagram from its peer.
-fn next_datagram(member: &mut Member) -> Result<Vec<u8>> {
-    member.stop(true)?;
-    let socket = member.node.run(|| UdpSocket::bind(GOSSIP))?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
-    let mut buffer = [0; 1500];
-    let length = uninterrupted(|| socket.recv(&mut buffer))?;
-    Ok(buffer[..length].to_vec())
 }
 
 fn text(lines: &Lines) -> String {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use lab::{Node, Result, find};
+use lab::{Node, Result, find, releases};
 use serde_json::Value;
 
 /// The names beside the leases contain this id.
@@ -26,6 +26,12 @@ pub struct Release {
 }
 
 impl Release {
+    pub fn previous() -> Self {
+        Self {
+            commit: releases::PREVIOUS.to_owned(),
+        }
+    }
+
     /// The releases whose recording has this file or directory; at least one.
     pub fn with(path: &str) -> Result<Vec<Self>> {
         let mut releases = Vec::new();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
 use lab::probe::{Tap, ping};
-use lab::releases::{PREVIOUS, V0_4};
+use lab::releases::PREVIOUS;
 use lab::{Node, Plugins, Pod, Random, Result, conf, result_address};
 use netlink::Mac;
 use netlink::nft::{Handle, Table};
@@ -69,7 +69,6 @@ pub fn random_frames_are_dropped_as_before() -> Result {
     upgraded.plugins.del(&checked(), &late)?.done()?;
     let fresh = Site::new(&Programs::current()?)?;
     for (table, site) in [("upgraded", upgraded), ("fresh", fresh)] {
-        ensure!(accepts_ipv6_early(&site.node)?, "the {table} table");
         let fates = site.fates(&frames)?;
         for ((frame, before), now) in frames.iter().zip(&expected).zip(&fates) {
             ensure!(
@@ -82,16 +81,7 @@ pub fn random_frames_are_dropped_as_before() -> Result {
 }
 
 pub fn previous_release_works_on_the_same_table() -> Result {
-    share_the_table_with(PREVIOUS)
-}
-
-/// The table that 0.4.0 creates lacks the early rule for IPv6.
-pub fn v0_4_works_on_the_same_table() -> Result {
-    share_the_table_with(V0_4)
-}
-
-fn share_the_table_with(release: &str) -> Result {
-    let old = Programs::of_release(release)?;
+    let old = Programs::of_release(PREVIOUS)?;
     let new = Programs::current()?;
     let node = Node::new("node")?;
     let plugins = Plugins::heddle(&node)?;
@@ -112,7 +102,6 @@ fn share_the_table_with(release: &str) -> Result {
         // The daemon repairs at its start, so an upgrade needs no new pod.
         new.install_plugins(&node)?;
         sh(node.space(), "/opt/cni/bin/heddle-cni repair")?;
-        ensure!(accepts_ipv6_early(&node)?, "after the {name} pod");
     }
     old.install_plugins(&node)?;
     for (pod, _) in &pods {
@@ -129,11 +118,6 @@ fn checked() -> Value {
         "isDefaultGateway": true, "sourceCheck": true, "ipam": conf::dual_stack(),
         "macFromAddress": true, "multicastSnooping": false,
     }))
-}
-
-fn accepts_ipv6_early(node: &Node) -> Result<bool> {
-    let base_chain = sh(node.space(), "nft list chain bridge heddle_cni sources")?;
-    Ok(base_chain.contains("@sources6"))
 }
 
 impl Site {

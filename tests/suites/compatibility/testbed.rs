@@ -35,8 +35,6 @@ pub const SETUPS: [&str; 9] = [
 pub const WITH_FLOW_HISTORY: [&str; 4] = ["names", "services", "networks", "domains"];
 /// The value of `http`.
 pub const HTTP: &str = "127.0.0.1:9946";
-/// The gossip address of the first node.
-pub const GOSSIP: &str = "192.0.1.11:7946";
 pub const CONFIG: &str = "/etc/heddle/heddle.toml";
 pub const KUBECONFIG: &str = "/etc/heddle/kubeconfig";
 const API_SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 1, 1)), 8000);
@@ -56,8 +54,7 @@ impl Testbed {
     /// Nothing runs yet. `setup` is one of [`SETUPS`].
     pub fn new(setup: &'static str, programs: &Programs) -> Result<Self> {
         let kubernetes = "membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"";
-        let gossip = format!("peers = [\"192.0.1.11\"]\nkeys = [\"{GOSSIP_KEY}\"]");
-        // With the oldest names of the keys.
+        let gossip = format!("electors = [\"192.0.1.11\"]\nkeys = [\"{GOSSIP_KEY}\"]");
         let keys = match setup {
             "gossip" => gossip,
             "names" | "networks" => format!("{gossip}\nnames = true\nflow_history = true"),
@@ -69,8 +66,8 @@ impl Testbed {
             _ => "membership = \"etcd\"\netcd_endpoints = [\"http://192.0.1.31:2379\"]".to_owned(),
         };
         // Egress addresses require direct routes.
-        let direct_routing = if setup == "egress" { "auto" } else { "never" };
-        let config = format!("{keys}\ndirect_routing = \"{direct_routing}\"\nhttp = \"{HTTP}\"");
+        let routing = if setup == "egress" { "auto" } else { "vxlan" };
+        let config = format!("{keys}\nrouting = \"{routing}\"\nhttp = \"{HTTP}\"");
         let fabric = Fabric::new()?;
         fabric.switch(1)?;
         let member = |name, host| -> Result<Member> {
@@ -204,7 +201,7 @@ impl Testbed {
             ];
             let endpoints = format!("192.0.1.1{number},fd00:1::1{number}");
             let (name, mut node) = node(&format!("n{number}"), &endpoints, &cidrs[0]);
-            // 0.1.0 build 1 would add it by server-side apply, which this server does not support.
+            // As if the node had run before.
             let mac = Mac::from(vtep_mac(&name)).to_string();
             node["metadata"]["annotations"]["heddle.dev/vtep-mac"] = mac.into();
             node["metadata"]["labels"]["name"] = name.as_str().into();

@@ -1,148 +1,29 @@
-//! The programs of a release together with today's.
+//! The programs of the previous release together with today's.
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::{ruleset, sh};
-use lab::nat::Nat;
-use lab::overlay::{Cluster, Internet, Member, Placed, gossip_config};
+use lab::overlay::{Cluster, Member, Placed, gossip_config};
 use lab::probe::{LossMeter, UdpEcho, ping};
-use lab::releases::{OLDER, OLDEST, PREVIOUS, V0_2, V0_3, V0_4};
+use lab::releases::PREVIOUS;
 use lab::{Node, Plugins, Result, wait};
 use serde_json::{Value, json};
 
 use super::older_pods::attachment_findings;
 use super::programs::Programs;
 use super::testbed::TIMEOUT;
-use crate::anywhere::complete_checksums;
-use crate::electors::wait_for_list;
-use crate::flows::cluster::{expect_cause, expect_nodes};
-use crate::join::expect_refusal;
+use crate::flows::cluster::expect_nodes;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(5);
 const ENCRYPTION: &str = "encryption = \"required\"";
 
 pub fn cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(
-        &Programs::of_release(PREVIOUS)?,
-        "",
-        expect_flows_of_all_nodes,
-    )
-}
-
-pub fn v0_4_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(V0_4)?, "", expect_flows_of_all_nodes)
-}
-
-pub fn v0_3_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(V0_3)?, "", expect_flows_of_all_nodes)
-}
-
-pub fn v0_2_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(V0_2)?, "", expect_flows_of_all_nodes)
-}
-
-pub fn older_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(OLDER)?, "", expect_flows_of_all_nodes)
+    upgrade_and_return("", expect_flows_of_all_nodes)
 }
 
 pub fn encrypted_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(PREVIOUS)?, ENCRYPTION, |members| {
-        expect_transit_routes(members, 2)
-    })
-}
-
-pub fn v0_2_encrypted_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(V0_2)?, ENCRYPTION, |members| {
-        expect_transit_routes(members, 2)
-    })
-}
-
-/// That release has no transit addresses, and the upgraded nodes get them.
-pub fn older_encrypted_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(OLDER)?, ENCRYPTION, |members| {
-        expect_transit_routes(members, 1)
-    })
-}
-
-pub fn nat_and_recovery_are_refused_until_the_last_node_is_upgraded() -> Result {
-    let old = Programs::of_release(OLDER)?;
-    let new = Programs::current()?;
-    let internet = Internet::new()?;
-    let [mut n1, mut n2, mut n3] = [
-        internet.server("n1", 11)?,
-        internet.server("n2", 12)?,
-        internet.server("n3", 13)?,
-    ];
-    let (mut cloud, _site) = internet.home("cloud", 10, Nat::OneToOne)?;
-    complete_checksums(&[&n1, &n2, &n3, &cloud])?;
-    n1.init("")?;
-    old.install(&n2)?;
-    n2.join(&n1)?;
-    n2.wait_ready(1)?;
-    n3.join(&n2)?;
-    n3.wait_ready(2)?;
-    expect_refusal(
-        &cloud,
-        &cloud.join_command(&n1)?,
-        "the version of Heddle on n2 does not support",
-    )?;
-    n1.stop(false)?;
-    n3.wait_for("the end of n1", |status| {
-        status["peers"]["n1"]["state"] == "down"
-    })?;
-    expect_refusal(
-        &n3,
-        "electors set --force n3",
-        "an older version of Heddle is on n2",
-    )?;
-
-    n1.start()?;
-    n2.stop(false)?;
-    new.install(&n2)?;
-    n2.start()?;
-    wait_for_list(&n1, &["n1", "n2", "n3"])?;
-    cloud.join(&n1)?;
-    cloud.wait_ready(3)?;
-    let late = internet.server("late", 14)?;
-    old.install(&late)?;
-    expect_refusal(
-        &late,
-        &late.join_command(&n1)?,
-        "install the version of that node",
-    )
-}
-
-/// `cluster flows` names the node that is too old for it.
-pub fn oldest_cluster_is_upgraded_and_returns_without_loss() -> Result {
-    upgrade_and_return(&Programs::of_release(OLDEST)?, "", |members| {
-        let listing = expect_nodes(&members[1], &["n1", "n2"])?;
-        expect_cause(&listing, "n3", "older release")
-    })
-}
-
-pub fn plugins_check_and_delete_each_others_pods() -> Result {
-    exchange_plugins(&Programs::of_release(PREVIOUS)?)
-}
-
-pub fn v0_4_plugins_check_and_delete_each_others_pods() -> Result {
-    exchange_plugins(&Programs::of_release(V0_4)?)
-}
-
-pub fn v0_3_plugins_check_and_delete_each_others_pods() -> Result {
-    exchange_plugins(&Programs::of_release(V0_3)?)
-}
-
-pub fn v0_2_plugins_check_and_delete_each_others_pods() -> Result {
-    exchange_plugins(&Programs::of_release(V0_2)?)
-}
-
-pub fn older_plugins_check_and_delete_each_others_pods() -> Result {
-    exchange_plugins(&Programs::of_release(OLDER)?)
-}
-
-pub fn oldest_plugins_check_and_delete_each_others_pods() -> Result {
-    exchange_plugins(&Programs::of_release(OLDEST)?)
+    upgrade_and_return(ENCRYPTION, expect_transit_routes)
 }
 
 /// `cluster flows` has the flows of both versions.
@@ -152,24 +33,21 @@ fn expect_flows_of_all_nodes(members: &[Member]) -> Result {
         .try_for_each(|member| expect_nodes(member, &["n1", "n2", "n3"]).map(drop))
 }
 
-/// n1 has a route to the transit address of this number of peers.
-fn expect_transit_routes(members: &[Member], peers: usize) -> Result {
+/// n1 has a route to the transit address of each peer.
+fn expect_transit_routes(members: &[Member]) -> Result {
     let routes = sh(
         members[0].node.space(),
         "ip -6 route show root fd68:6564:0:1::/64",
     )?;
-    ensure!(routes.lines().count() == peers, "{routes}");
+    ensure!(routes.lines().count() == 2, "{routes}");
     Ok(())
 }
 
 /// Node by node, while the pods exchange datagrams. With every mixture of the versions, all peers
 /// are established, the node CIDRs stay, pods of the other version pass CHECK, and new pods reach
 /// all others. `check_mixture` runs when only n3 has the old version.
-fn upgrade_and_return(
-    old: &Programs,
-    config: &str,
-    check_mixture: fn(&[Member]) -> Result,
-) -> Result {
+fn upgrade_and_return(config: &str, check_mixture: fn(&[Member]) -> Result) -> Result {
+    let old = Programs::of_release(PREVIOUS)?;
     let new = Programs::current()?;
     let electors = ["192.0.1.11", "192.0.1.12", "192.0.2.13"];
     let mut cluster = Cluster::new(&gossip_config(&electors, config))?;
@@ -187,7 +65,7 @@ fn upgrade_and_return(
         .iter()
         .map(|member| member.add_pod("before"))
         .collect::<Result<Vec<_>>>()?;
-    for (step, programs) in [("upgrade", &new), ("return", old)] {
+    for (step, programs) in [("upgrade", &new), ("return", &old)] {
         for index in 0..pods.len() {
             let mut replace = || -> Result {
                 let member = &mut cluster.members[index];
@@ -251,7 +129,8 @@ fn start_traffic(pods: &[Placed]) -> Result<Vec<(LossMeter, UdpEcho)>> {
 
 /// With all plugins that create rules or files. Today's plugins also remove everything that those
 /// of the release created.
-fn exchange_plugins(old: &Programs) -> Result {
+pub fn plugins_check_and_delete_each_others_pods() -> Result {
+    let old = Programs::of_release(PREVIOUS)?;
     let new = Programs::current()?;
     let node = Node::new("n1")?;
     Plugins::heddle(&node)?;

@@ -5,33 +5,13 @@ use lab::docker::IMAGE;
 use lab::inspect::sh;
 use lab::overlay::PROGRAM;
 use lab::probe::{TcpEcho, echo_byte, open_echo};
-use lab::releases::{PREVIOUS, V0_2, V0_3, V0_4};
+use lab::releases::PREVIOUS;
 use lab::{Result, wait};
 use nix::sys::signal::Signal;
 
 use super::site::{ROUTER, Site};
 use crate::compatibility::programs::Programs;
 use crate::docker::networks::CREATE;
-
-pub fn previous_containers_keep_their_connections() -> Result {
-    expect_kept_connections(PREVIOUS)
-}
-
-pub fn v0_3_containers_keep_their_connections() -> Result {
-    expect_kept_connections(V0_3)
-}
-
-pub fn v0_2_containers_keep_their_connections() -> Result {
-    expect_kept_connections(V0_2)
-}
-
-pub fn previous_ports_survive_upgrade_and_return() -> Result {
-    expect_open_ports(PREVIOUS)
-}
-
-pub fn v0_4_ports_survive_upgrade_and_return() -> Result {
-    expect_open_ports(V0_4)
-}
 
 /// A host whose container `box` has three networks and a port.
 fn site(programs: &Programs, options: &[&str]) -> Result<Site> {
@@ -46,8 +26,8 @@ fn site(programs: &Programs, options: &[&str]) -> Result<Site> {
     Ok(site)
 }
 
-fn expect_kept_connections(release: &str) -> Result {
-    let mut site = site(&Programs::of_release(release)?, &[])?;
+pub fn previous_containers_keep_their_connections() -> Result {
+    let mut site = site(&Programs::of_release(PREVIOUS)?, &[])?;
     let router = site.router().clone();
     let (docker, member) = (&mut site.hosts[0].docker, &mut site.cluster.members[0]);
     let inside = docker.network_of("box")?;
@@ -83,8 +63,8 @@ fn expect_kept_connections(release: &str) -> Result {
 }
 
 /// In both directions, a container starts between the installation and the restart of the daemon.
-fn expect_open_ports(release: &str) -> Result {
-    let (old, new) = (Programs::of_release(release)?, Programs::current()?);
+pub fn previous_ports_survive_upgrade_and_return() -> Result {
+    let (old, new) = (Programs::of_release(PREVIOUS)?, Programs::current()?);
     let mut site = site(&old, &[])?;
     let router = site.router().clone();
     let (docker, member) = (&mut site.hosts[0].docker, &mut site.cluster.members[0]);

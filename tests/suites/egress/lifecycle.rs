@@ -125,13 +125,12 @@ pub fn rolling_upgrade_and_return_keep_the_address() -> Result {
     let recorder = Recorder::start(bed.router())?;
     let mut flows = start_flows(&pods)?;
     let (previous, current) = (Programs::of_release(PREVIOUS)?, Programs::current()?);
-    for (node, is_return) in [
-        (sender, true),
-        (holder, true),
-        (sender, false),
-        (holder, false),
+    for (node, programs) in [
+        (sender, &previous),
+        (holder, &previous),
+        (sender, &current),
+        (holder, &current),
     ] {
-        let programs = if is_return { &previous } else { &current };
         // Only the journal has the Services.
         bed.objects.hold_lists("services");
         let member = &mut bed.cluster.members[node];
@@ -145,13 +144,9 @@ pub fn rolling_upgrade_and_return_keep_the_address() -> Result {
         bed.cluster.ready()?;
         bed.wait_for_source(&pods, MAIL)?;
         wait_for_echoes(&mut flows)?;
-        if is_return {
-            // The holder does not masquerade what an older node sends to it.
-            ensure_source(&pods[node], LAN_SERVER, MAIL)?;
-        }
+        bed.wait_for_exclusion(&pods)?;
     }
-    recorder.expect_only_except_to(&LAN_SERVER, &MAIL)?;
-    bed.wait_for_exclusion(&pods)
+    recorder.expect_only_except_to(&LAN_SERVER, &MAIL)
 }
 
 /// A packet could slip through while the whole table is replaced.

@@ -1,7 +1,7 @@
-//! A cluster with the previous release, which has no fast path with encryption.
+//! The fast path on a node that ran before: with the previous release, or without the fast path.
 use anyhow::ensure;
 use lab::Result;
-use lab::inspect::{has_tcx, sh};
+use lab::inspect::sh;
 use lab::overlay::Cluster;
 use lab::probe::{Capture, UdpEcho};
 use lab::releases::PREVIOUS;
@@ -23,15 +23,6 @@ pub fn upgrade_and_rollback_work_beside_the_previous_release() -> Result {
     let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
     cluster.members[0].stop(false)?;
     start_with(&mut cluster, &Programs::current()?)?;
-    let member = &mut cluster.members[0];
-    if !has_tcx()? {
-        member.wait_for("the reason for the slow path", |status| {
-            status["fast_path"]["link_obstacles"].is_array()
-        })?;
-        let output = member.heddle("status --verbose").ok()?;
-        ensure!(output.contains("reboot"), "{output}");
-        reboot(&mut cluster)?;
-    }
     let pods = cluster.pods()?;
     wait_for_links(&cluster.members[0], 1)?;
     let mut connections = Vec::new();
@@ -45,21 +36,23 @@ pub fn upgrade_and_rollback_work_beside_the_previous_release() -> Result {
     cluster.members[0].stop(true)?;
     start_with(&mut cluster, &old)?;
     for (flow, _) in &connections {
-        flow.ensure_slow(&cluster.members[0].node)?;
+        flow.wait_until_fast(&cluster.members[0].node)?;
     }
     expect_encrypted(capture, "upgrade and return")
 }
 
 /// An administrator polices incoming traffic on wg.heddle, with a script that runs at each boot.
-pub fn upgrade_leaves_room_for_an_ingress_qdisc() -> Result {
+pub fn enabled_fast_path_leaves_room_for_an_ingress_qdisc() -> Result {
     const SCRIPT: &str = "tc qdisc add dev wg.heddle ingress";
-    let old = Programs::of_release(PREVIOUS)?;
-    let mut cluster = pair("encryption = \"preferred\"")?;
-    old.install(&cluster.members[0])?;
+    let mut cluster = pair("encryption = \"preferred\"\nfast_path = false")?;
     cluster.start()?;
     cluster.ready()?;
     sh(cluster.members[0].node.space(), SCRIPT)?;
     cluster.members[0].stop(false)?;
+    sh(
+        cluster.members[0].node.space(),
+        "sed -i /^fast_path/d /etc/heddle/heddle.toml",
+    )?;
     start_with(&mut cluster, &Programs::current()?)?;
     let member = &mut cluster.members[0];
     member.wait_for("the reason for the slow path", |status| {

@@ -1,17 +1,15 @@
 //! The setting `direct_access`. The lab's router is the outsider.
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Internet, Placed};
-use lab::probe::{LossMeter, TcpEcho, UdpEcho, echo_byte, exchange, open_echo, ping};
-use lab::releases::V0_3;
+use lab::probe::{TcpEcho, exchange, ping};
 use lab::{Result, Space, wait};
 
 use super::blockades::findings;
 use super::{publishing_pod, single_node, start};
-use crate::compatibility::programs::Programs;
 
 const ROUTES: &str =
     "ip route add 10.32.0.0/16 via 192.0.1.11; ip route add fd32::/48 via fd00:1::11";
@@ -92,29 +90,6 @@ pub fn listed_networks_and_routers_reach_containers() -> Result {
     )?;
     start(&mut cluster)?;
     expect_open(cluster.fabric.space(), (web.addresses[1], 80))
-}
-
-pub fn upgrade_keeps_the_connections_of_the_lan() -> Result {
-    let mut cluster = single_node("")?;
-    sh(cluster.members[0].node.space(), "iptables -P FORWARD DROP")?;
-    Programs::of_release(V0_3)?.install(&cluster.members[0])?;
-    start(&mut cluster)?;
-    let (web, _server) = routed_server(&cluster)?;
-    let (lan, target) = (
-        cluster.fabric.space().clone(),
-        (web.addresses[0], 80).into(),
-    );
-    let _datagrams = UdpEcho::start(web.pod.space(), target)?;
-    expect_open(&lan, target)?;
-    let (connection, meter) = (open_echo(&lan, target)?, LossMeter::start(&lan, target)?);
-    cluster.members[0].stop(false)?;
-    Programs::current()?.install(&cluster.members[0])?;
-    start(&mut cluster)?;
-    echo_byte(&connection)?;
-    assert_eq!(meter.stop()?.lost.len(), 0);
-    web.addresses
-        .iter()
-        .try_for_each(|&address: &IpAddr| expect_open(&lan, (address, 80)))
 }
 
 /// Each firewall stops the other hosts' containers, and closes the published port.

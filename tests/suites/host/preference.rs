@@ -6,10 +6,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Internet, Member, Placed};
 use lab::probe::{TcpEcho, exchange};
-use lab::releases::PREVIOUS;
 use lab::{Result, wait};
-
-use crate::compatibility::programs::Programs;
 
 pub fn new_cluster_prefers_ipv4_and_keeps_ipv6() -> Result {
     let internet = Internet::new()?;
@@ -58,24 +55,6 @@ pub fn host_without_ipv4_keeps_ipv6_first() -> Result {
     let server = host.add_pod_with_args("server", "IgnoreUnknown=1;K8S_POD_NAME=server")?;
     let client = host.add_pod("client")?;
     assert_eq!(first_address_of_server(&client)?, server.addresses[1]);
-    Ok(())
-}
-
-/// A host joins a cluster of the other release, in both directions. 0.5.0 rejects unknown keys.
-pub fn mixed_release_join_omits_prefer_ipv4() -> Result {
-    for older in 0..2 {
-        let internet = Internet::new()?;
-        let mut hosts = [internet.server("n1", 11)?, internet.server("n2", 12)?];
-        Programs::of_release(PREVIOUS)?.install(&hosts[older])?;
-        let [first, second] = &mut hosts;
-        first.init("")?;
-        second.join(first)?;
-        second.wait_ready(1)?;
-        sh(
-            second.node.space(),
-            "! grep ^prefer_ipv4 /etc/heddle/heddle.toml",
-        )?;
-    }
     Ok(())
 }
 

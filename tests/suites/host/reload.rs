@@ -8,7 +8,7 @@ use lab::chain::Chain;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Placed};
 use lab::probe::{TcpEcho, exchange, ping};
-use lab::releases::{PREVIOUS, V0_2};
+use lab::releases::PREVIOUS;
 use lab::{Result, Space, conf, wait};
 use serde_json::json;
 
@@ -157,18 +157,9 @@ pub fn one_command_restores_plugin_rules_without_a_daemon() -> Result {
     Ok(())
 }
 
-/// Their plugins have saved no records, and their table lacks the set for neighbour advertisements.
-pub fn containers_of_v0_2_are_restored() -> Result {
-    expect_restored_containers(V0_2)
-}
-
 pub fn containers_of_the_previous_release_are_restored() -> Result {
-    expect_restored_containers(PREVIOUS)
-}
-
-fn expect_restored_containers(release: &str) -> Result {
     let mut cluster = single_node("")?;
-    Programs::of_release(release)?.install(&cluster.members[0])?;
+    Programs::of_release(PREVIOUS)?.install(&cluster.members[0])?;
     start(&mut cluster)?;
     let web = publishing_pod(&cluster.members[0], "web", 8080)?;
     let _server = TcpEcho::start(web.pod.space(), "[::]:80".parse()?)?;

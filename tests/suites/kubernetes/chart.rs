@@ -1,6 +1,6 @@
 //! Helm's conventions, with an API server that has no controllers.
 use lab::kubernetes::ControlPlane;
-use lab::releases::{PREVIOUS, V0_2, V0_3, V0_4};
+use lab::releases::PREVIOUS;
 use lab::{Fabric, Result, oci};
 
 use crate::tutorial::checkout;
@@ -35,13 +35,10 @@ pub fn namespace_may_exist_or_be_created_by_helm() -> Result {
 }
 
 pub fn upgrade_keeps_the_namespace_and_replaces_the_image() -> Result {
-    for release in [V0_2, V0_3, V0_4, PREVIOUS] {
-        expect_installation(&format!(
-            "git -c safe.directory='*' archive {release} conf | tar -x -C /run
-             helm install heddle /run/conf/helm/heddle
-             helm upgrade heddle conf/helm/heddle --reuse-values
-             helm upgrade heddle conf/helm/heddle --reuse-values --set metrics.enabled=true"
-        ))?;
-    }
-    Ok(())
+    expect_installation(&format!(
+        "git -c safe.directory='*' archive {PREVIOUS} conf | tar -x -C /run
+         helm install heddle /run/conf/helm/heddle
+         helm upgrade heddle conf/helm/heddle --reuse-values
+         helm upgrade heddle conf/helm/heddle --reuse-values --set metrics.enabled=true"
+    ))
 }

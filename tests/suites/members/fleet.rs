@@ -5,12 +5,12 @@ use std::thread;
 
 use anyhow::{Context, ensure};
 use lab::overlay::{Machine, PROGRAM};
-use lab::releases::V0_4;
+use lab::releases::PREVIOUS;
 use lab::{Fabric, Result};
 use serde_json::Value;
 
 use super::mistakes::AS_NAMESAKE;
-use super::{cidrs, expect_traffic, hosts, place, start_v0_4, wait_for_electors};
+use super::{cidrs, expect_traffic, hosts, place};
 use crate::compatibility::programs::Programs;
 
 pub fn ten_namesakes_join_and_leave_at_once() -> Result {
@@ -28,14 +28,14 @@ pub fn namesakes_of_two_releases_get_their_own_ranges() -> Result {
 }
 
 /// Hosts with one hostname join a first one, repeat the command, and reboot with a container.
-/// `older` of them have 0.4.0.
+/// `older` of them have the previous release.
 fn provision(count: usize, older: usize) -> Result<Vec<Machine>> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let boot = |machine: &mut Machine, index: usize| -> Result {
         machine.boot()?;
         if (1..=older).contains(&index) {
-            Programs::of_release(V0_4)?.install(machine.member()?)?;
+            Programs::of_release(PREVIOUS)?.install(machine.member()?)?;
         }
         Ok(())
     };
@@ -165,21 +165,4 @@ pub fn last_host_leaves_after_the_others_are_gone() -> Result {
         status["peers"]["n2"]["path"] == "none"
     })?;
     member.heddle("leave").ok().map(drop)
-}
-
-/// The programs are upgraded, but the daemon has not restarted. The link loses packets.
-pub fn older_daemon_hands_over_before_it_leaves() -> Result {
-    let [mut n1, n2, n3] = hosts("")?;
-    // This makes n1 the only elector.
-    n3.member()?.heddle("leave").ok()?;
-    wait_for_electors(n1.member()?, 1)?;
-    start_v0_4(&mut n1)?;
-    n1.member()?.wait_ready(1)?;
-    Programs::current()?.install(n1.member()?)?;
-    n2.sh(
-        "nft 'add table inet loss; add chain inet loss out { type filter hook output priority 0; }
-        add rule inet loss out udp dport 7946 numgen inc mod 2 == 0 drop'",
-    )?;
-    n1.member()?.heddle("leave").ok()?;
-    wait_for_electors(n2.member()?, 1)
 }

@@ -5,8 +5,7 @@ use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{Internet, PROGRAM};
 
-use super::{expect_traffic, hosts, start_v0_4};
-use crate::compatibility::programs::Programs;
+use super::{expect_traffic, hosts};
 
 const SHOW_FILE: &str = "cd /etc/heddle; stat -c '%i %y' heddle.toml; cat heddle.toml";
 
@@ -141,22 +140,6 @@ pub fn stopped_node_refuses_unsafe_changes_under_any_file_path() -> Result {
     host.sh("cd /etc/heddle; mv heddle.toml moved.toml")?;
     ensure!(is_refused(&format!("{change}/moved.toml"))?);
     Ok(())
-}
-
-pub fn older_daemon_blocks_changes_only_to_its_own_file() -> Result {
-    let [mut host] = hosts("")?;
-    start_v0_4(&mut host)?;
-    let member = host.member()?;
-    member.wait_ready(0)?;
-    Programs::current()?.install(member)?;
-    let before = host.sh(SHOW_FILE)?;
-    let output = member.heddle("config set routing vxlan").output()?;
-    ensure!(output.stderr.contains("restart it first"), "{output:?}");
-    assert_eq!(host.sh(SHOW_FILE)?, before);
-    member
-        .heddle("config set routing vxlan --config /run/other.toml")
-        .ok()
-        .map(drop)
 }
 
 pub fn concurrent_changes_before_init_are_all_kept() -> Result {

@@ -4,22 +4,14 @@ use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, gossip_config};
 use lab::podman::{IMAGE, Podman};
 use lab::probe::{TcpEcho, exchange};
-use lab::releases::{PREVIOUS, V0_4};
+use lab::releases::PREVIOUS;
 use lab::{Result, Space};
 
 use crate::compatibility::programs::Programs;
 use crate::netavark::{HOST, install};
 
 pub fn previous_ports_survive_upgrade_and_return() -> Result {
-    expect_open_ports(PREVIOUS)
-}
-
-pub fn v0_4_ports_survive_upgrade_and_return() -> Result {
-    expect_open_ports(V0_4)
-}
-
-fn expect_open_ports(release: &str) -> Result {
-    let (old, new) = (Programs::of_release(release)?, Programs::current()?);
+    let (old, new) = (Programs::of_release(PREVIOUS)?, Programs::current()?);
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], ""))?;
     cluster.members.truncate(1);
     old.install(&cluster.members[0])?;
@@ -40,13 +32,8 @@ fn expect_open_ports(release: &str) -> Result {
     for (stage, programs, port) in [("upgrade", &new, 8082), ("return", &old, 8084)] {
         install_programs(host, programs)?;
         servers.push((port, publish(&podman, "heddle", port)?));
-        // 0.4.0 never opened the port of a container that is also in a bridge network.
-        if release != V0_4 {
-            expect_answers(&client, &servers).with_context(|| format!("{stage}, old daemon"))?;
-        }
-        if release != V0_4 || stage == "upgrade" {
-            servers.push((port + 1, publish(&podman, "bridged,heddle", port + 1)?));
-        }
+        expect_answers(&client, &servers).with_context(|| format!("{stage}, old daemon"))?;
+        servers.push((port + 1, publish(&podman, "bridged,heddle", port + 1)?));
         host.stop(false)?;
         host.start()?;
         host.wait_ready(0)?;

@@ -4,13 +4,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::ensure;
-use lab::overlay::{Cluster, GOSSIP_KEY, gossip_config};
+use lab::overlay::{Cluster, GOSSIP_KEY};
 use lab::probe::Capture;
-use lab::releases::V0_2;
 use lab::{Result, wait};
 
 use super::gossip::ALL_NODES;
-use crate::compatibility::programs::Programs;
 
 /// Each node probes both peers within this time.
 const WINDOW: Duration = Duration::from_secs(5);
@@ -37,21 +35,6 @@ pub fn idle_cluster_goes_quiet_and_still_detects_a_dead_node() -> Result {
     for member in &cluster.members[..2] {
         member.wait_for("n3 as down", |status| {
             status["peers"]["n3"]["state"] == "down"
-        })?;
-    }
-    Ok(())
-}
-
-pub fn v0_2_stays_connected_to_quiet_nodes() -> Result {
-    let mut cluster = Cluster::new(&gossip_config(&ALL_NODES, ""))?;
-    Programs::of_release(V0_2)?.install(&cluster.members[0])?;
-    cluster.start()?;
-    cluster.ready()?;
-    sleep(SETTLING);
-    cluster.ready()?;
-    for member in &cluster.members[..2] {
-        wait::until(wait::TIMEOUT, "packets of all sizes on all paths", || {
-            member.heddle("cluster check").ok()
         })?;
     }
     Ok(())

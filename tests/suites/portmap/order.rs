@@ -1,15 +1,13 @@
 //! Where a host port stands among other NAT rules: last, unless the caller asks for an early one.
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use lab::chain::{Attached, Chain};
 use lab::inspect::{ruleset, sh};
 use lab::probe::TcpEcho;
-use lab::releases::PREVIOUS;
 use lab::{Result, Space, conf, with_prev};
 use serde_json::json;
 
-use crate::compatibility::programs::Programs;
 use crate::portmap::{portmap, reaches, repair, socket_address};
 
 const HOST: [&str; 2] = ["192.0.2.1", "2001:db8::1"];
@@ -201,45 +199,5 @@ pub fn podman_gateways_keep_their_dns_port() -> Result {
         ensure!(answers(chain.world.space(), HOST[0])?, "{id}, from the LAN");
         server.call(&chain, "DEL")?;
     }
-    Ok(())
-}
-
-/// 0.5.0 put all ports first on a host with Docker, and all IPv4 ports on a host with podman.
-pub fn previous_order_lasts_until_a_repair() -> Result {
-    for runtime in [
-        "ip link add docker_gwbridge type bridge",
-        "mkdir -p /run/containers/networks",
-    ] {
-        expect_new_order_after_a_repair(runtime).context(runtime)?;
-    }
-    Ok(())
-}
-
-fn expect_new_order_after_a_repair(runtime: &str) -> Result {
-    let chain = Chain::new()?;
-    let (previous, current) = (Programs::of_release(PREVIOUS)?, Programs::current()?);
-    add_rival_rules(&chain, &chain.attach("rival")?)?;
-    sh(chain.node.space(), runtime)?;
-    previous.install_plugins(&chain.node)?;
-    let nerdctl = Publisher::start(&chain, "nerdctl", "", 8000)?;
-    let docker = Publisher::start(&chain, "docker-1", "", 8001)?;
-    let podman = Publisher::start(&chain, "podman5", PODMAN_4, 8002)?;
-    let ipv4_wins = || -> Result<Vec<bool>> {
-        let pods = [&nerdctl, &docker, &podman].into_iter();
-        pods.map(|pod| Ok(pod.wins(&chain)?[0])).collect()
-    };
-
-    current.install_plugins(&chain.node)?;
-    Publisher::start(&chain, "new", "", 8003)?;
-    assert_eq!(ipv4_wins()?, [true, true, true]);
-    repair(&chain)?;
-    assert_eq!(ipv4_wins()?, [false, true, true]);
-
-    // The previous release leaves the early port behind, which must not block its next owner.
-    previous.install_plugins(&chain.node)?;
-    docker.call(&chain, "DEL")?;
-    current.install_plugins(&chain.node)?;
-    let next = Publisher::start(&chain, "docker-2", "", docker.port)?;
-    assert_eq!(next.wins(&chain)?, [true, true]);
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::probe::{echo_byte, open_echo};
-use lab::releases::{PREVIOUS, V0_3};
+use lab::releases::PREVIOUS;
 use lab::systemd::Machine;
 use lab::{Fabric, Result, find, wait};
 
@@ -43,19 +43,11 @@ pub fn debian_docker_and_heddle_stop_independently() -> Result {
 }
 
 pub fn containers_survive_the_upgrade() -> Result {
-    upgrade_from(PREVIOUS, Method::Install)
-}
-
-pub fn v0_3_containers_survive_the_upgrade() -> Result {
-    upgrade_from(V0_3, Method::Install)
+    upgrade_by(Method::Install)
 }
 
 pub fn containers_survive_the_upgrade_of_the_package() -> Result {
-    upgrade_from(PREVIOUS, Method::Package)
-}
-
-pub fn v0_3_containers_survive_the_upgrade_of_the_package() -> Result {
-    upgrade_from(V0_3, Method::Package)
+    upgrade_by(Method::Package)
 }
 
 /// A machine with Docker, and with the binaries in /root.
@@ -115,12 +107,12 @@ fn stop_independently(system: &'static str) -> Result {
         .map(drop)
 }
 
-fn upgrade_from(release: &str, method: Method) -> Result {
-    let (machine, fabric) = docker_host(CURRENT_DOCKER, &Programs::of_release(release)?)?;
+fn upgrade_by(method: Method) -> Result {
+    let (machine, fabric) = docker_host(CURRENT_DOCKER, &Programs::of_release(PREVIOUS)?)?;
     let binary = match method {
         Method::Install => "/root/heddle",
         Method::Package => {
-            install_package_of(release, &machine, &fabric)?;
+            install_previous_package(&machine, &fabric)?;
             "heddle"
         }
     };
@@ -150,9 +142,9 @@ fn upgrade_from(release: &str, method: Method) -> Result {
     connect(8080).map(drop)
 }
 
-fn install_package_of(release: &str, machine: &Machine, fabric: &Fabric) -> Result {
+fn install_previous_package(machine: &Machine, fabric: &Fabric) -> Result {
     let archive = format!(
-        "git -c safe.directory='*' -C '{}' archive {release} packaging 'conf/*.service' | base64",
+        "git -c safe.directory='*' -C '{}' archive {PREVIOUS} packaging 'conf/*.service' | base64",
         find::workspace().display()
     );
     machine.write("/root/sources", sh(fabric.space(), &archive)?)?;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
 use lab::probe::{LossMeter, UdpEcho, ping_within};
-use lab::releases::{PREVIOUS, V0_4};
+use lab::releases::PREVIOUS;
 use lab::systemd::Machine;
 use lab::{Fabric, Result, inspect, tutorial, wait};
 
@@ -25,18 +25,10 @@ ExecStartPre=+/usr/sbin/nft "add table inet cut; add chain inet cut in { type fi
 const PLUGINS: &str = "/usr/lib/cni/heddle-cni";
 const DROP_IN: &str = "/etc/systemd/system/heddle.service.d/test.conf";
 
-pub fn cluster_is_upgraded_under_traffic_and_uninstalled() -> Result {
-    upgrade_and_uninstall(PREVIOUS)
-}
-
-pub fn v0_4_cluster_is_upgraded_under_traffic_and_uninstalled() -> Result {
-    upgrade_and_uninstall(V0_4)
-}
-
 /// n1 runs Docker. n3 is switched off while the others are upgraded.
-fn upgrade_and_uninstall(release: &str) -> Result {
+pub fn cluster_is_upgraded_under_traffic_and_uninstalled() -> Result {
     let fabric = fabric()?;
-    let mut hosts = cluster(&fabric, release, 3)?;
+    let mut hosts = cluster(&fabric, PREVIOUS, 3)?;
     hosts[0].sh(IMAGE)?;
     hosts[0].sh(DOCKER)?;
     wait::until(TIMEOUT, "a container", || {

@@ -86,11 +86,7 @@ pub fn of_programs(programs: &Programs, read: impl Fn(&str) -> Option<String>) -
     let mut lines = Lines::new();
     add_command(&node, programs, &[], &mut lines)?;
     for name in UNLISTED {
-        let mut command = node.command(&programs.heddle);
-        // An earlier release may not have the command.
-        if command.args([name, "--help"]).output()?.status.success() {
-            add_command(&node, programs, &[name], &mut lines)?;
-        }
+        add_command(&node, programs, &[name], &mut lines)?;
     }
     let plugins = node.command(&programs.heddle_cni).arg("--list").ok()?;
     lines.extend(plugins.lines().map(|name| format!("plugin {name}")));
