@@ -108,7 +108,6 @@ nav:
       - concepts/guards.md
       - concepts/security.md
       - reference/tested.md
-      - reference/upgrade-0.1.md
       - reference/glossary.md
   - Develop:
       - repository/CONTRIBUTING.md.md

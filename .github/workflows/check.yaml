@@ -25,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The tests build earlier releases from their commits.
+          # The tests build the previous release from its commit.
           fetch-depth: 0
           persist-credentials: false
       # The checkout belongs to the user of the runner.

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn release_candidate_version_sorts_before_its_release() {
-        assert_eq!(package_version("0.4.0-rc.1"), "0.4.0~rc.1");
-        assert_eq!(package_version("0.4.0"), "0.4.0");
+        assert_eq!(package_version("1.0.0-rc.1"), "1.0.0~rc.1");
+        assert_eq!(package_version("1.0.0"), "1.0.0");
     }
 }
