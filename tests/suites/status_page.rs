@@ -307,7 +307,7 @@ fn status() -> Value {
         (name, peer)
     });
     json!({
-        "node": "n1", "version": "0.1.0", "ready": false, "problems": MALICIOUS_NAMES, "notes": MALICIOUS_NAMES,
+        "node": "n1", "version": "0.6.0", "ready": false, "problems": MALICIOUS_NAMES, "notes": MALICIOUS_NAMES,
         "pod_cidrs": ["10.32.1.0/24"], "underlay": "eth0", "endpoints": ["192.0.2.250"], "mtu": 1450,
         "conflist": null, "peers": peers.collect::<serde_json::Map<_, _>>(), "passes": 7, "writes": 600,
         "changes": {"route": 200}, "drops": {MALICIOUS_NAMES[2]: 7},

@@ -202,7 +202,7 @@ pub fn small_mtu_and_missing_underlay_are_reported() -> Result {
         "{joined:?}"
     );
     sh(home.node.space(), "ip link set wg0 mtu 1330")?;
-    // This is the configuration that release 0.4.0 writes.
+    // A configuration without `underlay`.
     sh(
         home.node.space(),
         "sed -i /^underlay/d /etc/heddle/heddle.toml",

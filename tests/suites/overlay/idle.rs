@@ -12,8 +12,6 @@ use super::gossip::ALL_NODES;
 
 /// Each node probes both peers within this time.
 const WINDOW: Duration = Duration::from_secs(5);
-/// Gossip rests after 10 s, and a node of 0.2.0 misses large probes after 14 s.
-const SETTLING: Duration = Duration::from_secs(25);
 
 pub fn idle_cluster_goes_quiet_and_still_detects_a_dead_node() -> Result {
     // With the lab's short quarantine, each node would confirm its claim every second.
@@ -26,7 +24,6 @@ pub fn idle_cluster_goes_quiet_and_still_detects_a_dead_node() -> Result {
         let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
         sleep(WINDOW);
         let lengths: Vec<_> = capture.stop()?.iter().map(|it| it.length).collect();
-        // Version 0.2.0 has 57,000 bytes in both directions.
         let bytes: usize = lengths.iter().sum();
         ensure!((1..5000).contains(&bytes), "{lengths:?}");
         Ok(())

@@ -21,7 +21,7 @@ struct Firewall {
     enable: &'static str,
     /// Prints the stored rules.
     settings: &'static str,
-    /// Adds a rule as release 0.5.0 did, for all interfaces.
+    /// Adds one of our rules for all interfaces.
     old_rule: &'static str,
     /// Makes the host a gateway from its LAN into the VPN.
     forward: &'static str,
@@ -101,7 +101,7 @@ fn opens_only_the_vpn(firewall: &Firewall) -> Result {
     first.sh("heddle config set --force public_address 192.0.1.11")?;
     wait::until(TIMEOUT, "the public port", || connect(stranger, PUBLIC))?;
 
-    // The ports of a host that an earlier release has opened remain open to all.
+    // Ports that are already open to all remain so.
     second.sh(firewall.old_rule)?;
     second.sh("heddle init")?;
     let rules = second.sh(firewall.settings)?;

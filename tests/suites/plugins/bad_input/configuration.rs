@@ -116,7 +116,6 @@ pub fn mistakes_in_nodes_toml_are_named() -> Result {
     Ok(())
 }
 
-/// 0.1.0 build 2 has accepted them.
 pub fn single_addresses_in_place_of_ranges_are_accepted_with_a_warning() -> Result {
     let node = Node::new("n1")?;
     let bgp = |key| {
