@@ -1,32 +1,36 @@
 //! The daemon's configuration: a TOML file, overridden by environment variables, overridden by
 //! command line flags.
 //!
-//! [`Config::load`] merges and deserializes the three sources; `messages` explains any errors.
-//! `validate` then rejects values that the daemon cannot run with, and `mistakes` finds values that
-//! are accepted but cannot work as intended. The settings reference is generated from the fields'
-//! doc comments.
+//! [`Config::load`] passes the file through `migration`. `sources` merges and deserializes the
+//! three sources, and `messages` explains any errors. `validate` then rejects values that the
+//! daemon cannot run with, and `mistakes` finds values that are accepted but cannot work as
+//! intended. The settings reference is generated from the fields' doc comments.
 
 mod api_servers;
+mod assignment;
 mod bgp;
 mod chained_plugins;
 mod derived;
 mod discovered;
+mod environment;
 mod exclusions;
 mod fast_path;
-mod former_names;
 mod host;
 mod key;
 mod load_balancer;
 mod messages;
+mod migration;
 mod mistakes;
 mod names;
 mod new;
-mod pasted_secrets;
+mod padded_secrets;
 mod prefix_lengths;
 mod public_address;
+mod schema;
 mod secret;
 mod services;
 mod source_check;
+mod sources;
 mod text;
 mod validate;
 
@@ -39,8 +43,6 @@ use cni::files;
 pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
 pub use fast_path::FastPath;
 pub use feature_types::services::Conntrack;
-use figment::Figment;
-use figment::providers::{Env, Serialized};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 pub use key::SettingKey;
@@ -53,9 +55,7 @@ pub use source_check::SourceExemption;
 pub use text::ConfigText;
 
 pub use self::bgp::{Bgp, BgpPeer, PeerAddress};
-use self::former_names::ALIASES;
-pub use self::messages::{locate, pasted_character, plain_type, shorten};
-use self::messages::{syntax_error, value_error};
+pub use self::messages::{locate, shorten};
 use crate::host::identity::{self, HostAddresses};
 use crate::{Guard, Problem, contains};
 
@@ -266,12 +266,10 @@ pub enum LogFormat {
 #[serde(rename_all = "lowercase")]
 pub enum Routing {
     /// No peers: all traffic uses VXLAN.
-    #[serde(alias = "never")]
     Vxlan,
     /// Peers on the same LAN.
     Auto,
     /// All peers. The underlay's routers need routes to the nodes' subnets.
-    #[serde(alias = "always")]
     Native,
 }
 
@@ -462,30 +460,11 @@ impl Config {
         flags: impl Serialize,
         addresses: HostAddresses,
     ) -> Result<Self, Problem> {
-        let to_json = |config: &Self| {
-            serde_json::to_value(config).map_err(|error| Problem::new(file.display(), error))
-        };
-        // The serialized defaults have all top-level keys.
-        let defaults = to_json(&Self::default())?;
-        let keys: Vec<&str> = defaults
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(key, _)| key.as_str())
-            .collect();
-        let mut table: toml::Table =
-            toml::from_str(text).map_err(|error| syntax_error(&error, text, file))?;
-        former_names::rename(&mut table, file)?;
-
-        let sources = Figment::from(Serialized::defaults(table))
-            .merge(environment(&keys))
-            .merge(Serialized::defaults(flags));
-        // If this fails, so does the next extraction, which reports the error.
-        let written: serde_json::Value = sources.extract().unwrap_or_default();
-        let mut config: Self = sources
-            .extract()
-            .map_err(|error| value_error(&error, &written, &keys, file))?;
-        let understood = to_json(&config)?;
+        let text = migration::migrate(text, file)?;
+        let flags = toml::Table::try_from(flags).map_err(|error| Problem::new("options", error))?;
+        let (mut config, written) = sources::merge(&text, file, &environment::variables(), flags)?;
+        let understood =
+            serde_json::to_value(&config).map_err(|error| Problem::new(file.display(), error))?;
         // Compare both forms to find plain addresses that were parsed as ranges. The empty key
         // means the top level.
         prefix_lengths::check("", &written, &understood, &mut config.warnings)?;
@@ -498,7 +477,7 @@ impl Config {
                 identity::default_name(&config.state_dir, host_name(), nodes_file, addresses);
         }
         config.validate()?;
-        config.warnings.extend(pasted_secrets::warnings(&config));
+        config.warnings.extend(padded_secrets::warnings(&config));
         Ok(config)
     }
 
@@ -556,19 +535,6 @@ impl Config {
             IpNetwork::V6(_) => self.node_prefix_v6,
         }
     }
-}
-
-/// The `HEDDLE_<KEY>` variables for `keys`, including their former names. Other variables with this
-/// prefix are skipped, because Heddle's other binaries use it too.
-fn environment(keys: &[&str]) -> Env {
-    Env::prefixed("HEDDLE_")
-        .map(
-            |name| match ALIASES.iter().find(|(alias, _)| name == *alias) {
-                Some((_, key)) => (*key).into(),
-                None => name.into(),
-            },
-        )
-        .only(keys)
 }
 
 /// Whether only the owner can access a file. A file whose mode cannot be read counts as exposed.

@@ -19,9 +19,7 @@ pub fn change_is_applied_or_leaves_the_file() -> Result {
         "{output}"
     );
     assert_eq!(member.heddle("config get routing").ok()?, "vxlan\n");
-    n1.member()?
-        .heddle("config set direct_routing never")
-        .ok()?;
+    n1.member()?.heddle("config set routing vxlan").ok()?;
     assert_eq!(member.wait_ready(1)?["peers"]["n1"]["path"], "vxlan");
     assert_eq!(n2.sh("stat -c '%a %g' /etc/heddle/heddle.toml")?, "640 4\n");
 

@@ -1,22 +1,19 @@
 //! Setting names on the command line, and parsing command-line values into each setting's type.
 
+use std::fmt;
 use std::path::Path;
-use std::{fmt, iter};
 
-use figment::Figment;
-use figment::error::Kind;
-use figment::providers::Serialized;
 use toml::{Table, Value};
 
-use super::former_names::ALIASES;
-use super::messages::{shorten, value_error};
-use super::{Config, REDACTED};
+use super::messages::{dotted, shorten, unknown_key};
+use super::schema::{self, Step};
+use super::{REDACTED, environment};
 use crate::Problem;
 
 /// Deeper than any setting is nested. Any further dots become part of the last name.
 const MAX_DEPTH: usize = 4;
 
-/// A key such as `vni` or `bgp.asn`. Former names are mapped to current ones.
+/// A key such as `vni` or `bgp.asn`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingKey {
     /// The enclosing tables, the outermost first.
@@ -26,35 +23,26 @@ pub struct SettingKey {
 
 impl SettingKey {
     pub fn new(text: &str) -> Self {
-        let renamed = ALIASES.iter().find(|(former, _)| *former == text);
-        let text = renamed.map_or(text, |(_, current)| current);
         let mut tables: Vec<String> = text.splitn(MAX_DEPTH, '.').map(str::to_owned).collect();
         let name = tables.pop().unwrap_or_default();
         Self { tables, name }
     }
 
-    /// All settings, without former names. A table is followed by its keys.
-    pub fn all() -> Vec<Self> {
-        Self::all_in(&[])
+    /// A top-level key, even if `name` has dots.
+    pub(super) fn named(name: &str) -> Self {
+        Self {
+            tables: Vec::new(),
+            name: name.to_owned(),
+        }
     }
 
-    /// The settings in a table. serde lists them in its error for an unknown key.
-    fn all_in(tables: &[String]) -> Vec<Self> {
-        let key = |name: &str| Self {
-            tables: tables.to_vec(),
-            name: name.to_owned(),
-        };
-        let error = key("?").type_error(&Value::Boolean(true));
-        let Some(Kind::UnknownField(_, names)) = error.map(|error| error.kind) else {
-            return Vec::new();
-        };
+    /// All settings. A table is followed by its keys.
+    pub fn all() -> Vec<Self> {
         let mut keys = Vec::new();
-        for name in names {
-            if tables.is_empty() && ALIASES.iter().any(|(former, _)| former == name) {
-                continue;
-            }
-            keys.push(key(name));
-            keys.extend(Self::all_in(&[tables, &[(*name).to_owned()]].concat()));
+        for name in schema::keys_of(&[]) {
+            keys.push(Self::named(name));
+            let inner = schema::keys_of(&[Step::Key(name)]).into_iter();
+            keys.extend(inner.map(|inner| Self::new(&format!("{name}.{inner}"))));
         }
         keys
     }
@@ -71,38 +59,29 @@ impl SettingKey {
         table.get(&self.name)
     }
 
-    /// The same setting under its former name, if it was renamed.
-    pub(super) fn former(&self) -> Option<Self> {
-        let (former, _) = ALIASES
-            .iter()
-            .find(|(_, current)| *current == self.top_level())?;
-        Some(Self {
-            tables: Vec::new(),
-            name: (*former).to_owned(),
-        })
-    }
-
-    /// The environment variables that override this setting.
+    /// The environment variables of this process that override this setting.
     pub fn variables(&self) -> Vec<String> {
-        let keys = iter::once(self.clone()).chain(self.former());
-        keys.map(|key| format!("HEDDLE_{}", key.top_level().to_uppercase()))
-            .collect()
+        let variables = environment::variables().into_iter();
+        let overriding = variables.filter(|variable| variable.key == self.top_level());
+        overriding.map(|variable| variable.name).collect()
     }
 
     /// Returns an error if this is not a valid key for the configuration `file`.
     pub fn check_known(&self, file: &Path) -> Result<(), Problem> {
-        let problem = match self.type_error(&Value::Boolean(true)) {
-            Some(error) if matches!(error.kind, Kind::UnknownField(..)) => {
-                value_error(&error, &serde_json::Value::Null, &[], file)
+        let subject = file.display().to_string();
+        let path = self.path();
+        for length in 0..path.len() {
+            let table = &path[..length];
+            if schema::keys_of(table).is_empty() {
+                let problem = Problem::new(subject, format!("unknown key {:?}", self.to_string()));
+                let remedy = format!("use {:?} as a whole", dotted(table));
+                return Err(shorten(problem.with_remedy(remedy)));
             }
-            Some(error) if error.path.len() <= self.tables.len() => Problem::new(
-                file.display(),
-                format!("unknown key {:?}", self.to_string()),
-            )
-            .with_remedy(format!("use {:?} as a whole", error.path.join("."))),
-            _ => return Ok(()),
-        };
-        Err(shorten(problem))
+            if let Some(problem) = unknown_key(&subject, &path[..=length]) {
+                return Err(shorten(problem));
+            }
+        }
+        Ok(())
     }
 
     /// Parses `text` as a TOML value, an unquoted string or a comma-separated list, whichever
@@ -124,7 +103,7 @@ impl SettingKey {
             );
         }
         let unquoted = literal.as_ref().and_then(Value::as_str).unwrap_or(text);
-        let is_list = self.type_error(&Value::Array(Vec::new())).is_none();
+        let is_list = self.accepts(&Value::Array(Vec::new()));
         let plain = if is_list {
             split_list(unquoted)
         } else {
@@ -132,7 +111,7 @@ impl SettingKey {
         };
         let Some(literal) = literal else {
             // The validation would quote the broken table, which may contain a password.
-            if text.contains('{') && self.type_error(&plain).is_some() {
+            if text.contains('{') && !self.accepts(&plain) {
                 return refuse(
                     "the value is not TOML",
                     r#"quote its text, and all of it for the shell, as in '[{name="text",number=1}]'"#,
@@ -140,22 +119,19 @@ impl SettingKey {
             }
             return Ok(plain);
         };
-        if self.type_error(&literal).is_some() && self.type_error(&plain).is_none() {
+        if !self.accepts(&literal) && self.accepts(&plain) {
             return Ok(plain);
         }
         Ok(literal)
     }
 
-    fn type_error(&self, value: &Value) -> Option<figment::Error> {
-        let mut table = Table::from_iter([(self.name.clone(), value.clone())]);
-        for name in self.tables.iter().rev() {
-            table = Table::from_iter([(name.clone(), table.into())]);
-        }
-        let error = Figment::from(Serialized::defaults(table))
-            .extract::<Config>()
-            .err();
-        // Ignore missing fields: the file may supply the table's other required keys.
-        error.filter(|error| !matches!(error.kind, Kind::MissingField(_)))
+    fn accepts(&self, value: &Value) -> bool {
+        schema::accepts(&self.path(), value)
+    }
+
+    fn path(&self) -> Vec<Step<'_>> {
+        let names = self.tables.iter().chain([&self.name]);
+        names.map(|name| Step::Key(name)).collect()
     }
 }
 

@@ -1,15 +1,18 @@
-//! Turns TOML and serde errors into user-facing messages about the configuration. The messages
-//! never show a secret.
+//! Errors about the configuration's file, syntax and types: the `toml` crate's message, with the
+//! line, the key and an example. They never quote a line, since it may contain a secret.
 
+use std::io;
 use std::path::Path;
-use std::{env, io};
 
-use cni::files::{self, Lookalike};
-use figment::error::{Actual, Kind};
+use cni::files;
 use itertools::Itertools;
 use serde_json::Value;
+use toml::Table;
+use toml::de::Error;
 
 use super::new::EXAMPLE;
+use super::schema::{self, Step};
+use super::validate::MIN_SECRET_LENGTH;
 use crate::Problem;
 
 /// The minimum similarity for suggesting a key, from 0 (nothing in common) to 1 (identical).
@@ -32,29 +35,16 @@ pub(super) fn unreadable(file: &Path, error: &io::Error) -> Problem {
     problem
 }
 
-/// A syntax error with its line number and key. Does not show the line.
-pub(super) fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> Problem {
+pub(super) fn parse_toml(text: &str, file: &Path) -> Result<Table, Problem> {
+    toml::from_str(text).map_err(|error| syntax_error(&error, text, file))
+}
+
+pub(super) fn syntax_error(error: &Error, text: &str, file: &Path) -> Problem {
     let (number, key) = locate(error, text);
+    let message = error.message();
     // Show the key only if it appears in the example configuration: any other text before an equals
     // sign may be a secret.
-    let example = key.and_then(|key| Some((key, example(key)?)));
-    if let Some(found) = pasted_character(error, text) {
-        let key = example
-            .map(|(key, _)| format!("\"{key}\": "))
-            .unwrap_or_default();
-        let cause = format!("line {number}: {key}this is not TOML, because it contains {found}");
-        return Problem::new(file.display(), cause).with_remedy(found.remedy);
-    }
-    if text
-        .lines()
-        .nth(number - 1)
-        .is_some_and(|line| line.starts_with("```"))
-    {
-        let cause = format!("line {number}: this is not TOML, but the ``` of a code block");
-        return Problem::new(file.display(), cause).with_remedy("delete the lines with ```");
-    }
-    let message = error.message().lines().join(", ");
-    let Some((key, example)) = example else {
+    let Some((key, example)) = key.and_then(|key| Some((key, example(key)?))) else {
         let cause = format!("line {number}: this is not TOML ({message})");
         return Problem::new(file.display(), cause).with_remedy(SEE_EXAMPLE);
     };
@@ -65,7 +55,7 @@ pub(super) fn syntax_error(error: &toml::de::Error, text: &str, file: &Path) -> 
 }
 
 /// The error's line number, and the text before the equals sign on that line.
-pub fn locate<'a>(error: &toml::de::Error, text: &'a str) -> (usize, Option<&'a str>) {
+pub fn locate<'a>(error: &Error, text: &'a str) -> (usize, Option<&'a str>) {
     let before = error.span().and_then(|span| text.get(..span.start));
     let index = before.map_or(0, |before| before.matches('\n').count());
     let key = text
@@ -75,148 +65,110 @@ pub fn locate<'a>(error: &toml::de::Error, text: &'a str) -> (usize, Option<&'a 
     (index + 1, key.map(|(key, _)| key.trim()))
 }
 
-/// Finds a character on the error's line that merely looks like a valid one. Comments are skipped,
-/// since they may contain anything.
-pub fn pasted_character(error: &toml::de::Error, text: &str) -> Option<Lookalike> {
-    let (number, _) = locate(error, text);
-    let line = text.lines().nth(number - 1)?;
-    Lookalike::find(line.split('#').next()?)
+/// Where a value comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Origin<'a> {
+    File { file: &'a Path, text: &'a str },
+    Variable(&'a str),
 }
 
-/// Explains a value of the wrong type, or an unknown or missing key. `values` holds the merged
-/// values from all sources, and `top_level` lists the keys that belong outside any table.
+/// An unknown key, a missing key or an invalid value at `path`. `written` has all values.
 pub(super) fn value_error(
-    error: &figment::Error,
-    values: &Value,
-    top_level: &[&str],
-    file: &Path,
+    error: &Error,
+    path: &[Step],
+    written: &Value,
+    origin: Origin,
 ) -> Problem {
-    // The path of the error consists of keys and of indexes into lists.
-    let is_index = |part: &str| part.parse::<usize>().is_ok();
-    let keys = error
-        .path
-        .iter()
-        .map(String::as_str)
-        .filter(|part| !is_index(part))
-        .collect_vec();
-    let source = source_of(&keys, file);
-    match &error.kind {
-        Kind::UnknownField(key, known) => {
-            let cause = unknown_key_cause(key, &keys);
-            Problem::new(source, cause).with_remedy(unknown_key_remedy(key, known, top_level))
+    let subject = match origin {
+        Origin::File { file, text } => {
+            format!("{}: line {}", file.display(), locate(error, text).0)
         }
-        Kind::MissingField(key) => {
-            let path = keys.join(".");
-            Problem::new(source, format!("\"{path}.{key}\" is missing"))
-                .with_remedy(for_example(key))
-        }
-        kind => {
-            let value = values.pointer(&format!("/{}", error.path.join("/")));
-            invalid_value(source, &keys, value, kind)
-        }
+        Origin::Variable(name) => name.to_owned(),
+    };
+    if let Some(problem) = unknown_key(&subject, path) {
+        return problem;
+    }
+    let value = path.iter().fold(written, |value, step| match step {
+        Step::Key(key) => &value[key],
+        Step::Index(index) => &value[index],
+    });
+    let key = dotted(path);
+    let is_scalar = !value.is_object() && !value.is_array();
+    let is_secret = is_scalar && schema::has_secret(path);
+    let cause = match path.last() {
+        _ if is_secret => format!("\"{key}\" has a value of the wrong type"),
+        _ if !is_scalar => format!("\"{key}\""),
+        Some(Step::Index(_)) => format!("\"{key}\" cannot contain {value}"),
+        _ => format!("\"{key}\" cannot be {value}"),
+    };
+    // For a number, the message would only name a Rust type.
+    if let Some(maximum) = schema::maximum(path) {
+        let remedy = format!("write a whole number from 0 to {maximum}, without quotes");
+        return Problem::new(subject, printable(&cause)).with_remedy(remedy);
+    }
+    // The message quotes a scalar, but not the content of a table or a list.
+    let cause = if is_secret {
+        cause
+    } else {
+        format!("{cause}: {}", error.message())
+    };
+    // An entry such as `[[bgp.peers]]` has no example of one line.
+    let is_entry = value.is_object() && matches!(path.last(), Some(Step::Index(_)));
+    let example = example(&key).filter(|_| !is_entry);
+    Problem {
+        subject,
+        cause: printable(&cause),
+        remedy: example.map(|line| format!("a valid example is {line}")),
     }
 }
 
-/// The source of the value at path `keys`: the top-level key's environment variable if it is set,
-/// otherwise the file.
-fn source_of(keys: &[&str], file: &Path) -> String {
-    keys.first()
-        .map(|key| format!("HEDDLE_{}", key.to_uppercase()))
-        .filter(|variable| env::var_os(variable).is_some())
-        .unwrap_or_else(|| file.display().to_string())
-}
-
-/// Names an unknown key and its table. `keys` is the path of the table, and may end with the key
-/// itself.
-fn unknown_key_cause(key: &str, keys: &[&str]) -> String {
-    let table = keys.strip_suffix(&[key]).unwrap_or(keys).join(".");
-    if table.is_empty() {
+/// The problem if the table that `path` leads to does not have its last key.
+pub(super) fn unknown_key(subject: &str, path: &[Step]) -> Option<Problem> {
+    let (Step::Key(key), table) = path.split_last()? else {
+        return None;
+    };
+    let known = schema::keys_of(table);
+    if known.is_empty() || known.contains(key) {
+        return None;
+    }
+    let similar = most_similar(key, &known);
+    let is_top_level = schema::keys_of(&[]).contains(key);
+    let is_word = key.len() < MIN_SECRET_LENGTH
+        && key
+            .chars()
+            .all(|c| c.is_ascii_lowercase() || "_-".contains(c));
+    let mut cause = if is_top_level || is_word || similar.is_some() {
         format!("unknown key {key:?}")
     } else {
-        format!("unknown key {key:?} in \"{table}\"")
+        "unknown key (not shown, as it may be a secret)".to_owned()
+    };
+    if !table.is_empty() {
+        cause = format!("{cause} in \"{}\"", dotted(table));
     }
-}
-
-/// `known` are the keys of the table that has the unknown `key`.
-fn unknown_key_remedy(key: &str, known: &[&str], top_level: &[&str]) -> String {
-    if top_level.contains(&key) {
-        return "move it above the first [table] of the file".to_owned();
-    }
-    match most_similar(key, known) {
+    let remedy = match similar {
+        _ if is_top_level => "move it above the first [table] of the file".to_owned(),
         Some(similar) => format!("did you mean \"{similar}\"?"),
         None => SEE_EXAMPLE.to_owned(),
-    }
-}
-
-/// The problem for the invalid `value` at the path `keys`. Quotes the value, unless it is a secret.
-fn invalid_value(source: String, keys: &[&str], value: Option<&Value>, kind: &Kind) -> Problem {
-    let path = keys.join(".");
-    let key = keys.last().copied().unwrap_or_default();
-    let is_secret = key == "keys" || key.ends_with("password");
-    let shown = match value {
-        Some(Value::Object(_)) => "a table".to_owned(),
-        Some(Value::Array(_)) => "a list".to_owned(),
-        Some(value) if !is_secret => value.to_string(),
-        _ => "the value".to_owned(),
     };
-    if let Some(found) = Lookalike::find(&shown) {
-        return Problem::new(source, format!("\"{path}\": {shown} contains {found}"))
-            .with_remedy("type the value again, without that character");
-    }
-    match kind {
-        // Messages from Heddle's own types already quote the value and include a remedy.
-        Kind::Message(message) if message.contains(&shown) => {
-            Problem::new(source, format!("\"{path}\": {message}"))
-        }
-        _ => Problem::new(source, format!("\"{path}\": {shown} is not valid here"))
-            .with_remedy(invalid_value_remedy(kind, &path, key)),
-    }
+    Some(Problem::new(subject, cause).with_remedy(remedy))
 }
 
-/// What to write instead of the invalid value at `path`, whose last part is `key`.
-fn invalid_value_remedy(kind: &Kind, path: &str, key: &str) -> String {
-    const FORMER_ROUTING_VALUES: [&str; 2] = ["never", "always"];
-    const LISTS_OF_TABLES: [&str; 2] = ["bgp.peers", "load_balancer.pools"];
-    match kind {
-        Kind::UnknownVariant(_, known) => {
-            let current = known
-                .iter()
-                .filter(|value| !FORMER_ROUTING_VALUES.contains(value));
-            format!(
-                "write one of {}",
-                current.map(|value| format!("{value:?}")).join(", ")
-            )
-        }
-        Kind::InvalidType(Actual::Map, _) if LISTS_OF_TABLES.contains(&path) => {
-            format!("write [[{path}]], with two brackets")
-        }
-        Kind::InvalidType(_, expected) | Kind::InvalidValue(_, expected) => {
-            match (plain_type(expected), example(key)) {
-                (Some(plain), Some(example)) => format!("write {plain}, as in {example}"),
-                (Some(plain), None) => format!("write {plain}"),
-                (None, _) => format!("write {expected}"),
-            }
-        }
-        _ => for_example(key),
-    }
+/// The keys of a path, as in `bgp.peers.asn`.
+pub(super) fn dotted(path: &[Step]) -> String {
+    let mut keys = path.iter().filter_map(|step| match step {
+        Step::Key(key) => Some(key),
+        Step::Index(_) => None,
+    });
+    keys.join(".")
 }
 
-/// Translates serde's name for a type into a description that users understand.
-pub fn plain_type(expected: &str) -> Option<&'static str> {
-    Some(match expected {
-        "u8" => "a whole number from 0 to 255, without quotes",
-        "u16" => "a whole number from 0 to 65535, without quotes",
-        "u32" => "a whole number from 0 to 4294967295, without quotes",
-        "u64" => "a whole number that is not negative, without quotes",
-        "a boolean" => "true or false, without quotes",
-        "a sequence" => "a list in brackets",
-        "a string" | "path string" => "text in quotes",
-        "socket address" => "an address and a port in quotes",
-        "IP address" | "IPv4 address" => "an address in quotes",
-        _ if expected.starts_with("enum ") => "one name in quotes",
-        _ if expected.starts_with("struct ") || expected == "a map" => "a table",
-        _ => return None,
-    })
+/// Escapes control characters and invisible ones.
+fn printable(text: &str) -> String {
+    let escape = |character: char| match character {
+        ' '..='~' => character.to_string(),
+        _ => character.escape_debug().to_string(),
+    };
+    text.chars().map(escape).collect()
 }
 
 /// Shortens a cause that quotes a very long value.
@@ -234,27 +186,25 @@ pub fn shorten(mut problem: Problem) -> Problem {
     problem
 }
 
-/// A remedy that shows an example of the key, or else points to the example configuration.
-fn for_example(key: &str) -> String {
-    example(key).map_or_else(
-        || SEE_EXAMPLE.to_owned(),
-        |line| format!("write it as in {line}"),
-    )
-}
-
-/// The line in `conf/heddle.toml` that sets this key. `keys` and some lists of ranges get a
+/// The line in `conf/heddle.toml` that sets this dotted key. Secrets and some lists of ranges get a
 /// hard-coded example instead.
-fn example(key: &str) -> Option<String> {
+fn example(dotted: &str) -> Option<String> {
+    let key = dotted.rsplit('.').next()?;
     match key {
         "masquerade_exclude" | "direct_access" | "ranges" => {
             return Some(format!("{key} = [\"192.168.0.0/16\"]"));
         }
         "keys" => return Some("keys = [\"SECRET\"]".to_owned()),
+        "password" | "etcd_password" => return Some(format!("{key} = \"SECRET\"")),
         _ => {}
     }
-    // The example shows most keys as comments.
+    // The example shows most keys as comments, and the keys of a table below its header.
     let mut lines = EXAMPLE.lines().map(|line| line.trim_start_matches('#'));
-    let line = lines.find(|line| line.split_once(" = ").is_some_and(|(name, _)| name == key));
+    if let Some((table, _)) = dotted.split_once('.') {
+        lines.find(|line| *line == format!("[{table}]"))?;
+    }
+    let assignment = format!("{key} = ");
+    let line = lines.find(|line| line.starts_with(&assignment) || *line == format!("[[{dotted}]]"));
     line.map(str::to_owned)
 }
 

@@ -54,13 +54,18 @@ fn errors_do_not_contain_secrets() {
         "keys = \"a secret of enough letters\"",
         "keys = [[\"a secret of enough letters\"]]",
         "keys = { first = \"a secret of enough letters\" }",
+        "key = [\"a secret of enough letters\"]",
+        "[\"a secret of enough letters\"]",
+        "\"a secret of enough letters\" = 1",
+        "a secret of enough letters=",
+        "etcd_password = [\"a secret of enough letters\"]",
+        "bgp = \"a secret of enough letters\"",
+        "bgp = [\"a secret of enough letters\"]",
+        "bgp.peers = [\"a secret of enough letters\"]",
     ] {
         let message = load(&format!("node_name = \"n1\"\n{wrong}")).unwrap_err();
         assert!(!message.contains("enough letters"), "{message}");
-        assert!(
-            message.contains("line 2: ") || message.contains("\"keys"),
-            "{message}"
-        );
+        assert!(message.contains("line 2: "), "{message}");
     }
 }
 
@@ -91,7 +96,10 @@ fn errors_name_key_value_and_remedy() {
             "vni = 0",
             "\"vni\": 0 is not a VXLAN network identifier: write 1",
         ),
-        ("vni = \"x\"", "\"vni\": "),
+        (
+            "vni = \"x\"",
+            "\"vni\" cannot be \"x\": write a whole number",
+        ),
         (
             "network = \"../x\"",
             "\"network\": \"../x\" is not a valid name of a CNI network",
@@ -361,48 +369,54 @@ fn second_wireguard_port_must_be_available() {
 }
 
 #[test]
-fn pasted_characters_are_named() {
-    for (line, cause) in [
-        (
-            "vni\u{a0}= 2",
-            "line 6: \"vni\": this is not TOML, because it contains a no-break space (U+00A0)",
-        ),
-        (
-            "bridge = “br0”",
-            "a typographic quote (U+201C): write straight quotes",
-        ),
-        (
-            "\u{200b}vni = 2",
-            "an invisible character (U+200B): delete it",
-        ),
+fn errors_name_the_file_the_line_and_the_key() {
+    for (lines, expected) in [
+        ("bridge = “br0”", "line 6: \"bridge\": this is not TOML"),
+        ("```", "line 6: this is not TOML"),
         (
             "routing = \"auto\u{a0}\"",
-            "contains a no-break space (U+00A0)",
+            "line 6: \"routing\" cannot be \"auto\\u{a0}\"",
         ),
-        ("```", "the ``` of a code block"),
-        ("bridge = br0 # “mine”", "write each key once"),
+        (
+            "vxlan_port = 84720",
+            "line 6: \"vxlan_port\" cannot be 84720: write a whole number from 0 to 65535",
+        ),
+        (
+            "masquerade_exclude = [\n'::/0',\n'::/200']",
+            "line 6: \"masquerade_exclude\" cannot contain \"::/200\"",
+        ),
+        (
+            "peers = [\n'192.0.2.1']\ndirect_routing = 'never'\nnames = 1",
+            "line 9: \"names\" cannot be 1",
+        ),
+        (
+            "[bgp]\nasn = 1\n[[bgp.peers]]\nasn = 2",
+            "line 8: \"bgp.peers\": missing field `address`",
+        ),
+        (
+            "[bgp]\nasn = 1\npeers = []\nvni = 2",
+            "line 9: unknown key \"vni\" in \"bgp\": move it above",
+        ),
     ] {
-        let error = load(&format!("{GOOD}{line}\n")).unwrap_err();
-        assert!(error.contains(cause), "{line}: {error}");
+        let error = load(&format!("{GOOD}{lines}\n")).unwrap_err();
+        assert!(
+            error.contains(&format!("heddle.toml: {expected}")),
+            "{error}"
+        );
     }
 }
 
 #[test]
-fn secret_with_a_pasted_character_is_reported_and_keeps_its_meaning() {
+fn secret_with_surrounding_whitespace_is_reported_and_keeps_its_meaning() {
     assert_eq!(load(GOOD).unwrap().warnings, []);
-    for (secret, cause) in [
-        (format!("{SECRET} "), "secret 1 ends with a space"),
-        (format!(" {SECRET}"), "begins with a space"),
-        (format!("{SECRET}\n"), "a line break"),
-        (format!("{SECRET}\u{a0}"), "U+00A0"),
-        (format!("'{SECRET}'"), "quotes"),
-    ] {
+    for secret in [" SECRET", "SECRET ", "SECRET\n", "SECRET\u{a0}"] {
+        let secret = secret.replace("SECRET", SECRET);
         let written = toml::Value::from(secret.as_str()).to_string();
         let config = load(&GOOD.replace(&format!("\"{SECRET}\""), &written)).unwrap();
         assert_eq!(config.keys[0].reveal(), secret);
         let warning = config.warnings[0].to_string();
         assert!(
-            warning.contains(cause) && !warning.contains(SECRET),
+            warning.contains("secret 1 begins or ends with a space") && !warning.contains(SECRET),
             "{warning}"
         );
     }

@@ -14,7 +14,7 @@ use crate::{Problem, overlap};
 /// Maximum length of a label in DNS and of most host names.
 const MAX_NODE_NAME_LENGTH: usize = 63;
 /// Minimum length of a secret: 16 characters of base64 have 96 bits.
-const MIN_SECRET_LENGTH: usize = 16;
+pub(super) const MIN_SECRET_LENGTH: usize = 16;
 /// Minimum number of distinct characters in a secret. This rejects repetitive secrets; 16 random
 /// base64 characters have more.
 const MIN_DIFFERENT_CHARACTERS: usize = 8;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use node_api::config::{locate, pasted_character, plain_type, shorten};
+use node_api::config::{locate, shorten};
 use node_api::names::vtep_mac;
 use node_api::tunnel_keys::decode_key;
 use node_api::view::printable_name;
@@ -118,24 +118,12 @@ impl NodeEntry {
     }
 }
 
-/// Rewords a TOML or serde error for the operator. The message gives the line number, and the key
-/// if that line has one of `KEYS`.
+/// The parser's message with the line number, and the key if that line has one of `KEYS`.
 fn malformed(error: &toml::de::Error, text: &str, path: &Path) -> Problem {
     let (number, key) = locate(error, text);
     let key = key.filter(|key| KEYS.contains(key));
     let key = key.map(|key| format!("\"{key}\": ")).unwrap_or_default();
-    if let Some(found) = pasted_character(error, text) {
-        return invalid(path, format!("line {number}: {key}it contains {found}"))
-            .with_remedy(found.remedy);
-    }
-    let message = error.message().lines().join(", ");
-    let plain = message
-        .rsplit_once(", expected ")
-        .and_then(|(_, expected)| plain_type(expected));
-    let cause = match plain {
-        Some(plain) => format!("expected {plain}"),
-        None => message.replace("field `", "key `").replace('`', "\""),
-    };
+    let cause = error.message().lines().join(", ");
     invalid(path, format!("line {number}: {key}{cause}")).with_remedy(EXAMPLE)
 }
 
@@ -156,16 +144,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pasted_characters_are_named() {
-        for (line, cause) in [("name\u{a0}= \"n1\"", "U+00A0"), ("name = “n1”", "U+201C")] {
-            let problem = parse(&format!("[[node]]\n{line}\n"), Path::new("nodes.toml")).err();
-            let message = problem
-                .map(|problem| problem.to_string())
-                .unwrap_or_default();
-            assert!(
-                message.contains("line 2: \"name\"") && message.contains(cause),
-                "{message}"
-            );
-        }
+    fn syntax_error_names_the_line_and_the_key() {
+        let problem = parse("[[node]]\nname = “n1”\n", Path::new("nodes.toml")).unwrap_err();
+        assert!(problem.cause.starts_with("line 2: \"name\""), "{problem}");
     }
 }

@@ -38,7 +38,7 @@ electors = ["0.0.0.0"]                                   | not the address of a 
 electors = ["fe80::1"]                                   | link-local
 electors = ["10.32.0.1"]                                 | within "cluster_cidrs"
 electors = ["n1", "N1:7946", "n2"]                       | occurs twice
-electors = "192.0.2.1"                                   | a list in brackets
+electors = "192.0.2.1"                                   | a valid example is electors = [
 electors = [192.0.2.1]                                   | straight quotes
 bridge = "my bridge"                                     | not a valid interface name
 bridge = "vxlan.heddle"                                  | the daemon creates
@@ -47,14 +47,14 @@ underlay = "eth0,eth1"                                   | a list
 previous_devices = ["cbr0"]                              | not a VXLAN device
 cluster_cidrs = ["10.32.0.0"]                            | no prefix length
 cluster_cidrs = ["10.32.0.0/32"]                         | too small
-cluster_cidrs = ["10.32.0.0/33"]                         | as in cluster_cidrs = [
+cluster_cidrs = ["10.32.0.0/33"]                         | cannot contain "10.32.0.0/33"
 cluster_cidrs = ["fe80::/10"]                            | pods cannot have
 node_prefix_v6 = 200                                     | not a prefix length
-vxlan_port = 84720                                       | 84720 is not valid here: write a whole number from 0 to 65535
-masquerade = "true"                                      | true or false, without quotes
-routing = "direct"                                       | one of "vxlan", "auto", "native"
-encryption = true                                        | as in encryption = "off"
-http = "localhost:9946"                                  | as in http = "127.0.0.1:9946"
+vxlan_port = 84720                                       | cannot be 84720: write a whole number from 0 to 65535
+masquerade = "true"                                      | a valid example is masquerade = true
+routing = "direct"                                       | one of `vxlan`, `auto`, `native`
+encryption = true                                        | a valid example is encryption = "off"
+http = "localhost:9946"                                  | a valid example is http = "127.0.0.1:9946"
 http = "127.0.0.1:0"                                     | port from 1 to 65535
 grace_seconds = 9223372036854775807                      | too long
 state_dir = "~/heddle"                                   | not an absolute path
@@ -67,7 +67,7 @@ etcd_endpoints = ["http://192.0.2.311:2379"]; membership = "etcd"             | 
 etcd_ca = "/dev/zero"; etcd_endpoints = ["https://a"]; membership = "etcd"    | not a regular file
 kubeconfig = "/dev/zero"; membership = "kubernetes"      | not a regular file
 bgp = {asn = 1, peers = [], vni = 2}                     | move it above
-bgp = {asn = 1, peers = [{asn = 2}]}                     | "bgp.peers.address" is missing
+bgp = {asn = 1, peers = [{asn = 2}]}                     | missing field `address`
 "#;
 
 pub fn mistakes_in_heddle_toml_are_named() -> Result {
@@ -84,14 +84,14 @@ pub fn mistakes_in_heddle_toml_are_named() -> Result {
 pub fn mistakes_in_nodes_toml_are_named() -> Result {
     let node = Node::new("n1")?;
     for (old, new, part) in [
-        ("[[node]]", "[[nodes]]", "line 1: unknown key \"nodes\""),
+        ("[[node]]", "[[nodes]]", "line 1: unknown field `nodes`"),
         ("\"n2\"", "\"n1\"", "\"name\": it occurs twice"),
         ("\"n2\"", "\"n 2\"", "\"name\""),
         ("\"n1\"", "\"n3\"", "does not contain this node"),
         (
             "[\"192.0.2.2\"]",
             "\"192.0.2.2\"",
-            "line 7: \"endpoints\": expected a list",
+            "line 7: \"endpoints\": invalid type: string",
         ),
         (
             "[\"192.0.2.2\"]",

@@ -32,7 +32,10 @@ fn mistakes_name_key_and_value() {
             "pools = []".to_owned(),
             "\"load_balancer.pools\": there are none",
         ),
-        ("pools = {name = 'a'}".to_owned(), "with two brackets"),
+        (
+            "pools = {name = 'a'}".to_owned(),
+            "example is [[load_balancer.pools]]",
+        ),
         (pool(""), "the pool \"a\" has none"),
         (pool("'192.0.2.7'"), "\"192.0.2.7\" is not a range"),
         (pool("'192.0.2.7-9'"), "\"192.0.2.7-9\" is not a range"),
@@ -61,7 +64,7 @@ fn mistakes_name_key_and_value() {
         ),
         (
             second("name = 'b', addresses = ['fd00::/64'], announce = 'arp'"),
-            "write one of \"layer2\"",
+            "one of `layer2`",
         ),
         (
             second("name = 'b', addresses = ['fd00::/64'], namespaces = ['Shop']"),

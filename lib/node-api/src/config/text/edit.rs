@@ -1,16 +1,13 @@
-//! Edits of a file's text, with `toml_edit` to locate the keys.
-//!
-//! `heddle config set` and `unset` preserve a file's comments and order, whatever its layout.
-//! `heddle init`, `join` and `leave` replace whole lines instead: see [`with_line`].
+//! Sets and removes keys with `toml_edit`, which preserves a file's comments and order.
 
 use std::ops::Range;
 
 use toml_edit::{Document, DocumentMut, Item, Table, TableLike, Value};
 
-use super::{ConfigText, MARKS};
+use super::ConfigText;
 use crate::Problem;
 use crate::config::SettingKey;
-use crate::config::former_names::ALIASES;
+use crate::config::assignment::MARKS;
 
 impl ConfigText {
     /// Sets a key to a value from the command line. [`Self::load_with_placeholders`] validates the
@@ -38,7 +35,11 @@ impl ConfigText {
         self.edit(key, None)
     }
 
-    fn edit(&mut self, key: &SettingKey, value: Option<&toml::Value>) -> Result<(), Problem> {
+    pub(super) fn edit(
+        &mut self,
+        key: &SettingKey,
+        value: Option<&toml::Value>,
+    ) -> Result<(), Problem> {
         let edited = edited(&self.text, key, value)
             .and_then(|text| Self::new(&self.path, text).ok())
             .filter(|edited| key.find(&edited.table) == value);
@@ -54,11 +55,8 @@ impl ConfigText {
 }
 
 fn edited(original: &str, key: &SettingKey, value: Option<&toml::Value>) -> Option<String> {
-    let mut text = original.replace("\r\n", "\n");
-    if let Some(former) = key.former() {
-        text = without(&text, &former)?;
-    }
-    text = match value {
+    let text = original.replace("\r\n", "\n");
+    let mut text = match value {
         Some(value) => with(&text, key, value.to_string().parse().ok()?)?,
         None => without(&text, key)?,
     };
@@ -73,10 +71,12 @@ fn with(text: &str, key: &SettingKey, mut value: Value) -> Option<String> {
     let table = parent_mut(&mut document, key)?;
     match table.get_mut(&key.name) {
         Some(Item::Value(old)) => {
+            *value.decor_mut() = old.decor().clone();
+            // A mark describes the old value.
             let comment = old.decor().suffix().and_then(|suffix| suffix.as_str());
-            // Drop any `heddle join` mark, because the operator has now chosen the value.
-            if !comment.is_some_and(|comment| MARKS.contains(&comment.trim())) {
-                *value.decor_mut() = old.decor().clone();
+            let unmarked = MARKS.iter().find_map(|mark| comment?.strip_suffix(mark));
+            if let Some(unmarked) = unmarked {
+                value.decor_mut().set_suffix(unmarked.trim_end());
             }
             *old = value;
         }
@@ -147,48 +147,6 @@ fn spans_of_table(table: &Table) -> Vec<Range<usize>> {
         .flat_map(|(_, item)| spans_of(item))
         .chain(header)
         .collect()
-}
-
-/// Returns `text` with `line` replacing the lines that set the top-level `key`, or else its
-/// commented-out example. If there is neither, `line` goes at the top, outside any table. Every
-/// line of the result ends with LF.
-///
-/// This splices the text, because a [`DocumentMut`] cannot turn a comment into a key or a key into
-/// a comment, and adds new keys after the existing ones.
-pub(super) fn with_line(text: &str, key: &str, line: &str) -> String {
-    let mut text: String = text.lines().flat_map(|line| [line, "\n"]).collect();
-    // The former name would contradict the new value.
-    if let Some((former, _)) = ALIASES.iter().find(|(_, current)| *current == key)
-        && let Some(lines) = find_assignment(&text, former)
-    {
-        text.replace_range(lines.start..=lines.end, "");
-    }
-    match find_assignment(&text, key).or_else(|| find_example(&text, key)) {
-        Some(lines) => text.replace_range(lines, line),
-        None => text.insert_str(0, &format!("{line}\n")),
-    }
-    text
-}
-
-/// The byte range of the lines that set the top-level `key`, without the last line ending.
-pub(super) fn find_assignment(text: &str, key: &str) -> Option<Range<usize>> {
-    let value = Document::parse(text).ok()?.get(key)?.as_value()?.span()?;
-    let rest_of_line = text.get(value.end..)?.lines().next().map_or(0, str::len);
-    Some(line_start(text, value.start)?..value.end + rest_of_line)
-}
-
-/// The byte range of the first `#key =` line before any table header, without its line ending.
-fn find_example(text: &str, key: &str) -> Option<Range<usize>> {
-    let comment = format!("#{key}");
-    let mut start = 0;
-    for line in text.split('\n').take_while(|line| !line.starts_with('[')) {
-        let rest = line.trim_start().strip_prefix(&comment);
-        if rest.is_some_and(|rest| rest.trim_start().starts_with('=')) {
-            return Some(start..start + line.len());
-        }
-        start += line.len() + 1;
-    }
-    None
 }
 
 fn line_start(text: &str, position: usize) -> Option<usize> {

@@ -141,12 +141,31 @@ fn setting_node_name_removes_the_generated_mark() {
 }
 
 #[test]
-fn new_line_replaces_the_former_name_of_its_key() {
-    for text in [
-        "peers = ['a']\nvni = 7\n",
-        "electors = ['a']\nvni = 7\npeers = ['a']",
+fn edit_of_an_old_file_keeps_its_comments_and_meaning() {
+    let saved = tempfile::NamedTempFile::new().unwrap();
+    let old = "# a\npeers = ['n1'] # b\nrouting = 'vxlan'\n# c\ndirect_routing = 'never'\n";
+    std::fs::write(&saved, old).unwrap();
+    let mut text = ConfigText::read(saved.path()).unwrap();
+    text.assign(&SettingKey::new("routing"), "auto").unwrap();
+    assert_eq!(
+        text.text,
+        "# a\nelectors = ['n1'] # b\nrouting = \"auto\"\n# c\n#direct_routing = 'never'\n"
+    );
+}
+
+#[test]
+fn all_keys_are_known() {
+    let keys = SettingKey::all();
+    for name in [
+        "vni",
+        "bgp",
+        "bgp.peers",
+        "conntrack.min",
+        "load_balancer.class",
     ] {
-        let edited = super::with_line(text, "electors", "electors = []");
-        assert_eq!(edited, "electors = []\nvni = 7\n");
+        assert!(keys.contains(&SettingKey::new(name)), "{name}");
+    }
+    for key in keys {
+        key.check_known(Path::new("heddle.toml")).unwrap();
     }
 }
