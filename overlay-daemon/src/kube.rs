@@ -5,13 +5,11 @@
 //! - *store*: the shared copy of the Services and their EndpointSlices
 //! - *journal*: the on-disk copy of all objects of one kind, used if the API server is unreachable
 //!   at startup
-//! - *overdue*: describes a kind whose initial list is late and that has no journal. Its objects
-//!   then come from the [`former_copy`].
+//! - *overdue*: describes a kind whose initial list is late and that has no journal.
 //! - *notice*: an ongoing problem with an object, reported as an Event
 
 mod api_servers;
 pub mod external_addresses;
-pub mod former_copy;
 pub mod notices;
 pub mod progress;
 pub mod service_store;
@@ -35,9 +33,10 @@ produces!(SharedLayer: SharedClient, ApiServers, service_store::ServiceStore);
 #[derive(Clone, Debug, Default)]
 struct SharedClient(Arc<OnceCell<Client>>);
 
-/// Arranges for the journals to be flushed at exit. Deletes the Service and EndpointSlice journals
-/// if no feature needs them, because they would be stale by the time one does.
+/// Arranges for the journals to be flushed at exit. Deletes obsolete copies, and the Service and
+/// EndpointSlice journals if no feature needs them, because they would be stale by the time one does.
 pub fn start(context: &mut Context) {
+    forget(&context.config, &state_files::OBSOLETE);
     if !context.config.needs_endpoints() {
         forget(
             &context.config,
@@ -95,4 +94,25 @@ pub fn subscribe<T: Resource + Serialize>(
     let mut subscription = client.subscribe_stored(&journal.path(&config.state_dir));
     subscription.set_scope(Scope::All);
     subscription
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn obsolete_copies_are_deleted_at_startup() {
+        let directory = tempfile::tempdir().unwrap();
+        let files =
+            ["policy.json", "proxy.json", "pods.jsonl"].map(|name| directory.path().join(name));
+        for file in &files {
+            std::fs::write(file, "{}").unwrap();
+        }
+        let config = Config {
+            state_dir: directory.path().into(),
+            ..Config::default()
+        };
+        start(&mut Context::new(config, &[]));
+        assert_eq!(files.map(|file| file.exists()), [false, false, true]);
+    }
 }

@@ -22,8 +22,6 @@
 //! - *answer store*: the DNS answers of the local pods. Its *grants* are the set elements that let
 //!   a pod reach an address which it has resolved.
 //! - *sighting*: a connection as reported by the kernel
-//! - `policy.json`: the copy of the objects that release 0.1.0 kept on disk. After an upgrade, it
-//!   is used until the API server has listed them.
 
 mod admission;
 mod admitted;

@@ -24,7 +24,6 @@
 //! - *layout*: what the rules depend on, as opposed to the elements of the sets
 //! - *review*: the step that saves the owners of contested frontends and reports problems to
 //!   Kubernetes
-//! - `proxy.json`: the inputs as saved by an earlier release; see [`kube::former_copy`]
 
 mod conflicts;
 mod conntrack_limits;
@@ -97,11 +96,7 @@ impl Feature for Services {
             delete_table(SERVICES_TABLE).map_err(Problem::from)?;
             kube::forget(
                 &config,
-                &[
-                    state_files::PROXY,
-                    state_files::PROXY_OWNERS,
-                    state_files::SERVICE_CIDRS,
-                ],
+                &[state_files::PROXY_OWNERS, state_files::SERVICE_CIDRS],
             );
             return Ok(());
         }
@@ -132,7 +127,7 @@ impl Feature for Services {
             let client = kube::client(&state, &config).await?;
             let (addresses_sender, host_addresses) = watch::channel(Vec::new());
             tokio::spawn(addresses::run(addresses_sender));
-            let inputs = ClusterInputs::new(config, state, &client, host_addresses);
+            let inputs = ClusterInputs::new(config, &state, &client, host_addresses);
             // Sending fails only if the loop's thread has exited, which also stops the daemon.
             let _ = inputs_sender.send(inputs);
             match kube::notices::run(client, notices).await {}

@@ -127,13 +127,6 @@ impl<T: Resource> Subscription<T> {
         async_util::publish(&self.reflector.scope, Some(scope));
     }
 
-    /// Declares the objects that the subscriber has from elsewhere, so that the first list removes
-    /// those that no longer exist.
-    pub fn assume_known(&mut self, keys: impl IntoIterator<Item = Key>) {
-        self.unconfirmed
-            .extend(keys.into_iter().filter(|key| !self.known.contains(key)));
-    }
-
     /// The next event. Cancel-safe.
     pub async fn next(&mut self) -> Event<T> {
         loop {

@@ -1,5 +1,4 @@
-//! The inputs of the compiler. They can also be deserialized from the state file `proxy.json` of
-//! 0.1.0 build 3.
+//! The inputs of the compiler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -8,13 +7,12 @@ use std::sync::Arc;
 pub use base::Protocol;
 pub use feature_types::services::TrafficPolicy;
 use ipnetwork::IpNetwork;
-use serde::Deserialize;
 
 /// `NAMESPACE/NAME`.
 pub type Key = Arc<str>;
 
 /// A Service port or an EndpointSlice port. The two are matched by name and protocol.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortSpec {
     /// The name; empty if the Service has only one port.
     pub name: Box<str>,
@@ -23,7 +21,7 @@ pub struct PortSpec {
 }
 
 /// An element of `spec.ports`.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServicePort {
     /// The port at the Service's addresses.
     pub port: PortSpec,
@@ -31,8 +29,7 @@ pub struct ServicePort {
     pub node_port: Option<u16>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Service {
     /// `metadata.uid`, to which the Service's Events refer.
     pub uid: Box<str>,
@@ -80,7 +77,7 @@ impl Service {
 }
 
 /// An EndpointSlice with IP addresses.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slice {
     pub service: Key,
     /// The ports, which apply to every endpoint in the slice.
@@ -92,7 +89,7 @@ pub struct Slice {
     pub invalid: Option<Box<str>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     /// The first of the endpoint's addresses.
     pub address: IpAddr,
@@ -102,10 +99,8 @@ pub struct Endpoint {
     /// `nodeName`.
     pub node: Option<Box<str>>,
     /// `hints.forNodes`.
-    #[serde(default)]
     pub for_nodes: Box<[Box<str>]>,
     /// `hints.forZones`.
-    #[serde(default)]
     pub for_zones: Box<[Box<str>]>,
 }
 
@@ -118,8 +113,7 @@ impl Endpoint {
 }
 
 /// This node and its cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Environment {
     /// The name of this node.
     pub node: String,

@@ -12,20 +12,6 @@ use serde::de::DeserializeOwned;
 use super::State;
 use super::state_files::{self, PendingWrites};
 
-/// Schedules the deletion of a cache file, which happens within two seconds or at exit. Does not
-/// block.
-pub fn remove(state: &State, path: PathBuf) {
-    let file = path.clone();
-    let delete = move || match std::fs::remove_file(&file) {
-        Err(error) if !cni::files::is_missing(&error) => {
-            Err(format!("cannot delete {}: {error}", file.display()))
-        }
-        _ => Ok(()),
-    };
-    let writes = state.shared::<PendingWrites>();
-    writes.set(path, || Some(Box::new(delete)));
-}
-
 /// A JSON file with a value of type `T`.
 #[derive(Debug)]
 pub struct Cache<T> {

@@ -13,11 +13,10 @@ use node_api::config::Config;
 use node_api::state_files;
 use parking_lot::Mutex;
 use services::api::{ApiService, ApiSlice};
-use services::{Key, Service, Slice, Store};
+use services::{Key, Store};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::former_copy::FormerCopy;
 use super::progress::{Origin, WatchProgress};
 
 /// Creates readers of the store. Clones share the same store.
@@ -120,21 +119,13 @@ async fn follow(client: Client, config: Config, content: Arc<Mutex<StoreContent>
     loop {
         let next_slice = async {
             match &mut slices {
-                Some(slices) => (slices.next().await, slices),
+                Some(slices) => slices.next().await,
                 None => pending().await,
             }
         };
-        // `assume_known` lets the first list remove the restored objects that do not exist any
-        // more.
         tokio::select! {
-            event = services.next() => {
-                let restored = content.lock().handle_service_event(event, &config);
-                services.assume_known(restored);
-            }
-            (event, slices) = next_slice => {
-                let restored = content.lock().handle_slice_event(event, &config);
-                slices.assume_known(restored);
-            }
+            event = services.next() => content.lock().handle_service_event(event),
+            event = next_slice => content.lock().handle_slice_event(event),
         }
     }
 }
@@ -155,35 +146,27 @@ impl StoreContent {
         inbox
     }
 
-    /// Applies an event. Returns the keys of any Services restored from `proxy.json` as a result.
-    fn handle_service_event(&mut self, event: Event<ApiService>, config: &Config) -> Vec<Key> {
+    fn handle_service_event(&mut self, event: Event<ApiService>) {
         // `apply` returns `None` for an event about the watch itself, which it records in the
         // progress.
         let Some((key, object)) = self.services.apply(event) else {
-            return self.restore_services(config);
+            self.wake_readers();
+            return;
         };
         // A headless or ExternalName Service has no model, and counts as deleted.
-        self.set_service(key, object.and_then(ApiService::into_model).map(Arc::new));
-        Vec::new()
-    }
-
-    /// Applies an event. Returns the keys of any slices restored from `proxy.json` as a result.
-    fn handle_slice_event(&mut self, event: Event<ApiSlice>, config: &Config) -> Vec<Key> {
-        let Some((key, object)) = self.slices.apply(event) else {
-            return self.restore_slices(config);
-        };
-        self.set_slice(key, object.and_then(ApiSlice::into_model).map(Arc::new));
-        Vec::new()
-    }
-
-    fn set_service(&mut self, key: Key, service: Option<Arc<Service>>) {
+        let service = object.and_then(ApiService::into_model).map(Arc::new);
         let has_changed = self.store.set_service(key.clone(), service);
         if has_changed {
             self.note_change(&[key], None);
         }
     }
 
-    fn set_slice(&mut self, key: Key, slice: Option<Arc<Slice>>) {
+    fn handle_slice_event(&mut self, event: Event<ApiSlice>) {
+        let Some((key, object)) = self.slices.apply(event) else {
+            self.wake_readers();
+            return;
+        };
+        let slice = object.and_then(ApiSlice::into_model).map(Arc::new);
         // The result names the Services whose endpoints have changed.
         let services = self.store.set_slice(key.clone(), slice);
         if !services.is_empty() {
@@ -208,42 +191,6 @@ impl StoreContent {
             reader.wake.notify_one();
         }
     }
-
-    /// Handles a change of the progress: if the Services are overdue, adds the missing ones from
-    /// `proxy.json`, and returns their keys. The readers are woken in any case.
-    fn restore_services(&mut self, config: &Config) -> Vec<Key> {
-        let mut stored = load_if_overdue(&mut self.services, config).services;
-        stored.retain(|key, _| !self.store.services().contains_key(key));
-        for (key, service) in &stored {
-            self.set_service(key.clone(), Some(Arc::clone(service)));
-        }
-        self.wake_readers();
-        stored.into_keys().collect()
-    }
-
-    /// Does for the slices what [`Self::restore_services`] does for the Services.
-    fn restore_slices(&mut self, config: &Config) -> Vec<Key> {
-        let mut stored = load_if_overdue(&mut self.slices, config).slices;
-        stored.retain(|key, _| !self.store.slices().contains_key(key));
-        for (key, slice) in &stored {
-            self.set_slice(key.clone(), Some(Arc::clone(slice)));
-        }
-        self.wake_readers();
-        stored.into_keys().collect()
-    }
-}
-
-/// Loads `proxy.json` if the kind is overdue, and sets its origin to `Disk`. Returns an empty copy
-/// otherwise, or if there is no file.
-fn load_if_overdue(progress: &mut WatchProgress, config: &Config) -> FormerCopy {
-    if progress.origin != Origin::Overdue {
-        return FormerCopy::default();
-    }
-    let Some(copy) = FormerCopy::load(config) else {
-        return FormerCopy::default();
-    };
-    progress.origin = Origin::Disk;
-    copy
 }
 
 #[cfg(test)]

@@ -14,15 +14,12 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_util::ticks;
 use node_api::config::Config;
 use node_api::status::PolicyState;
 use node_host::pod_network::PodNetwork;
-use node_host::state_file::{self, IfDamaged};
 use policy::ServiceSelector;
 use policy::description::{Description, PodScope, Versions};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -39,9 +36,9 @@ use super::new_pod::NewPod;
 use super::notices::PolicyNotices;
 use super::progress::{ListOrigin, PolicyProgress};
 use super::selection::SelectedPods;
-use super::store::{ObjectStore, WatchedKind};
+use super::store::WatchedKind;
 use super::writer::{TableWriter, WriteOutcome};
-use crate::core::{State, cache, publish};
+use crate::core::{State, publish};
 use crate::enforcement::SharedAnswerStore;
 use crate::nft::ManagedTable;
 
@@ -67,8 +64,6 @@ pub(super) struct EventLoop<T, H> {
     network: watch::Receiver<PodNetwork>,
     /// Whether Heddle takes over the running pods of another network, with `previous_devices`.
     adopts_pods: bool,
-    /// The path of `policy.json`.
-    former_copy: PathBuf,
     /// The object versions and the pod scope that the kernel's rules reflect.
     applied_versions: Versions,
     applied_scope: PodScope,
@@ -112,7 +107,6 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
             daemon: state.clone(),
             network: state.watch(),
             adopts_pods: !config.previous_devices.is_empty(),
-            former_copy: node_api::state_files::POLICY.path(&config.state_dir),
             applied_versions: Versions::default(),
             applied_scope: PodScope::Cluster,
             write_error: None,
@@ -240,44 +234,14 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
                 self.progress
                     .set_complete(source, scope, ListOrigin::ApiServer);
                 self.progress.raise_version(source, Some(version));
-                // Once the API server has listed all kinds, `policy.json` is obsolete.
-                if self.progress.is_listed() {
-                    cache::remove(&self.daemon, self.former_copy.clone());
-                }
             }
             WatchEvent::Failed { kind, message } => {
                 self.progress.record_failure(source, kind, message);
             }
             WatchEvent::Recovered => self.progress.clear_failure(source),
             WatchEvent::Stored(scope) => self.use_stored(source, scope),
-            WatchEvent::Overdue(reply) => {
-                let ids = self.restore_former_copy(source);
-                // The watch stops waiting only when the daemon exits.
-                let _ = reply.send(ids);
-            }
             WatchEvent::Restored => self.progress.reset_version(source),
         }
-    }
-
-    /// Loads one kind's objects from `policy.json`, and returns their ids. This is the only place
-    /// where the loop itself reads API objects from disk.
-    fn restore_former_copy(&mut self, source: WatchedKind) -> Vec<Arc<str>> {
-        if self.progress.has(source) {
-            return Vec::new();
-        }
-        let Some(mut cached) =
-            state_file::load::<ObjectStore>(&self.former_copy, IfDamaged::Ignore)
-        else {
-            return Vec::new();
-        };
-        // The file has all pods of the cluster only if one of its policies needs them.
-        let mut scope = PodScope::Cluster;
-        if source == WatchedKind::Pods && !cached.needs_remote_pods() {
-            scope = PodScope::Node;
-            cached.pods.retain(|_, pod| pod.is_local);
-        }
-        self.use_stored(source, scope);
-        self.inventory.restore(source, cached)
     }
 
     /// Periodic work: removes pods whose end nobody reports, retries a failed save of the admitted

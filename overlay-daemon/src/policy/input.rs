@@ -75,9 +75,6 @@ pub(super) enum WatchEvent {
     Recovered,
     /// The first list is late, so the journal's objects have been sent instead.
     Stored(PodScope),
-    /// The first list is late, and there is no journal. The thread falls back to `policy.json`, and
-    /// replies with the ids that it loaded.
-    Overdue(oneshot::Sender<Vec<Arc<str>>>),
     /// etcd has been restored from a backup, so versions go backwards.
     Restored,
 }

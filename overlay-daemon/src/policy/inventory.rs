@@ -188,26 +188,6 @@ impl Inventory {
         }
     }
 
-    /// Adds the cached objects of one kind, except those that the API server has already sent.
-    /// Returns their ids.
-    pub fn restore(&mut self, source: WatchedKind, cached: ObjectStore) -> Vec<Arc<str>> {
-        // Only ClusterNetworkPolicies select Nodes, so the cached Nodes are restored with them.
-        if source == WatchedKind::ClusterPolicies
-            && self.store.labeled_nodes.is_none()
-            && let Some(nodes) = &cached.labeled_nodes
-        {
-            self.set_labeled_nodes(nodes.clone());
-        }
-        let mut ids = Vec::new();
-        for (id, object) in cached.into_objects(source) {
-            if !self.store.contains(source, &id) {
-                ids.push(id.clone());
-                self.set(id, object);
-            }
-        }
-        ids
-    }
-
     /// Forgets admitted pods that were deleted while no daemon was running. The pod list must be
     /// complete.
     pub fn forget_deleted_pods(&mut self) {

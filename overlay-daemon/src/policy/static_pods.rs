@@ -44,17 +44,13 @@ impl StaticPods {
         self.uids.insert(key.clone(), uid.clone());
     }
 
-    /// Forgets `key`, and returns the id of the object to remove. Returns `None` if `key` is the
-    /// cached copy of a static pod that the watch has since reported. The cache uses the runtime's
-    /// UIDs, which never appear in a list.
-    pub fn remove(&mut self, key: Key) -> Option<Arc<str>> {
-        match self.uids.remove(&key) {
-            Some(uid) => {
-                self.keys.remove(&uid);
-                Some(uid)
-            }
-            None => (!self.keys.contains_key(&key)).then_some(key),
-        }
+    /// Forgets `key`, and returns the id of the object to remove.
+    pub fn remove(&mut self, key: Key) -> Arc<str> {
+        let Some(uid) = self.uids.remove(&key) else {
+            return key;
+        };
+        self.keys.remove(&uid);
+        uid
     }
 }
 
@@ -77,10 +73,8 @@ mod tests {
         pods.insert(&ordinary, &ordinary);
         pods.insert(&old, &uid);
         pods.insert(&new, &uid);
-        assert_eq!(pods.remove(ordinary.clone()), Some(ordinary));
-        assert_eq!(pods.remove(old.clone()), Some(old));
-        assert_eq!(pods.remove(uid.clone()), None);
-        assert_eq!(pods.remove(new), Some(uid.clone()));
-        assert_eq!(pods.remove(uid.clone()), Some(uid));
+        assert_eq!(pods.remove(ordinary.clone()), ordinary);
+        assert_eq!(pods.remove(old.clone()), old);
+        assert_eq!(pods.remove(new), uid);
     }
 }

@@ -50,7 +50,7 @@ impl EventForwarder<'_> {
     async fn follow<T: Watched>(mut self, mut objects: Subscription<T>) -> Infallible {
         loop {
             let event = objects.next().await;
-            self.forward(event, &mut objects).await;
+            self.forward(event);
         }
     }
 
@@ -63,7 +63,7 @@ impl EventForwarder<'_> {
     ) -> Infallible {
         loop {
             tokio::select! {
-                event = pods.next() => self.forward(event, &mut pods).await,
+                event = pods.next() => self.forward(event),
                 scope = scopes.next() => pods.set_scope(match scope {
                     PodScope::Node => Scope::node(self.node),
                     PodScope::Cluster => Scope::All,
@@ -72,14 +72,8 @@ impl EventForwarder<'_> {
         }
     }
 
-    /// Converts an event and sends it. If a list is overdue, waits for the ids that the thread
-    /// loads from disk and passes them to the subscription, so that the list will report any that
-    /// are gone.
-    async fn forward<T: Watched>(&mut self, event: Event<T>, subscription: &mut Subscription<T>) {
-        let input = |event| PolicyInput::Watch {
-            source: T::SOURCE,
-            event,
-        };
+    /// Converts an event and sends it.
+    fn forward<T: Watched>(&mut self, event: Event<T>) {
         let event = match event {
             Event::Listing { scope } => WatchEvent::Listing(pod_scope(&scope)),
             Event::Set {
@@ -103,11 +97,9 @@ impl EventForwarder<'_> {
                     version,
                 }
             }
-            Event::Remove { key, version } => match self.static_pods.remove(key) {
-                Some(id) => WatchEvent::Remove { id, version },
-                // The key belongs to a cached copy of a static pod that the watch has since
-                // reported.
-                None => return,
+            Event::Remove { key, version } => WatchEvent::Remove {
+                id: self.static_pods.remove(key),
+                version,
             },
             Event::Synced { scope, version } => WatchEvent::Synced {
                 scope: pod_scope(&scope),
@@ -120,16 +112,13 @@ impl EventForwarder<'_> {
             Event::Stored { scope } => WatchEvent::Stored(pod_scope(&scope)),
             Event::Recovered => WatchEvent::Recovered,
             Event::Restored => WatchEvent::Restored,
-            Event::Overdue => {
-                let cached = self.enforcer.request(|ids| input(WatchEvent::Overdue(ids)));
-                // The reply is missing only if the policy thread has exited, which also stops the
-                // daemon.
-                let ids = cached.await.unwrap_or_default();
-                subscription.assume_known(ids);
-                return;
-            }
+            // Without a journal, the policy thread keeps waiting for the list.
+            Event::Overdue => return,
         };
-        self.enforcer.send(input(event));
+        self.enforcer.send(PolicyInput::Watch {
+            source: T::SOURCE,
+            event,
+        });
     }
 }
 

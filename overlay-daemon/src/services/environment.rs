@@ -24,18 +24,6 @@ pub(super) fn set_nodes(environment: &mut Environment, nodes: &NodeFacts) {
     environment.pod_cidrs.clone_from(&nodes.own.pod_cidrs);
 }
 
-/// Takes the fields that [`set_nodes`] sets from another environment.
-pub(super) fn copy_nodes(environment: &mut Environment, source: &Environment) {
-    environment
-        .all_node_addresses
-        .clone_from(&source.all_node_addresses);
-    environment.zone.clone_from(&source.zone);
-    environment
-        .node_addresses
-        .clone_from(&source.node_addresses);
-    environment.pod_cidrs.clone_from(&source.pod_cidrs);
-}
-
 /// Sets this host's subnets and NodePort addresses. `addresses` are the interface addresses, with
 /// their prefix lengths. The environment must already contain the Nodes and the ServiceCIDRs.
 pub(super) fn set_host(

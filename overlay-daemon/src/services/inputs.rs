@@ -16,8 +16,7 @@ use services::{Compiler, Environment};
 use tokio::sync::watch;
 
 use super::environment;
-use crate::core::{State, cache};
-use crate::kube::former_copy::FormerCopy;
+use crate::core::State;
 use crate::kube::progress::{Origin, WatchProgress};
 use crate::kube::service_store::{ServiceReader, ServiceStore};
 use crate::kube::{self, ApiServers};
@@ -41,7 +40,6 @@ pub(super) trait ServiceInputs {
 /// The inputs from the API server, or from their copies on disk, and from this host.
 pub(super) struct ClusterInputs {
     config: Config,
-    state: State,
     store: ServiceReader,
     nodes: watch::Receiver<NodeFacts>,
     api_servers: watch::Receiver<ApiServers>,
@@ -50,19 +48,16 @@ pub(super) struct ClusterInputs {
     cidr_progress: WatchProgress,
     /// The ranges of each ServiceCIDR.
     service_cidrs: BTreeMap<Key, Vec<IpNetwork>>,
-    /// The environment in `proxy.json`, if a kind is overdue and has no journal.
-    former_environment: Option<Environment>,
     /// Whether the compiler's environment is complete and up to date.
     is_environment_applied: bool,
-    /// The progress of all kinds together.
-    progress: WatchProgress,
+    problem: Option<Problem>,
 }
 
 impl ClusterInputs {
     /// `addresses` are this host's addresses. The watches spawn their tasks on the caller's thread.
     pub fn new(
         config: Config,
-        state: State,
+        state: &State,
         client: &Client,
         addresses: watch::Receiver<Vec<Address>>,
     ) -> Self {
@@ -74,11 +69,9 @@ impl ClusterInputs {
             cidr_watch: kube::subscribe(client, &config, state_files::SERVICE_CIDRS),
             cidr_progress: WatchProgress::default(),
             service_cidrs: BTreeMap::new(),
-            former_environment: None,
             is_environment_applied: false,
-            progress: WatchProgress::default(),
+            problem: None,
             config,
-            state,
         }
     }
 
@@ -93,42 +86,15 @@ impl ClusterInputs {
         }
     }
 
-    /// Loads `proxy.json` when a kind becomes overdue, and deletes it when the API server has
-    /// listed all kinds.
-    fn handle_new_origin(&mut self, origin: Origin) {
-        match origin {
-            Origin::Overdue => {
-                let copy = FormerCopy::load(&self.config);
-                self.former_environment = copy.map(|copy| copy.environment);
-            }
-            Origin::ApiServer => {
-                cache::remove(&self.state, state_files::PROXY.path(&self.config.state_dir));
-            }
-            Origin::Pending | Origin::Disk => {}
-        }
-    }
-
-    /// Writes the current values to the environment; `proxy.json` stands in for a kind that is not
-    /// known. Returns whether the environment is complete.
+    /// Writes the current values to the environment. Returns whether it is complete.
     fn fill_environment(&self, environment: &mut Environment) -> bool {
         let nodes = self.nodes.borrow();
-        if nodes.origin >= Origin::Disk {
-            environment::set_nodes(environment, &nodes);
-        } else if let Some(former) = &self.former_environment {
-            environment::copy_nodes(environment, former);
-        } else {
+        if nodes.origin.min(self.cidr_progress.origin) < Origin::Disk {
             return false;
         }
-
-        if self.cidr_progress.origin >= Origin::Disk {
-            let ranges = self.service_cidrs.values().flatten().copied();
-            environment.service_cidrs = ranges.sorted().dedup().collect();
-        } else if let Some(former) = &self.former_environment {
-            environment.service_cidrs.clone_from(&former.service_cidrs);
-        } else {
-            return false;
-        }
-
+        environment::set_nodes(environment, &nodes);
+        let ranges = self.service_cidrs.values().flatten().copied();
+        environment.service_cidrs = ranges.sorted().dedup().collect();
         environment.api_servers = self.api_servers.borrow().addresses();
         let addresses = self.addresses.borrow();
         let networks = addresses.iter().map(|address| address.network);
@@ -160,12 +126,7 @@ impl ServiceInputs for ClusterInputs {
                 compiler.set_slice(key.clone(), store.slices().get(&key).cloned());
             }
         });
-        let mut progress = store_progress.and(&self.cidr_progress);
-        progress.origin = progress.origin.min(self.nodes.borrow().origin);
-        if progress.origin != self.progress.origin {
-            self.handle_new_origin(progress.origin);
-        }
-        self.progress = progress;
+        self.problem = store_progress.and(&self.cidr_progress).problem;
         if !self.is_environment_applied {
             self.is_environment_applied = self.fill_environment(compiler.next_environment_mut());
         }
@@ -173,7 +134,7 @@ impl ServiceInputs for ClusterInputs {
     }
 
     fn problem(&self) -> Option<Problem> {
-        self.progress.problem.clone()
+        self.problem.clone()
     }
 
     fn nodes(&self) -> &watch::Receiver<NodeFacts> {

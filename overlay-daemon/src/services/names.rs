@@ -14,53 +14,41 @@ use tracing::debug;
 
 use super::environment;
 use super::settings::service_settings;
-use crate::kube::former_copy::FormerCopy;
 use crate::membership::kubernetes::facts::stored_node_facts;
 
 /// Looks up the names at an address in the on-disk copies, which lag by a few seconds. Returns no
 /// names if there are no copies.
 pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
-    let Some(stored) = read_journals(config).or_else(|| FormerCopy::load(config)) else {
-        return names_at(&Compiler::default(), address);
-    };
+    let compiler = compile_journals(config).unwrap_or_default();
+    names_at(&compiler, address)
+}
+
+/// Compiles the Services in the journals, without slices; `None` if a journal is missing or
+/// unreadable. The journal of the ServiceCIDRs exists only with the setting `services`.
+fn compile_journals(config: &Config) -> Option<Compiler> {
+    let ranges =
+        stored_objects::<ApiServiceCidr>(&state_files::SERVICE_CIDRS.path(&config.state_dir))?;
+    let services = stored_objects::<ApiService>(&state_files::SERVICES.path(&config.state_dir))?;
     let mut compiler = service_settings(config).compiler();
-    *compiler.next_environment_mut() = stored.environment;
+    let environment = compiler.next_environment_mut();
+    environment.service_cidrs = ranges
+        .flat_map(|(_, object)| object.into_ranges())
+        .collect();
+    environment::set_nodes(environment, &stored_node_facts(config)?);
+    let addresses = host_addresses();
+    let networks = addresses.iter().map(|address| address.network);
+    environment::set_host(environment, config, networks);
+
     let owners_file = state_files::PROXY_OWNERS.path(&config.state_dir);
     let owners = state_file::load(&owners_file, IfDamaged::Ignore);
     // If several Services claim a frontend, the stored owner keeps it, as in the daemon. Without a
     // usable file, none is preferred.
     compiler.prefer_owners(owners.unwrap_or_default());
-    for (key, service) in stored.services {
-        compiler.set_service(key, Some(service));
+    for (key, object) in services {
+        compiler.set_service(key, object.into_model().map(Arc::new));
     }
     compiler.update();
-    names_at(&compiler, address)
-}
-
-/// The Services and their environment from the journals, without slices; `None` if a journal is
-/// missing or unreadable. The journal of the ServiceCIDRs exists only with the setting `services`.
-fn read_journals(config: &Config) -> Option<FormerCopy> {
-    let ranges =
-        stored_objects::<ApiServiceCidr>(&state_files::SERVICE_CIDRS.path(&config.state_dir))?;
-    let services = stored_objects::<ApiService>(&state_files::SERVICES.path(&config.state_dir))?;
-    let mut environment = service_settings(config)
-        .compiler()
-        .next_environment_mut()
-        .clone();
-    environment.service_cidrs = ranges
-        .flat_map(|(_, object)| object.into_ranges())
-        .collect();
-    environment::set_nodes(&mut environment, &stored_node_facts(config)?);
-    let addresses = host_addresses();
-    let networks = addresses.iter().map(|address| address.network);
-    environment::set_host(&mut environment, config, networks);
-    Some(FormerCopy {
-        environment,
-        services: services
-            .filter_map(|(key, object)| Some((key, Arc::new(object.into_model()?))))
-            .collect(),
-        ..FormerCopy::default()
-    })
+    Some(compiler)
 }
 
 /// This host's addresses. Empty on failure, which only costs the names of NodePorts at additional

@@ -5,21 +5,21 @@ use node_api::state_files;
 
 use crate::{expect_none, tree};
 
+/// The files that no release writes yet. Recording a release empties this list.
+const UNRELEASED: &[&str] = &[];
+
 /// The suite `compatibility` opens the recordings.
 #[test]
 fn each_released_file_is_in_a_recording() {
+    let recorded = tree::all_files("tests/fixtures/releases");
     let unrecorded = state_files::ALL
         .iter()
         .map(|(file, _)| file)
-        .filter(|file| file.since != env!("CARGO_PKG_VERSION"))
-        .filter(|file| {
-            let extension = file.name.rsplit('.').next().unwrap();
-            let recorded = tree::files("tests/fixtures/releases", extension);
-            !recorded.iter().any(|path| is_state_file(path, file.name))
-        })
+        .filter(|file| !UNRELEASED.contains(&file.name))
+        .filter(|file| !recorded.iter().any(|path| is_state_file(path, file.name)))
         .map(|file| {
             format!(
-                "no release in tests/fixtures/releases has {}: record it as RELEASING.md says",
+                "no release in tests/fixtures/releases has {}: add a new file to UNRELEASED, or record it as RELEASING.md says",
                 file.name
             )
         });

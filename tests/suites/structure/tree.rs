@@ -9,6 +9,13 @@ pub const OUTPUT: [&str; 3] = [".git", "dist", "target"];
 
 /// The files with this extension in and below a directory, sorted. Does not follow symbolic links.
 pub fn files(directory: &str, extension: &str) -> Vec<PathBuf> {
+    let mut found = all_files(directory);
+    found.retain(|path| path.extension().is_some_and(|found| found == extension));
+    found
+}
+
+/// Like [`files`], with any extension or none.
+pub fn all_files(directory: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut pending = vec![PathBuf::from(directory)];
     while let Some(directory) = pending.pop() {
@@ -22,7 +29,6 @@ pub fn files(directory: &str, extension: &str) -> Vec<PathBuf> {
             }
         }
     }
-    found.retain(|path| path.extension().is_some_and(|found| found == extension));
     found.sort();
     found
 }

@@ -52,17 +52,12 @@ async fn pages_and_events_reach_the_subscriber() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_list_removes_what_is_gone_also_from_the_copy_on_disk() {
+async fn a_new_list_removes_what_is_gone() {
     let (mut server, client) = Server::http1();
-    let mut subscription = client.subscribe::<Pod>();
-    subscription.assume_known(["ns/a".into(), "ns/stored".into()]);
-    let mut recorder = Recorder::of(subscription);
+    let mut recorder = Recorder::of(client.subscribe::<Pod>());
     server.list().await.items(10, &[pod("a", 1), pod("b", 2)]);
     let watch = server.watch(10).await.open();
-    assert_eq!(
-        recorder.events().await[3..],
-        ["remove ns/stored", "synced all 2"]
-    );
+    assert_eq!(recorder.events().await[3..], ["synced all 2"]);
     watch.event("ERROR", &json!({"code": 410}));
     server.list().await.items(20, &[pod("b", 2)]);
     assert_eq!(
@@ -75,7 +70,10 @@ async fn a_new_list_removes_what_is_gone_also_from_the_copy_on_disk() {
 async fn an_invalid_object_keeps_its_previous_version_and_stops_nothing() {
     let (mut server, client) = Server::http1();
     let mut subscription = client.subscribe::<Pod>();
-    subscription.assume_known(["ns/a".into()]);
+    server.list().await.items(5, &[pod("a", 1)]);
+    let watch = server.watch(5).await.open();
+    events(&mut subscription).await;
+    watch.event("ERROR", &json!({"code": 410}));
     let mut invalid = pod("a", 1);
     invalid["size"] = "large".into();
     server

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use k8s_client::ErrorKind;
 use netlink::conntrack::Connection;
@@ -14,7 +15,7 @@ use tempfile::TempDir;
 use tokio::time::{interval, sleep};
 
 use super::*;
-use crate::core::{Context, Exit};
+use crate::core::Context;
 use crate::nft::fake::{FakeTable, Write};
 use crate::policy::enforcer::Enforcer;
 use crate::policy::inventory::MIRROR_GRACE;
@@ -182,21 +183,6 @@ impl Daemon {
         }
     }
 
-    /// The ids that were taken from the cache.
-    async fn overdue(&self, source: WatchedKind) -> Vec<Arc<str>> {
-        let input = |ids| PolicyInput::Watch {
-            source,
-            event: WatchEvent::Overdue(ids),
-        };
-        self.enforcer.request(input).await.unwrap()
-    }
-
-    async fn all_overdue(&self) {
-        for source in WatchedKind::ALL {
-            self.overdue(source).await;
-        }
-    }
-
     /// Also waits for the round with the previous inputs.
     async fn describe(&self) -> Description {
         self.enforcer.describe().await.unwrap()
@@ -252,7 +238,6 @@ async fn the_policies_choose_the_first_scope_and_nothing_is_written_before_the_p
     assert_eq!(*daemon.needed_scope.borrow(), None);
     daemon.sync_policies();
     daemon.set_pod("server", "n1", SERVER, None);
-    daemon.all_overdue().await;
     assert!(daemon.state().await.problem.is_some());
     assert_eq!(*daemon.needed_scope.borrow(), Some(PodScope::Cluster));
     assert_eq!(daemon.table.writes(), []);
@@ -445,33 +430,6 @@ async fn cached_objects_are_enforced_within_their_pod_scope() {
             decision.is_refused()
         });
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn legacy_cache_yields_to_the_api_server_and_is_deleted_after_the_lists() {
-    let daemon = Daemon::start();
-    let pod = |uid: &str, address: &str| {
-        json!({
-            "uid": uid, "namespace": "x", "name": uid, "labels": {}, "addresses": [address], "ports": [],
-            "is_host_network": false, "is_local": true, "has_ended": false, "created": 0,
-        })
-    };
-    let copy = json!({
-        "namespaces": {}, "policies": {"x/p": {"metadata": {"namespace": "x", "name": "p"}, "spec": {"ingress": [{}]}}},
-        "pods": {"server": pod("server", SERVER), "other": pod("other", "10.0.1.8")},
-    });
-    let file = daemon.directory.path().join("policy.json");
-    std::fs::write(&file, copy.to_string()).unwrap();
-    // The policy has been deleted, and the list of the pods is incomplete.
-    daemon.sync_policies();
-    daemon.set_pod("server", "n1", "10.0.1.9", None);
-    daemon.all_overdue().await;
-    assert!(daemon.describe().await.rules.chains.is_empty());
-    assert!(daemon.knows("10.0.1.8") && daemon.knows("10.0.1.9") && !daemon.knows(SERVER));
-    daemon.sync(WatchedKind::Pods, PodScope::Node);
-    daemon.describe().await;
-    daemon.context.exit(Exit::Stop).await;
-    assert!(!file.exists());
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,14 +10,14 @@ use tempfile::TempDir;
 use tokio::time::{Instant, timeout_at};
 
 use super::*;
-use crate::core::{Context, Exit};
+use crate::core::Context;
 
 const MOMENT: Duration = Duration::from_millis(100);
 /// A first list is overdue after three seconds.
 const UNTIL_OVERDUE: Duration = Duration::from_secs(4);
 
 struct Node {
-    directory: TempDir,
+    _directory: TempDir,
     context: Context,
     server: Server,
     /// The last request for each resource, such as `services`.
@@ -38,14 +38,9 @@ impl Node {
         let context = Context::new(config.clone(), &[]);
         let (server, client) = Server::http2();
         let addresses = watch::Sender::<Vec<Address>>::default();
-        let inputs = ClusterInputs::new(
-            config,
-            context.state.clone(),
-            &client,
-            addresses.subscribe(),
-        );
+        let inputs = ClusterInputs::new(config, &context.state, &client, addresses.subscribe());
         Self {
-            directory,
+            _directory: directory,
             context,
             server,
             requests: HashMap::new(),
@@ -107,12 +102,6 @@ impl Node {
             permanent: true,
         }]);
     }
-
-    fn write_former_copy(&self) {
-        let environment = json!({"zone": "former", "service_cidrs": ["10.99.0.0/16"]});
-        let path = state_files::PROXY.path(self.directory.path());
-        std::fs::write(path, json!({"environment": environment}).to_string()).unwrap();
-    }
 }
 
 fn network(text: &str) -> IpNetwork {
@@ -171,22 +160,14 @@ async fn failed_list_is_the_problem() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn legacy_cache_is_used_until_the_api_server_answers() {
+async fn overdue_lists_without_journals_leave_the_inputs_incomplete() {
     let mut node = Node::start();
-    node.write_former_copy();
     node.set_addresses();
-    assert!(!node.follow(UNTIL_OVERDUE).await);
     node.set_nodes(Origin::Overdue);
-    assert!(node.follow(MOMENT).await);
-    let environment = node.compiler.next_environment_mut();
-    assert_eq!(environment.zone.as_deref(), Some("former"));
-    assert_eq!(environment.service_cidrs, [network("10.99.0.0/16")]);
-
+    assert!(!node.follow(UNTIL_OVERDUE).await);
     node.list_services().await;
     node.list_cidrs().await;
+    assert!(!node.follow(MOMENT).await);
     node.set_nodes(Origin::ApiServer);
     assert!(node.follow(MOMENT).await);
-    assert_eq!(node.compiler.next_environment_mut().zone, None);
-    node.context.exit(Exit::Stop).await;
-    assert!(!state_files::PROXY.path(node.directory.path()).exists());
 }
