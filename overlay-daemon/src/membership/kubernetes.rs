@@ -20,6 +20,7 @@ pub(crate) mod fuzzing;
 mod labels;
 mod node_set;
 mod publish;
+mod published;
 pub mod role;
 
 use std::collections::HashSet;
@@ -44,7 +45,8 @@ use self::cluster_cidrs::Discovery;
 use self::facts::FactCollector;
 use self::labels::NodeLabels;
 use self::node_set::{Evaluation, NodeSet};
-use self::publish::{Published, PublisherInputs};
+use self::publish::PublisherInputs;
+use self::published::Published;
 use self::role::{RoleInputs, Sign};
 use super::ABOUT_API;
 use super::ABOUT_POLICY;

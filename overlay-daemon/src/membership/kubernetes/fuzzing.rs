@@ -9,7 +9,7 @@ use node_api::config::Config;
 use super::api::KubeNode;
 use super::cache::Cached;
 use super::node_set::NodeSet;
-use super::publish::Published;
+use super::published::Published;
 
 /// The nodes that result from these bytes, interpreted as the cache file, a list or a watch event.
 pub(crate) fn nodes(bytes: &[u8], config: &Config) -> Vec<Arc<Node>> {

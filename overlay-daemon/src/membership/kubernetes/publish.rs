@@ -4,7 +4,6 @@
 //! network does not work. Kubernetes then taints the Node, so the [`Role`] decides whether
 //! that status may be published.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::IpAddr;
@@ -26,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::api::{
     CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, PUBLIC_KEY, UP, VTEP_MAC, WIREGUARD_KEYS,
 };
+use super::published::{Annotations, Published};
 use super::role::{ConditionRule, Role};
 use super::{daemon_set, node_set};
 use crate::core::conditions::Impact;
@@ -36,48 +36,6 @@ use crate::core::{self, State};
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the last write may delay the exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
-
-type Annotations = BTreeMap<String, String>;
-
-/// Heddle's annotations and condition on the Node, as the watch reports them.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Published {
-    annotations: Annotations,
-    /// The labels, by which DaemonSets select the Node.
-    pub labels: policy::Labels,
-    /// Status and message of the condition.
-    condition: Option<(String, String)>,
-    /// Whether Heddle wrote the condition.
-    is_own_condition: bool,
-    pub has_crio: bool,
-    version: Option<u64>,
-}
-
-impl Published {
-    pub fn of(object: &KubeNode) -> Self {
-        let condition = node_set::condition(object);
-        let runtime = &object.status.system.container_runtime_version;
-        Self {
-            annotations: object.metadata.annotations.clone(),
-            labels: object.metadata.labels.clone(),
-            condition: condition.map(|known| (known.status.clone(), known.message.clone())),
-            is_own_condition: condition.is_some_and(|known| known.reason.starts_with("Heddle")),
-            has_crio: runtime.starts_with("cri-o"),
-            // A Node from the journal has no version.
-            version: object.metadata.resource_version.parse().ok(),
-        }
-    }
-
-    pub fn has_foreign_condition(&self) -> bool {
-        self.condition.is_some() && !self.is_own_condition
-    }
-
-    fn has_status(&self, wanted: &str) -> bool {
-        self.condition
-            .as_ref()
-            .is_some_and(|(status, _)| status == wanted)
-    }
-}
 
 #[derive(Debug)]
 pub(super) struct PublisherInputs {
@@ -412,7 +370,7 @@ impl<T: Clone + PartialEq> LastWrite<T> {
 fn annotations(config: &Config, key: Option<&PublicKey>, endpoints: &[IpAddr]) -> Annotations {
     // Don't publish a brief loss of the address.
     if endpoints.is_empty() {
-        return BTreeMap::new();
+        return Annotations::new();
     }
     let endpoints: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
     let mac = Mac::from(vtep_mac(&config.node_name));

@@ -24,7 +24,7 @@ pub(super) use self::decision::{ConditionRule, Sign};
 use self::decision::{Signs, Survey};
 use self::signs::OtherNodes;
 use super::daemon_set;
-use super::publish::Published;
+use super::published::Published;
 use crate::core::{self, State};
 use crate::membership::Membership;
 use crate::system::clocks;
@@ -154,8 +154,7 @@ impl Observer<'_> {
         }
     }
 
-    /// Errors are not reported as node problems, because old releases' manifests lack the
-    /// permission.
+    /// Errors are not reported as node problems, because custom manifests may lack the permission.
     async fn follow_daemon_sets(&self) -> Infallible {
         let own = &self.inputs.own;
         let mut backoff = Backoff::default();
