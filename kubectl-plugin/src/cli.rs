@@ -328,13 +328,7 @@ impl Session<'_> {
         if port.is_some()
             && let Some([from, to]) = families.next()
         {
-            let option = format!("--other-family={from},{to}");
-            // A release before 0.6.0 rejects the option before it gets to `--help`.
-            let trial = ["trace".into(), option.clone(), "--help".into()];
-            let output = self.daemons.output(&daemon, &trial).await;
-            if output.is_ok_and(|output| output.code == 0) {
-                arguments.push(option);
-            }
+            arguments.push(format!("--other-family={from},{to}"));
         }
         arguments.extend(operands);
         let runner = self.privileged_runner().await?;

@@ -139,8 +139,8 @@ pub enum PluginChain {
 }
 
 /// Whether the fast path avoids whatever it might disturb but cannot examine: ebtables-legacy, XDP,
-/// other projects' plugins and a VXLAN device's traffic. Encrypted nodes had no fast path before
-/// 0.6.0, so those that rely on these have never had to turn it off.
+/// other projects' plugins and a VXLAN device's traffic. An encrypted node that relies on these may
+/// never have had a reason to turn the fast path off.
 pub fn is_cautious(config: &Config) -> bool {
     config.encryption != Encryption::Off && config.fast_path == FastPath::Auto
 }

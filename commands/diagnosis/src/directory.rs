@@ -90,7 +90,7 @@ impl Directory {
     /// # Errors
     /// Fails if `container` is ambiguous, as in [`Self::addresses`].
     pub fn records(&self, name: &str, container: &str) -> Result<Vec<&ListedName>, Ambiguous> {
-        // Up to 0.4.0, `names add` also named the leases that a Docker container does not use.
+        // A stored name may also point to a lease that its Docker container does not use.
         let mut addresses = self
             .docker_leases
             .iter()

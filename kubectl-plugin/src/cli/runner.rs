@@ -89,28 +89,11 @@ impl<'a> Runner<'a> {
         self.has_printed.take()
     }
 
-    /// Appends `--columns` with the terminal width minus `indent`, unless the node's release
-    /// rejects that option.
-    async fn with_columns(
-        &self,
-        daemon: &Daemon,
-        arguments: &[String],
-        indent: usize,
-    ) -> Vec<String> {
+    /// Appends `--columns` with the terminal width minus `indent`.
+    fn with_columns(&self, arguments: &[String], indent: usize) -> Vec<String> {
         let mut arguments = arguments.to_vec();
         if let Some(columns) = self.columns {
-            let option = format!("--columns={}", columns.saturating_sub(indent));
-            // `heddle version` is a harmless command that shows whether the node's release knows
-            // the option.
-            let trial = self
-                .daemons
-                .output(daemon, &["version".into(), option.clone()])
-                .await;
-            // If the daemon cannot be reached, the output just isn't wrapped. If the failure
-            // persists, the command itself reports it.
-            if trial.is_ok_and(|output| output.code == 0) {
-                arguments.push(option);
-            }
+            arguments.push(format!("--columns={}", columns.saturating_sub(indent)));
         }
         arguments
     }
@@ -125,7 +108,7 @@ impl<'a> Runner<'a> {
         // The command writes to one end of each pipe, and the other end is read line by line.
         let (mut stdout, output) = duplex(BUFFER_SIZE);
         let (mut stderr, errors) = duplex(BUFFER_SIZE);
-        let arguments = self.with_columns(daemon, arguments, 0).await;
+        let arguments = self.with_columns(arguments, 0);
         let command = self.run(daemon, &arguments, async move |process| match input {
             Some(input) => {
                 let mut input = &input[..];
@@ -159,7 +142,7 @@ impl<'a> Runner<'a> {
     pub async fn gather(&self, jobs: Vec<Job<'_>>, format: Option<Format>) -> Result {
         let results = stream::iter(&jobs).map(|job| async move {
             let indent = line_prefix(&job.daemon.node).len();
-            let arguments = self.with_columns(job.daemon, &job.arguments, indent).await;
+            let arguments = self.with_columns(&job.arguments, indent);
             let output = self.run(job.daemon, &arguments, Process::output).await;
             (&job.daemon.node, output)
         });

@@ -32,8 +32,6 @@ const TEMPORARY_DIRECTORY: &str = ".heddle";
 pub struct Conflist {
     directory: PathBuf,
     path: PathBuf,
-    /// The path that release 0.2.0 renamed the file to, in order to hide it from the runtime.
-    disabled_path: PathBuf,
     network: String,
     bridge: String,
     status_file: PathBuf,
@@ -68,7 +66,6 @@ impl Conflist {
         Self {
             directory: config.cni_conf_dir.clone(),
             path: config.conflist_path(),
-            disabled_path: config.disabled_conflist_path(),
             network: config.network.clone(),
             bridge: config.bridge.clone(),
             status_file: StatusFile::new(config).path().clone(),
@@ -197,29 +194,13 @@ impl Conflist {
         moved.and(removed)
     }
 
-    /// Renames the conflist back if release 0.2.0 hid it from the runtime.
-    pub fn reveal(&self) -> Result<(), Problem> {
-        if self.exists() || read(&self.disabled_path).is_none() {
-            return Ok(());
-        }
-        fs::rename(&self.disabled_path, self.path()).map_err(|error| {
-            Problem::new(
-                self.path().display(),
-                format!("cannot rename the conflist: {error}"),
-            )
-        })
-    }
-
     /// Deletes the conflist if the daemon wrote it. Returns whether there was one.
     pub fn remove(&self) -> Result<bool, Problem> {
-        let mut removed = false;
-        for path in [self.path(), self.disabled_path.clone()] {
-            if read(&path).is_some_and(|conflist| !self.cidrs_of(&conflist).is_empty()) {
-                remove_file(&path)?;
-                removed = true;
-            }
+        let is_ours = !self.cidrs_of(&self.stored()).is_empty();
+        if is_ours {
+            remove_file(&self.path())?;
         }
-        Ok(removed)
+        Ok(is_ours)
     }
 
     /// Pretty-prints the result of [`Self::render`].

@@ -158,7 +158,6 @@ impl FileWriter {
     async fn update_conflist(&mut self, inputs: &ConflistInputs) -> Result<String, Problem> {
         let path = self.conflist.path().display().to_string();
         let cidrs = inputs.cidrs.clone();
-        self.conflist.reveal()?;
         if cidrs.is_empty() {
             return missing("not written yet: this node has no subnet");
         }

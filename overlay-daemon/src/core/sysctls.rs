@@ -28,8 +28,7 @@ pub struct SavedValue {
     pub before: String,
     /// The value that the daemon has written.
     pub now: String,
-    /// The id of the boot in which the daemon wrote the value. Releases up to 0.2.0 do not record
-    /// it.
+    /// The id of the boot in which the daemon wrote the value. A stored value may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     boot: Option<String>,
 }
@@ -58,7 +57,7 @@ fn read(config: &Config) -> io::Result<BTreeMap<String, SavedValue>> {
     let mut saved: BTreeMap<String, SavedValue> =
         files::read_json(&file(config), Limit::Large)?.unwrap_or_default();
     let boot = boot_id();
-    // Keep values without a boot id: a release up to 0.2.0 wrote them, possibly during this boot.
+    // Keep values without a boot id: they may have been written during this boot.
     saved.retain(|_, value| value.boot.is_none() || value.boot == boot);
     Ok(saved)
 }

@@ -305,7 +305,7 @@ impl Links {
                 _ => {}
             }
         }
-        // After an upgrade from 0.5.0, all pods of an encrypted node are slow.
+        // Pods that were created while the fast path was off stay slow.
         if has_slow_pods && self.encryption != Encryption::Off {
             obstacles.push(SLOW_PODS.to_owned());
         }

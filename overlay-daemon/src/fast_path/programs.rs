@@ -3,7 +3,7 @@
 use aya::maps::{Map, MapData, ProgramArray, RingBuf};
 use aya::programs::tc::{
     NlOptions, SchedClassifier, SchedClassifierLink, SchedClassifierLinkId, TcAttachOptions,
-    TcAttachType, TcError, TcHandle, qdisc_add_clsact, qdisc_detach_program,
+    TcAttachType, TcError, TcHandle, qdisc_add_clsact,
 };
 use aya::programs::{LinkOrder, Program, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
@@ -213,7 +213,7 @@ impl Programs {
                 direction,
                 TcAttachOptions::TcxOrder(LinkOrder::last()),
             ),
-            Hook::Filter => add_filter(program, name, link, direction),
+            Hook::Filter => add_filter(program, link, direction),
         };
         id.and_then(|id| program.take_link(id))
             .map_err(|error| problem(&error))
@@ -241,13 +241,9 @@ fn register_called_programs(
 /// Adds the filter, or replaces the one left by a previous daemon.
 fn add_filter(
     program: &mut SchedClassifier,
-    name: &str,
     link: &str,
     direction: TcAttachType,
 ) -> Result<SchedClassifierLinkId, ProgramError> {
-    // Remove any filter left by a version that used a different handle. Usually there is none,
-    // which aya reports as an error. A leftover filter is harmless, because its call has no effect.
-    let _ = qdisc_detach_program(link, direction, name);
     let options = NlOptions {
         priority: PRIORITY,
         handle: HANDLE,

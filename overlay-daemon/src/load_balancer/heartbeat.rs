@@ -33,8 +33,7 @@ struct Heartbeat<'a> {
     magic: [u8; 4],
     node: &'a str,
     claims: Vec<AddressClaim>,
-    /// Nodes running 0.1.0 build 3 neither send nor read this field, so [`decode`] reads it
-    /// separately.
+    /// [`decode`] reads this field separately, so that an unknown value does not void the claims.
     #[serde(skip_deserializing)]
     handicap: Handicap,
 }
@@ -127,7 +126,7 @@ fn encode(node: &str, handicap: Handicap, claims: &[AddressClaim]) -> io::Result
 /// host on the segment can send such datagrams, so they are not logged.
 fn decode(bytes: &[u8]) -> Option<Heartbeat<'_>> {
     let (mut heartbeat, rest): (Heartbeat, _) = postcard::take_from_bytes(bytes).ok()?;
-    // Nodes running 0.1.0 build 3 send no handicap. A missing or unknown one counts as none.
+    // A missing or unknown handicap counts as none.
     heartbeat.handicap = postcard::from_bytes(rest).unwrap_or_default();
     let is_name =
         !heartbeat.node.is_empty() && heartbeat.node.bytes().all(|byte| byte.is_ascii_graphic());

@@ -12,10 +12,9 @@ use itertools::Itertools;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Transit {
     pub own: TransitNode,
-    /// The peers by name, excluding nodes that run an older version.
+    /// The peers by name.
     pub peers: BTreeMap<String, TransitNode>,
-    /// The electors that can relay, with their names. Excludes hidden electors and those that run
-    /// an older version.
+    /// The electors that can relay, with their names. Excludes hidden electors.
     pub relays: BTreeMap<NodeId, String>,
     /// The nodes whose underlay has only one address family.
     pub only_family: BTreeMap<NodeId, IpFamily>,

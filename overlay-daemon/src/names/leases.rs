@@ -80,8 +80,8 @@ fn listed_names(details: &LeaseDetails) -> Vec<String> {
 #[derive(Debug)]
 pub(super) struct LeaseWatch {
     store: NameStore,
-    /// The lease directory. It is watched too, because older plugins remove a lease without
-    /// removing its names.
+    /// The lease directory. It is watched too, because the reference plugin or an operator may
+    /// remove a lease without removing its names.
     leases: PathBuf,
     inotify: Option<DirectoryEvents>,
     /// The result of the last [`Self::read_if_changed`]; `None` before the first call, and after a

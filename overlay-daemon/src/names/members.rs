@@ -1,5 +1,5 @@
-//! Encodes containers' networks as records in the name table. The records have valid names, so
-//! 0.1.0 nodes accept the table.
+//! Encodes containers' networks as records in the name table. The records have valid names,
+//! because peers reject a table with any other.
 //!
 //! | name of the record | meaning for its address |
 //! |---|---|

@@ -364,8 +364,6 @@ impl OwnNames {
                 continue;
             }
             for name in members::encode(&local.member) {
-                // With this origin, 0.1.0 nodes prefer any real name over this record in reverse
-                // lookups.
                 records.push((name.into(), address, Origin::Manual));
             }
         }

@@ -1,8 +1,7 @@
 //! Name scoping: which network a name resolves in, and for whom.
 //!
-//! The name `db` in the network `shop` is listed as `db.shop`, and its record is `db.shop.-name`,
-//! which keeps 0.1.0 nodes from serving it to their containers. Names in the default network have
-//! neither suffix.
+//! The name `db` in the network `shop` is listed as `db.shop`, and its record is `db.shop.-name`.
+//! Names in the default network have neither suffix.
 
 use std::fmt;
 use std::net::IpAddr;

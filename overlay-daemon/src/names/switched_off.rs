@@ -89,7 +89,6 @@ fn table_of(leases: &Leases) -> Table {
     let records = names.iter().map(|(name, address)| Record {
         name,
         address: *address,
-        // With this origin, 0.1.0 nodes prefer any real name over this record in reverse lookups.
         origin: Origin::Manual,
     });
     let (table, _excess) = Table::new(records);

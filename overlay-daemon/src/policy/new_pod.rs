@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub(super) struct AdmissionRequest {
     #[serde(flatten)]
     pub pod: NewPod,
-    /// The namespace and the name are empty if the runtime or an older plugin does not pass them.
+    /// The namespace and the name are empty if the runtime does not pass them.
     pub namespace: String,
     pub name: String,
 }

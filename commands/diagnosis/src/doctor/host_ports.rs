@@ -58,7 +58,7 @@ struct PodPort {
 /// Returns `None` unless there are host ports.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     // The `forwarding` and `leases` checks report these errors.
-    let own_chain = context.nft.chain(PLUGINS_TABLE, OWN_CHAIN).ok()??;
+    context.nft.chain(PLUGINS_TABLE, OWN_CHAIN).ok()??;
     let inventory = Inventory::read(&mut context.route, context.config).ok()?;
     let mut ports = Vec::new();
     for attached in runtime::local().attachments(&context.config.network) {
@@ -72,24 +72,19 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     }
     ports.retain(PodPort::has_one_family);
-    let problems = find_problems(context, &ports, own_chain.priority);
+    let problems = find_problems(context, &ports);
     Some(problems.unwrap_or_else(|error| vec![NodeProblem::unknown("host ports", error)]))
 }
 
-/// `priority` is the priority of [`OWN_CHAIN`]. An older release may have made all ports early.
-fn find_problems(
-    context: &mut Context,
-    ports: &[PodPort],
-    priority: i32,
-) -> netlink::Result<Vec<NodeProblem>> {
+fn find_problems(context: &mut Context, ports: &[PodPort]) -> netlink::Result<Vec<NodeProblem>> {
     let mut early_elements = HashSet::new();
     for set in EARLY_SETS.into_iter().flatten() {
         let elements = context.nft.elements(PLUGINS_TABLE, set)?;
         early_elements.extend(elements.into_iter().map(|element| (set, element.key)));
     }
-    let (early, late): (Vec<_>, Vec<_>) = ports.iter().partition(|port| {
-        priority == EARLY_PRIORITY || early_elements.contains(&port.early_element())
-    });
+    let (early, late): (Vec<_>, Vec<_>) = ports
+        .iter()
+        .partition(|port| early_elements.contains(&port.early_element()));
     let mut problems = Vec::new();
     let rules = reference_rules(&mut context.nft)?;
     for port in late {

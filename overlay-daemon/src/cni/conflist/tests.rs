@@ -5,7 +5,7 @@ use node_host::host_addresses;
 
 use super::*;
 
-/// The recordings of release 0.5.0.
+/// The recordings of a release.
 const RELEASE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../tests/fixtures/releases/3c9d5199"
@@ -18,7 +18,7 @@ fn networks(cidrs: &[&str]) -> Vec<IpNetwork> {
 /// The recordings `kubernetes` and `services` are left out: their conflists depend on the host's
 /// sysctls, and on CIDRs that the daemon has discovered.
 #[test]
-fn conflists_from_earlier_releases_are_rendered_unchanged() {
+fn recorded_conflists_are_rendered_unchanged() {
     for recording in [
         "docker", "domains", "etcd", "gossip", "names", "networks", "policy",
     ] {

@@ -85,13 +85,9 @@ impl FlowClient {
             ..PeerRequest::without_flows()
         };
         let (mut stream, _) = self.send(node, request).await?;
-        let answer = messages::receive(&mut stream)
+        messages::receive(&mut stream)
             .await
-            .map_err(NodeFailure::Exchange)?;
-        // An older release ignores the question and starts sending a report, which does not parse
-        // as an `Answer`.
-        Ok(serde_json::from_value(answer)
-            .unwrap_or_else(|_| Answer::Unknown("it runs an older release".into())))
+            .map_err(NodeFailure::Exchange)
     }
 
     /// Connects to a node and sends the request. Returns the stream for the response, and the

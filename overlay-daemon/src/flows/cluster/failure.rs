@@ -44,10 +44,10 @@ impl NodeFailure {
             }
             Self::NoKey => about_keys(
                 "its key is not known",
-                "upgrade it if it runs an older release, or else run `heddle status` here and there",
+                both,
             ),
             Self::Connect(error) if error.kind() == ErrorKind::ConnectionRefused => format!(
-                "it refuses connections to TCP port {port}: start its daemon, or upgrade it if it runs an older release"
+                "it refuses connections to TCP port {port}: start its daemon"
             ),
             Self::Connect(error) => format!(
                 "no connection to TCP port {port} ({error}): check that the node runs, and that its firewall accepts this port from the other nodes"

@@ -24,8 +24,7 @@ pub(super) struct Greeting {
 pub(super) struct PeerRequest {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// Also asks for the open connections. Release 0.1.0 ignores this field and the next.
-    #[serde(default)]
+    /// Also asks for the open connections.
     pub open: bool,
     /// With a question, the response is an [`Answer`](::flows::Answer) instead of a report.
     pub question: Option<Question>,

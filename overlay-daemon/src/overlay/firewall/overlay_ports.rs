@@ -202,7 +202,7 @@ impl Firewall {
 
     /// Adds rules that check every datagram from a pod to the VXLAN port, not just a flow's first,
     /// because VXLAN is unauthenticated. This covers replies (which keep their ports), masquerading
-    /// by other programs, and nodes whose Heddle version relies on the sender to filter.
+    /// by other programs, and nodes that rely on the sender to filter.
     fn add_vxlan_rules(&self, rules: &mut FirewallRules) {
         let port = Expr::destination_port(self.vxlan_port);
         rules.add(FROM_PODS, port, Expr::goto(POD_VXLAN));

@@ -124,7 +124,7 @@ impl TunnelState {
             pod_cidrs: BTreeSet::new(),
             transit_ips: BTreeSet::new(),
         };
-        // Transit addresses are IPv6, and peers of an older version have none.
+        // Transit addresses are IPv6.
         if self.has_ipv6
             && let Some(transit) = self.transit.as_deref()
             && let Some(node) = transit.peers.get(name)
