@@ -2,6 +2,7 @@
 //! and container runtimes.
 
 pub mod conflists;
+pub mod cpu_statistics;
 pub mod forwarding;
 pub mod leases;
 mod links;

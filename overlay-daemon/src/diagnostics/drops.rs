@@ -16,8 +16,8 @@ use node_api::names::DEVICES;
 use node_api::status::drops::{
     CHECKSUM, CONNTRACK, OUTSIDE_VPN, REVERSE_PATH, SOURCE_CHECK, VXLAN,
 };
-use node_host::source_check;
 use node_host::tables::TABLE;
+use node_host::{cpu_statistics, source_check};
 use parking_lot::Mutex;
 use tracing::debug;
 
@@ -143,6 +143,9 @@ fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
 }
 
 /// Reads the kernel's drop counters, by reason. Counters that this kernel lacks are 0.
+///
+/// `procfs` cannot read `netstat`, and rejects `snmp` and `snmp6` if any counter is missing, including
+/// those of the deprecated UDP-Lite.
 fn read_kernel_counters() -> BTreeMap<&'static str, u64> {
     let checksum_v4 = value_in_column(&read_text("/proc/net/snmp"), "Udp:", "InCsumErrors");
     let checksum_v6 = value_in_line(&read_text("/proc/net/snmp6"), "Udp6InCsumErrors");
@@ -151,7 +154,7 @@ fn read_kernel_counters() -> BTreeMap<&'static str, u64> {
         "TcpExt:",
         "IPReversePathFilter",
     );
-    let conntrack = conntrack_drops(&read_text("/proc/net/stat/nf_conntrack"));
+    let conntrack = cpu_statistics::column(&read_text("/proc/net/stat/nf_conntrack"), "drop").sum();
     let vxlan = DEVICES.into_iter().map(device_drops).sum();
     BTreeMap::from([
         (CHECKSUM, checksum_v4 + checksum_v6),
@@ -213,20 +216,6 @@ fn value_in_line(text: &str, name: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// Sums the `drop` column of /proc/net/stat/nf_conntrack over all CPUs, or returns 0 if there is no
-/// such column. The values are hexadecimal.
-fn conntrack_drops(text: &str) -> u64 {
-    let mut lines = text.lines();
-    let names = lines.next().unwrap_or_default();
-    let Some(column) = names.split_whitespace().position(|name| name == "drop") else {
-        return 0;
-    };
-    let values = lines.filter_map(|line| line.split_whitespace().nth(column));
-    values
-        .filter_map(|value| u64::from_str_radix(value, 16).ok())
-        .sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -239,9 +228,6 @@ mod tests {
         assert_eq!(value_in_column("", "Udp:", "InCsumErrors"), 0);
         let snmp6 = "Udp6InErrors      \t3\nUdp6InCsumErrors  \t4\n";
         assert_eq!(value_in_line(snmp6, "Udp6InCsumErrors"), 4);
-        let stat = "entries  insert_failed drop early_drop\n00000000  00000001 0000000a 00000003\n00000000  00000001 00000010 00000003\n";
-        assert_eq!(conntrack_drops(stat), 26);
-        assert_eq!(conntrack_drops(""), 0);
     }
 
     #[test]

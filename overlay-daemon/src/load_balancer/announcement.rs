@@ -7,10 +7,11 @@
 //! Documentation/bpf/bpf_prog_run.rst) of `bpf/send_frame.c`, which transmits it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::ops::Range;
 
 use aya::programs::SchedClassifier;
 use aya::{Ebpf, TestRun, TestRunOptions, include_bytes_aligned};
+use etherparse::icmpv6::NeighborAdvertisementHeader;
+use etherparse::{ArpEthIpv4Packet, ArpOperation, Icmpv6Type, PacketBuilder};
 use netlink::Mac;
 use node_api::{Problem, error_chain};
 use tracing::debug;
@@ -22,13 +23,6 @@ const PROGRAM: &str = "heddle_announce";
 /// The offset of `mark` in `struct __sk_buff` (include/uapi/linux/bpf.h).
 const MARK_OFFSET: usize = 8;
 const MIN_FRAME_LENGTH: usize = 60;
-// ARP operation codes (RFC 826).
-const ARP_REQUEST: u8 = 1;
-const ARP_REPLY: u8 = 2;
-// EtherType values.
-const TYPE_IPV4: [u8; 2] = [0x08, 0x00];
-const TYPE_ARP: [u8; 2] = [0x08, 0x06];
-const TYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 
 /// Sends announcements through the loaded eBPF program.
 pub(super) struct Announcer(Ebpf);
@@ -55,12 +49,16 @@ impl Announcer {
         };
         let frames = match address {
             // Some routers accept only requests, others only replies.
-            IpAddr::V4(v4) => vec![arp(ARP_REQUEST, mac, v4), arp(ARP_REPLY, mac, v4)],
+            IpAddr::V4(v4) => vec![
+                arp(ArpOperation::REQUEST, mac, v4),
+                arp(ArpOperation::REPLY, mac, v4),
+            ],
             IpAddr::V6(v6) => vec![advertisement(mac, v6)],
         };
         // The program reads the link index from the mark.
         let context = [&[0; MARK_OFFSET][..], &link.to_ne_bytes()].concat();
-        for frame in frames {
+        // These frames are far below the lengths that the builder rejects.
+        for frame in frames.into_iter().flatten() {
             let options = TestRunOptions {
                 data_in: Some(&frame),
                 ctx_in: Some(&context),
@@ -90,80 +88,76 @@ fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
 }
 
 /// Builds a gratuitous ARP request or reply frame (RFC 5227, section 3; RFC 5944, section 4.6).
-fn arp(operation: u8, mac: Mac, address: Ipv4Addr) -> Vec<u8> {
+fn arp(operation: ArpOperation, mac: Mac, address: Ipv4Addr) -> Option<Vec<u8>> {
     const BROADCAST: [u8; 6] = [0xff; 6];
-    const HARDWARE_ETHERNET: [u8; 2] = [0, 1];
-    /// The lengths of a MAC address and of an IPv4 address.
-    const ADDRESS_LENGTHS: [u8; 2] = [6, 4];
-    let mac = mac.bytes();
-    let address = address.octets();
-    let ethernet = [&BROADCAST[..], &mac, &TYPE_ARP].concat();
-    let header = [
-        HARDWARE_ETHERNET,
-        TYPE_IPV4,
-        ADDRESS_LENGTHS,
-        [0, operation],
-    ]
-    .concat();
-    // Sender and target are the same.
-    let host = [&mac[..], &address].concat();
-    let mut frame = [&ethernet[..], &header, &host, &host].concat();
+    let packet = ArpEthIpv4Packet {
+        operation,
+        sender_mac: mac.bytes(),
+        sender_ipv4: address.octets(),
+        target_mac: mac.bytes(),
+        target_ipv4: address.octets(),
+    };
+    let mut frame = Vec::new();
+    PacketBuilder::ethernet2(mac.bytes(), BROADCAST)
+        .arp(packet.to_arp_packet())
+        .write_to_vec(&mut frame)
+        .ok()?;
     frame.resize(MIN_FRAME_LENGTH, 0);
-    frame
+    Some(frame)
 }
 
 /// The frame of an unsolicited neighbour advertisement to all nodes (RFC 4861, sections 4.4 and
 /// 7.2.6).
-fn advertisement(mac: Mac, address: Ipv6Addr) -> Vec<u8> {
-    const ICMPV6: u8 = 58;
-    const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
-    /// The length of the ICMPv6 message.
-    const LENGTH: u8 = 32;
-    const CHECKSUM: Range<usize> = 2..4;
-    /// The same flags as in the kernel's own answers. The router flag is set because the node
-    /// forwards packets.
-    const ROUTER_AND_OVERRIDE: u8 = 0xa0;
+fn advertisement(mac: Mac, address: Ipv6Addr) -> Option<Vec<u8>> {
     /// The type of the option "target link-layer address", and its length in units of eight bytes.
     const MAC_OPTION: [u8; 2] = [2, 1];
-    const VERSION_6: u8 = 0x60;
     /// Receivers accept no other hop limit.
     const HOP_LIMIT: u8 = 255;
+    const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
-    let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets();
-    let mac = mac.bytes();
-    let address = address.octets();
-
-    // The fields are type, code, checksum (filled in below), flags, and three reserved bytes.
-    let icmp_header = [
-        NEIGHBOUR_ADVERTISEMENT,
-        0,
-        0,
-        0,
-        ROUTER_AND_OVERRIDE,
-        0,
-        0,
-        0,
-    ];
-    let mut message = [&icmp_header[..], &address, &MAC_OPTION, &mac].concat();
-    // The pseudo-header's zero padding is omitted, since it does not affect the sum.
-    let pseudo_header = [&address[..], &all_nodes, &[0, LENGTH, 0, ICMPV6]].concat();
-    let sum = checksum(&[&pseudo_header[..], &message].concat());
-    message[CHECKSUM].copy_from_slice(&sum.to_be_bytes());
-
-    let ethernet = [&ALL_NODES_MAC[..], &mac, &TYPE_IPV6].concat();
-    // The fields are version, traffic class and flow label (four bytes), payload length (two), next
-    // header, hop limit.
-    let ip_start = [VERSION_6, 0, 0, 0, 0, LENGTH, ICMPV6, HOP_LIMIT];
-    [&ethernet[..], &ip_start, &address, &all_nodes, &message].concat()
+    // The same flags as in the kernel's own answers. The node is a router because it forwards
+    // packets.
+    let flags = NeighborAdvertisementHeader {
+        router: true,
+        solicited: false,
+        r#override: true,
+    };
+    let payload = [&address.octets()[..], &MAC_OPTION, &mac.bytes()].concat();
+    let mut frame = Vec::new();
+    PacketBuilder::ethernet2(mac.bytes(), ALL_NODES_MAC)
+        .ipv6(address.octets(), ALL_NODES.octets(), HOP_LIMIT)
+        .icmpv6(Icmpv6Type::NeighborAdvertisement(flags))
+        .write_to_vec(&mut frame, &payload)
+        .ok()?;
+    Some(frame)
 }
 
-/// The Internet checksum (RFC 1071) of an even number of bytes.
-fn checksum(bytes: &[u8]) -> u16 {
-    let mut sum: u16 = 0;
-    for pair in bytes.chunks_exact(2) {
-        let word = u16::from_be_bytes([pair[0], pair[1]]);
-        let (low_bits, has_carry) = sum.overflowing_add(word);
-        sum = low_bits + u16::from(has_carry);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mac() -> Mac {
+        "02:00:00:00:00:01".parse().unwrap()
     }
-    !sum
+
+    #[test]
+    fn gratuitous_arp_names_the_host_twice_and_is_padded() {
+        let frame = arp(ArpOperation::REPLY, mac(), Ipv4Addr::new(192, 0, 2, 7)).unwrap();
+        let headers = "ffffffffffff02000000000108060001080006040002";
+        let host = "020000000001c0000207";
+        assert_eq!(
+            hex::encode(frame),
+            format!("{headers}{host}{host}{}", "00".repeat(18))
+        );
+    }
+
+    #[test]
+    fn advertisement_has_its_flags_option_and_checksum() {
+        let frame = advertisement(mac(), "fd00::7".parse().unwrap()).unwrap();
+        let address = "fd000000000000000000000000000007";
+        let ethernet = "33330000000102000000000186dd";
+        let ip = format!("6000000000203aff{address}ff020000000000000000000000000001");
+        let icmp = format!("8800da8ea0000000{address}0201020000000001");
+        assert_eq!(hex::encode(frame), format!("{ethernet}{ip}{icmp}"));
+    }
 }

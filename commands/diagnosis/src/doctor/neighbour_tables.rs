@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use node_host::cpu_statistics::column;
+
 use super::context::Context;
 use super::problem::NodeProblem;
 
@@ -25,8 +27,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
 /// The kernel doesn't record when the table overflowed, so the severity depends on its current
 /// size.
 fn examine(family: &str, statistics: &str, limit: u64) -> Option<NodeProblem> {
-    let entries = column(statistics, "entries")?.next()?;
-    let overflows: u64 = column(statistics, "table_fulls")?.sum();
+    let entries = column(statistics, "entries").next()?;
+    let overflows: u64 = column(statistics, "table_fulls").sum();
     // After an overflow, the kernel can shrink the table to `gc_thresh2`, usually half the limit.
     if overflows == 0 || entries < limit / 3 {
         return None;
@@ -49,20 +51,6 @@ fn examine(family: &str, statistics: &str, limit: u64) -> Option<NodeProblem> {
         format!("it is full, so packets are lost: {usage}"),
         remedy,
     ))
-}
-
-/// The values in a column, one per CPU.
-fn column(statistics: &str, name: &str) -> Option<impl Iterator<Item = u64>> {
-    let mut lines = statistics.lines();
-    let index = lines
-        .next()?
-        .split_whitespace()
-        .position(|title| title == name)?;
-    Some(
-        lines.filter_map(move |line| {
-            u64::from_str_radix(line.split_whitespace().nth(index)?, 16).ok()
-        }),
-    )
 }
 
 #[cfg(test)]
