@@ -61,6 +61,7 @@ pub fn cases() -> Vec<Case> {
         paths::lost_ipv6_is_reported_on_both_nodes,
         paths::lost_ipv6_that_never_worked_fails_only_when_used,
         paths::host_without_ipv6_raises_no_alarm_on_its_peers,
+        cluster::node_that_is_too_old_is_reported_with_the_way_out,
         cluster::printed_command_removes_a_difference,
         cluster::contradictory_and_hostile_reports_are_limited,
     ]

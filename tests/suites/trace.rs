@@ -32,7 +32,7 @@ pub fn cases() -> Vec<Case> {
         oracle::all_policy_service_and_egress_faults_agree_with_a_connection,
         probe::probe_is_invisible_to_the_server_and_flows,
         probe::probe_tolerates_loss_and_reports_untested_ports: [Need::Program("setpriv")],
-        probe::previous_release_gets_no_probe_that_it_would_record: [Need::Release(PREVIOUS)],
+        probe::previous_release_gets_the_probe_and_records_no_flow: [Need::Release(PREVIOUS)],
         scale::trace_is_fast_with_1000_peers,
         services::rules_of_every_proxy_mode_are_followed:
             [Need::Program("iptables-nft"), Need::Program("iptables-legacy"), Need::BridgeNetfilter],

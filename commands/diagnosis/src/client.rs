@@ -10,6 +10,8 @@ use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use nix::unistd::Pid;
 use node_api::config::SOCKET;
+use node_api::release::{OLDEST_SUPPORTED, is_too_old};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
@@ -43,6 +45,11 @@ pub enum Error {
     /// The path contains characters that are not allowed in a URI.
     #[error("invalid request path: {0}")]
     Path(#[source] hyper::http::Error),
+    /// The request failed, and the daemon has this unsupported version.
+    #[error(
+        "the daemon is too old: it runs {0}, and this command needs {OLDEST_SUPPORTED} or later"
+    )]
+    TooOld(String),
     /// The response is not the expected JSON document.
     #[error(
         "cannot decode the daemon's response: {0}: use the same version of `heddle` and the daemon"
@@ -79,11 +86,44 @@ fn remedy(error: &io::Error) -> &'static str {
 /// Requests a JSON document from the daemon whose socket is in `run_dir`.
 pub async fn get<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Result<T, Error> {
     let (_, body) = request(run_dir, Method::GET, path).await?;
-    Ok(serde_json::from_slice(&body)?)
+    decode(run_dir, &body).await
 }
 
-/// Asks the daemon to send large probes immediately, and waits for the results. Daemons older than
-/// 0.3.0 send them continuously.
+/// Decodes a response of the daemon whose socket is in `run_dir`.
+pub async fn decode<T: DeserializeOwned>(run_dir: &Path, body: &[u8]) -> Result<T, Error> {
+    match serde_json::from_slice(body) {
+        Ok(document) => Ok(document),
+        Err(error) => Err(too_old_or(run_dir, error.into()).await),
+    }
+}
+
+/// The error for a response that has an error status and no explanation.
+pub async fn unexplained(run_dir: &Path, status: StatusCode) -> Error {
+    let sentence = format!(
+        "the daemon responds with {status}: use the same version of `heddle` and the daemon"
+    );
+    too_old_or(run_dir, Error::Rejected(sentence)).await
+}
+
+/// Blames an unexpected response on the daemon's release, if that is unsupported.
+async fn too_old_or(run_dir: &Path, error: Error) -> Error {
+    match daemon_version(run_dir).await {
+        Ok(version) if is_too_old(&version) => Error::TooOld(version),
+        _ => error,
+    }
+}
+
+/// The daemon's version. Unlike the whole status, it can be read from every release.
+pub async fn daemon_version(run_dir: &Path) -> Result<String, Error> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        version: String,
+    }
+    let (_, body) = request(run_dir, Method::GET, "/status").await?;
+    Ok(serde_json::from_slice::<Versioned>(&body)?.version)
+}
+
+/// Asks the daemon to send large probes immediately, and waits for the results.
 pub async fn measure_mtus(run_dir: &Path) {
     // If the daemon isn't running, the status request that follows will report it.
     let _ = request_within(
@@ -127,17 +167,12 @@ pub async fn get_slowly<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Resu
     let (status, body) =
         request_within(SLOW_RESPONSE_TIMEOUT, run_dir, Method::GET, path, None).await?;
     if status.is_success() {
-        return Ok(serde_json::from_slice(&body)?);
+        return decode(run_dir, &body).await;
     }
-    let sentence = match String::from_utf8_lossy(&body).trim() {
-        "" => {
-            format!(
-                "the daemon responds with {status}: use the same version of `heddle` and the daemon"
-            )
-        }
-        sentence => sentence.to_owned(),
-    };
-    Err(Error::Rejected(sentence))
+    match String::from_utf8_lossy(&body).trim() {
+        "" => Err(unexplained(run_dir, status).await),
+        sentence => Err(Error::Rejected(sentence.to_owned())),
+    }
 }
 
 /// Sends a request, and waits at most `limit` for the complete response.
@@ -168,4 +203,69 @@ async fn send(
     let mut connection = Connection::over(stream, MAX_RESPONSE_LENGTH).await?;
     let response = connection.send(method, path, body).await?;
     Ok((response.status(), response.into_body()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::os::unix::net::UnixListener;
+
+    use node_api::status::Status;
+    use tempfile::TempDir;
+
+    use super::*;
+
+    /// The run directory of a daemon whose only document is a status with nothing but `version`.
+    fn daemon(version: &str) -> TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        let listener = UnixListener::bind(directory.path().join(SOCKET)).unwrap();
+        let document = serde_json::json!({"version": version}).to_string();
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                let mut stream = stream.unwrap();
+                let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+                let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+                let (status, body) = if head[0].starts_with("GET /status ") {
+                    (200, document.as_str())
+                } else {
+                    (404, "")
+                };
+                let length = body.len();
+                write!(
+                    stream,
+                    "HTTP/1.1 {status} X\r\ncontent-length: {length}\r\n\r\n{body}"
+                )
+                .unwrap();
+            }
+        });
+        directory
+    }
+
+    #[tokio::test]
+    async fn unexpected_response_of_an_unsupported_daemon_names_its_version() {
+        let daemon = daemon("0.0.9");
+        for error in [
+            get::<Status>(daemon.path(), "/status").await.unwrap_err(),
+            get::<Value>(daemon.path(), "/events").await.unwrap_err(),
+            get_slowly::<Value>(daemon.path(), "/flows")
+                .await
+                .unwrap_err(),
+        ] {
+            assert!(
+                matches!(&error, Error::TooOld(version) if version == "0.0.9"),
+                "{error}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn supported_daemon_is_not_called_too_old() {
+        let daemon = daemon(&OLDEST_SUPPORTED.to_string());
+        let error = get::<Status>(daemon.path(), "/status").await.unwrap_err();
+        assert!(matches!(error, Error::Decode(_)), "{error}");
+        let error = get_slowly::<Value>(daemon.path(), "/flows")
+            .await
+            .unwrap_err();
+        assert!(matches!(error, Error::Rejected(_)), "{error}");
+    }
 }

@@ -5,6 +5,8 @@
 
 mod check;
 mod differences;
+mod groups;
+mod too_old;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,6 +25,8 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::check::{Connectivity, PathProblem, check};
 pub use self::differences::{Difference, differences};
+pub use self::groups::{format_groups, some_of};
+pub use self::too_old::TooOld;
 
 /// How many nodes are queried at once. Their responses fit in a socket's default receive buffer.
 const GROUP_SIZE: usize = 64;
@@ -30,6 +34,8 @@ const GROUP_SIZE: usize = 64;
 const ATTEMPTS: usize = 3;
 /// How long each attempt waits for responses.
 const TIMEOUT: Duration = Duration::from_millis(300);
+/// The time limit of [`peer_versions`]. It covers all attempts for one group with a silent peer.
+const VERSIONS_TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// A node in the cluster, as known to the local node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -42,6 +48,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// The node's name and its daemon's version, if the daemon responds.
+    pub fn name_and_version(&self) -> Option<(&str, &str)> {
+        Some((&self.name, &self.summary.as_ref()?.version))
+    }
+
     /// The node's shared settings, if it reports them.
     pub fn settings(&self) -> Option<&SharedSettings> {
         self.summary.as_ref()?.settings.as_ref()
@@ -83,6 +94,29 @@ pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
         });
     }
     Ok(nodes)
+}
+
+/// The versions of the established peers, by name. Unlike [`nodes`], this only uses the overlay,
+/// and leaves out the peers that it has not got to within [`VERSIONS_TIMEOUT`].
+///
+/// # Errors
+/// If no socket can be created.
+pub async fn peer_versions(status: &Status, probe_port: u16) -> io::Result<BTreeMap<&str, String>> {
+    let mut versions = BTreeMap::new();
+    let Some(own_cidr) = status.pod_cidrs.first() else {
+        return Ok(versions);
+    };
+    let deadline = Instant::now() + VERSIONS_TIMEOUT;
+    for group in peers_in_overlay(status, *own_cidr).chunks(GROUP_SIZE) {
+        let query = query_from(own_cidr.network(), probe_port, group);
+        let Ok(summaries) = timeout_at(deadline, query).await else {
+            break;
+        };
+        for (name, summary) in summaries? {
+            versions.insert(name, summary.version);
+        }
+    }
+    Ok(versions)
 }
 
 /// The peers whose endpoint is in the same address family as `own_endpoint`.

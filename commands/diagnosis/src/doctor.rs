@@ -38,6 +38,7 @@ mod selinux;
 mod services;
 mod source_validation;
 mod sysctls;
+mod versions;
 mod vpn;
 
 use netlink::sysctl::Tree;
@@ -129,6 +130,11 @@ const CHECKS: &[Check] = &[
         name: "daemon",
         run: daemon::check,
         ok_text: "running and ready",
+    },
+    Check {
+        name: "versions",
+        run: versions::check,
+        ok_text: "no node runs an unsupported release",
     },
     Check {
         name: "ports",

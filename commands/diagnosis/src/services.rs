@@ -40,7 +40,7 @@ pub async fn list(config: &Config, scope: Option<String>) -> Result<Vec<ListedSe
             }
             StatusCode::NOT_FOUND => return Err(Error::WithoutKubernetes),
             StatusCode::SERVICE_UNAVAILABLE => return Err(Error::Incomplete),
-            _ => serde_json::from_slice(&body).map_err(client::Error::from)?,
+            _ => client::decode(&config.run_dir, &body).await?,
         };
         services.extend(page.services);
         selection.after = page.next;

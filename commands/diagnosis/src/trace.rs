@@ -123,7 +123,6 @@ pub fn trace(
         hops: Vec::new(),
         service: None,
         is_masqueraded: false,
-        older_peer: None,
     };
     let local_destination = destination.is_local().then_some(destination);
     // `step` alone doesn't say whether the packet arrives: for a Service, it covers only one
@@ -145,7 +144,6 @@ pub fn trace(
         live: None,
         port: None,
         other_family: None,
-        older_peer: tracer.older_peer,
         is_masqueraded: tracer.is_masqueraded,
     })
 }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use cli_common::output::{Format, Result, exit_code, table, wrapped_line};
-use diagnosis::cluster::{Connectivity, Difference, Node, check as evaluate, differences, nodes};
+use diagnosis::cluster::{
+    Connectivity, Difference, Node, TooOld, check as evaluate, differences, format_groups, nodes,
+    some_of,
+};
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
 
 use super::status::{established_of, readiness, request};
-
-/// How many nodes are named for each version or value.
-const LISTED_NODES: usize = 10;
 
 /// Differing versions and settings don't affect the exit code: they are normal during a rollout.
 pub async fn status(config: &Config, format: Format) -> Result {
@@ -77,6 +77,10 @@ pub fn text(nodes: &[Node], membership: MembershipKind, columns: usize) -> Strin
     for note in mixed_versions(nodes).into_iter().chain(uncompared(nodes)) {
         text += &wrapped_line(columns, "note: ", &note);
     }
+    if let Some(too_old) = TooOld::find(nodes.iter().filter_map(Node::name_and_version)) {
+        text += &wrapped_line(columns, "warning: ", &too_old.to_string());
+        text += &wrapped_line(columns, "  -> ", &TooOld::remedy());
+    }
     for difference in differences(nodes) {
         text += &difference_text(&difference, membership, columns);
     }
@@ -85,13 +89,11 @@ pub fn text(nodes: &[Node], membership: MembershipKind, columns: usize) -> Strin
 
 fn mixed_versions(nodes: &[Node]) -> Option<String> {
     let mut nodes_by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for node in nodes {
-        if let Some(summary) = &node.summary {
-            let names = nodes_by_version.entry(&summary.version).or_default();
-            names.push(&node.name);
-        }
+    for (name, version) in nodes.iter().filter_map(Node::name_and_version) {
+        nodes_by_version.entry(version).or_default().push(name);
     }
-    (nodes_by_version.len() > 1).then(|| format!("versions differ: {}", groups(&nodes_by_version)))
+    (nodes_by_version.len() > 1)
+        .then(|| format!("versions differ: {}", format_groups(&nodes_by_version)))
 }
 
 /// Names the nodes that respond without their settings.
@@ -106,7 +108,7 @@ fn uncompared(nodes: &[Node]) -> Option<String> {
 
 /// The values of a setting, and the commands that make them agree. Commands are never wrapped.
 fn difference_text(difference: &Difference, membership: MembershipKind, columns: usize) -> String {
-    let values = groups(&difference.nodes_by_value);
+    let values = format_groups(&difference.nodes_by_value);
     let line = format!("\"{}\" differs: {values}", difference.key);
     let commands = difference.commands();
     if commands.is_empty() {
@@ -123,22 +125,6 @@ fn difference_text(difference: &Difference, membership: MembershipKind, columns:
         text += &format!("     {command}\n");
     }
     text
-}
-
-/// Formats the groups as `0.6.0 on n1, n2; 0.7.0 on n3`.
-fn groups(nodes_by_value: &BTreeMap<&str, Vec<&str>>) -> String {
-    nodes_by_value
-        .iter()
-        .map(|(value, names)| format!("{value} on {}", some_of(names)))
-        .join("; ")
-}
-
-fn some_of(names: &[&str]) -> String {
-    let (listed, others) = names.split_at(names.len().min(LISTED_NODES));
-    match others.len() {
-        0 => listed.join(", "),
-        count => format!("{} and {count} more", listed.join(", ")),
-    }
 }
 
 /// What is wrong with a node: no response, its problem, or the peers that it does not reach.

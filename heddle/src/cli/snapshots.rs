@@ -176,6 +176,20 @@ fn cluster_status_shows_differing_versions_and_settings() {
 }
 
 #[test]
+fn cluster_status_shows_the_way_out_for_a_node_that_is_too_old() {
+    let node = |name: &str, version: &str| Node {
+        name: name.into(),
+        summary: Some(Summary {
+            version: version.into(),
+            ..Summary::of(&healthy_status())
+        }),
+    };
+    let nodes = [node("n1", "1.0.0"), node("n2", "0.0.9")];
+    let text = cluster::text(&nodes, MembershipKind::Gossip, TERMINAL_WIDTH);
+    assert_snapshot("cluster-too-old", &text);
+}
+
+#[test]
 fn cluster_check_matches_snapshots() {
     let status = healthy_status();
     // The status of another node, which receives these packets of n1.

@@ -82,7 +82,7 @@ impl Request<'_> {
             other = followed.ok().map(|trace| (trace, from));
         }
         let test = |trace: &mut Trace, from: &str| {
-            trace::test_port(self.config, self.status, trace, from, self.packet);
+            trace::test_port(self.config, trace, from, self.packet);
         };
         thread::scope(|scope| {
             if let Some((other, from)) = &mut other {

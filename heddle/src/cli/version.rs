@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use cli_common::output::{Format, Result};
 use diagnosis::client;
 use node_api::config::Config;
-use node_api::status::Status;
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -16,12 +15,11 @@ struct Versions {
 }
 
 pub async fn run(config: &Config, format: Format) -> Result {
-    let status = client::get::<Status>(&config.run_dir, "/status").await;
     let versions = Versions {
         heddle: env!("CARGO_PKG_VERSION"),
         // A missing daemon is a result of this command, not a failure. `heddle status` shows the
         // error.
-        daemon: status.ok().map(|status| status.version),
+        daemon: client::daemon_version(&config.run_dir).await.ok(),
     };
     format.print(&versions, |Versions { heddle, daemon }, _columns| {
         let daemon = daemon.as_deref().unwrap_or("does not respond");

@@ -53,10 +53,8 @@ pub struct Status {
     /// Other information for the operator.
     pub notes: Vec<String>,
     /// Problems that do not affect this node's readiness.
-    #[serde(default)]
     pub warnings: Vec<Warning>,
     /// Packets that the host or a guard dropped in the last ten seconds, by reason.
-    #[serde(default)]
     pub drops: BTreeMap<String, u64>,
     /// This node's subnets.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
@@ -73,25 +71,19 @@ pub struct Status {
     /// The path of the conflist, if it exists.
     pub conflist: Option<String>,
     /// Whether packets between pods on different nodes are encrypted; null if encryption is off.
-    #[serde(default)]
     pub encryption: Option<EncryptionState>,
     /// The state of the fast path, if it is enabled.
-    #[serde(default)]
     pub fast_path: Option<FastPathState>,
     /// Whether NetworkPolicies are applied, if `network_policy` is on.
-    #[serde(default)]
     pub network_policy: Option<PolicyState>,
     /// A summary of the Services, if `services` is on.
-    #[serde(default)]
     pub services: Option<ServicesState>,
     /// The Services with the annotation `heddle.dev/egress`; omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub egress: Vec<EgressService>,
     /// The sessions with BGP peers.
-    #[serde(default)]
     pub bgp: Vec<BgpSession>,
-    /// The applied values of the settings that should be the same on all nodes. Omitted by
-    /// versions before 0.6.0.
+    /// The applied values of the settings that should be the same on all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_settings: Option<SharedSettings>,
     /// The peers by name.
@@ -101,7 +93,6 @@ pub struct Status {
     /// The number of changed kernel objects since the daemon started.
     pub writes: u64,
     /// The number of changed kernel objects, by kind.
-    #[serde(default)]
     pub changes: BTreeMap<String, u64>,
 }
 

@@ -215,7 +215,7 @@ fn omissions_of_node(
     // `open` says whether the flows include all connections that are open on the node.
     if !coverage.open {
         omissions.push(Omission::decisive(format!(
-            "node {node} has not reported all open connections: upgrade it, or see its log"
+            "node {node} has not reported all open connections: see its log"
         )));
     }
     let has_begun_late = cluster_start

@@ -16,7 +16,6 @@ pub struct Description {
     /// The newest versions of the objects that the rules reflect.
     pub versions: Versions,
     /// Which pods `versions.pods` covers. Other pods have no effect on the rules.
-    #[serde(default)]
     pub pod_scope: PodScope,
 }
 
@@ -32,7 +31,6 @@ pub enum PodScope {
 /// The newest `metadata.resourceVersion` for each kind of object, or 0 before the first change.
 /// Since Kubernetes 1.35, the API guarantees that these are increasing numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Versions {
     pub namespaces: u64,
     pub network_policies: u64,

@@ -11,6 +11,7 @@ use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
+use super::doctor;
 use crate::overlay::observability::unpack;
 
 /// From n1 to n3 by both address families, from n2 to n3 by IPv6, and all packets of a node whose
@@ -54,7 +55,7 @@ pub fn contradictory_and_hostile_reports_are_limited() -> Result {
     cluster.start()?;
     cluster.ready()?;
     cluster.members[2].stop(true)?;
-    let lost = json!({ "all": ["n1", "n1", "unknown", "\u{1b}[2J"] });
+    let lost = json!({ "all": ["n1", "n1", "unknown", "\u{1b}[2J"], "large": [] });
     let report = json!({
         "version": "\u{202e}1",
         "ready": true,
@@ -62,7 +63,7 @@ pub fn contradictory_and_hostile_reports_are_limited() -> Result {
         "established": 2,
         "unreachable": [],
         "problem": format!("\u{9b}2J{secret}"),
-        "losses": { "ipv4": lost, "ipv6": lost, "untested": 0, "later": [1] },
+        "losses": { "ipv4": lost, "ipv6": lost, "untested": 0, "left_out": 0, "later": [1] },
     });
     let _daemon = cluster.members[2].node.run(|| impersonate(&report))?;
 
@@ -98,6 +99,38 @@ pub fn contradictory_and_hostile_reports_are_limited() -> Result {
     );
     ensure!(file("cluster-check.json")?.contains("contradict each other"));
     ensure!(file("nftables.txt")?.contains("table inet heddle"));
+    Ok(())
+}
+
+pub fn node_that_is_too_old_is_reported_with_the_way_out() -> Result {
+    let mut cluster = Cluster::fixed("")?;
+    cluster.members[2].stop(true)?;
+    let none = json!({ "all": [], "large": [] });
+    let report = json!({
+        "version": "0.0.9",
+        "ready": true,
+        "peers": 2,
+        "established": 2,
+        "unreachable": [],
+        "losses": { "ipv4": none, "ipv6": none, "untested": 0, "left_out": 0 },
+    });
+    let _daemon = cluster.members[2].node.run(|| impersonate(&report))?;
+    // A silent peer must not hide the old one.
+    cluster.members[1].stop(true)?;
+
+    let n1 = &cluster.members[0];
+    let is_reported =
+        |text: &str| text.contains("too old: 0.0.9 on n3;") && text.contains("-> upgrade to ");
+    for command in ["doctor", "cluster status"] {
+        wait::until(TIMEOUT, command, || {
+            let output = n1.heddle(command).output()?;
+            ensure!(is_reported(&output.stdout), "{output:?}");
+            Ok(())
+        })?;
+    }
+    let (_, findings) = doctor(n1, "")?;
+    let is_note = |finding: &Value| finding["check"] == "versions" && finding["verdict"] == "note";
+    ensure!(findings.iter().any(is_note), "{findings:#?}");
     Ok(())
 }
 

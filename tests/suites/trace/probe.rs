@@ -4,11 +4,11 @@ use std::net::TcpListener;
 
 use anyhow::ensure;
 use lab::overlay::{Member, PROGRAM};
-use lab::probe::exchange;
+use lab::probe::{TcpEcho, exchange};
 use lab::releases::PREVIOUS;
 use lab::wait::TIMEOUT;
 use lab::{Result, wait};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::site::{DELETE_RULE, OPEN, Place, Site, Target, add_rule};
 use crate::compatibility::programs::Programs;
@@ -105,24 +105,36 @@ pub fn probe_tolerates_loss_and_reports_untested_ports() -> Result {
     })
 }
 
-pub fn previous_release_gets_no_probe_that_it_would_record() -> Result {
+/// Both the daemon beside the command and the destination's daemon are of the previous release,
+/// and record flows.
+pub fn previous_release_gets_the_probe_and_records_no_flow() -> Result {
     let mut site = Site::new()?;
     let to = site.addresses(Target::Far(PROBED))[0].to_string();
     let _server = listen(&site, Place::FarServer)?;
-    let member = &mut site.bed.cluster.members[2];
-    member.stop(false)?;
-    Programs::of_release(PREVIOUS)?.install(member)?;
-    member.start()?;
+    for index in [0, 2] {
+        let member = &mut site.bed.cluster.members[index];
+        member.stop(false)?;
+        Programs::of_release(PREVIOUS)?.install(member)?;
+        member.start()?;
+    }
     site.bed.cluster.ready()?;
-    let untested = "arrives; port 9000 was not tested: the daemon of n3 has another version";
-    wait::until(TIMEOUT, "the older daemon's reply", || {
-        site.expect_last_line(&to, true, untested)
-    })?;
-    // The older command gets its reply from the newer daemon too.
-    let words = format!("trace node {}", site.near.addresses[0]);
-    wait::until(TIMEOUT, "a trace from the older node", || {
+    Programs::current()?.install(site.member())?;
+    let versions = site.member().heddle("version --json").ok()?;
+    let versions: Value = serde_json::from_str(&versions)?;
+    ensure!(
+        versions["daemon"].is_string() && versions["daemon"] != versions["heddle"],
+        "{versions}"
+    );
+    wait_for_result(&site, &to, "answers")?;
+    expect_no_flow(&site, PROBED)?;
+
+    // The previous release's command tests its port on a node of this release too.
+    let server = site.bed.add_pod(1, "current", "server")?;
+    let _echo = TcpEcho::start(server.pod.space(), at("::", OPEN))?;
+    let words = format!("trace node {}:{OPEN}", server.addresses[0]);
+    wait::until(TIMEOUT, "a trace by the previous release", || {
         let output = site.bed.cluster.members[2].heddle(&words).ok()?;
-        ensure!(output.contains("port of"), "{output}");
+        ensure!(output.contains("port 8080 answers"), "{output}");
         Ok(())
     })
 }

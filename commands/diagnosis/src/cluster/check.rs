@@ -67,12 +67,6 @@ enum LostPackets {
 /// A set of paths between nodes, as a map from each receiver's name to its senders' names.
 type SendersByReceiver<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// The report from a daemon that is recent enough to report losses.
-struct NodeReport<'a> {
-    summary: &'a Summary,
-    losses: &'a Losses,
-}
-
 /// Evaluates the summaries of all nodes. `status` is the local node's status.
 pub fn check(status: &Status, config: &Config, nodes: &[Node]) -> Connectivity {
     let checker = Checker {
@@ -107,17 +101,25 @@ fn cidrs(status: &Status) -> BTreeMap<&str, &[IpNetwork]> {
     cidrs
 }
 
-/// The reports from nodes that responded and can report losses, keyed by node name.
-fn reports(nodes: &[Node]) -> BTreeMap<&str, NodeReport<'_>> {
-    let mut reports = BTreeMap::new();
-    for node in nodes {
-        if let Some(summary) = &node.summary
-            && let Some(losses) = &summary.losses
-        {
-            reports.insert(node.name.as_str(), NodeReport { summary, losses });
-        }
-    }
-    reports
+/// The reports from nodes that responded, keyed by node name.
+fn reports(nodes: &[Node]) -> BTreeMap<&str, &Summary> {
+    nodes
+        .iter()
+        .filter_map(|node| Some((node.name.as_str(), node.summary.as_ref()?)))
+        .collect()
+}
+
+/// The problem of the nodes that did not respond, if there are any.
+fn silent_nodes(nodes: &[Node]) -> Option<PathProblem> {
+    let silent = nodes.iter().filter(|node| node.summary.is_none());
+    let names: Vec<&str> = silent.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        unknown_paths(
+            &names,
+            "no response: the node is off or disconnected, or its daemon is not running",
+            "heddle doctor shows which of them is the cause",
+        )
+    })
 }
 
 /// What we know about the nodes. Both maps are keyed by node name.
@@ -125,7 +127,7 @@ struct Checker<'a> {
     /// See [`tunnel_port`].
     tunnel_port: Option<u16>,
     cidrs: BTreeMap<&'a str, &'a [IpNetwork]>,
-    reports: BTreeMap<&'a str, NodeReport<'a>>,
+    reports: BTreeMap<&'a str, &'a Summary>,
 }
 
 impl<'a> Checker<'a> {
@@ -141,7 +143,7 @@ impl<'a> Checker<'a> {
 
     /// All problems: first nodes without a report, then lost packets, then gaps in the reports.
     fn problems(&self, nodes: &[Node]) -> Vec<PathProblem> {
-        let mut problems = self.missing_reports(nodes);
+        let mut problems = Vec::from_iter(silent_nodes(nodes));
         let losses = self.losses();
         for (loss, paths) in &losses {
             problems.extend(self.group_paths(loss, paths.clone()));
@@ -152,45 +154,11 @@ impl<'a> Checker<'a> {
         problems
     }
 
-    /// Returns up to two problems: one for unresponsive nodes, and one for nodes whose daemon is
-    /// too old to report losses.
-    fn missing_reports(&self, nodes: &[Node]) -> Vec<PathProblem> {
-        let mut silent = Vec::new();
-        let mut outdated = Vec::new();
-        for node in nodes {
-            let name = node.name.as_str();
-            if self.reports.contains_key(name) {
-                continue;
-            }
-            if node.summary.is_none() {
-                silent.push(name);
-            } else {
-                outdated.push(name);
-            }
-        }
-        let mut problems = Vec::new();
-        if !silent.is_empty() {
-            problems.push(unknown_paths(
-                &silent,
-                "no response: the node is off or disconnected, or its daemon is not running",
-                "heddle doctor shows which of them is the cause",
-            ));
-        }
-        if !outdated.is_empty() {
-            problems.push(unknown_paths(
-                &outdated,
-                "the daemon has an earlier version, which does not report lost packets",
-                "update it",
-            ));
-        }
-        problems
-    }
-
     /// The paths that lose packets, by the kind of loss.
     fn losses(&self) -> BTreeMap<Loss, SendersByReceiver<'a>> {
         let mut losses: BTreeMap<Loss, SendersByReceiver> = BTreeMap::new();
         for (&to, report) in &self.reports {
-            for ((from, lost), families) in self.lost_families(to, report.losses) {
+            for ((from, lost), families) in self.lost_families(to, &report.losses) {
                 // If no packet of any family arrives, the sender cannot get replies. With a partial
                 // loss, it can.
                 let is_total = lost == LostPackets::All
@@ -235,7 +203,7 @@ impl<'a> Checker<'a> {
 
     /// Whether the node `name` reports that `peer` replies to its probes.
     fn receives_replies(&self, name: &str, peer: &str) -> bool {
-        let Some(NodeReport { summary, .. }) = self.reports.get(name) else {
+        let Some(summary) = self.reports.get(name) else {
             return false;
         };
         // A summary lists only as many unreachable peers as fit into its datagram.
@@ -346,13 +314,13 @@ impl<'a> Checker<'a> {
     fn gaps_in_report(
         &self,
         name: &str,
-        report: &NodeReport,
+        report: &Summary,
         losses: &BTreeMap<Loss, SendersByReceiver<'a>>,
     ) -> Vec<PathProblem> {
         let mut problems = Vec::new();
         let mut add =
             |cause: &str, remedy: &str| problems.push(unknown_paths(&[name], cause, remedy));
-        let found = report.summary.peers;
+        let found = report.peers;
         let expected = self.cidrs.len().saturating_sub(1);
         if found != expected {
             add(
@@ -377,7 +345,6 @@ impl<'a> Checker<'a> {
         }
         // Peers that the node cannot reach, even though no report shows a loss in either direction.
         let unexplained: Vec<&str> = report
-            .summary
             .unreachable
             .iter()
             .map(String::as_str)

@@ -114,7 +114,7 @@ mod tests {
 
     use super::*;
 
-    /// The advice for nodes n1, n2, … with these values. An empty one stands for an older node.
+    /// The advice for nodes n1, n2, … with these values. An empty one is not reported.
     fn advice(key: &str, values: &[&str]) -> Vec<String> {
         let node = |(value, number): (&&str, u32)| Node {
             name: format!("n{number}"),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn older_nodes_and_unsafe_values_count_as_unknown() {
+    fn missing_and_unsafe_values_count_as_unknown() {
         for other in ["", "a; b", "$(b)", "--config", "a\nb"] {
             assert!(advice("names_domain", &["a", other, other]).is_empty());
         }

@@ -10,6 +10,7 @@ use node_api::status::{About, Warning};
 use super::context::Context;
 use super::problem::NodeProblem;
 use crate::client;
+use crate::cluster::TooOld;
 
 const SUBJECT: &str = "heddle daemon";
 const KEYS: About = About::new("keys");
@@ -53,6 +54,13 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
                 SUBJECT,
                 format!("it is running, but hangs: {error}"),
                 remedy,
+            )]);
+        }
+        Err(error @ client::Error::TooOld(_)) => {
+            return Some(vec![NodeProblem::error(
+                SUBJECT,
+                error.to_string(),
+                TooOld::remedy(),
             )]);
         }
         Err(error) => {

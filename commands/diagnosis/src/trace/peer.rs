@@ -62,6 +62,10 @@ impl Tracer<'_> {
                 format!("{name} responds on the underlay, but not through the overlay"),
                 check_port,
             ),
+            (QueryResult::TooOld, _) => Hop {
+                effect: "unknown: the daemon there is too old; run heddle cluster status".into(),
+                ..hop.doubtful()
+            },
             // The ICMP error or the handshake came through the overlay, so the overlay works.
             (QueryResult::NoDaemon, _) | (QueryResult::SilentDaemon, QueryResult::NoDaemon) => {
                 Hop {
@@ -128,9 +132,6 @@ impl Tracer<'_> {
     fn pass_peer(&mut self, name: &str, query: &PathQuery, reply: &PathReply) -> Step {
         let workload = self.workload();
         let PathQuery { src, dst, .. } = *query;
-        if !reply.ignores_port_probes {
-            self.older_peer = Some(name.to_owned());
-        }
         if !reply.passes_rp_filter {
             let hop = Hop::new(name, "sysctl rp_filter", "").lost(
                 format!("the reverse path filter of {name} drops it: the response would take another path"),

@@ -12,12 +12,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::thread;
 
+use netlink::Handle;
 use netlink::conntrack::{self, Tuple};
 use netlink::netns::Netns;
-use netlink::{Handle, nft};
 use node_api::config::Config;
-use node_api::status::Status;
-use node_host::tables::FLOWS_TABLE;
 
 use self::finding::{Attempt, Finding};
 use self::server::LocalServer;
@@ -27,17 +25,11 @@ use super::result::{HopKind, Packet, PortResult, PortTest, Protocol, Trace};
 
 /// Tests `packet`'s port, if it has one, and updates the trace with the result. `from` is the
 /// trace's source.
-pub fn test_port(
-    config: &Config,
-    status: Option<&Status>,
-    trace: &mut Trace,
-    from: &str,
-    packet: Packet,
-) {
+pub fn test_port(config: &Config, trace: &mut Trace, from: &str, packet: Packet) {
     let Some(port) = packet.port else {
         return;
     };
-    let finding = match reason_to_skip(status, trace, packet) {
+    let finding = match reason_to_skip(trace, packet) {
         Some(reason) => Finding::NotTested(reason),
         None => probe(config, trace, from, port)
             .unwrap_or_else(|error| Finding::NotTested(format!("cannot send the probe: {error}"))),
@@ -51,7 +43,7 @@ pub fn test_port(
 }
 
 /// The reason for not sending a probe, if there is one.
-fn reason_to_skip(status: Option<&Status>, trace: &Trace, packet: Packet) -> Option<String> {
+fn reason_to_skip(trace: &Trace, packet: Packet) -> Option<String> {
     let protocol = match &trace.service {
         Some(service) => service.protocol,
         None => packet.protocol.unwrap_or_default(),
@@ -67,18 +59,7 @@ fn reason_to_skip(status: Option<&Status>, trace: &Trace, packet: Packet) -> Opt
     if trace.hops.iter().any(|hop| hop.kind == HopKind::Refusal) {
         return Some("Heddle's rules refuse the connection".to_owned());
     }
-    let other_version = status.filter(|status| status.version != env!("CARGO_PKG_VERSION"));
-    let node = other_version.map(|status| &status.node);
-    let node = node.or(trace.older_peer.as_ref())?;
-    records_flows().then(|| {
-        format!("the daemon of {node} has another version, and would record the probe as a flow")
-    })
-}
-
-/// Whether this node records allowed connections. Its peers are assumed to do the same.
-fn records_flows() -> bool {
-    let has_table = nft::Handle::new().and_then(|mut nft| nft.has_table(FLOWS_TABLE));
-    has_table.unwrap_or(true)
+    None
 }
 
 fn probe(config: &Config, trace: &mut Trace, from: &str, port: u16) -> io::Result<Finding> {

@@ -42,9 +42,6 @@ pub struct Trace {
     /// an address. It does not affect `arrives` or the exit code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other_family: Option<Box<Trace>>,
-    /// A node on the path whose daemon would record the probe of a port as a flow.
-    #[serde(skip)]
-    pub(super) older_peer: Option<String>,
     /// Whether the backends of the Service see this node as the source.
     #[serde(skip)]
     pub is_masqueraded: bool,

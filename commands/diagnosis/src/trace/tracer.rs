@@ -37,8 +37,6 @@ pub struct Tracer<'a> {
     pub service: Option<Service>,
     /// Whether the backends of that Service see this node as the source.
     pub is_masqueraded: bool,
-    /// A node on the path whose daemon would record the probe of a port as a flow.
-    pub older_peer: Option<String>,
 }
 
 impl Tracer<'_> {

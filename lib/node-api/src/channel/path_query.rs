@@ -7,7 +7,7 @@
 //! with a forged source address.
 //!
 //! Queries are not encrypted, because nodes share a key only with gossip; an observer learns no
-//! more than a ping would reveal. Older versions ignore trailing bytes, so a field can be appended
+//! more than a ping would reveal. Receivers ignore trailing bytes, so a field can be appended
 //! as long as zero means "absent". Any other change requires a new kind of query.
 
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ pub struct PathQuery {
     pub dst: IpAddr,
     /// Whether it arrives through VXLAN, not directly on the underlay.
     pub is_vxlan: bool,
-    /// The destination port of a TCP packet. The padding of an older query reads as `None`.
+    /// The destination port of a TCP packet.
     pub tcp_port: Option<u16>,
 }
 
@@ -50,7 +50,7 @@ pub struct PathReply {
     /// Whether Heddle has a route back to the source. True for sources outside the peers' pod
     /// CIDRs.
     pub has_return_route: bool,
-    /// Whether the node excludes port probes from its recorded flows. False before 0.6.0.
+    /// Always true. Otherwise `heddle trace` of 0.6.0 would skip its port test.
     pub ignores_port_probes: bool,
 }
 
@@ -125,8 +125,7 @@ impl PathReply {
         if found != id {
             return None;
         }
-        // The zero stands in for the last field, which older daemons do not send.
-        postcard::from_bytes(&[rest, &[0]].concat()).ok()
+        postcard::from_bytes(rest).ok()
     }
 }
 
@@ -173,7 +172,5 @@ mod tests {
         assert!(encoded.len() < encoded_query.len());
         assert_eq!(PathReply::decode(&encoded, 7), Some(reply));
         assert_eq!(PathReply::decode(&encoded, 8), None);
-        let of_older_daemon = PathReply::decode(&encoded[..encoded.len() - 1], 7).unwrap();
-        assert!(of_older_daemon.has_return_route && !of_older_daemon.ignores_port_probes);
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Like [path queries](super::path_query), they use the UDP port of the probes. The daemon responds
 //! only to addresses of known nodes, and a response is never longer than its query. Later versions
-//! may add fields to a [`Summary`]: unknown fields are ignored, and fields that older versions
-//! don't send are optional.
+//! may add fields to a [`Summary`]: unknown fields are ignored. A new field must be optional, or a
+//! node that is too old would look silent instead of being reported with its version.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,12 +31,10 @@ pub struct Summary {
     pub unreachable: Vec<String>,
     /// The node's first problem.
     pub problem: Option<String>,
-    /// Which peers' packets do not reach the node. Null if the node's daemon is too old to report
-    /// this.
-    #[serde(default)]
-    pub losses: Option<Losses>,
+    /// Which peers' packets do not reach the node.
+    pub losses: Losses,
     /// The node's values for the settings that should be the same on all nodes. Omitted if the
-    /// node's daemon is too old to report them, or if the response had no space for them.
+    /// response had no space for them, or if the node's release is too old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<SharedSettings>,
 }
@@ -44,7 +42,6 @@ pub struct Summary {
 /// The packets that do not arrive at a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(default)]
 pub struct Losses {
     /// IPv4 packets.
     pub ipv4: LossesByPeer,
@@ -59,7 +56,6 @@ pub struct Losses {
 /// The peers whose packets do not arrive, for one address family.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(default)]
 pub struct LossesByPeer {
     /// All packets from these peers are lost.
     pub all: Vec<String>,
@@ -97,7 +93,7 @@ impl Summary {
             established: status.peers.len() - unreachable.len(),
             unreachable,
             problem: status.problems.first().cloned(),
-            losses: Some(losses(status)),
+            losses: losses(status),
             settings: status.shared_settings.clone(),
         }
     }
@@ -132,21 +128,20 @@ impl Summary {
 
     /// Removes a name from the longest list. Returns whether there was one.
     fn remove_name(&mut self) -> bool {
-        if let Some(losses) = &mut self.losses {
-            let lists = [
-                &mut losses.ipv4.all,
-                &mut losses.ipv4.large,
-                &mut losses.ipv6.all,
-                &mut losses.ipv6.large,
-            ];
-            if let Some(longest) = lists.into_iter().max_by_key(|names| names.len())
-                && !longest.is_empty()
-                && longest.len() >= self.unreachable.len()
-            {
-                longest.pop();
-                losses.left_out += 1;
-                return true;
-            }
+        let losses = &mut self.losses;
+        let lists = [
+            &mut losses.ipv4.all,
+            &mut losses.ipv4.large,
+            &mut losses.ipv6.all,
+            &mut losses.ipv6.large,
+        ];
+        if let Some(longest) = lists.into_iter().max_by_key(|names| names.len())
+            && !longest.is_empty()
+            && longest.len() >= self.unreachable.len()
+        {
+            longest.pop();
+            losses.left_out += 1;
+            return true;
         }
         // These names need no counter: `peers` and `established` show how many are missing.
         self.unreachable.pop().is_some()
@@ -187,7 +182,7 @@ mod tests {
     fn replies_are_not_longer_than_queries() {
         let names: Vec<String> = (0..5000).map(|number| format!("node-{number}")).collect();
         let mut summary = Summary {
-            version: "0.1.0".into(),
+            version: "1.0.0".into(),
             peers: 5000,
             unreachable: names.clone(),
             problem: Some("no address".into()),
@@ -201,13 +196,13 @@ mod tests {
             all: names,
             large: Vec::new(),
         };
-        summary.losses = Some(Losses {
+        summary.losses = Losses {
             ipv4: lost.clone(),
             ipv6: lost,
             ..Losses::default()
-        });
+        };
         let decoded = transfer(&summary);
-        let losses = decoded.losses.expect("losses");
+        let losses = decoded.losses;
         let listed = [&losses.ipv4, &losses.ipv6].map(|lost| lost.all.len());
         assert!(listed.iter().all(|count| *count > 20), "{listed:?}");
         assert_eq!(listed.iter().sum::<usize>() + losses.left_out, 10_000);
@@ -239,15 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn earlier_and_later_versions_are_understood() {
-        let summary = |fields: &str| {
-            let bytes = format!(
-                "hdl&12345678{{\"version\":\"0\",\"ready\":true,\"peers\":0,\"established\":0,\"unreachable\":[]{fields}}}"
-            );
-            Summary::decode(bytes.as_bytes()).expect("a response").1
-        };
-        assert_eq!(summary("").losses, None);
-        let later = summary(r#","losses":{"untested":1,"new":2},"new":[3]"#);
-        assert_eq!(later.losses.map(|losses| losses.untested), Some(1));
+    fn summary_needs_no_settings_and_may_have_unknown_fields() {
+        let lost = r#"{"all":[],"large":[]}"#;
+        let losses =
+            format!(r#"{{"ipv4":{lost},"ipv6":{lost},"untested":1,"left_out":0,"new":2}}"#);
+        let bytes = format!(
+            r#"hdl&12345678{{"version":"0","ready":true,"peers":0,"established":0,"unreachable":[],"losses":{losses},"new":[3]}}"#
+        );
+        let (_, summary) = Summary::decode(bytes.as_bytes()).expect("a response");
+        assert_eq!((summary.losses.untested, summary.settings), (1, None));
     }
 }

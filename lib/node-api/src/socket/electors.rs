@@ -16,7 +16,6 @@ pub struct ElectorsStatus {
     /// The state of the last change, as this node knows it.
     pub change: ChangeState,
     /// Whether the nodes choose the electors automatically.
-    #[serde(default)]
     pub automatic: bool,
     /// The electors.
     pub electors: Vec<ListedElector>,

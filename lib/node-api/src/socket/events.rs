@@ -10,7 +10,6 @@ use crate::Severity;
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Event {
     /// Identifies the event until the daemon is restarted. An event keeps its ID when it recurs.
-    #[serde(default)]
     pub id: u64,
     /// The ID of the event that caused this one, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]

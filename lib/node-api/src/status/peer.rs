@@ -30,31 +30,23 @@ pub struct Peer {
     /// The reason for the state, if there is a problem.
     pub reason: Option<String>,
     /// With gossip: when the peer went down, in UTC (RFC 3339); null while it is running.
-    #[serde(default)]
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub down_since: Option<jiff::Timestamp>,
     /// The number of seconds until the next probe.
     pub next_probe_s: Option<u64>,
     /// Whether VXLAN is used because packets with pod addresses are lost on the direct path.
-    #[serde(default)]
     pub is_direct_path_filtered: bool,
     /// The peer's other underlay address, if the peer does not respond there.
-    #[serde(default)]
     pub unreachable_endpoint: Option<IpAddr>,
     /// The encrypted connection; null if packets to this peer are not encrypted.
-    #[serde(default)]
     pub tunnel: Option<Tunnel>,
     /// Whether the peer is hidden: behind NAT, and unable to accept incoming connections.
-    #[serde(default)]
     pub is_hidden: bool,
     /// The relay that carries the packets; null if they travel directly.
-    #[serde(default)]
     pub relay: Option<Relay>,
     /// Which IPv4 packets from the peer arrive; null if one of the nodes has no IPv4 subnet.
-    #[serde(default)]
     pub received_ipv4: Option<Received>,
     /// Which IPv6 packets from the peer arrive; null if one of the nodes has no IPv6 subnet.
-    #[serde(default)]
     pub received_ipv6: Option<Received>,
     /// If IPv4 works but IPv6 probes are lost: the direction and the likely cause. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -22,10 +22,8 @@ pub struct EncryptionState {
     /// Sent bytes.
     pub sent_bytes: u64,
     /// Unencrypted packets from this node that were dropped, because encryption is required.
-    #[serde(default)]
     pub dropped_sent: u64,
     /// Unencrypted packets from other hosts that were dropped, because encryption is required.
-    #[serde(default)]
     pub dropped_received: u64,
     /// Changes with the key of any node, and with relays. Events are derived from it.
     #[serde(skip)]
@@ -39,16 +37,12 @@ pub struct FastPathState {
     /// The number of pods that can use the fast path.
     pub links: usize,
     /// The number of connections that use the fast path.
-    #[serde(default)]
     pub connections: usize,
     /// The number of packets that the fast path has forwarded since the daemon started.
-    #[serde(default)]
     pub packets: u64,
     /// What has kept busy connections on the slow path in the last minute, most recent first.
-    #[serde(default)]
     pub obstacles: Vec<String>,
     /// Why packets could not bypass the VXLAN device when the node was last busy.
-    #[serde(default)]
     pub shortcut_obstacle: Option<String>,
     /// Why some overlay devices, or with encryption some pods, cannot use the fast path.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -67,7 +61,6 @@ pub struct PolicyState {
     pub sets: usize,
     /// The number of pods that bypass the policies within this node, because they were created
     /// before `network_policy` was enabled.
-    #[serde(default)]
     pub unprotected_pods: usize,
     /// The static pods (as `namespace/name`) whose labels are unknown because they have no mirror
     /// pod.
@@ -83,11 +76,9 @@ pub struct PolicyState {
     pub domain_problem: Option<String>,
     /// Why updates to policies, namespaces or pods are not arriving. The last known state stays
     /// applied.
-    #[serde(default)]
     pub outdated: Option<String>,
     /// Whether a policy is still waiting for the list of pods on other nodes. Until the list
     /// arrives, new connections that depend on those pods are dropped.
-    #[serde(default)]
     pub provisional: bool,
     /// Why the policies are not applied, or cannot be applied to a new pod.
     pub problem: Option<String>,
@@ -100,7 +91,6 @@ pub struct BgpSession {
     /// The peer's address.
     pub address: IpAddr,
     /// The interface of a link-local peer, if the configuration names one.
-    #[serde(default)]
     pub interface: Option<String>,
     /// The peer's AS number.
     pub asn: u32,
@@ -108,7 +98,6 @@ pub struct BgpSession {
     #[cfg_attr(feature = "schemas", schemars(with = "String"))]
     pub state: SessionState,
     /// Whether BFD packets arrive in both directions; null without BFD.
-    #[serde(default)]
     #[cfg_attr(feature = "schemas", schemars(with = "Option<String>"))]
     pub bfd: Option<BfdState>,
     /// When the session entered its current state (established or not), in UTC (RFC 3339).
@@ -121,7 +110,6 @@ pub struct BgpSession {
     /// routes.
     pub received_routes: u64,
     /// Which routes the peer does not get although the session is established, and why.
-    #[serde(default)]
     pub missing_routes: Option<String>,
     /// Why the last session ended, or why it could not start.
     pub last_error: Option<String>,

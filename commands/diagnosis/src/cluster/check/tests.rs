@@ -36,7 +36,6 @@ fn nodes() -> Vec<Node> {
     let summary = Summary {
         peers: 3,
         established: 3,
-        losses: Some(Losses::default()),
         ..Summary::default()
     };
     let nodes = NAMES.map(|name| Node {
@@ -56,7 +55,7 @@ fn lose(nodes: &mut [Node], from: &[&str], to: &str, families: &[IpFamily]) {
             summary.established -= 1;
         }
         if node.name == to {
-            let losses = summary.losses.as_mut().expect("losses");
+            let losses = &mut summary.losses;
             for family in families {
                 let lost = match family {
                     IpFamily::Ipv4 => &mut losses.ipv4,
@@ -127,18 +126,11 @@ fn losses_on_all_paths_of_a_node_are_one_problem() {
 }
 
 #[test]
-fn silent_and_outdated_nodes_are_reported_separately() {
+fn silent_node_is_reported_instead_of_its_lost_packets() {
     let mut nodes = nodes();
-    lose(&mut nodes, &["n3", "n4"], "n2", &BOTH);
+    lose(&mut nodes, &["n3"], "n2", &BOTH);
     nodes[2].summary = None;
-    nodes[3].summary.as_mut().expect("a summary").losses = None;
-    expect(
-        &nodes,
-        &[
-            " -> n3 : no response",
-            " -> n4 : the daemon has an earlier version",
-        ],
-    );
+    expect(&nodes, &[" -> n3 : no response"]);
 }
 
 #[test]
@@ -149,8 +141,8 @@ fn incomplete_reports_fail_the_check() {
         panic!("four nodes")
     };
     first.peers = 2;
-    second.losses.as_mut().expect("losses").untested = 1;
-    third.losses.as_mut().expect("losses").left_out = 7;
+    second.losses.untested = 1;
+    third.losses.left_out = 7;
     fourth.unreachable = vec!["n1".into()];
     expect(
         &nodes,
@@ -174,11 +166,11 @@ fn contradictory_and_hostile_reports_are_limited() {
     };
     hostile.established = usize::MAX;
     hostile.unreachable = names.to_vec();
-    hostile.losses = Some(Losses {
+    hostile.losses = Losses {
         ipv4: lost.clone(),
         ipv6: lost,
         ..Losses::default()
-    });
+    };
     expect(
         &nodes,
         &["n1 -> n3 IPv4,IPv6: the reports of the nodes contradict each other"],

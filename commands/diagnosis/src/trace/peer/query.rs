@@ -7,6 +7,7 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use node_api::channel::Kind;
 use node_api::channel::path_query::{PathQuery, PathReply, QUERY_LENGTH};
 use rand::TryRng;
 use rand::rngs::SysRng;
@@ -37,6 +38,8 @@ pub enum QueryResult {
     SilentDaemon,
     /// The peer's kernel reports that no process is listening on the port.
     NoDaemon,
+    /// The response lacks fields that every supported release sends.
+    TooOld,
     Reply(PathReply),
 }
 
@@ -147,9 +150,7 @@ fn connect(addresses: AddressPair, port: u16) -> io::Result<UdpSocket> {
 fn receive(socket: &UdpSocket, id: u64) -> QueryResult {
     let mut bytes = [0; QUERY_LENGTH];
     match socket.recv(&mut bytes) {
-        Ok(length) => {
-            PathReply::decode(&bytes[..length], id).map_or(QueryResult::Timeout, QueryResult::Reply)
-        }
+        Ok(length) => interpret(&bytes[..length], id),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => QueryResult::NoDaemon,
         // Either nothing has arrived yet, or an ICMP error says that the node is unreachable, which
         // we treat as a lost query.
@@ -157,11 +158,26 @@ fn receive(socket: &UdpSocket, id: u64) -> QueryResult {
     }
 }
 
+fn interpret(datagram: &[u8], id: u64) -> QueryResult {
+    if !datagram.starts_with(&Kind::PathReply.header(id)) {
+        return QueryResult::Timeout;
+    }
+    PathReply::decode(datagram, id).map_or(QueryResult::TooOld, QueryResult::Reply)
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
+
+    #[test]
+    fn reply_without_its_last_field_is_from_a_daemon_that_is_too_old() {
+        let reply = [Kind::PathReply.header(7), vec![0; 8]].concat();
+        assert!(matches!(interpret(&reply, 7), QueryResult::Reply(_)));
+        assert_eq!(interpret(&reply[..reply.len() - 1], 7), QueryResult::TooOld);
+        assert_eq!(interpret(&reply, 8), QueryResult::Timeout);
+    }
 
     #[test]
     fn query_with_a_port_is_repeated_for_a_busy_node() {

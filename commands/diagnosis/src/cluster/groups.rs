@@ -1,0 +1,25 @@
+//! Formats lists of nodes, which can be too long for a line.
+
+use std::collections::BTreeMap;
+
+use itertools::Itertools;
+
+/// How many nodes are named for each version or value.
+const LISTED_NODES: usize = 10;
+
+/// Formats the groups as `0.6.0 on n1, n2; 0.7.0 on n3`.
+pub fn format_groups(nodes_by_value: &BTreeMap<&str, Vec<&str>>) -> String {
+    nodes_by_value
+        .iter()
+        .map(|(value, names)| format!("{value} on {}", some_of(names)))
+        .join("; ")
+}
+
+/// Formats the names as `n1, n2`, or with a count of those that are left out.
+pub fn some_of(names: &[&str]) -> String {
+    let (listed, others) = names.split_at(names.len().min(LISTED_NODES));
+    match others.len() {
+        0 => listed.join(", "),
+        count => format!("{} and {count} more", listed.join(", ")),
+    }
+}
