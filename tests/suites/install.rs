@@ -56,7 +56,7 @@ pub fn cases() -> Vec<Case> {
         foreign_files::changed_files_are_kept,
         foreign_files::write_to_a_standard_name_changes_no_other_name,
         upkeep::doctor_names_damage_and_its_remedy_works: [Need::Link("vxlan")],
-        upkeep::moved_directory_works_after_an_upgrade: [Need::Link("vxlan")],
+        upkeep::moved_directory_works: [Need::Link("vxlan")],
         upgrade::new_version_replaces_the_old_one,
         upgrade::version_of_the_shell_installer_is_replaced,
         detection::directories_of_each_runtime_are_used,

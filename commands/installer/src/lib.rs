@@ -28,8 +28,8 @@
 //! - `node`: what else `--uninstall` restores on the node
 //! - `manifest`, `files`, `lock`, `signals`: the list of installed files, atomic writes, directory
 //!   locks, and deferred signals
-//! - [`platform`]: Docker's snap, SELinux labels and missing modules
-//! - [`kernel`]: probes for kernel features, also used by `heddle doctor`
+//! - [`platform`]: Docker's snap and SELinux labels
+//! - [`kernel`]: probes and remedies for kernel features, also used by `heddle doctor`
 
 mod apply;
 mod drivers;

@@ -4,9 +4,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use super::files;
-use super::kernel::Feature;
+use super::kernel::{Feature, feature_remedy};
 use super::manifest;
-use super::platform::feature_remedy;
 
 /// If a change has more files than this, its message counts them instead of listing them.
 const MAX_NAMES: usize = 20;

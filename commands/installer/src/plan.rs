@@ -75,10 +75,10 @@ impl<'a> Content<'a> {
             // e.g. from a full disk.
             Self::File { .. } => self.is_program() && manifest.lists(path),
             Self::Link(target) => *target == program::NAME && manifest.lists(path),
-            // Releases before 0.3.0 installed links, and their manifest may be lost.
+            // Whoever made a link to our binary, it is no other program's plugin.
             Self::Standard { .. } => *state == FileState::Present(program::link()),
         };
-        is_ours || manifest.installed(state, path) || is_launcher(path)
+        is_ours || manifest.installed(state, path)
     }
 
     /// Whether a path has this content. Files are compared byte by byte: that is much faster than a
@@ -100,13 +100,6 @@ impl<'a> Content<'a> {
             Self::Link(target) => Fingerprint::Link((*target).to_owned()),
         }
     }
-}
-
-/// Whether the file is the one-line script `#!DIRECTORY/heddle-cni`, which 0.3.0 installed under
-/// the standard names.
-fn is_launcher(path: &Path) -> bool {
-    let launcher = format!("#!{}\n", path.with_file_name(program::NAME).display());
-    files::has_content(path, launcher.as_bytes())
 }
 
 /// One file operation of an installation.

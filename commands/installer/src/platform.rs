@@ -3,8 +3,6 @@
 use std::fs;
 use std::path::Path;
 
-use netlink::features::{Feature, VXLAN};
-
 use super::drivers::has_docker;
 
 /// What `init`, `join` and `doctor` say about Docker's snap. Its dockerd keeps the containers'
@@ -74,20 +72,6 @@ fn selinux_label(path: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&label[..length]).into_owned())
 }
 
-/// What to do if the running kernel lacks a feature.
-pub fn feature_remedy(feature: &Feature) -> String {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    remedy_on_kernel(feature, release.trim())
-}
-
-fn remedy_on_kernel(feature: &Feature, release: &str) -> String {
-    // Ubuntu's kernel for the Raspberry Pi ships the module separately, so modprobe would fail.
-    if *feature == VXLAN && release.ends_with("-raspi") {
-        return "run `apt install linux-modules-extra-raspi`, and reboot".to_owned();
-    }
-    feature.remedy()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,12 +92,5 @@ mod tests {
         ] {
             assert_eq!(check(label), None, "{label}");
         }
-    }
-
-    #[test]
-    fn only_ubuntu_on_a_pi_needs_a_package_for_vxlan() {
-        let remedy = |release| remedy_on_kernel(&VXLAN, release);
-        assert!(remedy("5.15.0-1061-raspi").contains("linux-modules-extra-raspi"));
-        assert!(remedy("6.6.31+rpt-rpi-v8").contains("modprobe -a vxlan"));
     }
 }

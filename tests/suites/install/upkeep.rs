@@ -50,16 +50,10 @@ pub fn doctor_names_damage_and_its_remedy_works() -> Result {
     member.add_pod("web").map(drop)
 }
 
-/// The installation replaces the one-line files of 0.3.0, also without their manifest.
-pub fn moved_directory_works_after_an_upgrade() -> Result {
+pub fn moved_directory_works() -> Result {
     let cluster = installed_node()?;
     let member = &cluster.members[0];
     let node = member.node.space();
-    let launcher = format!(
-        "cd {BIN_DIR}; rm .heddle.manifest; echo '#!{BIN_DIR}/heddle-cni' >firewall; ./firewall"
-    );
-    sh(node, &launcher)?;
-    install(member)?;
     let about = sh(
         node,
         &format!("cp -a {BIN_DIR} /run/moved; rm {BIN_DIR}/*; /run/moved/firewall 2>&1"),

@@ -1,6 +1,6 @@
 //! The kernel features that the daemon and its conflist use with this configuration.
 
-use installer::platform::feature_remedy;
+use installer::kernel::feature_remedy;
 use netlink::features::{self, Feature};
 use node_api::config::{Config, Encryption, FastPath};
 use node_api::{Problem, Severity};
