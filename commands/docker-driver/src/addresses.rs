@@ -145,8 +145,8 @@ impl Pools {
     }
 
     /// Adds the released slot containing `address` to `pool`, unless a pool already has the
-    /// address. This covers addresses leased by a driver that had no pool file. They predate the
-    /// other slots, so they go first.
+    /// address. This covers addresses that were leased before the pool file was lost. They predate
+    /// the other slots, so they go first.
     pub fn adopt(&mut self, pool: PoolId, address: IpAddr) {
         let mut known = self.stored.slots.values().flatten();
         if known.any(|slot| slot.contains(&address)) {

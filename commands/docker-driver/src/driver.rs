@@ -49,8 +49,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Loads the previous driver's endpoints, deletes those without a link, and rebinds the host
-    /// ports of the rest.
+    /// Loads the previous driver's endpoints, and deletes those without a link.
     pub fn new(config: &Config, host: Arc<dyn Host>) -> Result<Self, Error> {
         let endpoints = host.endpoints().into_iter();
         let endpoints = endpoints.map(|endpoint| (endpoint.conf.attachment.clone(), endpoint));
@@ -64,13 +63,6 @@ impl Driver {
             containers: ContainerLocks::default(),
         };
         driver.delete_without_link()?;
-        for endpoint in driver.endpoints.lock().values() {
-            // Docker binds the ports that it publishes. The other ports were held by the previous
-            // driver, whose sockets are closed.
-            if !endpoint.details.leaves_ports_to_docker {
-                driver.host.hold_ports(endpoint, &endpoint.mappings());
-            }
-        }
         Ok(driver)
     }
 

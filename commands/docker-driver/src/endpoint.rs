@@ -50,8 +50,7 @@ pub struct Details {
     pub prefers_ipv4: bool,
     /// The path of the container's network namespace; `None` before Join.
     pub sandbox: Option<PathBuf>,
-    /// The servers from `--dns`, or from `dns` in daemon.json. `None` for endpoints created by
-    /// 0.1.0 build 3.
+    /// The servers from `--dns`, or from `dns` in daemon.json. `None` before CreateEndpoint.
     pub dns: Option<Vec<IpAddr>>,
     /// Whether the addresses come from a user-defined network's pool.
     pub is_of_user: bool,
@@ -64,7 +63,7 @@ pub struct Details {
     /// For an additional endpoint: whether Docker adds its interface.
     pub is_added_by_docker: bool,
     /// Whether the Join response omitted the gateway because the container has exposed or published
-    /// ports. Never set by drivers before 0.3.0.
+    /// ports.
     pub leaves_ports_to_docker: bool,
     /// `None` until the container has started.
     pub description: Option<Description>,

@@ -123,19 +123,6 @@ impl Handler {
                     .await?;
                 json!({})
             }
-            Call::Publish(new) => {
-                driver
-                    .call(move |driver| driver.publish(&new.id, &new.options.ports))
-                    .await?;
-                json!({})
-            }
-            Call::Unpublish(old) => {
-                // An empty list removes the endpoint's ports.
-                driver
-                    .call(move |driver| driver.publish(&old.id, &[]))
-                    .await?;
-                json!({})
-            }
             Call::DeleteEndpoint(old) => {
                 driver
                     .call(move |driver| driver.delete_endpoint(&old.id))

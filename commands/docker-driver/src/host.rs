@@ -95,9 +95,6 @@ pub trait Host: Debug + Send + Sync {
     /// Passes the endpoint's mappings to `portmap`: by ADD, or by DEL if there are none.
     fn map_ports(&self, endpoint: &Endpoint) -> Result<(), Error>;
 
-    /// Replaces the host ports that are bound for the endpoint. Returns those that were free.
-    fn hold_ports(&self, endpoint: &Endpoint, wanted: &[PortMapping]) -> Vec<PortMapping>;
-
     /// Whether the host port is unused.
     fn is_free(&self, mapping: &PortMapping) -> bool;
 
@@ -117,9 +114,8 @@ pub trait Host: Debug + Send + Sync {
     /// may have changed on purpose.
     fn repair_container(&self, container: &Container) -> Result<(), Error>;
 
-    /// Restores what other programs have removed on the host. `containers` are all containers of
-    /// the node.
-    fn repair_host(&self, containers: &[Container]) -> Result<(), Error>;
+    /// Restores what other programs have removed on the host.
+    fn repair_host(&self) -> Result<(), Error>;
 }
 
 /// How far Docker has got in setting up a container's networks.

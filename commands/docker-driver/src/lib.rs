@@ -27,8 +27,8 @@
 //! - `host`, `system`: all access to the kernel, the plugins and the daemon, through the following
 //!   modules
 //! - `sandbox`, `peer_routes`: the interfaces and routes in a container
-//! - `gwbridge`, `ports`: the network on which Docker publishes ports, and the host ports that the
-//!   driver has to bind itself
+//! - `gwbridge`, `ports`: the network on which Docker publishes ports, and whether a host port is
+//!   free
 //! - `queries`, `confinement`: send containers' DNS queries to the daemon, and keep them from
 //!   leaking
 //! - `daemon_files`: what the daemon learns from the driver
@@ -132,9 +132,8 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
         gwbridge::network::remove(&api).await?;
     }
     server::remove_socket()?;
-    // With empty lists of endpoints and containers, these two calls remove the files and the table.
+    // With an empty list of endpoints, this removes the files.
     daemon_files::write(&config.run_dir, &[])?;
-    queries::remove_former_table(&[])?;
     gwbridge::remove()?;
     addresses::remove(config)?;
     Ok(has_removed)
@@ -219,7 +218,7 @@ fn start(config: &Config) -> Result<(UnixListener, Handler), Error> {
     // Bind the socket first: that fails if another driver is running, before we can remove its
     // scratch namespace.
     let listener = server::listen()?;
-    // Each held port needs two descriptors, and the usual soft limit is 1,024.
+    // Each starting container needs several descriptors, and the usual soft limit is 1,024.
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {

@@ -1,10 +1,6 @@
-//! Binds host ports for containers started by a driver older than 0.3.0. For all other containers,
-//! Docker binds them.
-//!
-//! `portmap` translates packets before they reach a socket. We bind only so that other programs,
-//! including Docker, get "address in use".
+//! Finds out whether a host port is free, for the ports that Docker doesn't bind itself.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use base::Protocol;
@@ -18,57 +14,31 @@ const ALL_ADDRESSES: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
 
-/// One container's host ports, which stay bound until this is dropped.
-#[derive(Debug, Default)]
-pub struct HeldPorts {
-    pub mappings: Vec<PortMapping>,
-    sockets: Vec<Socket>,
+/// Whether the host port can be bound on the mapping's address, or in both families if it has none.
+/// A port that cannot is logged.
+pub fn is_free(mapping: &PortMapping) -> bool {
+    let addresses = match mapping.host_ip {
+        Some(address) => vec![address],
+        None => ALL_ADDRESSES.to_vec(),
+    };
+    for address in addresses {
+        let bound = bind(
+            SocketAddr::new(address, mapping.host_port),
+            mapping.protocol,
+        );
+        // No program can use a port of a family or protocol that the kernel lacks.
+        if let Err(error) = bound
+            && !is_unsupported(&error)
+        {
+            warn!(%mapping, %error, "cannot publish the host port of a container");
+            return false;
+        }
+    }
+    true
 }
 
-impl HeldPorts {
-    /// Binds the ports that are free, and logs the others. For the host port 0, the kernel chooses
-    /// a port.
-    pub fn take(mappings: &[PortMapping]) -> Self {
-        let mut held = Self::default();
-        for mapping in mappings {
-            if let Err(error) = held.hold(*mapping) {
-                warn!(%mapping, %error, "cannot hold the host port of a container");
-            }
-        }
-        held
-    }
-
-    /// Binds the host port on the mapping's address, or in both families if it has none. On
-    /// failure, nothing stays bound.
-    fn hold(&mut self, mut mapping: PortMapping) -> io::Result<()> {
-        let mut sockets = Vec::new();
-        let addresses = match mapping.host_ip {
-            Some(address) => vec![address],
-            None => ALL_ADDRESSES.to_vec(),
-        };
-        for address in addresses {
-            let local = SocketAddr::new(address, mapping.host_port);
-            match bind(local, mapping.protocol) {
-                Ok(socket) => {
-                    // If the kernel has chosen the port, the next family gets the same one.
-                    let bound = socket.local_addr()?.as_socket();
-                    mapping.host_port = bound.map_or(mapping.host_port, |bound| bound.port());
-                    sockets.push(socket);
-                }
-                // No program can use a port of a family or protocol that the kernel lacks.
-                Err(error) if mapping.host_port > 0 && is_unsupported(&error) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.sockets.append(&mut sockets);
-        self.mappings.push(mapping);
-        Ok(())
-    }
-}
-
-/// Binds a socket. A stream socket does not listen, so that a connection which is not translated is
-/// refused.
-fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<Socket> {
+/// Binds a socket, and closes it again.
+fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<()> {
     let (kind, number) = match protocol {
         Protocol::Tcp => (Type::STREAM, None),
         Protocol::Udp => (Type::DGRAM, None),
@@ -82,16 +52,9 @@ fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<Socket> {
         socket.set_freebind_v6(true)?;
         socket.set_only_v6(true)?;
     }
-    match socket.bind(&address.into()) {
-        // The connections of a previous server may be in TIME-WAIT.
-        Err(error) if error.kind() == ErrorKind::AddrInUse && protocol == Protocol::Tcp => {
-            socket.set_reuse_address(true)?;
-            socket.bind(&address.into())?;
-            socket.set_reuse_address(false)?;
-        }
-        bound => bound?,
-    }
-    Ok(socket)
+    // The connections of a previous server may be in TIME-WAIT.
+    socket.set_reuse_address(protocol == Protocol::Tcp)?;
+    socket.bind(&address.into())
 }
 
 fn is_unsupported(error: &io::Error) -> bool {
@@ -100,4 +63,31 @@ fn is_unsupported(error: &io::Error) -> bool {
         error.raw_os_error(),
         Some(EAFNOSUPPORT | EPROTONOSUPPORT | ESOCKTNOSUPPORT)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, UdpSocket};
+
+    use super::*;
+
+    #[test]
+    fn port_of_a_server_is_not_free() {
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+        for (protocol, server) in [
+            (Protocol::Tcp, tcp.local_addr().unwrap()),
+            (Protocol::Udp, udp.local_addr().unwrap()),
+        ] {
+            let on = |host_ip| PortMapping {
+                host_ip,
+                host_port: server.port(),
+                container_port: 80,
+                protocol,
+            };
+            assert!(!is_free(&on(Some(server.ip()))), "{protocol}");
+            assert!(!is_free(&on(None)), "{protocol}");
+            assert!(is_free(&on("127.0.0.2".parse().ok())), "{protocol}");
+        }
+    }
 }

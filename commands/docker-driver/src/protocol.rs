@@ -7,11 +7,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use base::Protocol;
 use base::nullable;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
-use node_host::port_mapping::PortMapping;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, de};
 use serde_json::from_slice;
@@ -48,8 +46,6 @@ pub enum Call {
     CreateEndpoint(NewEndpoint),
     Join(Join),
     EndpointInfo(EndpointId),
-    Publish(Publication),
-    Unpublish(EndpointId),
     DeleteEndpoint(EndpointId),
     /// A call that needs no action, and whose response is empty.
     Notice,
@@ -110,8 +106,8 @@ pub struct PoolId {
 }
 
 impl PoolId {
-    /// The IPv4 pool of a user-defined network. The number is encoded as an address, so that a
-    /// 0.2.0 driver can parse the id.
+    /// The IPv4 pool of a user-defined network. The number is encoded as an address, so that all
+    /// ids have the same format.
     pub fn numbered(number: u32) -> Self {
         let address = IpAddr::from(Ipv4Addr::from_bits(number));
         Self {
@@ -233,20 +229,11 @@ pub struct Join {
     pub options: PublicationOptions,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Publication {
-    #[serde(rename = "EndpointID")]
-    pub id: String,
-    #[serde(default, deserialize_with = "nullable")]
-    pub options: PublicationOptions,
-}
-
 #[derive(Debug, Default, Deserialize)]
 pub struct PublicationOptions {
     #[serde(rename = "com.docker.network.portmap")]
     #[serde(default, deserialize_with = "nullable")]
-    pub ports: Vec<PortBinding>,
+    pub ports: Vec<IgnoredAny>,
     #[serde(rename = "com.docker.network.endpoint.exposedports")]
     #[serde(default, deserialize_with = "nullable")]
     exposed: Vec<IgnoredAny>,
@@ -255,30 +242,6 @@ pub struct PublicationOptions {
 impl PublicationOptions {
     pub fn has_ports(&self) -> bool {
         !self.ports.is_empty() || !self.exposed.is_empty()
-    }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct PortBinding {
-    /// The IP protocol number.
-    pub proto: u8,
-    pub port: u16,
-    #[serde(rename = "HostIP", default, deserialize_with = "optional")]
-    pub host_ip: Option<IpAddr>,
-    /// 0 means any port. For a range, this is the first port.
-    pub host_port: u16,
-}
-
-impl PortBinding {
-    /// `None` for a protocol without ports.
-    pub fn mapping(&self) -> Option<PortMapping> {
-        Some(PortMapping {
-            host_ip: self.host_ip,
-            host_port: self.host_port,
-            container_port: self.port,
-            protocol: Protocol::from_number(self.proto)?,
-        })
     }
 }
 
@@ -297,12 +260,12 @@ impl Call {
             "/IpamDriver.ReleaseAddress" => Self::ReleaseAddress(from_slice(body)?),
             "/NetworkDriver.CreateEndpoint" => Self::CreateEndpoint(from_slice(body)?),
             "/NetworkDriver.Join" => Self::Join(from_slice(body)?),
-            "/NetworkDriver.ProgramExternalConnectivity" => Self::Publish(from_slice(body)?),
-            "/NetworkDriver.RevokeExternalConnectivity" => Self::Unpublish(from_slice(body)?),
             "/NetworkDriver.DeleteEndpoint" => Self::DeleteEndpoint(from_slice(body)?),
             "/IpamDriver.ReleasePool" => Self::ReleasePool(from_slice(body)?),
             "/NetworkDriver.EndpointOperInfo" => Self::EndpointInfo(from_slice(body)?),
             "/NetworkDriver.Leave"
+            | "/NetworkDriver.ProgramExternalConnectivity"
+            | "/NetworkDriver.RevokeExternalConnectivity"
             | "/NetworkDriver.DiscoverNew"
             | "/NetworkDriver.DiscoverDelete" => Self::Notice,
             _ => return Ok(None),

@@ -141,16 +141,6 @@ pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
     Ok(())
 }
 
-/// Version 0.1.0 build 3 redirected queries with a table in the host's namespace. Deletes that
-/// table once its containers are gone. Their endpoints are the only ones without `details.dns`.
-pub fn remove_former_table(containers: &[Container]) -> Result<(), Error> {
-    let mut endpoints = containers.iter().flat_map(Container::endpoints);
-    if endpoints.all(|endpoint| endpoint.details.dns.is_some()) {
-        Handle::new()?.delete_table(TABLE)?;
-    }
-    Ok(())
-}
-
 /// Opens nftables in the endpoint's container; `None` if its namespace does not exist.
 fn open(endpoint: &Endpoint) -> netlink::Result<Option<Handle>> {
     let netns = endpoint.sandbox()?;

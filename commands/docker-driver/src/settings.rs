@@ -7,6 +7,7 @@ use std::path::Path;
 
 use base::{IpFamily, lenient};
 use cni::files;
+use procfs::process::Process;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -47,9 +48,10 @@ impl DockerSettings {
     /// Reads the running dockerd's command line and config file. Missing settings get defaults.
     pub fn read(api: &Api) -> Self {
         let pid = fs::read_to_string(&api.pid_file).unwrap_or_default();
-        let command =
-            fs::read_to_string(format!("/proc/{}/cmdline", pid.trim())).unwrap_or_default();
-        let arguments: Vec<&str> = command.split(['\0', '=']).collect();
+        let command = (pid.trim().parse().ok())
+            .and_then(|pid| Process::new(pid).ok()?.cmdline().ok())
+            .unwrap_or_default();
+        let arguments: Vec<&str> = command.iter().flat_map(|word| word.split('=')).collect();
         let file =
             value_of(&arguments, "--config-file").map_or(api.config_file.as_path(), Path::new);
         let text = files::read_text(file).unwrap_or_default();
@@ -80,9 +82,10 @@ impl DockerSettings {
     }
 }
 
+/// The argument after `name`; empty if `name` is the last one.
 fn value_of<'a>(arguments: &[&'a str], name: &str) -> Option<&'a str> {
     let position = arguments.iter().rposition(|argument| *argument == name)?;
-    arguments.get(position + 1).copied()
+    Some(arguments.get(position + 1).copied().unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -96,11 +99,7 @@ mod tests {
         for (arguments, file, expected) in [
             (&["dockerd"][..], Value::Null, [true, true]),
             (&["--iptables", "false"], Value::Null, [false, false]),
-            (
-                &["--ip6tables", ""],
-                json!({"iptables": false}),
-                [false, true],
-            ),
+            (&["--ip6tables"], json!({"iptables": false}), [false, true]),
             (
                 &["--iptables", "--debug"],
                 json!({"ip6tables": false}),

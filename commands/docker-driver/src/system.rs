@@ -1,15 +1,15 @@
 //! The real [`Host`]. The plugins run with the daemon's conflist in a scratch namespace, from which
 //! each new interface is moved to the host, where Docker takes it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cni::admission::{self, Admission};
 use cni::daemon::{self, NoResponse};
+use cni::identity;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
-use cni::{Attachment, identity};
 use ipam::NameStore;
 use netlink::netns::Netns;
 use netlink::{Handle, link};
@@ -17,7 +17,6 @@ use node_api::config::{Config, SOCKET};
 use node_host::own_conflist::OwnConflist;
 use node_host::port_mapping::{self, PortMapping};
 use node_host::{leases, runtime};
-use parking_lot::Mutex;
 use serde_json::json;
 use tracing::warn;
 
@@ -29,7 +28,7 @@ use super::error::Error;
 use super::gwbridge::Gwbridge;
 use super::host::{Gateway, Host, NodeNetwork, Phase};
 use super::peer_routes::PeerRoutes;
-use super::ports::HeldPorts;
+use super::ports;
 use super::queries::{self, Existing};
 use super::sandbox::{self, Sandbox};
 
@@ -54,7 +53,6 @@ pub struct System {
     gwbridge: Gwbridge,
     confinement: Confinement,
     peer_routes: PeerRoutes,
-    held_ports: Mutex<BTreeMap<Attachment, HeldPorts>>,
 }
 
 impl System {
@@ -76,7 +74,6 @@ impl System {
             )?,
             confinement: Confinement::default(),
             peer_routes: PeerRoutes::start(&config.run_dir)?,
-            held_ports: Mutex::default(),
         })
     }
 
@@ -162,9 +159,7 @@ impl Host for System {
             netns: None,
             ..endpoint.conf.clone()
         };
-        self.runtime.del(&self.stored_conflist()?, &conf)?;
-        self.held_ports.lock().remove(&conf.attachment);
-        Ok(())
+        Ok(self.runtime.del(&self.stored_conflist()?, &conf)?)
     }
 
     fn passes_check(&self, endpoint: &Endpoint) -> bool {
@@ -286,19 +281,8 @@ impl Host for System {
         Ok(self.runtime.apply_capability(&list, &conf, capability)?)
     }
 
-    fn hold_ports(&self, endpoint: &Endpoint, wanted: &[PortMapping]) -> Vec<PortMapping> {
-        let mut all = self.held_ports.lock();
-        // The old sockets are closed first, so that the same ports can be bound again.
-        all.remove(&endpoint.conf.attachment);
-        let held = HeldPorts::take(wanted);
-        let mappings = held.mappings.clone();
-        all.insert(endpoint.conf.attachment.clone(), held);
-        mappings
-    }
-
     fn is_free(&self, mapping: &PortMapping) -> bool {
-        // Bind the port and release it at once. It's only in `mappings` if binding succeeded.
-        !HeldPorts::take(&[*mapping]).mappings.is_empty()
+        ports::is_free(mapping)
     }
 
     fn store_names(&self, endpoint: &Endpoint, names: &[String]) -> Result<(), Error> {
@@ -331,8 +315,7 @@ impl Host for System {
         self.redirect_queries(container, Existing::Keep).map(drop)
     }
 
-    fn repair_host(&self, containers: &[Container]) -> Result<(), Error> {
-        queries::remove_former_table(containers)?;
+    fn repair_host(&self) -> Result<(), Error> {
         self.gwbridge.repair()
     }
 }

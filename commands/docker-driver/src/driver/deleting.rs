@@ -41,7 +41,7 @@ impl Driver {
                 self.repair_container(sandbox);
             }
         }
-        self.host.repair_host(&containers)
+        self.host.repair_host()
     }
 
     /// Whether Docker has forgotten the endpoint. `known` holds the endpoint ids that Docker lists.

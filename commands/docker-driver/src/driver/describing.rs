@@ -2,7 +2,7 @@
 //!
 //! An endpoint's description holds what is only available from Docker's API, such as the names. The
 //! `portmap` plugin forwards host ports to one endpoint per container. Docker binds the ports
-//! itself if `leaves_ports_to_docker` is set.
+//! itself.
 
 use node_host::port_mapping::PortMapping;
 
@@ -13,7 +13,6 @@ use crate::endpoint::{Description, Endpoint};
 use crate::error::Error;
 use crate::host::Gateway;
 use crate::inspection::Inspection;
-use crate::protocol::PortBinding;
 use crate::published::PortSelection;
 
 impl Driver {
@@ -50,25 +49,6 @@ impl Driver {
             self.record(id, description)?;
         }
         published
-    }
-
-    /// Replaces the ports of the endpoint that Docker uses as the gateway; empty `bindings` remove
-    /// them. Only containers started before 0.3.0 publish ports this way.
-    pub fn publish(&self, id: &str, bindings: &[PortBinding]) -> Result<(), Error> {
-        let Some((_guard, container)) = self.lock_container(|endpoint| endpoint.has_id(id)) else {
-            return Ok(());
-        };
-        let endpoints = container.endpoints().iter();
-        let (own, others): (Vec<_>, Vec<_>) = endpoints.partition(|endpoint| endpoint.has_id(id));
-        let endpoint = own.first().ok_or(Error::UnknownEndpoint)?;
-        // Only one endpoint of a container gets the ports, and never one in an internal network.
-        let has_other_target = others.iter().any(|other| !other.mappings().is_empty());
-        if endpoint.details.networks.are_internal() || has_other_target {
-            return Ok(());
-        }
-        let wanted: Vec<_> = bindings.iter().filter_map(PortBinding::mapping).collect();
-        let held = self.host.hold_ports(endpoint, &wanted);
-        self.set_mappings(endpoint, &held)
     }
 
     /// Finishes setting up the container's interfaces, and has `portmap` forward the ports that

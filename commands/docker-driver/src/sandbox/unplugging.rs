@@ -85,7 +85,7 @@ impl Sandbox<'_> {
             // ipvlan in l3 mode has a default route without a gateway.
             return Ok(Some(Gateway::OtherDriver));
         }
-        // Old versions prefer the gateway of an internal network, which leads nowhere.
+        // An old Docker prefers the gateway of an internal network, which leads nowhere.
         let dead_ends = self.foreign_default_routes()?;
         self.displace(&dead_ends)?;
         Ok(Some(Gateway::Gwbridge))

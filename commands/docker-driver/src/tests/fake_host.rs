@@ -36,7 +36,6 @@ pub struct HostState {
     pub gateway: Option<Gateway>,
     /// Host ports of other programs.
     pub busy_ports: BTreeSet<u16>,
-    pub held_ports: BTreeMap<Attachment, Vec<PortMapping>>,
     /// What `portmap` has.
     pub mappings: BTreeMap<Attachment, Vec<PortMapping>>,
     pub names: BTreeMap<IpAddr, Vec<String>>,
@@ -150,7 +149,6 @@ impl Host for FakeHost {
         let attachment = &endpoint.conf.attachment;
         state.files.remove(attachment);
         state.mappings.remove(attachment);
-        state.held_ports.remove(attachment);
         state.added.remove(attachment);
         state.links.remove(&identity::host_link_name(attachment));
         state.links.remove(&endpoint.link_name());
@@ -257,12 +255,6 @@ impl Host for FakeHost {
         Ok(())
     }
 
-    fn hold_ports(&self, endpoint: &Endpoint, wanted: &[PortMapping]) -> Vec<PortMapping> {
-        let attachment = endpoint.conf.attachment.clone();
-        self.work(1).held_ports.insert(attachment, wanted.to_vec());
-        wanted.to_vec()
-    }
-
     fn is_free(&self, mapping: &PortMapping) -> bool {
         !self.work(1).busy_ports.contains(&mapping.host_port)
     }
@@ -293,7 +285,7 @@ impl Host for FakeHost {
         Ok(())
     }
 
-    fn repair_host(&self, _: &[Container]) -> Result<(), Error> {
+    fn repair_host(&self) -> Result<(), Error> {
         drop(self.work(1));
         Ok(())
     }

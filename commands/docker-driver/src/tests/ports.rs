@@ -206,38 +206,21 @@ async fn family_without_iptables_is_left_to_the_proxy() {
 }
 
 #[tokio::test]
-async fn container_of_an_older_driver_keeps_its_gateway_and_its_ports() {
+async fn calls_for_external_connectivity_change_no_ports() {
     let mut docker = FakeDocker::new();
-    docker
-        .create_network("shop", NetworkOptions::default())
-        .await;
-    docker.start("web", "heddle").await;
-    let id = docker.endpoint_id("web", "heddle");
-    let publication = json!({"EndpointID": id, "Options": published()});
-    docker
-        .call("NetworkDriver.ProgramExternalConnectivity", publication)
-        .await;
-    docker.host.state().held_ports.clear();
-
-    docker.start_driver();
     docker.start_upkeep().await;
-    let response = docker.connect("web", "shop", published()).await;
-    assert_eq!(response["Gateway"], "10.32.0.1");
-    assert_eq!(response["InterfaceName"]["DstPrefix"], "eth");
-    let is_described = |host: &HostState| host.files.values().all(|it| it.name().is_some());
-    docker.wait_for("the names", is_described).await;
-    assert_eq!(mapped(&docker.host.state()), ["8080->80/tcp"]);
-    assert_eq!(docker.host.state().held_ports.values().flatten().count(), 1);
+    set_ports(&docker, &[], &["80/tcp 0.0.0.0 32768"]);
+    docker.connect("web", "heddle", published()).await;
+    wait_for_mappings(&docker, &["0.0.0.0:32768->80/tcp"]).await;
 
-    docker
-        .call(
-            "NetworkDriver.RevokeExternalConnectivity",
-            json!({"EndpointID": id}),
-        )
-        .await;
-    let host = docker.host.state();
-    assert!(host.mappings.is_empty());
-    assert_eq!(host.held_ports.values().flatten().count(), 0);
+    let body = json!({"EndpointID": docker.endpoint_id("web", "heddle"), "Options": published()});
+    for call in [
+        "NetworkDriver.ProgramExternalConnectivity",
+        "NetworkDriver.RevokeExternalConnectivity",
+    ] {
+        assert_eq!(docker.call(call, body.clone()).await, json!({}));
+        assert_eq!(mapped(&docker.host.state()), ["0.0.0.0:32768->80/tcp"]);
+    }
 }
 
 #[tokio::test]
