@@ -11,6 +11,7 @@ mod early_connection;
 mod gateway;
 mod guards;
 mod mac;
+mod mark;
 mod mtu;
 mod networks;
 mod node_status;
@@ -136,13 +137,8 @@ fn add<'a>(
         keeps_mac |= early_connection::finish(&mut host, conf, &veth)?;
     }
     if conf.mtu.is_none() && uplink::is_too_small(mtu, &result) {
-        mtu::raise_for_ipv6(
-            &mut host,
-            &call.conf.name,
-            &mut bridge,
-            &veth.host_name,
-            &netns,
-        )?;
+        port::raise_mtu_for_ipv6(&mut host, &veth.host_name, &netns)?;
+        bridge.raise_mtu_for_ipv6(&mut host, &call.conf.name)?;
         mtu = uplink::MIN_IPV6_MTU;
     }
     let gateways = gateway::plan(&mut host, conf, &bridge, &mut result)?;

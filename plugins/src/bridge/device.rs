@@ -7,15 +7,12 @@ use cni::{Call, Code, Error, Interface, Result};
 use netlink::{Handle, Link, Mac, link};
 
 use super::conf::BridgeConf;
-use super::mac;
+use super::mark::{MARK, is_own};
+use super::{mac, mtu};
 use crate::shared::error::{kernel, new_link};
 use crate::shared::lock::Lock;
 use crate::shared::undo::Undo;
 use crate::shared::{links, uplink};
-
-/// The alias that marks devices Heddle created for all pods to share. Devices without it are never
-/// deleted.
-pub const MARK: &str = "heddle";
 
 /// The properties of the bridge that other steps need.
 #[derive(Debug)]
@@ -42,6 +39,16 @@ impl BridgeDevice {
             mtu: Some(self.mtu),
             ..Interface::default()
         }
+    }
+
+    /// Raises the MTU to the IPv6 minimum, if Heddle created the bridge.
+    pub fn raise_mtu_for_ipv6(&mut self, host: &mut Handle, network: &str) -> Result<()> {
+        if self.is_own {
+            let link = links::require(host, &self.name)?;
+            self.mtu = mtu::change(host, network, &link, uplink::MIN_IPV6_MTU)?;
+            links::disable_ipv6_autoconfiguration(&self.name);
+        }
+        Ok(())
     }
 }
 
@@ -104,10 +111,6 @@ fn require_bridge(link: &Link) -> Result<()> {
     }
 }
 
-pub fn is_own(bridge: &Link) -> bool {
-    bridge.alias.as_deref() == Some(MARK)
-}
-
 /// Like [`adapt`], but first pins the bridge's MAC if necessary.
 fn adopt(host: &mut Handle, call: &Call, conf: &BridgeConf, link: Link) -> Result<BridgeDevice> {
     require_bridge(&link)?;
@@ -131,7 +134,7 @@ fn adapt(
     let settings = link.bridge.unwrap_or_default();
     let mut changes = Vec::new();
     let mtu = match conf.mtu.filter(|mtu| is_own && *mtu != link.mtu) {
-        Some(mtu) => super::mtu::change(host, &call.conf.name, &link, mtu)?,
+        Some(mtu) => mtu::change(host, &call.conf.name, &link, mtu)?,
         None => link.mtu,
     };
     if is_own && conf.vlans.any() && !settings.vlan_filtering {

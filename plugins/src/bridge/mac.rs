@@ -10,7 +10,7 @@ use std::fs;
 use cni::{Call, Result, identity};
 use netlink::{Handle, Link, Mac, Neighbour, link};
 
-use super::device::is_own;
+use super::mark::is_own;
 use crate::shared::error::kernel;
 
 /// `NET_ADDR_SET`, include/uapi/linux/netdevice.h.

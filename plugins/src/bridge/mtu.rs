@@ -5,13 +5,12 @@
 //! with that MTU is added. The daemon can't do this, because it cannot enter pod namespaces.
 
 use cni::{Result, identity};
-use netlink::netns::{self, Netns};
+use netlink::netns;
 use netlink::{Handle, Link, link};
 
-use super::device::BridgeDevice;
 use crate::shared::error::kernel;
 use crate::shared::uplink::MIN_IPV6_MTU;
-use crate::shared::{links, veth};
+use crate::shared::veth;
 
 /// Sets `mtu` on the bridge, and on the pods in `network` that currently use the bridge's MTU. Pods
 /// with a different MTU got it from `tuning` and are left alone. Returns the bridge's resulting
@@ -42,25 +41,4 @@ pub fn change(host: &mut Handle, network: &str, bridge: &Link, mtu: u32) -> Resu
     host.execute(vec![link::set_mtu(bridge.index, mtu)])
         .map_err(kernel)?;
     Ok(mtu)
-}
-
-/// Raises an inferred MTU to the IPv6 minimum, on the new pod's veth pair and, if Heddle created
-/// it, on the bridge.
-pub fn raise_for_ipv6(
-    host: &mut Handle,
-    network: &str,
-    bridge: &mut BridgeDevice,
-    port: &str,
-    netns: &Netns,
-) -> Result<()> {
-    let link = links::require(host, port)?;
-    veth::set_mtu(host, &link, netns, MIN_IPV6_MTU)?;
-    // The kernel enables IPv6 with its default settings as soon as a link's MTU allows it.
-    super::port::disable_ipv6(port);
-    if bridge.is_own {
-        let link = links::require(host, &bridge.name)?;
-        bridge.mtu = change(host, network, &link, MIN_IPV6_MTU)?;
-        links::disable_ipv6_autoconfiguration(&bridge.name);
-    }
-    Ok(())
 }

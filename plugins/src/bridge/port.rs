@@ -17,6 +17,7 @@ use crate::shared::links;
 use crate::shared::source_check::PortOptions;
 use crate::shared::subnet;
 use crate::shared::undo::Undo;
+use crate::shared::uplink::MIN_IPV6_MTU;
 use crate::shared::veth::{self, VethPair, VethSettings};
 
 /// The settings of the attachment's veth pair.
@@ -76,6 +77,15 @@ pub fn create<'a>(
 /// would add an address and three routes per port, and those routes slow down every link change.
 pub fn disable_ipv6(port: &str) {
     links::try_set_ipv6(port, "disable_ipv6", "1");
+}
+
+/// Raises the MTU of the new pod's veth pair to the IPv6 minimum.
+pub fn raise_mtu_for_ipv6(host: &mut Handle, port: &str, netns: &Netns) -> Result<()> {
+    let link = links::require(host, port)?;
+    veth::set_mtu(host, &link, netns, MIN_IPV6_MTU)?;
+    // The kernel enables IPv6 with its default settings as soon as a link's MTU allows it.
+    disable_ipv6(port);
+    Ok(())
 }
 
 pub fn set_up(host: &mut Handle, port: &str) -> Result<()> {

@@ -7,7 +7,8 @@ use netlink::netns::Netns;
 use netlink::{Handle, Link, Mac, link};
 
 use super::conf::BridgeConf;
-use super::device::{BridgeDevice, MARK};
+use super::device::BridgeDevice;
+use super::mark::MARK;
 use crate::shared::error::{ignore_existing, kernel};
 use crate::shared::links;
 
