@@ -1,28 +1,59 @@
-//! Minimal D-Bus client: calls methods over the system bus (D-Bus specification 0.43, "Message
-//! Protocol" and "Authentication Protocol").
-
-mod wire;
+//! A blocking client for the D-Bus system bus (D-Bus specification 0.43, "Message Protocol" and
+//! "Authentication Protocol").
+//!
+//! zbus encodes and decodes the messages. The socket is ours, because a connection of zbus needs an
+//! asynchronous runtime, and would wait forever for a bus that hangs during authentication.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use self::wire::Message;
-pub use self::wire::{Argument, Method, Reply};
+use serde::Serialize;
+use zbus::message::{PrimaryHeader, Type};
+use zbus::{DynamicType, Message};
 
 /// The system bus's default address.
 const SOCKET: &str = "/run/dbus/system_bus_socket";
 /// Timeout for each read and write on the socket.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum length of a message in bytes, from the specification.
-const MAX_MESSAGE_LENGTH: usize = 1 << 27;
+/// The length of the fixed part of a message's header, which gives the length of the rest.
+const FIXED_HEADER_LENGTH: usize = 16;
+
+/// A method of an object on the bus.
+#[derive(Clone, Copy, Debug)]
+pub struct Method<'a> {
+    /// Bus name of the service, such as `org.fedoraproject.FirewallD1`.
+    pub destination: &'a str,
+    pub path: &'a str,
+    /// Interface that declares the method.
+    pub interface: &'a str,
+    pub member: &'a str,
+}
+
+/// A method's arguments: `()`, a single value, or a tuple.
+pub trait Arguments: Serialize + DynamicType {}
+
+impl<T: Serialize + DynamicType> Arguments for T {}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// A string or an object path.
+    String(String),
+    Strings(Vec<String>),
+    Bool(bool),
+    /// No value, or a value of another type.
+    Other,
+    /// The service returned an error.
+    Error {
+        /// May be empty.
+        message: String,
+    },
+}
 
 /// A connection to the system bus.
 #[derive(Debug)]
 pub struct Bus {
     stream: BufReader<UnixStream>,
-    /// Serial number of the last call, used to match its reply.
-    serial: u32,
 }
 
 impl Bus {
@@ -41,12 +72,11 @@ impl Bus {
         stream.set_write_timeout(Some(IO_TIMEOUT))?;
         let mut bus = Self {
             stream: BufReader::new(stream),
-            serial: 0,
         };
         bus.authenticate()?;
         // The bus requires this call before any other. We don't need the reply, which is the
         // connection's unique name.
-        bus.call(Method::of_bus("Hello"), &[])?;
+        bus.call(Method::of_bus("Hello"), &())?;
         Ok(Some(bus))
     }
 
@@ -63,7 +93,7 @@ impl Bus {
     /// # Errors
     /// When the bus does not reply.
     pub fn has_owner(&mut self, name: &str) -> io::Result<bool> {
-        let reply = self.call(Method::of_bus("NameHasOwner"), &[Argument::String(name)])?;
+        let reply = self.call(Method::of_bus("NameHasOwner"), &name)?;
         Ok(reply == Reply::Bool(true))
     }
 
@@ -72,16 +102,22 @@ impl Bus {
     ///
     /// # Errors
     /// If no reply arrives, or the reply is malformed.
-    pub fn call(&mut self, method: Method, arguments: &[Argument]) -> io::Result<Reply> {
-        self.serial += 1;
-        self.send(&wire::method_call(self.serial, method, arguments))?;
+    pub fn call(&mut self, method: Method, arguments: &impl Arguments) -> io::Result<Reply> {
+        let call = Message::method_call(method.path, method.member)
+            .destination(method.destination)
+            .interface(method.interface)
+            .build(arguments)
+            .map_err(io::Error::other)?;
+        self.exchange(&call)
+    }
+
+    fn exchange(&mut self, call: &Message) -> io::Result<Reply> {
+        self.send(call.data())?;
         loop {
             let message = self.receive()?;
             // Skip signals, such as `NameAcquired`.
-            if message.reply_to == Some(self.serial) {
-                return message
-                    .into_reply()
-                    .ok_or_else(|| invalid_data("malformed D-Bus reply"));
+            if message.header().reply_serial() == Some(call.primary_header().serial_num()) {
+                return Reply::of(&message).map_err(io::Error::other);
             }
         }
     }
@@ -98,7 +134,7 @@ impl Bus {
                 Some("DATA") => {}
                 Some("OK") => return Ok(()),
                 _ => {
-                    return Err(invalid_data(&format!(
+                    return Err(io::Error::other(format!(
                         "D-Bus authentication failed: {line:?}"
                     )));
                 }
@@ -110,18 +146,13 @@ impl Bus {
         self.stream.get_mut().write_all(bytes)
     }
 
-    /// Reads one message. The fixed part of the header comes first and gives the length of the
-    /// rest.
     fn receive(&mut self) -> io::Result<Message> {
-        let mut bytes = vec![0; wire::FIXED_HEADER_LENGTH];
+        let mut bytes = vec![0; FIXED_HEADER_LENGTH];
         self.stream.read_exact(&mut bytes)?;
-        let remaining = wire::remaining_length(&bytes)
-            .filter(|remaining| *remaining <= MAX_MESSAGE_LENGTH)
-            .ok_or_else(|| invalid_data("D-Bus message with an invalid length"))?;
-        bytes.resize(wire::FIXED_HEADER_LENGTH + remaining, 0);
-        self.stream
-            .read_exact(&mut bytes[wire::FIXED_HEADER_LENGTH..])?;
-        Message::parse(&bytes).ok_or_else(|| invalid_data("malformed D-Bus message"))
+        let (_, length) = PrimaryHeader::parse_with_len(&bytes).map_err(io::Error::other)?;
+        bytes.resize(length, 0);
+        self.stream.read_exact(&mut bytes[FIXED_HEADER_LENGTH..])?;
+        Message::from_parts(bytes, &mut Vec::new()).map_err(io::Error::other)
     }
 }
 
@@ -137,6 +168,58 @@ impl<'a> Method<'a> {
     }
 }
 
-fn invalid_data(message: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, message)
+impl Reply {
+    fn of(message: &Message) -> zbus::Result<Self> {
+        let body = message.body();
+        if message.message_type() == Type::Error {
+            let message = body.deserialize_ignore_signature().unwrap_or_default();
+            return Ok(Self::Error { message });
+        }
+        match body.signature().to_string().as_str() {
+            "s" | "o" => body.deserialize_ignore_signature().map(Self::String),
+            "as" => body.deserialize_ignore_signature().map(Self::Strings),
+            "b" => body.deserialize_ignore_signature().map(Self::Bool),
+            _ => Ok(Self::Other),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zbus::ObjectPath;
+
+    use super::*;
+
+    /// The reply to a call, from a bus that sends a signal and then what `answer` builds.
+    fn reply(answer: impl Fn(&Message) -> zbus::Result<Message>) -> Reply {
+        let (own, mut other) = UnixStream::pair().unwrap();
+        let call = Message::method_call("/x", "Do").build(&()).unwrap();
+        let signal = Message::signal("/x", "org.example.X", "Done").build(&"signal");
+        for message in [signal, answer(&call)] {
+            other.write_all(message.unwrap().data()).unwrap();
+        }
+        let stream = BufReader::new(own);
+        Bus { stream }.exchange(&call).unwrap()
+    }
+
+    fn returned(value: &impl Arguments) -> Reply {
+        reply(|call| Message::method_return(&call.header()).build(value))
+    }
+
+    #[test]
+    fn values_are_decoded_by_their_type() {
+        let path = ObjectPath::try_from("/zone/1").unwrap();
+        assert_eq!(returned(&path), Reply::String("/zone/1".into()));
+        assert_eq!(returned(&"ok"), Reply::String("ok".into()));
+        assert_eq!(returned(&vec!["a"]), Reply::Strings(vec!["a".into()]));
+        assert_eq!(returned(&true), Reply::Bool(true));
+        assert_eq!(returned(&()), Reply::Other);
+    }
+
+    #[test]
+    fn error_has_the_message_of_the_service() {
+        let refusal = reply(|call| Message::error(&call.header(), "org.example.No").build(&"no"));
+        let message = "no".to_owned();
+        assert_eq!(refusal, Reply::Error { message });
+    }
 }

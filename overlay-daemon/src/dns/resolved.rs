@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use dbus::{Argument, Bus, Method, Reply};
+use dbus::{Arguments, Bus, Method, Reply};
 use netlink::Handle;
 use netlink::address::Address;
 use nix::libc::{AF_INET, AF_INET6};
@@ -31,12 +31,6 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 pub struct ResolvedRegistration {
     pub bridge: String,
     pub zones: Vec<String>,
-}
-
-/// A systemd-resolved method call whose first argument is the link index.
-struct LinkCall<'a> {
-    method: &'static str,
-    second_argument: Option<Argument<'a>>,
 }
 
 impl ResolvedRegistration {
@@ -79,7 +73,7 @@ impl ResolvedRegistration {
         let gateways = gateways.to_vec();
         let call = move || {
             if bridge.is_in_use {
-                bridge.call_all(registration.settings(&gateways))
+                registration.register(bridge, &gateways)
             } else {
                 bridge.revert()
             }
@@ -87,45 +81,32 @@ impl ResolvedRegistration {
         spawn_blocking(call).await?
     }
 
-    /// The calls that register the server. The addresses come last, because a link without domains
-    /// is a default route.
-    fn settings(&self, gateways: &[IpAddr]) -> Vec<LinkCall<'_>> {
-        let domains = self.zones.iter().map(|zone| routing_domain(zone)).collect();
-        let servers = gateways.iter().map(server_fields).collect();
-        let settings = [
-            ("SetLinkDefaultRoute", Argument::Bool(false)),
-            ("SetLinkDNSSEC", Argument::String("no")),
-            ("SetLinkDNSOverTLS", Argument::String("no")),
-            ("SetLinkDomains", Argument::Structures("sb", domains)),
-            ("SetLinkDNS", Argument::Structures("iay", servers)),
-        ];
-        settings
-            .into_iter()
-            .map(|(method, value)| LinkCall {
-                method,
-                second_argument: Some(value),
-            })
-            .collect()
+    /// Registers the server. The addresses come last, because a link without domains is a default
+    /// route.
+    fn register(&self, Bridge { index, .. }: Bridge, gateways: &[IpAddr]) -> io::Result<()> {
+        let Some(mut resolved) = Resolved::connect()? else {
+            return Ok(());
+        };
+        // The flag makes each zone a routing domain rather than a search domain.
+        let domains: Vec<_> = self
+            .zones
+            .iter()
+            .map(|zone| (zone.as_str(), true))
+            .collect();
+        let servers: Vec<_> = gateways.iter().map(server_fields).collect();
+        resolved.call("SetLinkDefaultRoute", &(index, false))?;
+        resolved.call("SetLinkDNSSEC", &(index, "no"))?;
+        resolved.call("SetLinkDNSOverTLS", &(index, "no"))?;
+        resolved.call("SetLinkDomains", &(index, domains))?;
+        resolved.call("SetLinkDNS", &(index, servers))
     }
 }
 
-/// The fields of a `SetLinkDomains` entry: the name, and a flag that makes it a routing domain
-/// rather than a search domain.
-fn routing_domain(zone: &str) -> Vec<Argument<'_>> {
-    vec![Argument::String(zone), Argument::Bool(true)]
-}
-
 /// The fields of a server in `SetLinkDNS`: its address family and its address.
-fn server_fields<'a>(address: &IpAddr) -> Vec<Argument<'a>> {
+fn server_fields(address: &IpAddr) -> (i32, Vec<u8>) {
     match address {
-        IpAddr::V4(v4) => vec![
-            Argument::Integer(AF_INET),
-            Argument::Bytes(v4.octets().into()),
-        ],
-        IpAddr::V6(v6) => vec![
-            Argument::Integer(AF_INET6),
-            Argument::Bytes(v6.octets().into()),
-        ],
+        IpAddr::V4(v4) => (AF_INET, v4.octets().into()),
+        IpAddr::V6(v6) => (AF_INET6, v6.octets().into()),
     }
 }
 
@@ -182,37 +163,38 @@ impl Bridge {
 
     /// Removes all settings of the bridge from systemd-resolved.
     fn revert(self) -> io::Result<()> {
-        self.call_all(vec![LinkCall {
-            method: "RevertLink",
-            second_argument: None,
-        }])
+        match Resolved::connect()? {
+            Some(mut resolved) => resolved.call("RevertLink", &self.index),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A connection to the system bus, on which systemd-resolved runs.
+struct Resolved(Bus);
+
+impl Resolved {
+    /// `None` unless systemd-resolved is running. A call would activate the service even if the
+    /// administrator has stopped it.
+    fn connect() -> io::Result<Option<Self>> {
+        let Some(mut bus) = Bus::connect()? else {
+            return Ok(None);
+        };
+        let is_running = bus.has_owner(SERVICE)?;
+        Ok(is_running.then_some(Self(bus)))
     }
 
-    /// Makes the calls for this bridge, stopping at the first failure. Does nothing unless
-    /// systemd-resolved is running.
-    fn call_all(self, calls: Vec<LinkCall>) -> io::Result<()> {
-        let Some(mut bus) = Bus::connect()? else {
-            return Ok(());
+    fn call(&mut self, member: &str, arguments: &impl Arguments) -> io::Result<()> {
+        let method = Method {
+            destination: SERVICE,
+            path: "/org/freedesktop/resolve1",
+            interface: "org.freedesktop.resolve1.Manager",
+            member,
         };
-        // A call would activate the service even if the administrator has stopped it.
-        if !bus.has_owner(SERVICE)? {
-            return Ok(());
+        match self.0.call(method, arguments)? {
+            Reply::Error { message } => Err(io::Error::other(format!("{member}: {message}"))),
+            _ => Ok(()),
         }
-        for call in calls {
-            let method = Method {
-                destination: SERVICE,
-                path: "/org/freedesktop/resolve1",
-                interface: "org.freedesktop.resolve1.Manager",
-                member: call.method,
-            };
-            let mut arguments = vec![Argument::Integer(self.index)];
-            arguments.extend(call.second_argument);
-            let reply = bus.call(method, &arguments)?;
-            if let Reply::Error { message, .. } = reply {
-                return Err(io::Error::other(format!("{}: {message}", call.method)));
-            }
-        }
-        Ok(())
     }
 }
 

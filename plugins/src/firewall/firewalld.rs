@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::IpFamily;
 use cni::{Call, Code, Error, Result, identity};
-use dbus::{Argument, Bus, Method, Reply};
+use dbus::{Arguments, Bus, Method, Reply};
 use netlink::nft::Handle;
 
 use super::conf::{Backend, FirewallConf};
@@ -95,11 +95,11 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
     if let Some(mut firewalld) = connected {
         for address in addresses {
             let source = source(address);
-            if let Reply::String(zone) = firewalld.call_zone("getZoneOfSource", &[&source])?
+            if let Reply::String(zone) = firewalld.call_zone("getZoneOfSource", &source.as_str())?
                 && !zone.is_empty()
             {
                 // The reply does not matter: a concurrent call may have removed the source.
-                firewalld.call_zone("removeSource", &[&zone, &source])?;
+                firewalld.call_zone("removeSource", &(zone.as_str(), source.as_str()))?;
             }
         }
     }
@@ -195,7 +195,7 @@ impl Firewalld {
         for address in addresses {
             // Record the owner first, so that DEL can find the source after an interrupted ADD.
             source_owners::record(nft, &owner, *address)?;
-            let reply = self.call_zone("addSource", &[zone, &source(*address)])?;
+            let reply = self.call_zone("addSource", &(zone, source(*address).as_str()))?;
             if let Some(error) = refusal(reply, zone, *address) {
                 // The address may belong to another zone, and DEL must not remove it from there.
                 source_owners::forget(nft, &owner, *address)?;
@@ -208,7 +208,7 @@ impl Firewalld {
     /// The first address that is not a source of the zone.
     fn missing_source(&mut self, zone: &str, addresses: &[IpAddr]) -> Result<Option<IpAddr>> {
         for address in addresses {
-            let reply = self.call_zone("querySource", &[zone, &source(*address)])?;
+            let reply = self.call_zone("querySource", &(zone, source(*address).as_str()))?;
             if reply != Reply::Bool(true) {
                 return Ok(Some(*address));
             }
@@ -218,21 +218,20 @@ impl Firewalld {
 
     /// Calls a method on firewalld's zone interface. If the method itself fails, the error is
     /// returned as a [`Reply`].
-    fn call_zone(&mut self, member: &str, arguments: &[&str]) -> Result<Reply> {
+    fn call_zone(&mut self, member: &str, arguments: &impl Arguments) -> Result<Reply> {
         let method = Method {
             destination: BUS_NAME,
             path: "/org/fedoraproject/FirewallD1",
             interface: "org.fedoraproject.FirewallD1.zone",
             member,
         };
-        let arguments: Vec<_> = arguments.iter().copied().map(Argument::String).collect();
-        self.0.call(method, &arguments).map_err(dbus_error)
+        self.0.call(method, arguments).map_err(dbus_error)
     }
 }
 
 /// Converts an `addSource` reply to an error. Returns `None` if the address is now in the zone.
 fn refusal(reply: Reply, zone: &str, address: IpAddr) -> Option<Error> {
-    let Reply::Error { message, .. } = reply else {
+    let Reply::Error { message } = reply else {
         return None;
     };
     // The message starts with firewalld's error code: `CODE: details`.

@@ -7,7 +7,7 @@ use std::fs;
 
 use base::Protocol;
 use cli_common::output::{Failure, Result, print_error};
-use dbus::{Argument, Bus, Method, Reply};
+use dbus::{Arguments, Bus, Method, Reply};
 use diagnosis::firewall::Opening;
 use diagnosis::firewall::firewalld::{
     TRUSTED_ZONE, ZONE_FILES, has_own_rule, is_unrestricted_port_rule, port_rule, port_rule_to,
@@ -248,15 +248,10 @@ impl Firewalld {
     /// The name of the zone of an interface: the one to which it is assigned, or else the default
     /// zone.
     fn zone_of(&mut self, interface: &str) -> Result<String> {
-        let reply = self.call(
-            ROOT,
-            ".zone",
-            "getZoneOfInterface",
-            &[Argument::String(interface)],
-        )?;
+        let reply = self.call(ROOT, ".zone", "getZoneOfInterface", &interface)?;
         let zone = reply_string(reply);
         if zone.is_empty() {
-            return self.call(ROOT, "", "getDefaultZone", &[]).map(reply_string);
+            return self.call(ROOT, "", "getDefaultZone", &()).map(reply_string);
         }
         Ok(zone)
     }
@@ -264,12 +259,7 @@ impl Firewalld {
     /// The zone with this name in the running and in the permanent configuration.
     fn find_zone(&mut self, name: &str) -> Result<[Zone; 2]> {
         let config = format!("{ROOT}/config");
-        let path = self.call(
-            &config,
-            ".config",
-            "getZoneByName",
-            &[Argument::String(name)],
-        )?;
+        let path = self.call(&config, ".config", "getZoneByName", &name)?;
         Ok([
             Zone::Running(name.to_owned()),
             Zone::Permanent(reply_string(path)),
@@ -279,15 +269,19 @@ impl Firewalld {
     /// All zones, each in both configurations.
     fn zones(&mut self) -> Result<Vec<Zone>> {
         let mut zones = Vec::new();
-        for name in reply_strings(self.call(ROOT, ".zone", "getZones", &[])?) {
+        for name in reply_strings(self.call(ROOT, ".zone", "getZones", &())?) {
             zones.extend(self.find_zone(&name)?);
         }
         Ok(zones)
     }
 
     fn list(&mut self, zone: &Zone, item: ZoneItem) -> Result<Vec<String>> {
-        self.call_zone(zone, &format!("get{}s", item.name()), &[])
-            .map(reply_strings)
+        let member = format!("get{}s", item.name());
+        let reply = match zone {
+            Zone::Running(name) => self.call(ROOT, ".zone", &member, name),
+            Zone::Permanent(path) => self.call(path, ".config.zone", &member, &()),
+        };
+        reply.map(reply_strings)
     }
 
     /// Adds rich rules or sources to a zone in both configurations. Returns whether any was
@@ -297,12 +291,13 @@ impl Firewalld {
         for zone in self.find_zone(zone)? {
             let present = self.list(&zone, item)?;
             for value in values.iter().filter(|value| !present.contains(value)) {
-                let mut arguments = vec![Argument::String(value)];
-                if item == ZoneItem::RichRule && matches!(zone, Zone::Running(_)) {
+                match (&zone, item) {
                     // The running configuration also takes a rule timeout; 0 means none.
-                    arguments.push(Argument::Integer(0));
-                }
-                self.call_zone(&zone, &format!("add{}", item.name()), &arguments)?;
+                    (Zone::Running(name), ZoneItem::RichRule) => {
+                        self.call(ROOT, ".zone", "addRichRule", &(name, value, 0_i32))?
+                    }
+                    _ => self.call_zone(&zone, &format!("add{}", item.name()), value)?,
+                };
                 is_new = true;
             }
         }
@@ -310,25 +305,16 @@ impl Firewalld {
     }
 
     fn remove(&mut self, zone: &Zone, item: ZoneItem, value: &str) -> Result<()> {
-        self.call_zone(
-            zone,
-            &format!("remove{}", item.name()),
-            &[Argument::String(value)],
-        )?;
+        self.call_zone(zone, &format!("remove{}", item.name()), value)?;
         Ok(())
     }
 
     /// Calls a method of a zone. A running zone is named in the first argument; a permanent one is
     /// an object of its own.
-    fn call_zone(&mut self, zone: &Zone, member: &str, arguments: &[Argument]) -> Result<Reply> {
+    fn call_zone(&mut self, zone: &Zone, member: &str, value: &str) -> Result<Reply> {
         match zone {
-            Zone::Running(name) => self.call(
-                ROOT,
-                ".zone",
-                member,
-                &[&[Argument::String(name)], arguments].concat(),
-            ),
-            Zone::Permanent(path) => self.call(path, ".config.zone", member, arguments),
+            Zone::Running(name) => self.call(ROOT, ".zone", member, &(name, value)),
+            Zone::Permanent(path) => self.call(path, ".config.zone", member, &value),
         }
     }
 
@@ -339,7 +325,7 @@ impl Firewalld {
         path: &str,
         interface: &str,
         member: &str,
-        arguments: &[Argument],
+        arguments: &impl Arguments,
     ) -> Result<Reply> {
         let method = Method {
             destination: SERVICE,
