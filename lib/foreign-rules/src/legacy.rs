@@ -87,6 +87,14 @@ impl LegacyTable {
         Ok(tables.pop())
     }
 
+    /// Whether a table exists, without reading it. False if the list of tables is unreadable: such
+    /// a process could not use the table either.
+    pub fn exists(family: IpFamily, name: &str) -> bool {
+        let [ipv4, ipv6] = &LAYOUTS;
+        let names = family.choose(ipv4, ipv6).table_names();
+        names.is_ok_and(|names| names.iter().any(|table| table == name))
+    }
+
     /// The number of rules in a chain; `None` if the chain does not exist.
     pub fn chain_length(&self, chain: &str) -> Option<usize> {
         self.chains.get(chain).map(|rules| rules.len())
@@ -181,17 +189,20 @@ impl Layout {
     /// Reads the wanted tables, but only if they already exist: requesting a missing table would
     /// load its module and create it.
     pub(super) fn tables(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
-        let names = match fs::read_to_string(self.names_file) {
-            Ok(names) => names,
-            // The module is not loaded, so there are no tables.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(Error::io(format!("read {}", self.names_file))(error)),
-        };
-        names
-            .lines()
+        self.table_names()?
+            .iter()
             .filter(|name| is_wanted(name))
             .map(|name| self.table(name))
             .collect()
+    }
+
+    fn table_names(&self) -> Result<Vec<String>> {
+        match fs::read_to_string(self.names_file) {
+            Ok(names) => Ok(names.lines().map(str::to_owned).collect()),
+            // The module is not loaded, so there are no tables.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => Err(Error::io(format!("read {}", self.names_file))(error)),
+        }
     }
 
     /// Reads and parses a table that exists.

@@ -7,6 +7,7 @@
 //! - `nat`: Where does NAT send connections? See [`nat_rules`], [`LegacyTable::nat_rules`].
 //! - `port_forwards`: Which host ports are forwarded? See [`port_forwards()`].
 //! - `exemptions`: Which packets are exempt from source NAT? See [`nat_exemptions`].
+//! - [`ipvs`]: Which virtual servers does IPVS have?
 //!
 //! They are built on these modules:
 //!
@@ -34,6 +35,7 @@ mod first_packet;
 pub mod fuzzing;
 mod harmless;
 mod ipset;
+pub mod ipvs;
 mod legacy;
 mod nat;
 mod nftables;

@@ -7,21 +7,20 @@
 //! Services created later.
 
 use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
+use std::net::IpAddr;
 
-use base::{IpFamily, Protocol};
-use cni::{Result, files};
+use base::IpFamily;
+use cni::Result;
+use foreign_rules::ipvs;
 use netlink::nft::{Element, Handle, Key};
 
-use super::table::{self, IPVS_SERVICES, PORT_MAPS, PREROUTING};
-use crate::shared::error::{io_error, kernel};
+use super::table::{IPVS_SERVICES, PORT_MAPS, PREROUTING};
+use crate::shared::error::kernel;
 use crate::shared::rules;
 use crate::shared::shared_table::TABLE;
 
 /// The link that holds the Service addresses.
 const IPVS_LINK: &str = "kube-ipvs0";
-const IPVS_TABLE: &str = "/proc/thread-self/net/ip_vs";
 
 /// A protocol number and a port.
 type Port = (u8, u16);
@@ -50,10 +49,7 @@ pub(super) fn exempt_after_add(nft: &mut Handle) {
 }
 
 fn update_sets(nft: &mut Handle, addresses: &[IpAddr]) -> Result<()> {
-    let prerouting = nft.chain(TABLE, PREROUTING).map_err(kernel)?;
-    // A different priority means that an earlier release wrote the table, so the sets may not
-    // exist.
-    if !prerouting.is_some_and(|chain| table::is_late(&chain)) {
+    if nft.chain(TABLE, PREROUTING).map_err(kernel)?.is_none() {
         return Ok(());
     }
     let listed = if addresses.is_empty() {
@@ -102,31 +98,12 @@ fn service_addresses() -> netlink::Result<Vec<IpAddr>> {
 }
 
 fn listed_services() -> Result<Vec<Service>> {
-    match std::fs::read_to_string(IPVS_TABLE) {
-        Ok(text) => Ok(text.lines().filter_map(parse_service).collect()),
-        Err(error) if files::is_missing(&error) => Ok(Vec::new()),
-        Err(error) => Err(io_error("read", Path::new(IPVS_TABLE), &error)),
-    }
-}
-
-/// Parses `TCP  0A600001:01BB rr` (`ip_vs_info_seq_show`, net/netfilter/ipvs/ip_vs_ctl.c).
-fn parse_service(line: &str) -> Option<Service> {
-    let mut words = line.split_whitespace();
-    let protocol = match words.next()? {
-        "TCP" => Protocol::Tcp,
-        "UDP" => Protocol::Udp,
-        "SCTP" => Protocol::Sctp,
-        _ => return None,
-    };
-    let (address, port) = words.next()?.rsplit_once(':')?;
-    let address = match address.strip_prefix('[') {
-        Some(ipv6) => ipv6.strip_suffix(']')?.parse().ok()?,
-        None => Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?).into(),
-    };
-    Some((
-        address,
-        (protocol.number(), u16::from_str_radix(port, 16).ok()?),
-    ))
+    let servers = ipvs::read().map_err(kernel)?;
+    let services = servers.iter().map(|server| {
+        let port = (server.protocol.number(), server.address.port());
+        (server.address.ip(), port)
+    });
+    Ok(services.collect())
 }
 
 fn host_ports(nft: &mut Handle) -> netlink::Result<HashSet<Port>> {
@@ -166,13 +143,8 @@ mod tests {
 
     #[test]
     fn only_services_with_a_host_port_are_exempt() {
-        let table = "Prot LocalAddress:Port Scheduler Flags
-TCP  C000020B:01BB rr
-  -> 0A200102:01BB      Masq    1      0          0
-UDP  0A60000A:01BB rr
-TCP  [fd96:0000:0000:0000:0000:0000:0000:0001]:01BB rr
-FWM  00000001 rr";
-        let listed: Vec<_> = table.lines().filter_map(parse_service).collect();
+        let listed = [("192.0.2.11", 6), ("10.96.0.10", 17), ("fd96::1", 6)]
+            .map(|(address, protocol)| (address.parse().unwrap(), (protocol, 443)));
         let addresses = ["10.96.0.10", "10.96.0.9"].map(|text| text.parse().unwrap());
         let expected =
             ["192.0.2.11", "fd96::1", "10.96.0.9"].map(|text| (text.parse().unwrap(), (6, 443)));

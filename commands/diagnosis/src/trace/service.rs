@@ -13,7 +13,6 @@ mod rules;
 mod table;
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::IpAddr;
 
 use cli_common::output::counted;
@@ -172,10 +171,7 @@ fn read_proxy_rules(dst: IpAddr) -> netlink::Result<Option<ProxyRules>> {
     if nft.has_table(table("kube-proxy"))? {
         found.push(nftables::read(&mut nft, table("kube-proxy"))?);
     }
-    // This file is world-readable, and only exists while the ip_vs module is loaded.
-    let ipvs = fs::read_to_string("/proc/net/ip_vs")
-        .ok()
-        .and_then(|text| ipvs::parse(&text));
+    let ipvs = foreign_rules::ipvs::read().ok().and_then(ipvs::interpret);
     if found.is_empty() {
         match LegacyProxyTables::read(IpFamily::of(dst)) {
             Ok(tables) => found.extend(tables.as_ref().and_then(legacy_rules)),
@@ -212,7 +208,7 @@ fn legacy_rules(tables: &LegacyProxyTables) -> Option<ProxyRules> {
 /// Parses `text` as `/proc/net/ip_vs`. Used by tests and by `fuzz/`.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn parse_ipvs(text: &str) {
-    if let Some(rules) = ipvs::parse(text) {
+    if let Some(rules) = ipvs::interpret(foreign_rules::ipvs::parse(text)) {
         // Each port results from a separate line.
         assert!(rules.ports.len() + rules.incomplete.len() <= text.len());
         for port in &rules.ports {

@@ -1,12 +1,12 @@
 //! Runs the `iptables-legacy` tools. The kernel's own interface can only replace whole tables, in a
 //! binary format.
 
-use std::fs;
 use std::io::{ErrorKind, Write};
 use std::process::{Command, Stdio};
 
 use base::IpFamily;
 use cni::{Code, Error, Result};
+use foreign_rules::LegacyTable;
 
 use super::listing::Listing;
 
@@ -14,32 +14,26 @@ use super::listing::Listing;
 #[derive(Debug)]
 pub struct Legacy {
     pub program: &'static str,
-    /// The `/proc` file that lists the existing tables.
-    tables: &'static str,
     pub address_family: IpFamily,
 }
 
 static FAMILIES: [Legacy; 2] = [
     Legacy {
         program: "iptables",
-        tables: "/proc/net/ip_tables_names",
         address_family: IpFamily::Ipv4,
     },
     Legacy {
         program: "ip6tables",
-        tables: "/proc/net/ip6_tables_names",
         address_family: IpFamily::Ipv6,
     },
 ];
 
 impl Legacy {
-    /// The families whose `filter` table exists. An unreadable list counts as empty: either the
-    /// kernel module isn't loaded, or this process couldn't change the table anyway.
+    /// The families whose `filter` table exists.
     pub fn in_use() -> impl Iterator<Item = &'static Self> {
-        FAMILIES.iter().filter(|family| {
-            fs::read_to_string(family.tables)
-                .is_ok_and(|names| names.lines().any(|name| name == "filter"))
-        })
+        FAMILIES
+            .iter()
+            .filter(|family| LegacyTable::exists(family.address_family, "filter"))
     }
 
     /// Lists the `filter` table. Returns `None` if the binary is missing or fails, in which case

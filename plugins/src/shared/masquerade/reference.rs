@@ -3,11 +3,11 @@
 //! POSTROUTING. With the nftables backend, each address has a rule in the `cni_plugins_masquerade`
 //! table. Objects shared by all pods are left in place.
 
-use std::fs;
 use std::net::IpAddr;
 
 use base::IpFamily;
 use cni::{Attachment, Call, Result};
+use foreign_rules::LegacyTable;
 use netlink::nft::{Family, Handle, RuleHandle, Table};
 
 use crate::shared::error::{Failures, kernel};
@@ -33,7 +33,7 @@ const COMMENT_DIGITS: usize = 16;
 pub fn check(nft: &mut Handle, call: &Call, address: IpAddr) -> Result<()> {
     let family = IpFamily::of(address);
     // Netlink does not show the rules of `iptables-legacy`, so they get the benefit of the doubt.
-    if has_legacy_table(family) {
+    if LegacyTable::exists(family, "nat") {
         return Ok(());
     }
     let [ipv4, ipv6] = reference::tables("nat");
@@ -54,12 +54,6 @@ pub fn check(nft: &mut Handle, call: &Call, address: IpAddr) -> Result<()> {
     Err(check_failed(format!(
         "{address} is not masqueraded, because the reference plugin's rule is missing: recreate the pod"
     )))
-}
-
-/// Whether `iptables-legacy` has a `nat` table for this family.
-fn has_legacy_table(family: IpFamily) -> bool {
-    let list = family.choose("/proc/net/ip_tables_names", "/proc/net/ip6_tables_names");
-    fs::read_to_string(list).is_ok_and(|names| names.lines().any(|name| name == "nat"))
 }
 
 /// Removes the attachment's rules, if any.

@@ -1,0 +1,93 @@
+//! Reads the virtual servers of IPVS from `/proc/net/ip_vs` (`ip_vs_info_seq_show`,
+//! net/netfilter/ipvs/ip_vs_ctl.c).
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{fs, io};
+
+use base::Protocol;
+use netlink::{Error, Result};
+
+/// World-readable, and only present while the `ip_vs` module is loaded.
+const TABLE: &str = "/proc/thread-self/net/ip_vs";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VirtualServer {
+    pub protocol: Protocol,
+    pub address: SocketAddr,
+    pub backends: Vec<SocketAddr>,
+}
+
+/// The virtual servers of this network namespace; none if the kernel has no IPVS.
+pub fn read() -> Result<Vec<VirtualServer>> {
+    match fs::read_to_string(TABLE) {
+        Ok(text) => Ok(parse(&text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(Error::io(format!("read {TABLE}"))(error)),
+    }
+}
+
+/// Parses a line for each virtual server, followed by a line with `->` for each of its backends.
+/// Other lines, such as the headings, are skipped.
+pub fn parse(text: &str) -> Vec<VirtualServer> {
+    let mut servers: Vec<VirtualServer> = Vec::new();
+    for line in text.lines() {
+        let mut words = line.split_whitespace();
+        let (Some(kind), Some(address)) = (words.next(), words.next().and_then(address)) else {
+            continue;
+        };
+        if let Some(protocol) = Protocol::from_keyword(kind) {
+            servers.push(VirtualServer {
+                protocol,
+                address,
+                backends: Vec::new(),
+            });
+        } else if let ("->", Some(server)) = (kind, servers.last_mut()) {
+            server.backends.push(address);
+        }
+    }
+    servers
+}
+
+/// Parses a hexadecimal address and port, such as `0A600001:01BB` or `[fd00:0000:…:0001]:01BB`.
+fn address(text: &str) -> Option<SocketAddr> {
+    let (host, port) = text.rsplit_once(':')?;
+    let host: IpAddr = match host.strip_prefix('[') {
+        Some(ipv6) => ipv6.strip_suffix(']')?.parse().ok()?,
+        None => Ipv4Addr::from(u32::from_str_radix(host, 16).ok()?).into(),
+    };
+    Some(SocketAddr::new(host, u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// From Linux 6.1.
+    const LISTING: &str = "\
+IP Virtual Server version 1.2.1 (size=4096)
+Prot LocalAddress:Port Scheduler Flags
+  -> RemoteAddress:Port Forward Weight ActiveConn InActConn
+TCP  0A600001:01BB rr
+  -> C0000201:192B      Masq    1      0          0
+UDP  [fd96:0000:0000:0000:0000:0000:0000:000a]:0035 rr
+  -> [fd32:0000:0000:0001:0000:0000:0000:0002]:0035      Masq    1      0          0
+  -> [fd32:0000:0000:0003:0000:0000:0000:0002]:0035      Masq    1      0          0
+TCP  0A60000A:0050 rr
+FWM  00000001 rr
+";
+
+    #[test]
+    fn servers_and_their_backends_are_parsed() {
+        let show = |it: &VirtualServer| {
+            format!("{} {} {:?}", it.address, it.protocol.keyword(), it.backends)
+        };
+        assert_eq!(
+            Vec::from_iter(parse(LISTING).iter().map(show)),
+            [
+                "10.96.0.1:443 tcp [192.0.2.1:6443]",
+                "[fd96::a]:53 udp [[fd32:0:0:1::2]:53, [fd32:0:0:3::2]:53]",
+                "10.96.0.10:80 tcp []",
+            ]
+        );
+    }
+}
