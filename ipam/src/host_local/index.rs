@@ -18,7 +18,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read};
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -29,9 +29,6 @@ use nix::fcntl::OFlag;
 
 use super::conf::index_directory;
 use super::lease::{self, Lease, Owner, remove_if_exists};
-
-/// The kernel's boot id, which is the same in all namespaces and independent of the clock.
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Length of a symlink's name, which is a digest of its owner.
 const LINK_NAME_DIGITS: usize = 32;
@@ -211,11 +208,9 @@ fn link_in(index: &Path, Owner(attachment): &Owner) -> PathBuf {
     index.join(identity::digest(&key, LINK_NAME_DIGITS))
 }
 
-/// Reads the boot id with one system call; `fs::read_to_string` needs three.
+/// The kernel's boot id, which is the same in all namespaces and independent of the clock.
 pub fn read_boot_id() -> io::Result<String> {
-    let mut text = [0; 64];
-    let length = File::open(BOOT_ID)?.read(&mut text)?;
-    Ok(String::from_utf8_lossy(&text[..length]).trim().to_owned())
+    procfs::sys::kernel::random::boot_id().map_err(io::Error::other)
 }
 
 /// Derives a nanosecond value from a boot id. It always ends in 9, which coarse clocks never

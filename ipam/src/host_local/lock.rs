@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use cni::files::{self, LockMode};
 use cni::{Code, Error, Result};
-use nix::sys::stat::{major, minor};
+use nix::sys::stat::makedev;
+use procfs::Lock;
 
 const FILE: &str = "lock";
 /// Mode of the lock file, as in the reference plugin.
@@ -63,31 +64,22 @@ fn timeout_error(path: &Path) -> Error {
 
 /// Looks up the lock holder's PID. Returns `None` on any error, since the PID is only used in an
 /// error message.
-fn holder(path: &Path) -> Option<u32> {
+fn holder(path: &Path) -> Option<i32> {
     let file = fs::metadata(path).ok()?;
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    find_holder(&locks, file.dev(), file.ino())
+    find_holder(&procfs::locks().ok()?, file.dev(), file.ino())
 }
 
-/// Searches `/proc/locks`, whose lines look like this:
-/// `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`.
-/// A waiter's line has an extra field, so it doesn't match.
-fn find_holder(locks: &str, device: u64, inode: u64) -> Option<u32> {
-    let find = |suffix: String| {
-        locks.lines().find_map(|line| {
-            let mut fields = line.split_whitespace();
-            let pid = fields.nth(4)?.parse().ok()?;
-            fields.next()?.ends_with(&suffix).then_some(pid)
-        })
-    };
-    let file = format!("{:02x}:{:02x}:{inode}", major(device), minor(device));
+/// The kernel lists a lock's holder before its waiters.
+fn find_holder(locks: &[Lock], device: u64, inode: u64) -> Option<i32> {
+    let with_inode = || locks.iter().filter(|lock| lock.inode == inode);
+    let exact = with_inode().find(|lock| makedev(lock.devmaj.into(), lock.devmin.into()) == device);
     // On btrfs and overlayfs, `stat` can report a different device than `/proc/locks`.
-    find(file).or_else(|| find(format!(":{inode}")))
+    exact.or_else(|| with_inode().next())?.pid
 }
 
 #[cfg(test)]
 mod tests {
-    use nix::sys::stat::makedev;
+    use procfs::{FromBufRead, Locks};
 
     use super::*;
 
@@ -97,14 +89,18 @@ mod tests {
 3: FLOCK  ADVISORY  WRITE 300 00:2b:17 0 EOF
 ";
 
+    fn locks() -> Vec<Lock> {
+        Locks::from_buf_read(LOCKS.as_bytes()).unwrap().0
+    }
+
     #[test]
     fn same_inode_on_another_file_system_is_ignored() {
-        assert_eq!(find_holder(LOCKS, makedev(0xfe, 1), 7), Some(200));
+        assert_eq!(find_holder(&locks(), makedev(0xfe, 1), 7), Some(200));
     }
 
     #[test]
     fn inode_suffices_if_the_device_is_not_listed() {
-        assert_eq!(find_holder(LOCKS, makedev(0, 0x30), 17), Some(300));
-        assert_eq!(find_holder(LOCKS, makedev(0, 0x30), 8), None);
+        assert_eq!(find_holder(&locks(), makedev(0, 0x30), 17), Some(300));
+        assert_eq!(find_holder(&locks(), makedev(0, 0x30), 8), None);
     }
 }

@@ -6,7 +6,10 @@
 //! wait for, and trying it out could itself leave a zombie. So we have to recognize, by name, every
 //! ancestor that could inherit the orphan.
 
-use std::{env, fs, process};
+use std::{env, process};
+
+use procfs::FromRead;
+use procfs::process::Stat;
 
 /// Lets the plugin's caller override the detection: `1` means that orphans are reaped, and any
 /// other value means that they are not.
@@ -113,18 +116,11 @@ impl Process {
     /// Returns `None` if the process cannot be read. We then assume that orphans are not reaped,
     /// which is the safe choice.
     fn read(id: &str) -> Option<Self> {
-        Self::parse(&fs::read_to_string(format!("/proc/{id}/stat")).ok()?)
-    }
-
-    /// Parses `ID (NAME) STATE PARENT …`.
-    fn parse(stat: &str) -> Option<Self> {
-        let (id, rest) = stat.split_once(" (")?;
-        // The name can contain any character.
-        let (name, fields) = rest.rsplit_once(") ")?;
+        let stat = Stat::from_file(format!("/proc/{id}/stat")).ok()?;
         Some(Self {
-            id: id.parse().ok()?,
-            name: name.to_owned(),
-            parent: fields.split(' ').nth(1)?.parse().ok()?,
+            id: stat.pid.cast_unsigned(),
+            name: stat.comm,
+            parent: stat.ppid.cast_unsigned(),
         })
     }
 }
@@ -136,8 +132,11 @@ mod tests {
     /// `names` starts with PID 1, and each process is the parent of the next.
     fn collects(names: &[&str], parent: u32) -> bool {
         ancestors_collect(parent, |id| {
-            let name = names.get(id as usize - 1)?;
-            Process::parse(&format!("{id} ({name}) S {} 1 1 0", id - 1))
+            Some(Process {
+                id,
+                name: (*names.get(id as usize - 1)?).to_owned(),
+                parent: id - 1,
+            })
         })
     }
 
@@ -148,8 +147,14 @@ mod tests {
         assert!(!collects(&["containerd"], 1));
         assert!(!collects(&["sleep", "bash"], 2));
         assert!(!collects(&["systemd", "python3", "containerd"], 3));
-        assert!(!collects(&["systemd", "sh) S 1 ("], 2));
         assert!(!collects(&["systemd"], 2));
+    }
+
+    #[test]
+    fn own_process_is_read() {
+        let own = Process::read("self").unwrap();
+        assert_eq!(own.id, process::id());
+        assert_eq!(own.parent, std::os::unix::process::parent_id());
     }
 
     #[test]
