@@ -180,7 +180,10 @@ impl Conf {
 /// Reads the DNS settings in `path`; code 7 if the file cannot be read.
 fn read_resolv_conf(path: &Path) -> Result<Dns> {
     match files::read(path) {
-        Ok(bytes) => Ok(resolv_conf::parse(&String::from_utf8_lossy(&bytes))),
+        Ok(bytes) => {
+            let text = String::from_utf8_lossy(files::without_utf8_mark(&bytes));
+            Ok(resolv_conf::parse(&text))
+        }
         Err(_) if is_null_device(path) => Ok(Dns::default()),
         Err(error) => Err(Error::invalid_config(format!(
             "\"resolvConf\": cannot read {}: {error}",
@@ -230,7 +233,7 @@ fn range_sets(
     }
     for (family, is_ipv4) in [("IPv4", true), ("IPv6", false)] {
         let count = sets.iter().filter(|set| set.is_ipv4() == is_ipv4).count();
-        // Before 0.3.0, a result can hold only one address per family.
+        // Before CNI 0.3.0, a result can hold only one address per family.
         if version < Version::V0_3_0 && count > 1 {
             return Err(Error::invalid_config(format!(
                 "CNI version {version} does not support more than 1 address per family: remove all but one {family} range set, or set \"cniVersion\" to 0.3.0 or later"

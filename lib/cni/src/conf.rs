@@ -87,8 +87,7 @@ pub(crate) fn decode(stdin: &[u8]) -> Result<Value> {
         )
     };
     files::reject_byte_order_mark(stdin).map_err(|error| invalid(error.to_string()))?;
-    let doc: Value = serde_json::from_slice(stdin)
-        .map_err(|error| invalid(files::explain_json_error(stdin, &error)))?;
+    let doc: Value = serde_json::from_slice(stdin).map_err(|error| invalid(error.to_string()))?;
     match doc {
         Value::Null => Ok(Value::Object(Map::new())),
         Value::Object(_) => Ok(doc),

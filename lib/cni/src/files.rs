@@ -4,7 +4,6 @@
 mod aside;
 mod json;
 mod lock;
-mod pasted;
 mod read;
 
 use std::fs::{self, File, OpenOptions};
@@ -17,10 +16,9 @@ use nix::fcntl::OFlag;
 pub use self::aside::set_aside;
 pub use self::json::{JsonError, read_json};
 pub use self::lock::{LockMode, lock};
-pub use self::pasted::{Lookalike, explain_json_error};
 pub use self::read::{
     Limit, read, read_own, read_stream, read_text, read_text_up_to, read_up_to,
-    reject_byte_order_mark,
+    reject_byte_order_mark, without_utf8_mark,
 };
 
 /// The permission bits for "others".

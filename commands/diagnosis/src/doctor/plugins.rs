@@ -113,6 +113,6 @@ fn syntax_error(path: &Path) -> Option<NodeProblem> {
     Some(NodeProblem::error(
         path.display().to_string(),
         "the runtime cannot parse it",
-        files::explain_json_error(&json, &error),
+        error.to_string(),
     ))
 }

@@ -5,12 +5,10 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
 use nix::fcntl::OFlag;
 
 use super::require_regular;
-
-const UTF8_MARK: &[u8] = "\u{feff}".as_bytes();
-const UTF16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
 /// The maximum size of an input. Parsed TOML or JSON can take a hundred times as much memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,13 +75,11 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 
 /// Like [`read_text`], but with a custom limit.
 pub fn read_text_up_to(path: &Path, limit: Limit) -> io::Result<String> {
-    let mut bytes = read_up_to(path, limit)?;
-    if bytes.starts_with(UTF8_MARK) {
-        bytes.drain(..UTF8_MARK.len());
-    }
-    reject_byte_order_mark(&bytes)?;
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+    let content = read_up_to(path, limit)?;
+    let bytes = without_utf8_mark(&content);
+    reject_byte_order_mark(bytes)?;
+    str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
+        let valid = &bytes[..error.valid_up_to()];
         let line = valid.split(|byte| *byte == b'\n').count();
         let message = format!("line {line} is not valid UTF-8: save the file as UTF-8");
         io::Error::new(ErrorKind::InvalidData, message)
@@ -102,19 +98,24 @@ pub fn read_stream(stream: impl Read, limit: Limit, bytes: &mut Vec<u8>) -> io::
     Ok(())
 }
 
+/// Skips the byte order mark of UTF-8, if `bytes` starts with one.
+pub fn without_utf8_mark(bytes: &[u8]) -> &[u8] {
+    match Encoding::for_bom(bytes) {
+        Some((encoding, length)) if encoding == UTF_8 => &bytes[length..],
+        _ => bytes,
+    }
+}
+
 /// Gives a clear error for the byte order mark that Windows editors add. JSON parsers would only
 /// report an invalid first character.
 ///
 /// # Errors
 /// `InvalidData` if `bytes` starts with a byte order mark.
 pub fn reject_byte_order_mark(bytes: &[u8]) -> io::Result<()> {
-    let encoding = if bytes.starts_with(UTF8_MARK) {
-        "UTF-8"
-    } else if UTF16_MARKS.iter().any(|mark| bytes.starts_with(mark)) {
-        "UTF-16"
-    } else {
+    let Some((encoding, _)) = Encoding::for_bom(bytes) else {
         return Ok(());
     };
+    let encoding = encoding.name();
     let message = format!(
         "it starts with the byte order mark (BOM) of {encoding}: save the file as UTF-8 without a mark"
     );

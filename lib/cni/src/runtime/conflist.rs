@@ -309,8 +309,7 @@ fn read(file: &Path) -> Result<Vec<u8>> {
 fn decode(bytes: &[u8]) -> Result<Value> {
     crate::files::reject_byte_order_mark(bytes)
         .map_err(|e| Error::new(Code::Decode, e.to_string()))?;
-    serde_json::from_slice(bytes)
-        .map_err(|e| Error::new(Code::Decode, crate::files::explain_json_error(bytes, &e)))
+    serde_json::from_slice(bytes).map_err(|e| Error::new(Code::Decode, e.to_string()))
 }
 
 fn unreadable(path: &Path, e: &io::Error) -> Error {
