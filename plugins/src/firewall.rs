@@ -62,7 +62,8 @@ impl Plugin for Firewall {
         if conf.policy.is_none() && cni::is_gained_plugin(call, RulePlugin::Firewall.name()) {
             return Ok(());
         }
-        // Up to 0.5.0, ADD wrote no rules for the addresses of other interfaces.
+        // The addresses of other interfaces may come from a later plugin, so ADD may not have seen
+        // them.
         let addresses = interface_addresses(call, previous);
         let mut nft = rules::open()?;
         check_forwarding(&mut nft, call, &conf, &addresses)?;
@@ -135,7 +136,7 @@ fn check_forwarding(
     conf: &FirewallConf,
     addresses: &[IpAddr],
 ) -> Result<()> {
-    let own = forward::check(nft, call, conf, addresses)
+    let own = forward::check(nft, call, addresses)
         .and_then(|()| legacy::check(call, addresses))
         .and_then(|()| firewalld::check(conf, addresses));
     if own.is_ok() || is_recorded(call) {

@@ -35,7 +35,6 @@ pub use self::description::describe;
 use self::early::EarlyPorts;
 pub use self::ipvs::exempt_ipvs_services;
 use self::plan::Plan;
-pub use self::table::delete_retired_chains;
 use crate::shared::error::Failures;
 use crate::shared::features;
 use crate::shared::lock::Lock;

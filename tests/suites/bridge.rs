@@ -92,7 +92,7 @@ pub fn cases() -> Vec<Case> {
         exemptions::pod_uses_the_sources_that_it_has_requested,
         exemptions::requests_without_a_permission_are_rejected,
         exemptions::exempt_pods_reach_other_nodes_and_dropped_pods_are_reported: [Need::Heddle, Need::Link("vxlan")],
-        exemptions::rules_of_an_earlier_release_are_replaced,
+        exemptions::add_completes_a_damaged_table,
         exemptions::pods_start_without_the_bridge_family_unless_the_check_is_required: [Need::Program("strace")],
     ]
 }

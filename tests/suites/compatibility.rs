@@ -67,7 +67,6 @@ pub fn cases() -> Vec<Case> {
         docker_networks::catalog_and_endpoints_are_loaded: docker::NEEDS,
         older_pods::check_and_doctor_accept_older_pods,
         older_pods::broken_pods_still_fail: [Need::Program("nft")],
-        older_pods::forward_rules_of_the_first_release_pass: [Need::Program("iptables-save")],
         older_pods::doctor_accepts_ports_that_a_policy_isolates,
         guards::random_packets_are_dropped_as_before: [PREVIOUS],
         guards::unencrypted_packets_are_dropped_as_before: [PREVIOUS],

@@ -34,7 +34,7 @@ pub fn cases() -> Vec<Case> {
         rules_of_the_administrator_take_precedence: iptables,
         administrator::rule_in_cni_admin_applies_to_running_pods: legacy.clone(),
         administrator::last_del_removes_only_the_chains_that_add_created: legacy.clone(),
-        administrator::repair_connects_older_pods_to_cni_admin: iptables,
+        administrator::repair_connects_pods_to_cni_admin: iptables,
         reference::check_accepts_reference_pods_until_a_rule_is_lost: reference.clone(),
         reference::check_accepts_a_reference_policy_without_a_host_link: reference.clone(),
         reference::leftover_reference_rules_do_not_hide_lost_rules: reference.clone(),

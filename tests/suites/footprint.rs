@@ -65,11 +65,7 @@ pub fn cases() -> Vec<Case> {
             concurrent::add_polls_for_a_lock_if_no_thread_can_start,
         )
         .needs(traced),
-        Case::new(
-            "first_add_restores_the_rules_of_cached_pods",
-            concurrent::first_add_restores_the_rules_of_cached_pods,
-        )
-        .needs(NEEDS),
+        Case::new().needs(NEEDS),
         Case::new(
             "first_add_repairs_only_tables_of_an_earlier_boot",
             concurrent::first_add_repairs_only_tables_of_an_earlier_boot,

@@ -4,7 +4,7 @@
 //! A file contains the boot id, the names and the lease's owner. It is valid only while the boot id
 //! and the owner still match, so names neither outlive a lease that another program removes nor
 //! pass to the address's next owner. The networks and the container are stored among the names as
-//! words with a leading dot, which version 0.1.0 ignores.
+//! words with a leading dot.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 pub(crate) use self::network::create;
 pub use self::network::{DRIVER, network_file};
-pub use self::precedence::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS, early_ports};
+pub use self::precedence::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
 pub(crate) use self::request::Request;
 
 use crate::files::{self, Limit};

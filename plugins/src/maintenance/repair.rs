@@ -2,13 +2,11 @@
 //! on a firewall reload. Also removes the rules of pods that no longer exist, which a saved ruleset
 //! can bring back. Used by the daemon and by `heddle-cni repair`.
 //!
-//! Each plugin reconstructs its rules from the ADD records, or from the runtime's cache for pods
-//! without a record. Comparing them with the kernel's state yields one transaction per table.
+//! Each plugin reconstructs its rules from the ADD records. Comparing them with the kernel's state
+//! yields one transaction per table.
 
 use std::collections::HashSet;
-use std::path::Path;
 
-use cni::runtime::{CACHE_DIR, cached_calls};
 use cni::{Call, Error, Result};
 use netlink::nft::{Handle, Table, Transaction};
 
@@ -17,7 +15,7 @@ use crate::shared::contents::Contents;
 use crate::shared::error::{Failures, kernel};
 use crate::shared::host_links::HostLinks;
 use crate::shared::records::{self, AddRecord, RulePlugin};
-use crate::shared::shared_table::{BRIDGE_TABLE, TABLE, owner_comment};
+use crate::shared::shared_table::{BRIDGE_TABLE, TABLE};
 use crate::shared::{rules, source_check};
 use crate::{bridge, firewall, portmap, ptp};
 
@@ -69,9 +67,6 @@ impl Outcome {
 pub fn tables() -> Result<Outcome> {
     let mut nft = rules::open()?;
     let mut outcome = Outcome::default();
-    // First convert a source check written by an earlier release. This also populates the sets that
-    // its pods are missing.
-    source_check::upgrade(&mut nft).map_err(kernel)?;
     for (table, family) in TABLES.into_iter().zip(["bridge", "inet"]) {
         let filled = repair_table(&mut nft, table, &mut outcome);
         // This is expected to fail on a kernel without nftables bridge support, where ADD skipped
@@ -85,9 +80,6 @@ pub fn tables() -> Result<Outcome> {
                 .restored
                 .push(format!("nftables table {family} {}", table.name));
         }
-    }
-    if portmap::delete_retired_chains(&mut nft).map_err(kernel)? {
-        outcome.restored.push("the order of the host ports".into());
     }
     exempt_ipvs_services()?;
     Ok(outcome)
@@ -153,46 +145,22 @@ fn repair_host_firewalls(outcome: &mut Outcome) -> Result<()> {
 struct Attachments {
     links: HostLinks,
     records: Vec<AddRecord>,
-    /// Cached calls for running attachments that have no record.
-    cached: Vec<(RulePlugin, Call)>,
-    /// The labels of the attachments that have a record or are running.
+    /// The labels of the attachments that have a record.
     labels: HashSet<String>,
 }
 
 impl Attachments {
-    /// Reads the host's links, the records, and the runtime's cache.
+    /// Reads the host's links and the records.
     fn read() -> Result<Self> {
         // ADD creates the link before the record. Reading them in the opposite order ensures that a
         // new pod is never mistaken for a vanished one.
         let mut records = records::list()?;
         let links = HostLinks::read()?;
         records.retain(|record| !record.has_lost_its_link(&links));
-        let mut labels: HashSet<String> =
-            records.iter().map(|record| record.owner.clone()).collect();
-        let mut cached = Vec::new();
-        for call in cached_calls(Path::new(CACHE_DIR)) {
-            if !links.has_all_of(&call) {
-                // The pod went away without a DEL.
-                continue;
-            }
-            let owner = owner_comment(&call);
-            // If the plugin that created the link (`bridge` or `ptp`) saved a record, so did the
-            // rest of the chain.
-            let is_recorded = |kind: &RulePlugin| {
-                let mut own = records.iter().filter(|record| record.owner == owner);
-                own.any(|record| {
-                    [*kind, RulePlugin::Bridge, RulePlugin::Ptp].contains(&record.kind)
-                })
-            };
-            if let Some(kind) = own_plugin(&call, &links).filter(|kind| !is_recorded(kind)) {
-                cached.push((kind, call));
-            }
-            labels.insert(owner);
-        }
+        let labels = records.iter().map(|record| record.owner.clone()).collect();
         Ok(Self {
             links,
             records,
-            cached,
             labels,
         })
     }
@@ -223,11 +191,6 @@ impl Attachments {
                 outcome.record_failure(&record.owner, &error);
             }
         }
-        for (kind, call) in &self.cached {
-            if let Err(error) = self.describe(*kind, call, &mut contents) {
-                outcome.record_failure(&owner_comment(call), &error);
-            }
-        }
         contents.restore(transaction);
         Ok(())
     }
@@ -243,15 +206,4 @@ impl Attachments {
             RulePlugin::Firewall => firewall::describe(call, contents),
         }
     }
-}
-
-/// The plugin that handled a cached call, if it is one of ours. A name without the `heddle-` prefix
-/// counts only if we created the attachment's link.
-fn own_plugin(call: &Call, links: &HostLinks) -> Option<RulePlugin> {
-    let name = match call.conf.plugin_type.strip_prefix("heddle-") {
-        Some(name) => name,
-        None if links.has_attachment(&owner_comment(call)) => &call.conf.plugin_type,
-        None => return None,
-    };
-    RulePlugin::ALL.into_iter().find(|kind| kind.name() == name)
 }

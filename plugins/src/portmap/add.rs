@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, HashSet};
 
 use cni::{Call, Code, Error, Result, identity};
-use netlink::nft::{ChainInfo, Element, Expr, Handle, Key, Transaction, Value};
+use netlink::nft::{Element, Expr, Handle, Key, Transaction, Value};
 
 use super::early::EarlyPorts;
 use super::plan::{HostPort, Plan};
-use super::remove::{remove_orphaned_early_ports, remove_owned};
+use super::remove::remove_owned;
 use super::sharing::{self, PlanCache};
 use super::table::{self, Location, MASQUERADE, PREROUTING};
 use super::{early, ipvs, localhost};
@@ -46,7 +46,6 @@ pub fn add(call: &Call, plan: &Plan, localhost_link: Option<&str>) -> Result<()>
             // case `find_displaced` fails unless their conditions are disjoint.
             Err(error) if error.is_already_exists() => {
                 remove_unknown_holders(&mut nft, plan)?;
-                remove_orphaned_early_ports(&mut nft).map_err(kernel)?;
                 displaced = find_displaced(&mut nft, plan)?;
             }
             Err(error) => return Err(kernel(error)),
@@ -112,7 +111,7 @@ enum FillOutcome {
     Exists,
 }
 
-/// Fills the transaction with the plan, and with the shared objects that are missing or outdated.
+/// Fills the transaction with the plan, and with the shared objects that are missing.
 fn fill(
     nft: &mut Handle,
     transaction: &mut Transaction,
@@ -121,22 +120,18 @@ fn fill(
     displaced: &Displaced,
 ) -> netlink::Result<FillOutcome> {
     // If this chain exists, so do all shared objects.
-    let prerouting = find_shared_chain(nft, transaction, PREROUTING)?;
-    let is_created = prerouting.is_some();
-    if let Some(prerouting) = prerouting {
+    let is_created = has_shared_chain(nft, transaction, PREROUTING)?;
+    if is_created {
         for policy in &plan.policies {
             if nft.chain(TABLE, &policy.chain)?.is_some() {
                 return Ok(FillOutcome::Exists);
             }
         }
-        if let Some(output) = nft.chain(TABLE, table::OUTPUT)? {
-            table::upgrade(transaction, &prerouting, &output);
-        }
     } else {
         table::create(transaction);
     }
     let mut is_missing = |transaction: &mut Transaction, chain: &str| -> netlink::Result<bool> {
-        Ok(!is_created || find_shared_chain(nft, transaction, chain)?.is_none())
+        Ok(!is_created || !has_shared_chain(nft, transaction, chain)?)
     };
     if plan.early != EarlyPorts::None && is_missing(transaction, early::PREROUTING)? {
         early::create(transaction);
@@ -163,22 +158,22 @@ fn fill(
     Ok(FillOutcome::Added)
 }
 
-/// Looks up a chain that all pods share. If it is missing, pins the transaction to the current
-/// generation, because a concurrent transaction might create it.
-fn find_shared_chain(
+/// Whether a chain that all pods share exists. If it is missing, pins the transaction to the
+/// current generation, because a concurrent transaction might create it.
+fn has_shared_chain(
     nft: &mut Handle,
     transaction: &mut Transaction,
     name: &str,
-) -> netlink::Result<Option<ChainInfo>> {
-    if let Some(chain) = nft.chain(TABLE, name)? {
-        return Ok(Some(chain));
+) -> netlink::Result<bool> {
+    if nft.chain(TABLE, name)?.is_some() {
+        return Ok(true);
     }
     let generation = nft.generation()?;
-    let chain = nft.chain(TABLE, name)?;
-    if chain.is_none() {
+    let exists = nft.chain(TABLE, name)?.is_some();
+    if !exists {
         transaction.require_generation(generation);
     }
-    Ok(chain)
+    Ok(exists)
 }
 
 /// Adds the chain for a mark bit, and the jump to it.

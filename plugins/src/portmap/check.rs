@@ -82,7 +82,7 @@ fn check_entry(nft: &mut Handle, plan: &Plan, entry: &HostPort, location: &Locat
 fn check_chains(nft: &mut Handle, plan: &Plan) -> Result<()> {
     let mut expected = Vec::new();
     for (name, _, rules) in table::fixed_chains() {
-        expected.push((name.to_owned(), table::least_rules(name, rules.len())));
+        expected.push((name.to_owned(), rules.len()));
     }
     let policies = plan.policies.iter();
     expected.extend(policies.map(|policy| (policy.chain.clone(), policy.rules.len())));

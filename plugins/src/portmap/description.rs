@@ -20,7 +20,7 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
     let Some(mut plan) = Plan::of(call, call.require_prev_result()?)? else {
         return Ok(());
     };
-    plan.early = EarlyPorts::of_recorded(call);
+    plan.early = EarlyPorts::of(call);
     let mut entries = Vec::new();
     let mut displaced = Displaced::default();
     let mut other_plans = PlanCache::default();

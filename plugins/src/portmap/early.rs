@@ -10,10 +10,9 @@
 //! one, whose default route carries the replies.
 
 use std::borrow::Cow;
-use std::num::NonZeroU8;
 
 use base::IpFamily;
-use cni::netavark::{self, EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
+use cni::netavark::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
 use cni::{Call, CniArgs};
 use netlink::Handle;
 use netlink::nft::{Concatenation, Expr, Hook, KeyPart, Op, Transaction, Type};
@@ -25,7 +24,7 @@ use crate::shared::records::{self, RulePlugin};
 
 /// The early base chains. If the first one exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "portmap-early-prerouting";
-pub const OUTPUT: &str = "portmap-early-output";
+const OUTPUT: &str = "portmap-early-output";
 /// The set of DNS ports that podman containers publish on all addresses. With podman's
 /// `dns_bind_port`, netavark redirects this port on its bridges to its own DNS server, and those
 /// queries must reach netavark's rule first.
@@ -33,10 +32,10 @@ pub const PODMAN_DNS: &str = "hostport_podman_dns";
 
 const DNS_PORT: u16 = 53;
 const PODMAN_BRIDGE_PREFIX: &str = "podman";
-/// Every release of our Docker driver starts its container ids with this prefix.
+/// Our Docker driver starts its container ids with this prefix.
 const DOCKER_ID_PREFIX: &str = "docker-";
-/// The [`EARLY_PORTS`] value recorded for a call whose ports could otherwise be mistaken for early
-/// ones.
+/// The [`EARLY_PORTS`] value for a call without early ports. A repair by 0.6.0 guesses the order of
+/// a record that has no value.
 const EARLY_NONE: &str = "none";
 
 /// Which ports the caller wants to be early.
@@ -53,27 +52,9 @@ impl EarlyPorts {
         if call.attachment.container_id.starts_with(DOCKER_ID_PREFIX) {
             return Self::Docker;
         }
-        call.args.value(EARLY_PORTS).map_or(Self::None, Self::parse)
-    }
-
-    /// Like [`Self::of`], for a recorded call. Records written before 0.6.0 lack [`EARLY_PORTS`],
-    /// so the value has to be inferred.
-    pub fn of_recorded(call: &Call) -> Self {
-        if !is_undecided(call) {
-            Self::of(call)
-        } else if is_from_podman(call) {
-            Self::parse(netavark::early_ports())
-        } else if is_further_interface(call) {
-            Self::All
-        } else {
-            Self::None
-        }
-    }
-
-    fn parse(value: &str) -> Self {
-        match value {
-            EARLY_IPV4 => Self::Ipv4,
-            EARLY_ALL => Self::All,
+        match call.args.value(EARLY_PORTS) {
+            Some(EARLY_IPV4) => Self::Ipv4,
+            Some(EARLY_ALL) => Self::All,
             _ => Self::None,
         }
     }
@@ -93,18 +74,16 @@ impl EarlyPorts {
     }
 }
 
-/// Returns the call as ADD should apply and record it. [`EARLY_PORTS`] is added to its arguments
-/// wherever [`EarlyPorts::of_recorded`] would otherwise guess wrong.
+/// Returns the call as ADD should apply and record it. If the caller leaves the order to us, the
+/// decision is added as [`EARLY_PORTS`], because a repair cannot enter the container to repeat it.
 pub fn with_order(call: &Call) -> Cow<'_, Call> {
     if !is_undecided(call) {
         return Cow::Borrowed(call);
     }
     let order = if may_check_sources(call) && has_another_network(call) {
         EARLY_ALL
-    } else if is_from_podman(call) || is_further_interface(call) {
-        EARLY_NONE
     } else {
-        return Cow::Borrowed(call);
+        EARLY_NONE
     };
     let args = match call.args.raw() {
         "" => format!("{EARLY_PORTS}={order}"),
@@ -122,17 +101,6 @@ fn is_undecided(call: &Call) -> bool {
     !call.attachment.container_id.starts_with(DOCKER_ID_PREFIX)
         && call.args.value(EARLY_PORTS).is_none()
         && !reference::is_for_kubernetes(call)
-}
-
-/// podman 4 and our earlier podman drivers pass a pod name, but no namespace.
-fn is_from_podman(call: &Call) -> bool {
-    call.args.value("K8S_POD_NAME").is_some()
-}
-
-/// Whether this is `eth1` or higher. Runtimes number a container's interfaces from `eth0`.
-fn is_further_interface(call: &Call) -> bool {
-    let number = call.attachment.ifname.strip_prefix("eth");
-    number.is_some_and(|number| number.parse::<NonZeroU8>().is_ok())
 }
 
 /// Whether the attachment may have a source check, which would drop replies sent from another

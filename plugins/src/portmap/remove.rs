@@ -150,30 +150,6 @@ pub fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result
     .map_err(kernel)
 }
 
-/// Removes early ports that have no mapping. Before 0.6.0, DEL didn't know about the early sets, so
-/// a temporary downgrade can leave elements behind.
-pub fn remove_orphaned_early_ports(nft: &mut Handle) -> netlink::Result<()> {
-    nft.commit_with_retry(TABLE, |nft, transaction| {
-        let generation = nft.generation()?;
-        let early = early_elements(nft)?;
-        if early.is_empty() {
-            return Ok(());
-        }
-        let mut mapped = HashSet::new();
-        for maps in &PORT_MAPS {
-            let targets = nft.elements(TABLE, maps.targets)?.into_iter();
-            mapped.extend(targets.map(|target| (maps.targets, target.key, target.comment)));
-        }
-        for SetElement { maps, set, element } in early {
-            if !mapped.contains(&(maps.targets, element.key.clone(), element.comment)) {
-                transaction.delete_elements(set, &[element.key.into()]);
-            }
-        }
-        transaction.require_generation(generation);
-        Ok(())
-    })
-}
-
 /// An element with the set or map that contains it.
 struct SetElement {
     maps: &'static PortMaps,

@@ -18,8 +18,8 @@ use crate::shared::shared_table::TABLE;
 /// The chain with the guests' rules, each with its owner as the comment. If it exists, so do the
 /// base chains.
 pub const GUESTS: &str = "portmap-guests";
-pub const PREROUTING: &str = "portmap-guests-prerouting";
-pub const OUTPUT: &str = "portmap-guests-output";
+const PREROUTING: &str = "portmap-guests-prerouting";
+const OUTPUT: &str = "portmap-guests-output";
 
 const LOCK_FILE: &str = "port-conditions.lock";
 
@@ -134,13 +134,9 @@ pub fn create(transaction: &mut Transaction) {
         ),
         (OUTPUT, Hook::DNAT_OUTPUT, table::skip_outgoing_loopback()),
     ];
-    // Earlier releases delete unknown chains in creation order, so create the chains that jump
-    // before their target.
-    for (name, hook, _) in &bases {
-        transaction.add_base_chain(name, hook.shifted(2));
-    }
     transaction.add_regular_chain(GUESTS);
-    for (name, _, skip_loopback) in bases {
+    for (name, hook, skip_loopback) in bases {
+        transaction.add_base_chain(name, hook.shifted(2));
         transaction.add_rule(name, skip_loopback, None);
         let jump = Expr::destination_is_local().then(Expr::jump(GUESTS));
         transaction.add_rule(name, jump, None);

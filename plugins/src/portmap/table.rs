@@ -17,28 +17,21 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use base::IpFamily;
-use netlink::nft::{
-    Chain, ChainInfo, DataMap, Expr, Handle, Hook, Key, Op, ServiceKey, Transaction, Type,
-};
+use netlink::nft::{Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Transaction, Type};
 
 use super::conf::DEFAULT_MARK_BIT;
-use super::{early, sharing};
-use crate::shared::shared_table::{TABLE, TablePart};
+use super::early;
+use crate::shared::shared_table::TablePart;
 use crate::shared::subnet::LOOPBACK_V4;
 
 /// Base chain for packets from other links. If it exists, all objects of [`create`] exist.
 pub const PREROUTING: &str = "hostports_prerouting";
 /// Base chain for packets sent by the host itself.
 pub const OUTPUT: &str = "hostports_output";
-/// The base chains that 0.5.0 used to make all IPv4 ports early on podman hosts.
-const RETIRED_CHAINS: [&str; 2] = ["portmap-ipv4-prerouting", "portmap-ipv4-output"];
 /// Our base chains run just after other programs' NAT rules. At the standard priority, whichever
 /// chain was created last would win.
 const PREROUTING_HOOK: Hook = Hook::DNAT_PREROUTING.shifted(1);
 const OUTPUT_HOOK: Hook = Hook::DNAT_OUTPUT.shifted(1);
-/// The number of rules that older releases wrote to [`OUTPUT`]. They wrote at least as many to
-/// [`PREROUTING`].
-const EARLIER_RULES: usize = 1;
 /// The chain with the lookups.
 pub const LOOKUPS: &str = "hostports";
 /// Base chain that masquerades marked packets: it jumps to one chain for each mark bit in use.
@@ -196,7 +189,9 @@ pub fn create(transaction: &mut Transaction) {
         transaction.add_set(maps.hairpins, key_with_link);
     }
     transaction.add_set(LOCALNET_LINKS, Type::InterfaceName);
-    add_ipvs_sets(transaction);
+    let [ipv4_services, ipv6_services] = IPVS_SERVICES;
+    transaction.add_set(ipv4_services, Type::Ipv4Service);
+    transaction.add_set(ipv6_services, Type::Ipv6Service);
     for (name, hook, rules) in fixed_chains() {
         transaction.add_chain(&Chain { name, hook });
         for rule in rules {
@@ -205,95 +200,23 @@ pub fn create(transaction: &mut Transaction) {
     }
 }
 
-fn add_ipvs_sets(transaction: &mut Transaction) {
-    let [ipv4, ipv6] = IPVS_SERVICES;
-    transaction.add_set(ipv4, Type::Ipv4Service);
-    transaction.add_set(ipv6, Type::Ipv6Service);
-}
-
-/// Rewrites the chains if an older release wrote them with fewer rules. Their priority is left to a
-/// repair, because only a repair knows which of the running containers' ports are early.
-pub fn upgrade(transaction: &mut Transaction, prerouting: &ChainInfo, output: &ChainInfo) {
-    // The use count of a base chain is the number of its rules.
-    if prerouting.uses.min(output.uses) as usize > EARLIER_RULES {
-        return;
-    }
-    add_ipvs_sets(transaction);
-    for (name, _, rules) in fixed_chains() {
-        if ![LOOKUPS, PREROUTING, OUTPUT].contains(&name) {
-            continue;
-        }
-        transaction.flush_chain(name);
-        for rule in rules {
-            transaction.add_rule(name, rule, None);
-        }
-    }
-}
-
-/// Whether the [`PREROUTING`] chain runs after other programs' NAT rules.
-pub fn is_late(prerouting: &ChainInfo) -> bool {
-    prerouting.priority == PREROUTING_HOOK.priority()
-}
-
-/// Deletes the 0.5.0 base chains that [`early`] ports replace, and returns whether any existed. A
-/// repair must have added the early ports first.
-pub fn delete_retired_chains(nft: &mut Handle) -> netlink::Result<bool> {
-    nft.commit_with_retry(TABLE, |nft, transaction| {
-        for name in RETIRED_CHAINS {
-            if nft.chain(TABLE, name)?.is_some() {
-                transaction.delete_chain(name);
-            }
-        }
-        Ok(!transaction.is_empty())
-    })
-}
-
-/// The minimum number of rules that any release writes to a fixed chain, given that this release
-/// writes `current`.
-pub fn least_rules(chain: &str, current: usize) -> usize {
-    match chain {
-        PREROUTING | OUTPUT => EARLIER_RULES,
-        LOOKUPS => current - IPVS_SERVICES.len(),
-        _ => current,
-    }
-}
-
-/// Deletes what [`create`] created, and the chains of policies and mark bits. `chains` are all
-/// chains of the table.
+/// Deletes what [`create`] created, and all other objects for host ports. `chains` are all chains
+/// of the table.
 pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
     let mut sets: Vec<_> = PORT_MAPS
         .iter()
         .flat_map(|maps| [maps.targets, maps.policies, maps.hairpins])
         .collect();
     sets.push(LOCALNET_LINKS);
-    // A table written by an earlier release lacks these sets, and deleting a missing set would
-    // fail, so create them first.
-    if chains.iter().any(|chain| chain.name == LOOKUPS) {
-        add_ipvs_sets(transaction);
-    }
     sets.extend(IPVS_SERVICES);
     if chains.iter().any(|chain| chain.name == early::PREROUTING) {
         sets.extend(PORT_MAPS.iter().map(|maps| maps.early));
         sets.push(early::PODMAN_DNS);
     }
-    let [retired_prerouting, retired_output] = RETIRED_CHAINS;
     let part = TablePart {
-        chains: &[
-            retired_prerouting,
-            retired_output,
-            early::PREROUTING,
-            early::OUTPUT,
-            sharing::PREROUTING,
-            sharing::OUTPUT,
-            PREROUTING,
-            OUTPUT,
-            MASQUERADE,
-            LOCALNET_GUARD,
-            LOOKUPS,
-        ],
+        chains: &[PREROUTING, OUTPUT, MASQUERADE, LOCALNET_GUARD, LOOKUPS],
         prefix: CHAIN_PREFIX,
         sets: &sets,
-        inner_sets: &[],
     };
     part.delete(transaction, chains);
 }

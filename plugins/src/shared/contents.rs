@@ -1,8 +1,8 @@
 //! The desired content of one of the plugins' tables, and the transaction that restores it.
 //!
 //! Each feature adds its attachments' objects to a [`Contents`], using the same functions as its
-//! ADD. The table may also contain *undescribed* elements, which belong to attachments set up by an
-//! earlier release. Those are kept as long as their attachment exists.
+//! ADD. The table may also contain *undescribed* elements, whose attachment has no record: its ADD
+//! is still running, or could not save one. Those are kept as long as their attachment exists.
 
 use std::collections::{HashMap, HashSet};
 

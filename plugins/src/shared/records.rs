@@ -15,7 +15,6 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use cni::runtime::{CACHE_DIR, cached_calls};
 use cni::{AddResult, Attachment, Call, CniArgs, Error, Result, Version, files, identity};
 use netlink::nft;
 use serde::Serialize;
@@ -122,7 +121,7 @@ fn create_directory() -> io::Result<()> {
     let has_tables = may_have_tables();
     lock::create_directory()?;
     match DirBuilder::new().mode(0o700).create(DIRECTORY) {
-        Ok(()) => NEEDS_REPAIR.store(has_tables || has_cached_pods(), Ordering::Relaxed),
+        Ok(()) => NEEDS_REPAIR.store(has_tables, Ordering::Relaxed),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         Err(error) => return Err(error),
     }
@@ -135,20 +134,7 @@ fn may_have_tables() -> bool {
     !tables.is_ok_and(|tables| tables.is_empty())
 }
 
-/// Whether the runtime's cache lists a pod that is still running, whose rules a repair can restore
-/// from that cache.
-fn has_cached_pods() -> bool {
-    let calls = cached_calls(Path::new(CACHE_DIR));
-    let is_running = |links: HostLinks| {
-        calls
-            .iter()
-            .any(|call| links.has_attachment(&owner_comment(call)))
-    };
-    !calls.is_empty() && HostLinks::read().is_ok_and(is_running)
-}
-
-/// Whether this process saved the first record since boot, and found tables or pods that predate
-/// it.
+/// Whether this process saved the first record since boot, and found tables that predate it.
 pub fn needs_repair() -> bool {
     NEEDS_REPAIR.load(Ordering::Relaxed)
 }
@@ -290,8 +276,6 @@ impl AddRecord {
 }
 
 /// Whether the attachment with this label may still exist, judging by its record or its host link.
-/// As a last resort we check the runtime's cache: only the runtime knows about an attachment that
-/// predates records and uses another program's link.
 pub fn is_known(label: &str) -> Result<bool> {
     let record = |kind| AddRecord {
         owner: label.to_owned(),
@@ -305,13 +289,7 @@ pub fn is_known(label: &str) -> Result<bool> {
     if let Some(record) = record {
         return Ok(!record.has_vanished(&links));
     }
-    if links.has_attachment(label) {
-        return Ok(true);
-    }
-    let cached = cni::runtime::cached_calls(Path::new(cni::runtime::CACHE_DIR));
-    Ok(cached
-        .iter()
-        .any(|call| owner_comment(call) == label && links.has_all_of(call)))
+    Ok(links.has_attachment(label))
 }
 
 /// The path of a record file. The label can be recovered from the name, because labels never

@@ -27,14 +27,12 @@ pub fn owner_comment(call: &Call) -> String {
 /// The chains, sets and maps of one feature.
 #[derive(Debug)]
 pub struct TablePart<'a> {
-    /// Names of the fixed chains, base chains first.
+    /// Names of the fixed chains.
     pub chains: &'a [&'a str],
     /// Name prefix of all other chains.
     pub prefix: &'a str,
-    /// Sets and maps that rules of the fixed chains use; map elements may jump to the other chains.
+    /// Names of the sets and maps.
     pub sets: &'a [&'a str],
-    /// Sets that rules of the other chains use.
-    pub inner_sets: &'a [&'a str],
 }
 
 impl TablePart<'_> {
@@ -54,24 +52,16 @@ impl TablePart<'_> {
             transaction.delete_table();
             return;
         }
-        // The kernel refuses to delete an object that is in use, so delete in dependency order: the
-        // fixed chains, their sets and maps, the chains that map elements jump to, and finally
-        // those chains' sets.
-        for name in self.chains {
-            if own.iter().any(|chain| chain.name == *name) {
-                transaction.delete_chain(name);
-            }
+        // The kernel refuses to delete an object that is in use. Rules use sets and chains, and the
+        // elements of maps use chains.
+        for chain in &own {
+            transaction.flush_chain(&chain.name);
         }
         for name in self.sets {
             transaction.delete_set(name);
         }
         for chain in own {
-            if !self.chains.contains(&chain.name.as_str()) {
-                transaction.delete_chain(&chain.name);
-            }
-        }
-        for name in self.inner_sets {
-            transaction.delete_set(name);
+            transaction.delete_chain(&chain.name);
         }
     }
 }

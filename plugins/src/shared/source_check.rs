@@ -14,7 +14,6 @@
 mod exemption;
 mod note;
 mod table;
-mod upgrade;
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -29,7 +28,6 @@ use self::note::Note;
 use self::table::{
     BASE_CHAIN, IPV4, IPV6, MACS, OWNED_SETS, PORTS, QUIET_PORTS, RANGES, STRICT_PORTS, TARGETS,
 };
-pub use self::upgrade::upgrade;
 use crate::shared::contents::Contents;
 use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
@@ -151,10 +149,10 @@ impl<'a> PortObjects<'a> {
         self.note.as_deref().filter(|_| set == PORTS)
     }
 
-    /// Adds the objects, and the shared rules if they are missing or outdated.
+    /// Adds the objects, and the shared rules if they are missing.
     fn commit(&self, nft: &mut Handle) -> netlink::Result<()> {
         nft.commit_with_retry(TABLE, |nft, transaction| {
-            upgrade::create_unless_current(nft, transaction)?;
+            table::ensure(nft, transaction)?;
             if let Some(chain) = &self.range_chain {
                 table::create_range_chain(transaction, chain, self.ranges);
             }
@@ -218,7 +216,7 @@ impl PodSources<'_> {
         keys
     }
 
-    /// The set and key of the elements that every release creates for an attachment.
+    /// The set and key of the elements for the port itself and for the pod's source addresses.
     fn keys(&self, port: &str) -> Vec<(&'static str, Key)> {
         let mut keys = vec![(PORTS, Key::interface(port))];
         let macs = self.macs();
@@ -273,7 +271,7 @@ fn remove_noted(nft: &mut Handle, call: &Call, owner: &str) -> netlink::Result<b
     let is_last_port = matches!(&some_ports[..], [only] if only.key == port_key);
     if is_last_port {
         transaction.require_generation(generation);
-        table::delete(&mut transaction, &nft.chains(TABLE)?);
+        table::PART.delete(&mut transaction, &nft.chains(TABLE)?);
     } else {
         for (set, key) in note.keys(&port) {
             transaction.delete_elements(set, &[key.into()]);
@@ -322,7 +320,7 @@ fn remove_owned(nft: &mut Handle, is_owned: impl Fn(&str) -> bool) -> Result<()>
             let mut chains = nft.chains(TABLE)?;
             // The transaction already deletes these chains.
             chains.retain(|chain| !range_chains.contains(&chain.name));
-            table::delete(transaction, &chains);
+            table::PART.delete(transaction, &chains);
         }
         Ok(())
     })
@@ -339,8 +337,6 @@ pub fn check(call: &Call, sources: &PodSources, enforcement: Enforcement) -> Res
     }
     let mut nft = rules::open()?;
     let port = identity::host_link_name(&call.attachment);
-    // An earlier release may have attached the pod, so require only the elements that every release
-    // creates.
     let mut keys = sources.keys(&port);
     if !sources.exemption.ranges.is_empty() {
         keys.push((RANGES, Key::interface(&port)));

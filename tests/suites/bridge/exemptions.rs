@@ -177,9 +177,10 @@ pub fn exempt_pods_reach_other_nodes_and_dropped_pods_are_reported() -> Result {
     Ok(())
 }
 
-/// The table as releases without exemptions leave it, except for the content of the rules.
-pub fn rules_of_an_earlier_release_are_replaced() -> Result {
-    const DOWNGRADE: &str = "
+/// A new pod must be guarded even if the table was flushed, or has other rules and lacks sets.
+pub fn add_completes_a_damaged_table() -> Result {
+    const FLUSH: &str = "nft flush chain bridge heddle_cni sources";
+    const OTHER_RULES: &str = "
         t='bridge heddle_cni'
         for chain in '' -check -check-ipv6 -check-target -check-advertisement -check-drop; do nft flush chain $t sources$chain; done
         for chain in ipv6 target advertisement drop; do nft delete chain $t sources-check-$chain; done
@@ -193,23 +194,17 @@ pub fn rules_of_an_earlier_release_are_replaced() -> Result {
     );
     testbed.add(&other, "other")?;
     let before = ruleset(testbed.node.space())?;
-    for has_new_pod in [false, true] {
-        let (old, result) = testbed.add(&checked(), &format!("old-{has_new_pod}"))?;
-        sh(testbed.node.space(), DOWNGRADE)?;
-        testbed.plugins.check(&checked(), &old, &result)?.done()?;
-        if has_new_pod {
-            let (new, _) = testbed.add(&with_request("10.88.0.200"), "new")?;
-            for family in [0, 1] {
-                ping(new.space(), result_address(&result, family)?)?;
-            }
-            sh(old.space(), "ip address add 10.88.0.77/32 dev eth0")?;
-            ensure_fails(
-                ping_within(new.space(), "10.88.0.77".parse()?, SILENCE),
-                Failure::TimedOut,
-            )?;
-            testbed.plugins.check(&checked(), &old, &result)?.done()?;
-            testbed.plugins.del(&checked(), &new)?.done()?;
-        }
+    for (number, damage) in [FLUSH, OTHER_RULES].into_iter().enumerate() {
+        let (old, result) = testbed.add(&checked(), &format!("old{number}"))?;
+        sh(testbed.node.space(), damage)?;
+        let (new, _) = testbed.add(&checked(), &format!("new{number}"))?;
+        ping(new.space(), result_address(&result, 0)?)?;
+        sh(new.space(), "ip address add 10.88.0.77/32 dev eth0")?;
+        ensure_fails(
+            ping_within(old.space(), "10.88.0.77".parse()?, SILENCE),
+            Failure::TimedOut,
+        )?;
+        testbed.plugins.del(&checked(), &new)?.done()?;
         testbed.plugins.del(&checked(), &old)?.done()?;
         assert_eq!(ruleset(testbed.node.space())?, before);
     }

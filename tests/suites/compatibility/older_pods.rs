@@ -64,34 +64,6 @@ pub fn broken_pods_still_fail() -> Result {
     })
 }
 
-/// 0.1.0 build 1 added no rules if FORWARD did not exist, and otherwise one rule for both replies
-/// and host ports.
-pub fn forward_rules_of_the_first_release_pass() -> Result {
-    const DROP: &str = "s/:FORWARD ACCEPT/:FORWARD DROP/";
-    const NO_RULES: &str = "/^-A HEDDLE-/d";
-    const NO_HOST_PORTS: &str = "/HEDDLE-HOSTPORTS/d";
-    let mut testbed = Testbed::new(SETUP, &Programs::current()?)?;
-    let placed = testbed.start()?;
-    testbed.first.stop(false)?;
-    let space = testbed.first.node.space();
-    sh(space, "iptables-save >/run/rules")?;
-    for (changes, works) in [
-        (&[NO_RULES][..], true),
-        (&[DROP, NO_RULES], false),
-        (&[DROP, NO_HOST_PORTS, "s/ESTABLISHED/&,DNAT/"], true),
-        (&[DROP, NO_HOST_PORTS], false),
-    ] {
-        let changes = changes.join(";");
-        sh(
-            space,
-            &format!("sed '{changes}' /run/rules | iptables-restore"),
-        )?;
-        let check = placed.pod.cnitool("check", "heddle").output()?;
-        ensure!(check.status.success() == works, "{changes}: {check:?}");
-    }
-    Ok(())
-}
-
 /// The conflist has gained `portIsolation` for this policy.
 pub fn doctor_accepts_ports_that_a_policy_isolates() -> Result {
     const FILE: &str = "/etc/heddle/heddle.toml";

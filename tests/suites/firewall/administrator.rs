@@ -63,18 +63,21 @@ pub fn last_del_removes_only_the_chains_that_add_created() -> Result {
     Ok(())
 }
 
-/// Up to 0.5.0, ADD neither created the chain nor jumped to it. A firewall reload also loses it.
-pub fn repair_connects_older_pods_to_cni_admin() -> Result {
-    for loss in [
-        "iptables-save | sed /CNI-ADMIN/d | iptables-restore",
-        "nft flush ruleset",
+/// After a flush nothing drops the pod's packets, so CHECK passes.
+pub fn repair_connects_pods_to_cni_admin() -> Result {
+    for (loss, passes_check) in [
+        (
+            "iptables -P FORWARD DROP; iptables-save | sed /CNI-ADMIN/d | iptables-restore",
+            false,
+        ),
+        ("nft flush ruleset", true),
     ] {
         let chain = Chain::new()?;
         let pod = chain.attach("pod")?;
         let conf = firewall(json!({}));
         chain.add(&conf, &pod)?;
         sh(chain.node.space(), loss)?;
-        chain.check(&conf, &pod).context(loss)?;
+        assert_eq!(chain.check(&conf, &pod).is_ok(), passes_check, "{loss}");
         let program = "/opt/cni/bin/heddle-cni";
         let repair = || chain.node.command(program).args(["repair"]).ok();
         ensure!(repair()?.contains("restored"), "{loss}");

@@ -96,25 +96,6 @@ pub fn add_polls_for_a_lock_if_no_thread_can_start() -> Result {
     Ok(())
 }
 
-/// The pods of 0.2.0 have no records, so the first record need not follow a boot.
-pub fn first_add_restores_the_rules_of_cached_pods() -> Result {
-    let node = Node::new("node")?;
-    Plugins::heddle(&node)?;
-    let plugin = conf::bridge(json!({"ipMasq": true}));
-    let list = json!({"cniVersion": "1.1.0", "name": "lab", "plugins": [plugin]});
-    node.run(|| {
-        fs::create_dir_all("/etc/cni/net.d")?;
-        fs::write("/etc/cni/net.d/lab.conflist", list.to_string())
-    })?;
-    let pods = [node.pod("first")?, node.pod("second")?];
-    pods[0].cnitool("add", "lab").ok()?;
-    sh(node.space(), "nft flush ruleset; rm -r /run/heddle-cni")?;
-    pods[1].cnitool("add", "lab").ok()?;
-    let rules = sh(node.space(), "nft list ruleset")?;
-    ensure!(rules.contains("10.88.0.2 "), "{rules}");
-    Ok(())
-}
-
 /// Each concurrent ADD would make the repair read the rules of all pods again.
 pub fn first_add_repairs_only_tables_of_an_earlier_boot() -> Result {
     let node = Node::new("node")?;

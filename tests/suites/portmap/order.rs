@@ -117,6 +117,11 @@ pub fn only_ports_of_the_drivers_precede_other_rules() -> Result {
     let next = Publisher::start(&chain, "next", "", docker.port)?;
     assert_eq!(next.wins(&chain)?, [false, false]);
 
+    // The last DEL also deletes a chain with our prefix that it doesn't know.
+    sh(
+        chain.node.space(),
+        "nft 'add chain inet heddle_cni portmap-x; add rule inet heddle_cni portmap-x jump hostports'",
+    )?;
     // Another plugin's chain keeps the table.
     sh(chain.node.space(), "nft add chain inet heddle_cni other")?;
     for pod in pods.iter().map(|(pod, _)| pod).chain([&next]) {

@@ -244,7 +244,7 @@ pub fn pods_cannot_reach_the_loopback_address_of_the_host() -> Result {
 
 pub fn port_on_a_loopback_address_is_closed_to_other_machines() -> Result {
     let chain = Chain::new()?;
-    let (pod, other) = (chain.attach("pod")?, chain.attach("other")?);
+    let pod = chain.attach("pod")?;
     let _servers = serve(&pod, 80)?;
     let conf = portmap(
         &[(8080, 80, "tcp", "127.0.0.1"), (8080, 80, "tcp", "::1")],
@@ -265,38 +265,26 @@ pub fn port_on_a_loopback_address_is_closed_to_other_machines() -> Result {
         Failure::TimedOut,
     )?;
 
-    // The chain of 0.1.0 build 3 passes CHECK, and the next ADD completes it.
+    // Without the chain's first rule, the port is open, and CHECK notices.
     let name = "inet heddle_cni hostports_prerouting";
     sh(
         node,
         &format!("nft 'flush chain {name}; add rule {name} fib daddr type local jump hostports'"),
     )?;
     source_seen(world, port).context("the rule is not what closes the port")?;
-    chain.check(&conf, &pod)?;
-    chain.add(&portmap(&[(8081, 80, "tcp", "")], json!({})), &other)?;
-    ensure_fails(source_seen(world, port), Failure::TimedOut)
+    ensure!(chain.check(&conf, &pod).is_err());
+    Ok(())
 }
 
 /// A client of `localhost` tries ::1 first, and 127.0.0.1 only after a failure (netavark 790).
 pub fn connection_to_the_ipv6_loopback_address_is_refused() -> Result {
     let chain = Chain::new()?;
-    let (pod, other) = (chain.attach("pod")?, chain.attach("other")?);
+    let pod = chain.attach("pod")?;
     let _servers = serve(&pod, 80)?;
     let conf = portmap(&[(8080, 80, "tcp", "")], json!({}));
     chain.add(&conf, &pod)?;
     let node = chain.node.space();
     let loopback = socket_address("::1", 8080)?;
-    ensure_fails(source_seen(node, loopback), Failure::Refused)?;
-
-    // The chain of 0.2.0 passes CHECK, and the next ADD completes it.
-    let name = "inet heddle_cni hostports_output";
-    let script = format!(
-        "nft 'flush chain {name}; delete chain {name}'
-         nft 'add chain {name} {{ type nat hook output priority -100; }}; add rule {name} fib daddr type local jump hostports'"
-    );
-    sh(node, &script)?;
-    chain.check(&conf, &pod)?;
-    chain.add(&portmap(&[(8081, 80, "tcp", "")], json!({})), &other)?;
     ensure_fails(source_seen(node, loopback), Failure::Refused)
 }
 

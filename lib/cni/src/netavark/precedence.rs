@@ -24,15 +24,11 @@ const NETWORKS_DIR: &str = "/etc/containers/networks";
 /// The metric of our IPv6 default route, which is the kernel's default.
 const OWN_IPV6_METRIC: u32 = 1024;
 
-/// The value of [`EARLY_PORTS`] for this host's containers.
-pub fn early_ports() -> &'static str {
-    early_ports_beside(&read_networks(Path::new(NETWORKS_DIR)))
-}
-
 /// Sets [`EARLY_PORTS`] for an attachment.
 pub(super) fn mark(conf: &mut RuntimeConf) {
+    let value = early_ports_beside(&read_networks(Path::new(NETWORKS_DIR)));
     conf.args.retain(|(key, _)| key != EARLY_PORTS);
-    conf.args.push((EARLY_PORTS.into(), early_ports().into()));
+    conf.args.push((EARLY_PORTS.into(), value.into()));
 }
 
 /// Considers all of podman's networks: netavark only shows a driver its own network, and `podman

@@ -7,7 +7,6 @@
 //!
 //! The siblings are read from the runtime's cache, which has the arguments of each ADD.
 
-use super::precedence;
 use super::request::PORTS;
 use crate::Result;
 use crate::networks::{self, NAME_SERVERS, Networks};
@@ -74,8 +73,6 @@ pub fn hand_over_ports(runtime: &Runtime, list: &Conflist, deleted: &RuntimeConf
     };
     // Record the ports in the cache too, so that later calls see which attachment publishes them.
     heir.capability_args.insert(PORTS.to_owned(), ports.clone());
-    // The sibling may have been added by an older release, which didn't set this mark.
-    precedence::mark(&mut heir);
     runtime.update_cache(list, &heir, &result)?;
     runtime.apply_capability(list, &heir, PORTS)
 }

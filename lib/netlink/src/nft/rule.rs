@@ -17,12 +17,6 @@ use crate::socket::Socket;
 // include/uapi/linux/netfilter/nf_tables.h
 const NFTA_RULE_HANDLE: u16 = 3;
 
-/// The offset of `state_mask` in `struct xt_conntrack_mtinfo3`
-/// (include/uapi/linux/netfilter/xt_conntrack.h), and its bits.
-pub(super) const STATE_MASK: usize = 150;
-pub(super) const RELATED_ESTABLISHED: u16 = (1 << 1) | (1 << 2);
-pub(super) const DNAT: u16 = 1 << 7;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleInfo {
     pub chain: String,
@@ -45,9 +39,6 @@ pub struct RuleHandle {
     pub values: Vec<Vec<u8>>,
     /// The packet count of the rule's `counter`; 0 if it has none.
     pub packets: u64,
-    /// Whether the rule has `-m conntrack --ctstate RELATED,ESTABLISHED,DNAT`, which is how the
-    /// `firewall` plugin recognises rules from an older release.
-    pub matches_replies_and_dnat: bool,
 }
 
 /// The rules of one chain, in order; none if the chain does not exist.
@@ -88,7 +79,7 @@ pub(crate) fn parse_handle(payload: &[u8]) -> Result<RuleHandle> {
 
 impl RuleHandle {
     /// Records what one expression says about the rule. Only `immediate` (a verdict or a constant),
-    /// `cmp`, `counter` and the matches of `iptables` count.
+    /// `cmp`, `counter` and the `comment` match of `iptables` count.
     fn record_expression(&mut self, expression: &[u8]) {
         let fields = find_attribute(expression, NFTA_EXPR_DATA);
         match text(find_attribute(expression, NFTA_EXPR_NAME)).as_str() {
@@ -108,20 +99,8 @@ impl RuleHandle {
                 self.values.push(value.to_vec());
             }
             "counter" => self.packets = long_number(find_attribute(fields, NFTA_COUNTER_PACKETS)),
-            "match" => self.record_match(fields),
-            _ => {}
-        }
-    }
-
-    /// Records an iptables `comment` or `conntrack` match, and ignores any other.
-    fn record_match(&mut self, fields: &[u8]) {
-        let info = find_attribute(fields, NFTA_MATCH_INFO);
-        match text(find_attribute(fields, NFTA_MATCH_NAME)).as_str() {
-            "comment" => self.comment = Some(text(info)),
-            "conntrack" => {
-                let wanted = (RELATED_ESTABLISHED | DNAT).to_ne_bytes();
-                let states = info.get(STATE_MASK..STATE_MASK + wanted.len());
-                self.matches_replies_and_dnat = states == Some(&wanted[..]);
+            "match" if text(find_attribute(fields, NFTA_MATCH_NAME)) == "comment" => {
+                self.comment = Some(text(find_attribute(fields, NFTA_MATCH_INFO)));
             }
             _ => {}
         }

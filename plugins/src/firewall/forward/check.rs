@@ -6,7 +6,6 @@ use cni::{Call, Result};
 use netlink::nft::{Handle, Table};
 
 use super::{FORWARD, HOST_PORT_CHAIN, POD_CHAIN, by_table, is_jump, owned_rules, reaches};
-use crate::firewall::conf::FirewallConf;
 use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
 use crate::shared::rules;
@@ -24,22 +23,13 @@ struct RuleCounts {
 ///
 /// # Errors
 /// Code 999 if rules are missing.
-pub fn check(
-    nft: &mut Handle,
-    call: &Call,
-    conf: &FirewallConf,
-    addresses: &[IpAddr],
-) -> Result<()> {
+pub fn check(nft: &mut Handle, call: &Call, addresses: &[IpAddr]) -> Result<()> {
     for (table, ips) in by_table(addresses) {
         if ips.is_empty() || accepts_all(nft, table).map_err(kernel)? {
             continue;
         }
-        let mut found = RuleCounts::read(nft, table, call).map_err(kernel)?;
+        let found = RuleCounts::read(nft, table, call).map_err(kernel)?;
         let expected = RuleCounts::for_addresses(ips.len());
-        // Up to 0.5.0, ADD jumped to the default administrator's chain only if it existed.
-        if conf.admin_chain.is_none() && found.admin_jumps == 0 {
-            found.admin_jumps = expected.admin_jumps;
-        }
         if let Some(chain) = found.incomplete_chain(&expected) {
             return Err(check_failed(format!(
                 "the host's FORWARD chain does not accept the pod's packets: chain {chain} lacks rules of the pod, or FORWARD does not jump to it"
@@ -61,8 +51,7 @@ pub fn is_complete(nft: &mut Handle, call: &Call, addresses: &[IpAddr]) -> Resul
     Ok(true)
 }
 
-/// Whether FORWARD is missing or cannot drop anything. Build 1 of 0.1.0 added no rules if FORWARD
-/// was missing, and a later pod may have created the chain since.
+/// Whether FORWARD is missing or cannot drop anything, so that the pod works without its rules.
 fn accepts_all(nft: &mut Handle, table: Table) -> netlink::Result<bool> {
     let Some(forward) = nft.chain(table, FORWARD)? else {
         return Ok(true);
@@ -92,8 +81,6 @@ impl RuleCounts {
         for rule in owned_rules(nft, table, POD_CHAIN, &owner)? {
             counts.admin_jumps += usize::from(rule.jump.is_some());
             counts.accepts += usize::from(rule.accepts);
-            // 0.1.0 build 1 accepted replies and connections to host ports in one rule.
-            counts.host_ports += usize::from(rule.matches_replies_and_dnat);
         }
         Ok(counts)
     }

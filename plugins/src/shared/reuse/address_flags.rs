@@ -43,8 +43,7 @@ impl AddressFlags {
         Ok(found == tag.as_bytes())
     }
 
-    /// The data that [`Self::set_all_except`] stored after the flags. Releases up to 0.4.0 stored
-    /// none.
+    /// The data that [`Self::set_all_except`] stored after the flags.
     pub fn appendix(&self) -> io::Result<Vec<u8>> {
         let mut file = &self.0;
         file.seek(SeekFrom::Start(APPENDIX_OFFSET))?;

@@ -112,11 +112,12 @@ impl VerdictMaps {
         transaction: &mut Transaction,
     ) -> netlink::Result<()> {
         let chains = nft.chains(self.table)?;
+        let maps = self.maps.iter().map(|map| map.name);
+        let sets = self.sets.iter().map(|set| set.name);
         let part = TablePart {
             chains: &[self.base_chain],
             prefix: self.chain_prefix,
-            sets: &self.maps.iter().map(|map| map.name).collect::<Vec<_>>(),
-            inner_sets: &self.sets.iter().map(|set| set.name).collect::<Vec<_>>(),
+            sets: &maps.chain(sets).collect::<Vec<_>>(),
         };
         let mut unused = Vec::new();
         let mut has_used_chain = false;

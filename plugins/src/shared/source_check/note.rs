@@ -2,8 +2,8 @@
 //! search a set by partial key.
 //!
 //! The note is stored in the port's element, so it is created in the same transaction as the other
-//! elements, and any release's DEL removes it. Later releases must be able to read the format: one
-//! byte for each of the two options, the MAC, then each address prefixed with its length.
+//! elements. The next release must be able to read the format: one byte for each of the two
+//! options, the MAC, then each address prefixed with its length.
 //!
 //! The format has no room for an exemption, so for an exempt pod DEL searches all elements.
 

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use netlink::nft::FrameSource::{ArpFrame, ArpSender, Ipv4, Ipv6, NeighbourAdvertisement};
-use netlink::nft::{Chain, ChainInfo, DynamicSet, Expr, FrameSource, Hook, Op, Transaction, Type};
+use netlink::nft::{Chain, DynamicSet, Expr, FrameSource, Handle, Hook, Op, Transaction, Type};
 
-use crate::shared::shared_table::TablePart;
+use crate::shared::shared_table::{BRIDGE_TABLE as TABLE, TablePart};
 
 /// The ports whose frames are checked.
 pub const PORTS: &str = "source_ports";
@@ -53,12 +53,12 @@ const CHECK_CHAIN: &str = "sources-check";
 const IPV6_CHAIN: &str = "sources-check-ipv6";
 /// For IPv6 packets with a valid source: checks the target of neighbour advertisements.
 const TARGET_CHAIN: &str = "sources-check-target";
-/// Handles neighbour advertisements with a valid source. [`create`] adds this chain but 0.2.0 did
-/// not, so it distinguishes their rules.
-pub const ADVERTISEMENT_CHAIN: &str = "sources-check-advertisement";
+/// For neighbour advertisements with a valid source.
+const ADVERTISEMENT_CHAIN: &str = "sources-check-advertisement";
 const DROP_CHAIN: &str = "sources-check-drop";
 
-const PART: TablePart = TablePart {
+/// All of the source check's objects.
+pub const PART: TablePart = TablePart {
     chains: &[
         BASE_CHAIN,
         CHECK_CHAIN,
@@ -79,28 +79,6 @@ const PART: TablePart = TablePart {
         RANGES,
         DROPS,
     ],
-    inner_sets: &[],
-};
-/// The objects created by releases that predate [`TARGETS`].
-const SECOND_PART: TablePart = TablePart {
-    sets: &[
-        PORTS,
-        QUIET_PORTS,
-        STRICT_PORTS,
-        MACS,
-        IPV4,
-        IPV6,
-        RANGES,
-        DROPS,
-    ],
-    ..PART
-};
-/// The objects created by releases that predate exemptions. Their elements still have the same
-/// meaning.
-const FIRST_PART: TablePart = TablePart {
-    chains: &[BASE_CHAIN, CHECK_CHAIN],
-    sets: &[PORTS, QUIET_PORTS, IPV4, IPV6],
-    ..PART
 };
 
 /// `ETH_P_IP`, `ETH_P_ARP` and `ETH_P_IPV6`, include/uapi/linux/if_ether.h.
@@ -122,10 +100,32 @@ const DHCP_CLIENT: u16 = 68;
 const DHCPV6_SERVER: u16 = 547;
 const DHCPV6_CLIENT: u16 = 546;
 
-/// The number of rules in the base chain, which each release uses to recognise its own rules. It
-/// must differ from other releases' counts: [`FIRST_PART`] has four, and releases up to 0.4.0 have
-/// two.
-pub const BASE_RULES: usize = 3;
+/// The number of rules in the base chain, by which ADD recognises a complete source check.
+const BASE_RULES: usize = 3;
+
+/// Adds the shared sets and rules to the transaction, unless the table has them. A base chain with
+/// other rules, for example after `nft flush table`, may let everything pass, so it is rewritten.
+pub fn ensure(nft: &mut Handle, transaction: &mut Transaction) -> netlink::Result<()> {
+    if is_complete(nft)? {
+        return Ok(());
+    }
+    // From here on, any change to the ruleset fails the commit and makes us reread the table.
+    // Otherwise two calls could both create everything.
+    transaction.require_generation(nft.generation()?);
+    if is_complete(nft)? {
+        return Ok(());
+    }
+    let mut definitions = Transaction::new(TABLE);
+    create(&mut definitions);
+    transaction.redefine(&definitions, &nft.definitions(TABLE)?);
+    Ok(())
+}
+
+fn is_complete(nft: &mut Handle) -> netlink::Result<bool> {
+    // A base chain's use count equals its number of rules.
+    let base_chain = nft.chain(TABLE, BASE_CHAIN)?;
+    Ok(base_chain.is_some_and(|chain| chain.uses as usize == BASE_RULES))
+}
 
 /// Creates the table with all sets, and with the chains that all pods share.
 pub fn create(transaction: &mut Transaction) {
@@ -180,21 +180,6 @@ pub fn create_range_chain(transaction: &mut Transaction, name: &str, ranges: &[I
     transaction.flush_chain(name);
     for (rule, range) in range_rules(ranges) {
         transaction.add_rule(name, rule, Some(&range.to_string()));
-    }
-}
-
-/// Deletes all of the source check's objects. `chains` lists the table's chains, minus any range
-/// chains that the transaction already deletes.
-pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
-    let has = |name: &str| chains.iter().any(|chain| chain.name == name);
-    // The chains reveal which release created the objects. Deleting a set that it didn't create
-    // would fail the transaction.
-    if has(ADVERTISEMENT_CHAIN) {
-        PART.delete(transaction, chains);
-    } else if has(DROP_CHAIN) {
-        SECOND_PART.delete(transaction, chains);
-    } else {
-        FIRST_PART.delete(transaction, chains);
     }
 }
 

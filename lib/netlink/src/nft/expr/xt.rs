@@ -16,7 +16,10 @@ use crate::netfilter::{
     NFTA_EXPR_DATA, NFTA_LIST_ELEM, NFTA_MATCH_INFO, NFTA_MATCH_NAME, NFTA_MATCH_REV,
     XT_CONNTRACK_STATE,
 };
-use crate::nft::rule::{DNAT, RELATED_ESTABLISHED, STATE_MASK};
+
+/// Bits of `state_mask` in `struct xt_conntrack_mtinfo3`.
+const RELATED_ESTABLISHED: u16 = (1 << 1) | (1 << 2);
+const DNAT: u16 = 1 << 7;
 
 impl Expr {
     /// `-s NETWORK`, in a table of the network's family.
@@ -45,8 +48,8 @@ impl Expr {
         /// Length of the structure, a multiple of eight bytes, and offsets of its fields.
         const LENGTH: usize = 168;
         const MATCH_FLAGS: usize = 146;
+        const STATE_MASK: usize = 150;
         const REVISION: u32 = 3;
-        // `STATE_MASK` is the offset of the field with the bits of the wanted states.
         let mut info = vec![0; LENGTH];
         info[MATCH_FLAGS..MATCH_FLAGS + 2].copy_from_slice(&XT_CONNTRACK_STATE.to_ne_bytes());
         info[STATE_MASK..STATE_MASK + 2].copy_from_slice(&states.to_ne_bytes());
