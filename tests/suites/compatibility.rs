@@ -43,6 +43,7 @@ pub fn cases() -> Vec<Case> {
         interface::domains_node_keeps_the_released_interface,
         interface::egress_node_keeps_the_released_interface,
         configurations::recorded_files_are_valid,
+        configurations::recorded_files_can_be_edited: [PREVIOUS],
         configurations::defaults_of_new_keys_collide_with_nothing,
         state::gossip_state_is_loaded,
         state::kubernetes_cache_is_loaded,

@@ -2,7 +2,7 @@
 use std::fs;
 
 use anyhow::{Context, ensure};
-use lab::{Node, Result};
+use lab::{Node, Result, releases};
 use toml::{Table, Value};
 
 use super::programs::Programs;
@@ -10,13 +10,14 @@ use super::release::Release;
 
 /// A configuration that all versions accept.
 pub const MINIMAL: &str = "membership = \"static\"";
+const FILE: &str = "/run/heddle.toml";
 const SECRET: &str = "the secret of this laboratory";
 
 /// The output of `heddle config check` for a file.
 pub fn effective(node: &Node, programs: &Programs, text: &str) -> Result<Table> {
-    node.run(|| fs::write("/run/heddle.toml", text))?;
+    node.run(|| fs::write(FILE, text))?;
     let mut command = node.command(&programs.heddle);
-    command.args(["--config", "/run/heddle.toml", "config", "check"]);
+    command.args(["--config", FILE, "config", "check"]);
     Ok(command.ok().with_context(|| text.to_owned())?.parse()?)
 }
 
@@ -33,6 +34,36 @@ pub fn recorded_files_are_valid() -> Result {
                 let now = today.get(key);
                 ensure!(now == Some(value), "{file}: {key} = {value} is {now:?}");
             }
+        }
+        Ok(())
+    })
+}
+
+/// `heddle config set` on the same files changes one key and keeps the comments, and the previous
+/// release reads the result.
+pub fn recorded_files_can_be_edited() -> Result {
+    let (node, programs) = (Node::new("n1")?, Programs::current()?);
+    let previous = Programs::of_release(releases::PREVIOUS)?;
+    Release::each_with("defaults.toml", |release| {
+        for file in ["example.toml", "defaults.toml"] {
+            let recorded = release.text(file)?;
+            let is_kept = |line: &&str| !line.starts_with("keys = ");
+            let lines: Vec<&str> = recorded.lines().filter(is_kept).collect();
+            let text = format!("keys = [{SECRET:?}]\n{}", lines.join("\n"));
+            let mut expected = effective(&node, &previous, &text)?;
+            expected.insert("routing".into(), "vxlan".into());
+            expected.insert("direct_routing".into(), "never".into());
+
+            let mut command = node.command(&programs.heddle);
+            command.args(["--config", FILE, "config", "set", "routing", "vxlan"]);
+            command.ok()?;
+            let edited = node.run(|| fs::read_to_string(FILE))?;
+            let mut comments = text.lines().filter(|line| line.starts_with('#'));
+            ensure!(comments.all(|line| edited.contains(line)), "{edited}");
+            ensure!(
+                effective(&node, &previous, &edited)? == expected,
+                "{edited}"
+            );
         }
         Ok(())
     })
