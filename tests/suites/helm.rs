@@ -33,7 +33,8 @@ pub fn cases() -> Vec<Case> {
         metrics_render_the_component: [Need::Program("kubectl")],
         services_render_the_component: [Need::Program("kubectl")],
         load_balancer_renders_the_component: [Need::Program("kubectl"), Need::Heddle],
-        values_of_an_earlier_chart_are_accepted,
+        missing_values_are_accepted,
+        reused_default_image_is_migrated,
         egress_changes_only_the_configuration: [Need::Heddle],
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
@@ -157,10 +158,21 @@ fn load_balancer_renders_the_component() -> Result {
     expect_equal(&chart, &component)
 }
 
-/// With `--reuse-values`, Helm does not add the defaults of later keys.
-fn values_of_an_earlier_chart_are_accepted() -> Result {
-    let objects = rendered("--set services=null,apiServers=null,loadBalancer=null")?;
+/// With `--reuse-values`, Helm does not add the defaults of new keys.
+fn missing_values_are_accepted() -> Result {
+    let objects = rendered("--set services=null,apiServers=null,loadBalancer=null,config=null")?;
     expect_equal(&objects, &rendered("")?)
+}
+
+/// An image that the user chose stays.
+fn reused_default_image_is_migrated() -> Result {
+    const IMAGE: &str = "localhost/heddle:0.3.0";
+    let reused = rendered(&format!("--set enabled=null,image={IMAGE}"))?;
+    expect_equal(&reused, &rendered("")?)?;
+    let chosen = rendered(&format!("--set image={IMAGE}"))?;
+    let pod = &find_kind(&chosen, "DaemonSet")?["spec"]["template"]["spec"];
+    ensure!(pod["containers"][0]["image"] == IMAGE, "{pod}");
+    Ok(())
 }
 
 fn egress_changes_only_the_configuration() -> Result {

@@ -33,9 +33,9 @@ const REFUSED: &[(&str, &str)] = &[
     ("config.names=true", "config.names=true"),
     ("config.ingress_policy=open", "networkPolicy=true"),
     ("EGRESS,config.routing=vxlan", "loadBalancer.egress=true cannot be combined with config.routing=vxlan"),
-    ("EGRESS,config.direct_routing=never", "config.direct_routing=never"),
+    ("EGRESS,config.direct_routing=never", "config.routing=vxlan"),
     ("EGRESS,config.encryption=preferred", "config.encryption=preferred"),
-    ("EGRESS,networkPolicy=false", "networkPolicy=false"),
+    ("EGRESS,networkPolicy=false", "networkPolicy=false: set loadBalancer.egress to false, or set networkPolicy to true"),
     ("EGRESS,FIRST.announce=none", "announce=layer2"),
     ("EGRESS,config.routing=vxlan,env[0].name=HEDDLE_LOG,env[0].value=debug", "config.routing=vxlan"),
     ("config.load_balancer.egress=true,config.load_balancer.pools[0].name=a,config.load_balancer.pools[0].addresses={192.0.2.8/29},networkPolicy=false", "config.load_balancer.egress=true"),
@@ -45,7 +45,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("config.multicast=true,networkPolicy=false,config.routing=native", "config.routing=native"),
     ("config.source_check=false", "networkPolicy=true"),
     ("config.source_check=false,networkPolicy=false,config.ingress_policy=isolated", "config.ingress_policy=isolated"),
-    ("config.source_exemptions[0].macs=true,networkPolicy=false,config.encryption=required", "add namespaces"),
+    ("config.source_exemptions[0].macs=true,networkPolicy=false,config.encryption=required", "add \"namespaces\""),
     ("config.routing=auto,config.direct_routing=never", "remove config.direct_routing"),
     ("metrics.enabled=true,metrics.port=7948", "metrics.port=7948 cannot be combined with http.port=7948"),
     ("config.probe_port=7946", "config.gossip_port=7946"),
@@ -104,13 +104,12 @@ pub fn chart_refuses_what_the_daemon_refuses() -> Result {
         ensure!(verdict.is_err(), "the daemon accepts {values}");
         // A former key or a value of the wrong type does not deserialize.
         if let Ok(config) = toml::from_str::<Config>(configuration(&objects)?) {
-            untested.retain(|exclusion| !exclusion.applies_to(&config));
+            for violated in config.violated_exclusions() {
+                untested.retain(|exclusion| texts(exclusion) != texts(violated));
+            }
         }
     }
-    ensure!(
-        untested.is_empty(),
-        "add these to templates/_conflicts.tpl and to REFUSED: {untested:#?}"
-    );
+    ensure!(untested.is_empty(), "add these to REFUSED: {untested:#?}");
     Ok(())
 }
 
@@ -123,6 +122,10 @@ pub fn chart_accepts_what_the_daemon_accepts() -> Result {
         "config.multicast=true,env[0].name=HEDDLE_MULTICAST,env[0].valueFrom.fieldRef.fieldPath=metadata.labels['multicast']",
     ))
     .map(drop)
+}
+
+fn texts(exclusion: &Exclusion) -> [&str; 2] {
+    [exclusion.setting.text, exclusion.excludes.text]
 }
 
 /// The chart always selects Kubernetes, and has a default for the cluster CIDRs.

@@ -63,9 +63,7 @@ fn each_rejected_combination_is_in_the_table() -> Result {
                 let lines: String = [source, first, second].map(line).concat();
                 let text = format!("{BASE}{lines}");
                 let unchecked: Config = toml::from_str(&text)?;
-                if !EXCLUSIONS
-                    .iter()
-                    .any(|exclusion| exclusion.applies_to(&unchecked))
+                if unchecked.violated_exclusions().next().is_none()
                     && let Err(problem) =
                         Config::parse(&text, Path::new("heddle.toml"), json!({}), Vec::new)
                 {

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use lab::find::workspace;
 use lab::{Result, headline};
 
-use crate::{exclusions, keys, ports, privileges, tree};
+use crate::{chart_rules, exclusions, keys, ports, privileges, tree};
 
 const WRITE: &str = "HEDDLE_WRITE_DOCS";
 
@@ -59,6 +59,15 @@ fn chart_has_the_current_manifests() -> Result {
         );
         expect_content(&format!("conf/helm/heddle/manifests/{name}"), &copy)
     })
+}
+
+#[test]
+fn chart_has_the_daemons_rules() -> Result {
+    let rules = format!(
+        "# Generated from lib/node-api/src/config by `{WRITE}=1 cargo test --test structure`.\n{}",
+        chart_rules::yaml()?
+    );
+    expect_content("conf/helm/heddle/daemon-rules.yaml", &rules)
 }
 
 fn expect_page(name: &str, title: &str, body: &str) -> Result {

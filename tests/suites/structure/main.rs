@@ -4,6 +4,7 @@
 //! generated documents.
 #![allow(clippy::panic, clippy::unwrap_used)]
 
+mod chart_rules;
 mod ci;
 mod commands;
 mod crates;

@@ -5,75 +5,43 @@
 {{- if and (index . 0) (index . 1) }}{{ fail (printf "%s cannot be combined with %s: %s" (index . 0) (index . 1) (index . 2)) }}{{ end }}
 {{- end }}
 
-{{/* "NAME=VALUE" if a value is one of the candidates, or else nothing. Arguments: the name, the value and the candidates. */}}
-{{- define "heddle.is" -}}
-{{- $value := toString (index . 1) }}
-{{- if has $value (slice . 2) }}{{ first . }}={{ $value }}{{ end }}
-{{- end }}
-
-{{/* Arguments: the settings, and the name of the value that has the load balancer's settings. */}}
-{{- define "heddle.checkFeatures" -}}
-{{- $settings := first . }}
-{{- $table := last . }}
-{{- $balancer := $settings.load_balancer | default dict }}
-
-{{- $encryption := include "heddle.is" (list "config.encryption" $settings.encryption "preferred" "required") }}
-{{- $required := include "heddle.is" (list "config.encryption" $settings.encryption "required") }}
-{{- $policy := include "heddle.is" (list "networkPolicy" $settings.network_policy "true") }}
-{{- $noPolicy := include "heddle.is" (list "networkPolicy" $settings.network_policy "false") }}
-{{- $ingress := include "heddle.is" (list "config.ingress_policy" $settings.ingress_policy "open" "same-bridge" "isolated") }}
-{{- $isolation := include "heddle.is" (list "config.ingress_policy" $settings.ingress_policy "same-bridge" "isolated") }}
-{{- $multicast := include "heddle.is" (list "config.multicast" $settings.multicast "true") }}
-{{- $noSourceCheck := include "heddle.is" (list "config.source_check" $settings.source_check "false") }}
-{{- $egress := include "heddle.is" (list (printf "%s.egress" $table) $balancer.egress "true") }}
-{{- $previous := "" }}
-{{- with $settings.previous_devices }}{{ $previous = printf "config.previous_devices=%s" (toJson .) }}{{ end }}
-{{- $exemption := "" }}
-{{- range $settings.source_exemptions }}
-{{- if not .namespaces }}{{ $exemption = printf "the entry %s of config.source_exemptions" (toJson .) }}{{ end }}
-{{- end }}
-{{- $noLayer2 := printf "%s.pools that all have announce=bgp or announce=none" $table }}
-{{- range $balancer.pools }}
-{{- if eq (.announce | default "layer2") "layer2" }}{{ $noLayer2 = "" }}{{ end }}
-{{- end }}
-
-{{- /* YAML reads an unquoted off as a boolean. */}}
-{{- if include "heddle.is" (list "config.encryption" $settings.encryption "false") }}
-{{- fail "config.encryption=false is not a mode of encryption: write \"off\" with quotes" }}
-{{- end }}
-{{- with include "heddle.is" (list "config.names" $settings.names "true") }}
-{{- fail (printf "%s is not available on Kubernetes: remove it" .) }}
-{{- end }}
-{{- with $settings.public_address }}
-{{- if ne (toString . | lower | trimSuffix ".") "externalip" }}
-{{- fail (printf "config.public_address=%v is not available on Kubernetes: set it to ExternalIP, or remove it" .) }}
+{{/* Describes the value that meets a condition of daemon-rules.yaml, or else renders nothing. Arguments: the settings and the condition. */}}
+{{- define "heddle.match" -}}
+{{- $value := first . }}
+{{- $condition := last . }}
+{{- range splitList "." $condition.key }}{{ $value = get ($value | default dict) . }}{{ end }}
+{{- $text := kindIs "invalid" $value | ternary "" (kindIs "string" $value | ternary $value (toJson $value)) }}
+{{- $name := printf "config.%s" $condition.key }}
+{{- $test := $condition.test }}
+{{- $with := $condition.with }}
+{{- if eq $test "is" }}{{ if eq $text $with }}{{ $name }}={{ $text }}{{ end }}
+{{- else if eq $test "isNot" }}{{ if and $text (ne $text $with) }}{{ $name }}={{ $text }}{{ end }}
+{{- else if eq $test "isSet" }}{{ if $value }}{{ $name }}={{ $text }}{{ end }}
+{{- else if eq $test "isEmptyList" }}{{ if eq $text "[]" }}{{ $name }}=[]{{ end }}
+{{- else if eq $test "entryLacks" }}
+{{- $text = "" }}
+{{- range $value | default list }}{{ if not (get . $with) }}{{ $text = printf "the entry %s of %s" (toJson .) $name }}{{ end }}{{ end }}
+{{- $text }}
+{{- else if eq $test "noEntryHas" }}
+{{- $text = printf "%s without %s" $name (join "=" $with) }}
+{{- range $value | default list }}{{ if eq (get . (first $with) | default (last $with)) (last $with) }}{{ $text = "" }}{{ end }}{{ end }}
+{{- $text }}
+{{- else }}{{ fail (printf "daemon-rules.yaml has the unknown test %s" $test) }}
 {{- end }}
 {{- end }}
 
-{{- include "heddle.exclude" (list $required $previous "set config.encryption=preferred until the migration is complete") }}
-{{- include "heddle.exclude" (list $ingress $policy "remove config.ingress_policy, or set networkPolicy=false") }}
-{{- include "heddle.exclude" (list $egress $encryption "disable one of them") }}
-{{- include "heddle.exclude" (list $egress $noPolicy "disable egress, or set networkPolicy=true") }}
-{{- include "heddle.exclude" (list $egress $noLayer2 "disable egress, or add a pool with announce=layer2") }}
-{{- include "heddle.exclude" (list $multicast $encryption "disable one of them") }}
-{{- include "heddle.exclude" (list $multicast $policy "disable one of them") }}
-{{- include "heddle.exclude" (list $multicast $ingress "remove one of them") }}
-{{- $reliesOnSources := or $policy $isolation $required }}
-{{- include "heddle.exclude" (list $noSourceCheck $reliesOnSources "remove config.source_check, and exempt individual pods with config.source_exemptions") }}
-{{- include "heddle.exclude" (list $exemption $reliesOnSources "add namespaces to the entry") }}
-
-{{- /* direct_routing is the former name of routing, and never and always are former values. */}}
-{{- $modes := list }}
-{{- range $key := list "routing" "direct_routing" }}
-{{- $name := printf "config.%s" $key }}
-{{- $vxlan := include "heddle.is" (list $name (get $settings $key) "vxlan" "never") }}
-{{- $native := include "heddle.is" (list $name (get $settings $key) "native" "always") }}
-{{- include "heddle.exclude" (list $egress $vxlan (printf "disable egress, or set %s=auto" $name)) }}
-{{- include "heddle.exclude" (list $multicast $native (printf "disable multicast, or set %s=auto" $name)) }}
-{{- with get $settings $key }}{{ $modes = append $modes (toString . | replace "never" "vxlan" | replace "always" "native") }}{{ end }}
+{{/* Arguments: the settings, the exclusions of daemon-rules.yaml, and the name of the value that has the load balancer's settings. */}}
+{{- define "heddle.checkExclusions" -}}
+{{- $settings := index . 0 }}
+{{- $table := index . 2 }}
+{{- range index . 1 }}
+{{- $matches := list }}
+{{- range .when }}{{ $matches = append $matches (include "heddle.match" (list $settings .)) }}{{ end }}
+{{- if not (has "" $matches) }}
+{{- $cause := join " cannot be combined with " $matches }}
+{{- if eq (len $matches) 1 }}{{ $cause = printf "%s is not available on Kubernetes" $cause }}{{ end }}
+{{- fail (printf "%s: %s" $cause .remedy | replace "config.network_policy" "networkPolicy" | replace "config.cluster_cidrs" "clusterCidrs" | replace "config.load_balancer" $table) }}
 {{- end }}
-{{- if gt (len (uniq $modes)) 1 }}
-{{- fail (printf "config.routing=%v cannot be combined with config.direct_routing=%v: remove config.direct_routing" $settings.routing $settings.direct_routing) }}
 {{- end }}
 {{- end }}
 
@@ -114,7 +82,7 @@
 {{- end }}
 {{- end }}
 
-{{/* Arguments: as for heddle.checkFeatures. */}}
+{{/* Arguments: the settings, and the name of the value that has the load balancer's settings. */}}
 {{- define "heddle.checkPools" -}}
 {{- $settings := first . }}
 {{- $table := last . }}

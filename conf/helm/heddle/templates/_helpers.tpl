@@ -31,10 +31,7 @@
 {{- define "heddle.image" -}}
 {{- $pod := (.Files.Get "manifests/base/daemonset.yaml" | fromYaml).spec.template.spec }}
 {{- $repository := regexReplaceAll ":[^:]*$" (index $pod.containers 0).image "" }}
-{{- $image := .Values.image | default "" }}
-{{- /* --reuse-values keeps the defaults of the charts up to 0.3.0, which named an image, and lacked `enabled`. */}}
-{{- if and (not (hasKey .Values "enabled")) (has (trimPrefix $repository $image) (list ":0.1.0" ":0.2.0" ":0.3.0")) }}{{ $image = "" }}{{ end }}
-{{- $image | default (printf "%s:%s" $repository .Chart.AppVersion) }}
+{{- include "heddle.migratedImage" (list .Values $repository) | default (printf "%s:%s" $repository .Chart.AppVersion) }}
 {{- end }}
 
 {{/*

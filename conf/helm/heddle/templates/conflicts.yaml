@@ -1,38 +1,44 @@
 {{- /*
-Renders nothing. Fails on settings that exclude each other, with which the daemon and the controller would exit at startup. The rules mirror
-the validation in lib/node-api, and the suite `helm` compares the two.
+Renders nothing. Fails on settings with which the daemon and the controller would exit at startup. The settings that exclude each other are in
+daemon-rules.yaml. The checks of ports, ranges and pools mirror the validation in lib/node-api, and the suite `helm` compares the two.
 */}}
+{{- $rules := .Files.Get "daemon-rules.yaml" | fromYaml }}
 {{- $config := .Values.config | default dict }}
 {{- $balancer := .Values.loadBalancer | default dict }}
 
 {{- /* The keys of heddle.toml that the rules read, starting with the daemon's defaults. */}}
 {{- $settings := dict
-  "bgp" dict "node_prefix_v4" 24 "node_prefix_v6" 64
-  "vxlan_port" 8472 "gossip_port" 7946 "probe_port" 7947 "wireguard_port" 7950
+  "bgp" dict
   "cluster_cidrs" (include "heddle.clusterCidrs" . | fromJsonArray)
   "network_policy" .Values.networkPolicy
   "http" .Values.http.port
 }}
+{{- range $key, $value := $rules.defaults }}{{ $_ := set $settings $key $value }}{{ end }}
 {{- if .Values.metrics.enabled }}{{ $_ := set $settings "metrics_port" .Values.metrics.port }}{{ end }}
 {{- if $balancer.enabled }}{{ $_ := set $settings "load_balancer" $balancer }}{{ end }}
 {{- range $key, $value := $config }}
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings $key $value }}{{ end }}
 {{- end }}
+{{- include "heddle.migrateSettings" (list $settings $rules) }}
+{{- /* The daemon reads this word like a DNS name. */}}
+{{- if eq (toString $settings.public_address | lower | trimSuffix ".") "externalip" }}{{ $_ := set $settings "public_address" "ExternalIP" }}{{ end }}
 
 {{- /* A variable overrides its key, perhaps with another value on each node, so no rule may rely on that key. */}}
 {{- range .Values.env }}
 {{- $name := lower (toString .name) }}
 {{- if has $name (list "heddle_config" "heddle_membership") }}
 {{- $settings = dict }}
-{{- else if has $name (list "heddle_routing" "heddle_direct_routing") }}
-{{- $settings = omit $settings "routing" "direct_routing" }}
 {{- else if hasPrefix "heddle_" $name }}
-{{- $settings = omit $settings (trimPrefix "heddle_" $name) }}
+{{- $key := trimPrefix "heddle_" $name }}
+{{- $settings = omit $settings (get $rules.renamedKeys $key | default $key) }}
 {{- end }}
 {{- end }}
 
+{{- /* YAML reads an unquoted off as a boolean. */}}
+{{- if eq (toString $settings.encryption) "false" }}{{ fail "config.encryption=false is not a mode of encryption: write \"off\" with quotes" }}{{ end }}
+
 {{- $table := $balancer.enabled | default false | ternary "loadBalancer" "config.load_balancer" }}
-{{- include "heddle.checkFeatures" (list $settings $table) }}
+{{- include "heddle.checkExclusions" (list $settings $rules.exclusions $table) }}
 {{- include "heddle.checkPorts" $settings }}
 {{- include "heddle.checkClusterCidrs" $settings }}
 {{- include "heddle.checkPools" (list $settings $table) }}

@@ -14,7 +14,7 @@
 {{- range $key := list "imagePullSecrets" "affinity" }}
 {{- with get $.Values $key }}{{ $_ := set $pod $key . }}{{ end }}
 {{- end }}
-{{- /* With --reuse-values, values that an earlier chart did not have are missing. */}}
+{{- /* With --reuse-values, Helm adds no defaults, so the key may be missing. */}}
 {{- if hasKey .Values "priorityClassName" }}{{ $_ := set $pod "priorityClassName" .Values.priorityClassName }}{{ end }}
 {{- with .Values.seLinuxOptions }}{{ $_ := set $pod.securityContext "seLinuxOptions" . }}{{ end }}
 {{- with .Values.updateStrategy }}
@@ -33,7 +33,7 @@
 {{- $paths := dict "cni-bin" $plugins "cni-conf" .Values.directories.configuration }}
 {{- /* Plugins and commands on the node use these directories too, so they have the same paths in the container. */}}
 {{- range $key, $volume := dict "state_dir" "state" "run_dir" "run" "cni_conf_dir" "cni-conf" }}
-{{- with get $.Values.config $key }}
+{{- with get ($.Values.config | default dict) $key }}
 {{- $path := . }}
 {{- $_ := set $paths $volume $path }}
 {{- range $daemon.volumeMounts }}{{ if eq .name $volume }}{{ $_ := set . "mountPath" $path }}{{ end }}{{ end }}

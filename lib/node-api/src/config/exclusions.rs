@@ -1,8 +1,12 @@
-//! Mutually exclusive settings. A section of `docs/reference/settings.md` is generated
-//! from this table.
+//! Mutually exclusive settings. A section of `docs/reference/settings.md` and the Helm chart's
+//! `daemon-rules.yaml` are generated from this table.
 
+use serde_json::Value;
+
+use super::Config;
+use super::condition::Condition::{self, All, Any, Key};
+use super::condition::ValueTest::{EntryLacks, Is, IsEmptyList, IsNot, IsSet, NoEntryHas};
 use super::validate::invalid;
-use super::{Announce, Config, Encryption, MembershipKind, PublicAddress, Routing};
 use crate::Problem;
 
 /// Two settings that a configuration must not combine.
@@ -14,7 +18,9 @@ pub struct Exclusion {
     pub setting: Setting,
     /// The condition that it cannot be combined with.
     pub excludes: Setting,
-    cause: fn(&Config) -> String,
+    /// `{key}` stands for the key that meets `excludes`.
+    cause: &'static str,
+    /// The chart shows it too, with Helm's names for the quoted keys.
     pub remedy: &'static str,
 }
 
@@ -23,7 +29,7 @@ pub struct Exclusion {
 pub struct Setting {
     /// The condition's description, in Markdown.
     pub text: &'static str,
-    holds: fn(&Config) -> bool,
+    pub condition: Condition,
 }
 
 /// All exclusions, in the order in which they are checked.
@@ -32,298 +38,240 @@ pub const EXCLUSIONS: &[Exclusion] = &[
         key: "encryption",
         setting: ENCRYPTION,
         excludes: ETCD,
-        cause: |_| r#""membership" is "etcd", where nodes do not publish WireGuard keys"#.into(),
+        cause: r#""membership" is "etcd", where nodes do not publish WireGuard keys"#,
         remedy: r#"use another membership source, or "off""#,
     },
     Exclusion {
         key: "encryption",
         setting: REQUIRED_ENCRYPTION,
         excludes: NO_CLUSTER_CIDRS,
-        cause: |_| {
-            r#""required" drops unencrypted packets with addresses in "cluster_cidrs", which is empty"#.into()
-        },
+        cause: r#""required" drops unencrypted packets with addresses in "cluster_cidrs", which is empty"#,
         remedy: r#"set "cluster_cidrs" to the ranges for pod addresses"#,
     },
     Exclusion {
         key: "encryption",
         setting: REQUIRED_ENCRYPTION,
         excludes: PREVIOUS_DEVICES,
-        cause: |_| r#""previous_devices" contains overlays that do not encrypt"#.into(),
-        remedy: r#"use "preferred" until the migration is complete"#,
+        cause: r#""previous_devices" contains overlays that do not encrypt"#,
+        remedy: r#"set "encryption" to "preferred" until the migration is complete"#,
     },
     Exclusion {
         key: "public_address",
         setting: Setting {
             text: r#"`public_address = "ExternalIP"`"#,
-            holds: |config| config.public_address == Some(PublicAddress::ExternalIp),
+            condition: Key("public_address", Is("ExternalIP")),
         },
         excludes: NOT_KUBERNETES,
-        cause: |_| r#"it is "ExternalIP", but "membership" is not "kubernetes""#.into(),
+        cause: r#"it is "ExternalIP", but "membership" is not "kubernetes""#,
         remedy: "write the address",
     },
     Exclusion {
         key: "public_address",
         setting: Setting {
             text: r#"`public_address` other than `"ExternalIP"`"#,
-            holds: |config| {
-                !matches!(
-                    config.public_address,
-                    None | Some(PublicAddress::ExternalIp)
-                )
-            },
+            condition: Key("public_address", IsNot("ExternalIP")),
         },
         excludes: Setting {
             text: r#"`membership` other than `"gossip"`"#,
-            holds: |config| config.membership != MembershipKind::Gossip,
+            condition: Key("membership", IsNot("gossip")),
         },
-        cause: |_| r#"only gossip publishes it, but "membership" is another source"#.into(),
+        cause: r#"only gossip publishes it, but "membership" is another source"#,
         remedy: r#"use "ExternalIP" on Kubernetes, or else remove it"#,
     },
     Exclusion {
         key: "public_address",
         setting: Setting {
             text: r#"`public_address = "none"`"#,
-            holds: |config| config.public_address == Some(PublicAddress::Hidden),
+            condition: Key("public_address", Is("none")),
         },
         excludes: Setting {
             text: r#"`encryption` other than `"required"`"#,
-            holds: |config| config.encryption != Encryption::Required,
+            condition: Key("encryption", IsNot("required")),
         },
-        cause: |_| r#"it is "none", but only WireGuard passes NAT without a forwarded port"#.into(),
+        cause: r#"it is "none", but only WireGuard passes NAT without a forwarded port"#,
         remedy: r#"set "encryption" to "required" on all nodes"#,
     },
     Exclusion {
         key: "network_policy",
         setting: NETWORK_POLICY,
         excludes: NOT_KUBERNETES,
-        cause: |_| {
-            r#"NetworkPolicies come from the API server, but "membership" is not "kubernetes""#
-                .into()
-        },
+        cause: r#"NetworkPolicies come from the API server, but "membership" is not "kubernetes""#,
         remedy: r#"set it to false, or use "ingress_policy""#,
     },
     Exclusion {
         key: "network_policy",
         setting: NETWORK_POLICY,
         excludes: INGRESS_POLICY,
-        cause: |_| r#""ingress_policy" is also set"#.into(),
-        remedy: "remove one of them",
+        cause: r#""ingress_policy" is also set"#,
+        remedy: r#"remove "ingress_policy", or set "network_policy" to false"#,
     },
     Exclusion {
         key: "api_servers",
         setting: Setting {
             text: "`api_servers`",
-            holds: |config| !config.api_servers.is_empty(),
+            condition: Key("api_servers", IsSet),
         },
         excludes: NOT_KUBERNETES,
-        cause: |_| r#"it is set, but "membership" is not "kubernetes""#.into(),
+        cause: r#"it is set, but "membership" is not "kubernetes""#,
         remedy: "remove it",
     },
     Exclusion {
         key: "services",
         setting: Setting {
             text: "`services = true`",
-            holds: |config| config.services,
+            condition: Key("services", Is("true")),
         },
         excludes: NOT_KUBERNETES,
-        cause: |_| {
-            r#"it is true, but Services come from the API server and "membership" is not "kubernetes""#.into()
-        },
+        cause: r#"it is true, but Services come from the API server and "membership" is not "kubernetes""#,
         remedy: "set it to false",
     },
     Exclusion {
         key: "load_balancer",
         setting: Setting {
             text: "`[load_balancer]`",
-            holds: |config| config.load_balancer.is_some(),
+            condition: Key("load_balancer", IsSet),
         },
         excludes: NOT_KUBERNETES,
-        cause: |_| NO_API_SERVER.into(),
+        cause: NO_API_SERVER,
         remedy: "remove the table",
     },
     Exclusion {
         key: "load_balancer.egress",
         setting: EGRESS,
         excludes: ENCRYPTION,
-        cause: |_| {
-            r#"it is true, but "encryption" is not "off", and packets reach the holder of an egress address unencrypted"#.into()
-        },
-        remedy: r#"set it to false, or set "encryption" to "off""#,
+        cause: r#"it is true, but "encryption" is not "off", and packets reach the holder of an egress address unencrypted"#,
+        remedy: r#"set "load_balancer.egress" to false, or set "encryption" to "off""#,
     },
     Exclusion {
         key: "load_balancer.egress",
         setting: EGRESS,
         excludes: Setting {
             text: r#"`routing = "vxlan"`"#,
-            holds: |config| config.routing == Routing::Vxlan,
+            condition: Key("routing", Is("vxlan")),
         },
-        cause: |_| {
-            r#"it is true, but "routing" is "vxlan", and packets reach the holder of an egress address only by a direct route"#.into()
-        },
-        remedy: r#"set it to false, or set "routing" to "auto""#,
+        cause: r#"it is true, but "routing" is "vxlan", and packets reach the holder of an egress address only by a direct route"#,
+        remedy: r#"set "load_balancer.egress" to false, or set "routing" to "auto""#,
     },
     Exclusion {
         key: "load_balancer.egress",
         setting: EGRESS,
         excludes: Setting {
             text: "`network_policy = false`",
-            holds: |config| !config.network_policy,
+            condition: Key("network_policy", Is("false")),
         },
-        cause: |_| {
-            r#"it is true, but "network_policy" is false, so new pods would not wait for their egress address"#.into()
-        },
-        remedy: r#"set it to false, or set "network_policy" to true"#,
+        cause: r#"it is true, but "network_policy" is false, so new pods would not wait for their egress address"#,
+        remedy: r#"set "load_balancer.egress" to false, or set "network_policy" to true"#,
     },
     Exclusion {
         key: "load_balancer.egress",
         setting: EGRESS,
         excludes: Setting {
             text: r#"no pool with `announce = "layer2"`"#,
-            holds: |config| {
-                let mut pools = config.load_balancer.iter().flat_map(|table| &table.pools);
-                !pools.any(|pool| pool.announce == Announce::Layer2)
-            },
+            condition: Key("load_balancer.pools", NoEntryHas("announce", "layer2")),
         },
-        cause: |_| {
-            r#"it is true, but no pool has announce = "layer2", and nodes find the holder of an egress address by ARP or NDP"#.into()
-        },
-        remedy: "set it to false, or add such a pool",
+        cause: r#"it is true, but no pool has announce = "layer2", and nodes find the holder of an egress address by ARP or NDP"#,
+        remedy: r#"set "load_balancer.egress" to false, or add a pool with announce = "layer2""#,
     },
     Exclusion {
         key: "bgp.services",
         setting: Setting {
             text: "`services` in `[bgp]`",
-            holds: |config| {
-                config
-                    .bgp
-                    .as_ref()
-                    .is_some_and(|bgp| !bgp.services.is_empty())
-            },
+            condition: Key("bgp.services", IsSet),
         },
         excludes: NOT_KUBERNETES,
-        cause: |_| NO_API_SERVER.into(),
+        cause: NO_API_SERVER,
         remedy: "remove it",
     },
     Exclusion {
         key: "bgp.external_ips",
         setting: Setting {
             text: "`external_ips` in `[bgp]`",
-            holds: |config| {
-                config
-                    .bgp
-                    .as_ref()
-                    .is_some_and(|bgp| !bgp.external_ips.is_empty())
-            },
+            condition: Key("bgp.external_ips", IsSet),
         },
         excludes: NOT_KUBERNETES,
-        cause: |_| NO_API_SERVER.into(),
+        cause: NO_API_SERVER,
         remedy: "remove it",
     },
     Exclusion {
         key: "bgp.withdraw_if_cordoned",
         setting: Setting {
             text: "`withdraw_if_cordoned` in `[bgp]`",
-            holds: |config| {
-                config
-                    .bgp
-                    .as_ref()
-                    .is_some_and(|bgp| bgp.withdraw_if_cordoned)
-            },
+            condition: Key("bgp.withdraw_if_cordoned", Is("true")),
         },
         excludes: NOT_KUBERNETES,
-        cause: |_| NO_API_SERVER.into(),
+        cause: NO_API_SERVER,
         remedy: "remove it",
     },
     Exclusion {
         key: "bgp.announce_if_excluded",
         setting: Setting {
             text: "`announce_if_excluded` in `[bgp]`",
-            holds: |config| {
-                config
-                    .bgp
-                    .as_ref()
-                    .is_some_and(|bgp| bgp.announce_if_excluded)
-            },
+            condition: Key("bgp.announce_if_excluded", Is("true")),
         },
         excludes: NOT_KUBERNETES,
-        cause: |_| NO_API_SERVER.into(),
+        cause: NO_API_SERVER,
         remedy: "remove it",
     },
     Exclusion {
         key: "multicast",
         setting: MULTICAST,
         excludes: ENCRYPTION,
-        cause: |_| {
-            r#"it is true, but "encryption" is not "off", and multicast is not encrypted"#.into()
-        },
-        remedy: r#"set it to false, or set "encryption" to "off""#,
+        cause: r#"it is true, but "encryption" is not "off", and multicast is not encrypted"#,
+        remedy: r#"set "multicast" to false, or set "encryption" to "off""#,
     },
     Exclusion {
         key: "multicast",
         setting: MULTICAST,
         excludes: NETWORK_POLICY,
-        cause: |_| {
-            r#"it is true, but "network_policy" is true too, and NetworkPolicies do not apply to multicast"#.into()
-        },
-        remedy: r#"set it to false, or set "network_policy" to false"#,
+        cause: r#"it is true, but "network_policy" is true too, and NetworkPolicies do not apply to multicast"#,
+        remedy: r#"set "multicast" to false, or set "network_policy" to false"#,
     },
     Exclusion {
         key: "multicast",
         setting: MULTICAST,
         excludes: INGRESS_POLICY,
-        cause: |_| {
-            r#"it is true, but "ingress_policy" is set, which does not apply to multicast"#.into()
-        },
-        remedy: r#"set it to false, or remove "ingress_policy""#,
+        cause: r#"it is true, but "ingress_policy" is set, which does not apply to multicast"#,
+        remedy: r#"set "multicast" to false, or remove "ingress_policy""#,
     },
     Exclusion {
         key: "multicast",
         setting: MULTICAST,
         excludes: NATIVE_ROUTING,
-        cause: |_| r#"it is true, but "routing" is "native", and multicast requires VXLAN"#.into(),
-        remedy: r#"set it to false, or set "routing" to "auto""#,
+        cause: r#"it is true, but "routing" is "native", and multicast requires VXLAN"#,
+        remedy: r#"set "multicast" to false, or set "routing" to "auto""#,
     },
     Exclusion {
         key: "names",
         setting: Setting {
             text: "`names = true`",
-            holds: |config| config.names,
+            condition: Key("names", Is("true")),
         },
         excludes: STATIC_OR_KUBERNETES,
-        cause: |_| r#"it is true, but "membership" is neither "gossip" nor "etcd""#.into(),
+        cause: r#"it is true, but "membership" is neither "gossip" nor "etcd""#,
         remedy: "set it to false",
     },
     Exclusion {
         key: "source_check",
         setting: Setting {
             text: "`source_check = false`",
-            holds: |config| !config.source_check,
+            condition: Key("source_check", Is("false")),
         },
         excludes: RELIES_ON_SOURCES,
-        cause: |config| {
-            let key = config.source_check_required_by().unwrap_or_default();
-            format!(r#"it is false, but "{key}" relies on the addresses of pods"#)
-        },
-        remedy: r#"set it to true, and exempt individual pods with "source_exemptions""#,
+        cause: r#"it is false, but "{key}" relies on the addresses of pods"#,
+        remedy: r#"set "source_check" to true, and exempt individual pods with "source_exemptions""#,
     },
     Exclusion {
         key: "source_exemptions",
         setting: Setting {
             text: "with Kubernetes, `source_exemptions` without `namespaces`",
-            holds: |config| {
-                let mut entries = config.source_exemptions.iter();
-                config.membership == MembershipKind::Kubernetes
-                    && entries.any(|entry| entry.namespaces.is_empty())
-            },
+            condition: All(&[
+                Key("membership", Is("kubernetes")),
+                Key("source_exemptions", EntryLacks("namespaces")),
+            ]),
         },
         excludes: RELIES_ON_SOURCES,
-        cause: |config| {
-            let key = config.source_check_required_by().unwrap_or_default();
-            format!(
-                r#"an entry applies to all pods, so that each one could bypass "{key}" by an annotation"#
-            )
-        },
-        remedy: r#"add "namespaces" to it"#,
+        cause: r#"an entry applies to all pods, so that each one could bypass "{key}" by an annotation"#,
+        remedy: r#"add "namespaces" to the entry"#,
     },
 ];
 
@@ -332,78 +280,130 @@ const NO_API_SERVER: &str =
 
 const ENCRYPTION: Setting = Setting {
     text: r#"`encryption` other than `"off"`"#,
-    holds: |config| config.encryption != Encryption::Off,
+    condition: Key("encryption", IsNot("off")),
 };
 const REQUIRED_ENCRYPTION: Setting = Setting {
     text: r#"`encryption = "required"`"#,
-    holds: |config| config.encryption == Encryption::Required,
+    condition: Key("encryption", Is("required")),
 };
 const ETCD: Setting = Setting {
     text: r#"`membership = "etcd"`"#,
-    holds: |config| config.membership == MembershipKind::Etcd,
+    condition: Key("membership", Is("etcd")),
 };
 const NOT_KUBERNETES: Setting = Setting {
     text: r#"`membership` other than `"kubernetes"`"#,
-    holds: |config| config.membership != MembershipKind::Kubernetes,
+    condition: Key("membership", IsNot("kubernetes")),
 };
 const STATIC_OR_KUBERNETES: Setting = Setting {
     text: r#"`membership = "static"` or `"kubernetes"`"#,
-    holds: |config| {
-        matches!(
-            config.membership,
-            MembershipKind::Static | MembershipKind::Kubernetes
-        )
-    },
+    condition: Any(&[
+        Key("membership", Is("static")),
+        Key("membership", Is("kubernetes")),
+    ]),
 };
 const NO_CLUSTER_CIDRS: Setting = Setting {
     text: "empty `cluster_cidrs`",
-    holds: |config| config.cluster_cidrs.is_empty(),
+    condition: Key("cluster_cidrs", IsEmptyList),
 };
 const PREVIOUS_DEVICES: Setting = Setting {
     text: "`previous_devices`",
-    holds: |config| !config.previous_devices.is_empty(),
+    condition: Key("previous_devices", IsSet),
 };
 const NETWORK_POLICY: Setting = Setting {
     text: "`network_policy = true`",
-    holds: |config| config.network_policy,
+    condition: Key("network_policy", Is("true")),
 };
 const INGRESS_POLICY: Setting = Setting {
     text: "`ingress_policy`",
-    holds: |config| config.ingress_policy.is_some(),
+    condition: Key("ingress_policy", IsSet),
 };
 const EGRESS: Setting = Setting {
     text: "`egress = true` in `[load_balancer]`",
-    holds: Config::has_egress,
+    condition: Key("load_balancer.egress", Is("true")),
 };
 const MULTICAST: Setting = Setting {
     text: "`multicast = true`",
-    holds: |config| config.multicast,
+    condition: Key("multicast", Is("true")),
 };
 const NATIVE_ROUTING: Setting = Setting {
     text: r#"`routing = "native"`"#,
-    holds: |config| config.routing == Routing::Native,
+    condition: Key("routing", Is("native")),
 };
 const RELIES_ON_SOURCES: Setting = Setting {
     text: r#"`network_policy = true`, `ingress_policy` other than `"open"`, or `encryption = "required"`"#,
-    holds: |config| config.source_check_required_by().is_some(),
+    condition: Any(&[
+        NETWORK_POLICY.condition,
+        Key("ingress_policy", IsNot("open")),
+        REQUIRED_ENCRYPTION.condition,
+    ]),
 };
 
-impl Exclusion {
-    /// Whether a configuration combines both settings.
-    pub fn applies_to(&self, config: &Config) -> bool {
-        (self.setting.holds)(config) && (self.excludes.holds)(config)
+impl Config {
+    /// The exclusions whose two settings this configuration combines.
+    pub fn violated_exclusions(&self) -> impl Iterator<Item = &'static Exclusion> + use<> {
+        let values = self.values();
+        EXCLUSIONS.iter().filter(move |exclusion| {
+            let holds = |setting: &Setting| setting.condition.matching_key(&values).is_some();
+            holds(&exclusion.setting) && holds(&exclusion.excludes)
+        })
+    }
+
+    /// The setting, if any, whose guarantee would break if pods could spoof each other's addresses.
+    pub fn source_check_required_by(&self) -> Option<&'static str> {
+        RELIES_ON_SOURCES.condition.matching_key(&self.values())
+    }
+
+    pub(super) fn validate_exclusions(&self) -> Result<(), Problem> {
+        let Some(exclusion) = self.violated_exclusions().next() else {
+            return Ok(());
+        };
+        let key = exclusion.excludes.condition.matching_key(&self.values());
+        let cause = exclusion.cause.replace("{key}", key.unwrap_or_default());
+        Err(invalid(exclusion.key, cause, exclusion.remedy))
+    }
+
+    /// Only a path that is not UTF-8 cannot be serialized, and [`Config::parse`] rejects that.
+    fn values(&self) -> Value {
+        serde_json::to_value(self).unwrap_or_default()
     }
 }
 
-impl Config {
-    pub(super) fn validate_exclusions(&self) -> Result<(), Problem> {
-        let violated = EXCLUSIONS
-            .iter()
-            .find(|exclusion| exclusion.applies_to(self));
-        let Some(exclusion) = violated else {
-            return Ok(());
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::config::schema::{Step, accepts};
+
+    /// The compiler cannot check the names in a condition.
+    fn assert_can_hold(condition: &Condition) {
+        let (key, test) = match *condition {
+            Key(key, test) => (key, test),
+            Any(conditions) | All(conditions) => {
+                return conditions.iter().for_each(assert_can_hold);
+            }
         };
-        let cause = (exclusion.cause)(self);
-        Err(invalid(exclusion.key, cause, exclusion.remedy))
+        let mut path: Vec<Step> = key.split('.').map(Step::Key).collect();
+        if let EntryLacks(inner) | NoEntryHas(inner, _) = test {
+            path.extend([Step::Index(0), Step::Key(inner)]);
+        }
+        let values = match test {
+            Is(word) | IsNot(word) | NoEntryHas(_, word) => {
+                vec![word.parse::<bool>().map_or(json!(word), Value::Bool)]
+            }
+            IsSet | IsEmptyList | EntryLacks(_) => vec![json!([]), Value::Null],
+        };
+        assert!(
+            values.iter().any(|value| accepts(&path, value)),
+            "{condition:?}"
+        );
+    }
+
+    #[test]
+    fn conditions_name_existing_keys_and_values() {
+        for exclusion in EXCLUSIONS {
+            assert_can_hold(&exclusion.setting.condition);
+            assert_can_hold(&exclusion.excludes.condition);
+        }
     }
 }

@@ -3,8 +3,8 @@
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
+use super::Config;
 use super::validate::invalid;
-use super::{Config, Encryption, IngressPolicy};
 use crate::Problem;
 
 const EXEMPTIONS: &str = "source_exemptions";
@@ -27,22 +27,6 @@ pub struct SourceExemption {
 }
 
 impl Config {
-    /// The setting, if any, whose guarantee would break if pods could spoof each other's addresses.
-    pub fn source_check_required_by(&self) -> Option<&'static str> {
-        if self.network_policy {
-            Some("network_policy")
-        } else if self
-            .ingress_policy
-            .is_some_and(|policy| policy != IngressPolicy::Open)
-        {
-            Some("ingress_policy")
-        } else if self.encryption == Encryption::Required {
-            Some("encryption")
-        } else {
-            None
-        }
-    }
-
     pub(super) fn validate_source_exemptions(&self) -> Result<(), Problem> {
         self.source_exemptions
             .iter()
