@@ -3,13 +3,14 @@
 //! clap parses the arguments into a [`Command`], whose `run` method loads the configuration and
 //! calls that command's module. Most modules request a document from the daemon's socket or the
 //! `diagnosis` crate, and print it with [`Format::print`]. Their `text` functions render it for a
-//! terminal that is `columns` wide.
+//! terminal that is `columns` wide. The commands that change the host pass their options to the
+//! `host-setup` crate.
 //!
 //! The doc comments of the types that derive clap's traits are the help texts.
 
-mod api;
 mod bgp;
 mod check;
+mod cleanup;
 mod cluster;
 mod cnitool;
 mod config;
@@ -23,11 +24,11 @@ mod encryption;
 mod events;
 mod examples;
 mod facts;
-mod firewall;
 mod flows;
 mod gc;
 mod import;
 mod install;
+mod join;
 mod log;
 mod names;
 mod networks;
@@ -35,20 +36,18 @@ mod overview;
 mod peers;
 mod pods;
 mod policy;
-mod process;
 mod provision;
 mod remote;
-mod removal;
 mod report;
 mod services;
 mod setup;
 #[cfg(test)]
 mod snapshots;
+mod start_options;
 mod status;
 mod suggestions;
-mod systemd;
+mod token;
 mod trace;
-mod uninstall;
 mod upgrade;
 mod version;
 
@@ -60,9 +59,8 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use cli_common::options;
 use cli_common::output::{Failure, Format, Result, block_on, print_error, print_verbatim};
-use node_api::config::Config;
-use node_host::host_addresses;
-use serde::Serialize;
+use diagnosis::api;
+use host_setup::{Settings, forget};
 
 use self::report::ReportScope;
 
@@ -72,15 +70,15 @@ use self::report::ReportScope;
 #[command(mut_subcommands = examples::add)]
 pub struct Cli {
     #[command(flatten)]
-    settings: Settings,
+    settings: ConfigurationOptions,
     #[command(subcommand)]
     command: Command,
 }
 
 /// The path of the configuration, and keys that override it.
-#[derive(Debug, Args, Serialize)]
+#[derive(Debug, Args)]
 #[command(next_help_heading = "Configuration options")]
-struct Settings {
+struct ConfigurationOptions {
     /// Path to the configuration file
     #[arg(
         long,
@@ -88,19 +86,15 @@ struct Settings {
         default_value = "/etc/heddle/heddle.toml",
         env = "HEDDLE_CONFIG"
     )]
-    #[serde(skip)]
     config: PathBuf,
     /// This node's name (overrides the `node_name` setting)
     #[arg(long, global = true)]
-    #[serde(skip_serializing_if = "Option::is_none")]
     node_name: Option<String>,
     /// Interface that connects to the other nodes (overrides the `underlay` setting)
     #[arg(long, global = true)]
-    #[serde(skip_serializing_if = "Option::is_none")]
     underlay: Option<String>,
     /// Directory of the daemon's socket (overrides the `run_dir` setting)
     #[arg(long, global = true)]
-    #[serde(skip_serializing_if = "Option::is_none")]
     run_dir: Option<PathBuf>,
 }
 
@@ -297,26 +291,18 @@ impl Cli {
                 "warning: only root can see and change all of this host's network: run this command with sudo",
             );
         }
-        block_on(self.command.run(&self.settings))
+        block_on(self.command.run(&self.settings.into()))
     }
 }
 
-impl Settings {
-    /// Reads the configuration file and applies the command-line overrides.
-    fn load(&self) -> Result<Config> {
-        Config::load(&self.config, self, host_addresses).map_err(Failure::configuration)
-    }
-
-    /// Like [`Self::load`], but falls back to the defaults if there is no configuration file.
-    fn load_optional(&self) -> Result<Config> {
-        if self.config.exists() {
-            return self.load();
+impl From<ConfigurationOptions> for Settings {
+    fn from(options: ConfigurationOptions) -> Self {
+        Self {
+            config: options.config,
+            node_name: options.node_name,
+            underlay: options.underlay,
+            run_dir: options.run_dir,
         }
-        let mut config = Config::default();
-        if let Some(run_dir) = &self.run_dir {
-            config.run_dir = run_dir.clone();
-        }
-        Ok(config)
     }
 }
 
@@ -357,12 +343,12 @@ impl Command {
             Self::Controller(controller) => controller.run(&settings.load()?).await,
             Self::Status(options) => status::run(&settings.load_optional()?, options).await,
             Self::Nodes { format } => {
-                peers::nodes(&status::request(&settings.load_optional()?).await?, format)
+                peers::nodes(&api::status(&settings.load_optional()?).await?, format)
             }
             Self::Cluster(command) => command.run(settings).await,
             Self::Pods { format } => pods::run(&settings.load_optional()?, format),
             Self::Peers { format } => {
-                peers::peers(&status::request(&settings.load_optional()?).await?, format)
+                peers::peers(&api::status(&settings.load_optional()?).await?, format)
             }
             Self::Bgp { format } => bgp::run(&settings.load_optional()?, format).await,
             Self::Services { scope, format } => {
@@ -386,9 +372,9 @@ impl Command {
             }
             Self::Forget {
                 node, stolen: true, ..
-            } => removal::forget_stolen(&settings.load_optional()?, &node).await,
+            } => forget::forget_stolen(&settings.load_optional()?, &node).await,
             Self::Forget { node, force, .. } => {
-                removal::forget(&settings.load_optional()?, &node, force).await
+                forget::forget(&settings.load_optional()?, &node, force).await
             }
             Self::Import(ImportCommand::FlannelEtcd {
                 flannel_prefix,
@@ -396,8 +382,8 @@ impl Command {
             }) => import::flannel_etcd(&settings.load()?, &flannel_prefix, format).await,
             Self::RotateKey => encryption::rotate_key(&settings.load_optional()?).await,
             Self::BlockUnencrypted => encryption::block_unencrypted(&settings.load()?),
-            Self::Cleanup { check: true, .. } => removal::check_cleanup(&settings.load()?),
-            Self::Cleanup { force, .. } => removal::cleanup(settings, force).await,
+            Self::Cleanup { check: true, .. } => cleanup::check(&settings.load()?),
+            Self::Cleanup { force, .. } => cleanup::run(settings, force).await,
             Self::Install(install) => install.run(settings).await,
             Self::Cnitool(cnitool) => cnitool.run(),
             Self::Completion { shell } => print_completion(shell),

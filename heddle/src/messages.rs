@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// The headings of the sections with our messages.
 const SECTIONS: [&str; 2] = ["### Daemon messages", "### Plugin messages"];
-const CRATES: [&str; 19] = [
+const CRATES: [&str; 20] = [
     "lib/cni",
     "commands/lb-controller",
     "commands/cli-common",
@@ -17,6 +17,7 @@ const CRATES: [&str; 19] = [
     "lib/foreign-rules",
     "lib/node-host",
     "lib/base",
+    "commands/host-setup",
     "commands/installer",
     "ipam",
     "lib/k8s-access",
@@ -60,7 +61,12 @@ fn documented_messages_exist() {
 #[test]
 fn commands_name_no_release() {
     let mut source = String::new();
-    for name in ["heddle", "commands/diagnosis", "kubectl-plugin"] {
+    for name in [
+        "heddle",
+        "commands/diagnosis",
+        "commands/host-setup",
+        "kubectl-plugin",
+    ] {
         let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         read_source(&top.join(name).join("src"), &mut source);
     }

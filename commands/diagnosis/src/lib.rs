@@ -38,6 +38,7 @@
 //! - `addresses`: helpers for IP addresses
 
 mod addresses;
+pub mod api;
 pub mod check;
 pub mod client;
 pub mod cluster;

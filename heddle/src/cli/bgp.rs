@@ -3,15 +3,15 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result, exit_code, table, wrapped_line};
+use diagnosis::api;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::status::BgpSession;
 
 use super::peers::list_or_none;
-use super::status::request;
 
 pub async fn run(config: &Config, format: Format) -> Result<ExitCode> {
-    let sessions = request(config).await?.bgp;
+    let sessions = api::status(config).await?.bgp;
     format.print(&sessions[..], text)?;
     Ok(exit_code(sessions.iter().all(is_healthy)))
 }

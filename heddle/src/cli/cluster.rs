@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use cli_common::output::{Format, Result, exit_code, table, wrapped_line};
+use diagnosis::api;
 use diagnosis::cluster::{
     Connectivity, Difference, Node, TooOld, check as evaluate, differences, format_groups, nodes,
     some_of,
@@ -11,11 +12,11 @@ use diagnosis::cluster::{
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
 
-use super::status::{established_of, readiness, request};
+use super::status::{established_of, readiness};
 
 /// Differing versions and settings don't affect the exit code: they are normal during a rollout.
 pub async fn status(config: &Config, format: Format) -> Result {
-    let nodes = nodes(&request(config).await?, config.probe_port).await?;
+    let nodes = nodes(&api::status(config).await?, config.probe_port).await?;
     format.print(&nodes[..], |nodes, columns| {
         text(nodes, config.membership, columns)
     })?;
@@ -27,7 +28,7 @@ pub async fn status(config: &Config, format: Format) -> Result {
 }
 
 pub async fn check(config: &Config, format: Format) -> Result {
-    let status = request(config).await?;
+    let status = api::status(config).await?;
     let nodes = nodes(&status, config.probe_port).await?;
     let connectivity = evaluate(&status, config, &nodes);
     format.print(&connectivity, check_text)?;

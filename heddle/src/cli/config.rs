@@ -1,28 +1,18 @@
 //! `heddle config`: shows, changes, checks or creates the configuration.
 
-mod advice;
-mod change;
-mod effects;
-mod reload;
-
-use std::fs;
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use cli_common::output::{Failure, Result, counted, print, print_error};
-use diagnosis::client;
-use hyper::Method;
-use node_api::Problem;
-use node_api::config::{Config, ConfigText, SettingKey, new_configuration};
-use node_api::socket::reload::{CHECK_RELOAD, ReloadVerdict};
-use node_host::host_addresses;
-use overlay_daemon::commands::check_membership_files;
+use host_setup::Settings;
+use host_setup::config::{self, Edit, effective, validate};
+use itertools::Itertools;
+use node_api::config::{Config, SettingKey};
 
-use self::change::{Change, ChangeOptions};
-use super::Settings;
+/// The limit for a value on standard input, in bytes.
+const MAX_INPUT: u64 = 64 << 10;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -58,11 +48,34 @@ pub enum ConfigCommand {
     Init,
 }
 
+#[derive(Clone, Copy, Debug, Args)]
+pub struct ChangeOptions {
+    /// Apply the change even if it can disconnect containers, and restart the daemon to apply it
+    #[arg(long)]
+    force: bool,
+    /// Do not open ports in ufw or firewalld
+    #[arg(long)]
+    no_firewall: bool,
+}
+
+impl ChangeOptions {
+    async fn apply(self, edits: Vec<Edit>, settings: &Settings) -> Result {
+        let options = config::ChangeOptions {
+            force: self.force,
+            no_firewall: self.no_firewall,
+        };
+        config::change(edits, options, settings).await
+    }
+}
+
 impl ConfigCommand {
     pub(super) async fn run(self, settings: &Settings) -> Result {
         match self {
-            Self::Set { pairs, options } => Change::set(&pairs, options)?.apply(settings).await,
-            Self::Unset { keys, options } => Change::unset(&keys, options).apply(settings).await,
+            Self::Set { pairs, options } => options.apply(assignments(&pairs)?, settings).await,
+            Self::Unset { keys, options } => {
+                let removals = keys.iter().map(|key| (SettingKey::new(key), None));
+                options.apply(removals.collect(), settings).await
+            }
             Self::Get { key } => get(&SettingKey::new(&key), settings),
             Self::Show => {
                 print(toml::to_string(&effective(settings)?)?.trim_end())?;
@@ -74,6 +87,40 @@ impl ConfigCommand {
     }
 }
 
+/// Pairs up the arguments of `heddle config set`.
+fn assignments(pairs: &[String]) -> Result<Vec<Edit>> {
+    if !pairs.len().is_multiple_of(2) {
+        return Err(Failure::usage(
+            "each key takes one value: separate the items of a list with commas, and quote a value with spaces",
+        ));
+    }
+    if pairs.iter().filter(|word| *word == "-").count() > 1 {
+        return Err(Failure::usage(
+            "standard input holds only one value: use - only once",
+        ));
+    }
+    let mut edits = Vec::new();
+    for (key, value) in pairs.iter().tuples() {
+        let value = if value == "-" {
+            read_value()?
+        } else {
+            value.clone()
+        };
+        edits.push((SettingKey::new(key), Some(value)));
+    }
+    Ok(edits)
+}
+
+fn read_value() -> Result<String> {
+    let text = io::read_to_string(io::Read::take(io::stdin(), MAX_INPUT + 1))?;
+    if text.len() as u64 > MAX_INPUT {
+        return Err(Failure::usage(format!(
+            "standard input has more than {MAX_INPUT} bytes: pass only the value"
+        )));
+    }
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
 fn get(key: &SettingKey, settings: &Settings) -> Result {
     key.check_known(&settings.config)
         .map_err(Failure::configuration)?;
@@ -83,28 +130,6 @@ fn get(key: &SettingKey, settings: &Settings) -> Result {
         None => return Ok(ExitCode::FAILURE),
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Loads the effective configuration, even if the host isn't in a cluster yet.
-fn effective(settings: &Settings) -> Result<Config> {
-    let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
-    if text.names_cluster() {
-        return settings.load();
-    }
-    change::check_not_kubernetes(settings, &text)?;
-    text.load_with_placeholders(settings, host_addresses)
-        .map_err(Failure::configuration)
-}
-
-/// Checks the files that the configuration refers to, and returns all warnings. A missing file is
-/// only a warning, but the files' contents are then left unchecked.
-fn check_files(config: &Config) -> Result<Vec<Problem>> {
-    let mut warnings = config.warnings.clone();
-    match config.missing_file().map_err(Failure::configuration)? {
-        Some(missing) => warnings.push(missing),
-        None => check_membership_files(config).map_err(Failure::configuration)?,
-    }
-    Ok(warnings)
 }
 
 /// `heddle config check`: prints the effective configuration, and the verdict as its last line. The
@@ -123,78 +148,8 @@ async fn check(config: &Config, path: &Path) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the warnings, or the first error. An edit that the running daemon would refuse is an
-/// error too.
-pub async fn validate(config: &Config, path: &Path) -> Result<Vec<Problem>> {
-    config.check_mistakes().map_err(Failure::configuration)?;
-    let mut warnings = check_files(config)?;
-    match reload_refusal(config, path).await {
-        Ok(None) => {}
-        Ok(Some(refusal)) => return Err(Failure::configuration(refusal)),
-        Err(error) => warnings.push(Problem::new(
-            "cannot tell whether a reload would be refused",
-            error,
-        )),
-    }
-    Ok(warnings)
-}
-
-/// Why the daemon using this file would refuse to reload it. `None` if it wouldn't refuse, or if no
-/// daemon uses the file.
-pub async fn reload_refusal(
-    config: &Config,
-    path: &Path,
-) -> std::result::Result<Option<String>, client::Error> {
-    let verdict = reload_verdict(config, path).await?;
-    Ok(verdict.and_then(|verdict| verdict.refusal))
-}
-
-/// Returns `None` if no daemon uses the file. Also tries the default `run_dir`, where the daemon
-/// still listens if `run_dir` itself is the setting that changed.
-async fn reload_verdict(
-    config: &Config,
-    path: &Path,
-) -> std::result::Result<Option<ReloadVerdict>, client::Error> {
-    for run_dir in [&config.run_dir, &Config::default().run_dir] {
-        let body = match client::request(run_dir, Method::POST, CHECK_RELOAD).await {
-            Ok((status, body)) if status.is_success() => body,
-            // No daemon listens there, or it's 0.2.0 or older and lacks the route.
-            Ok(_) | Err(client::Error::Connect { .. }) => continue,
-            Err(error) => return Err(error),
-        };
-        let verdict: ReloadVerdict = serde_json::from_slice(&body)?;
-        if is_daemons_file(path, &verdict) {
-            return Ok(Some(verdict));
-        }
-    }
-    Ok(None)
-}
-
-/// A path that can't be resolved, such as a pipe, is never the daemon's file.
-fn is_daemons_file(path: &Path, verdict: &ReloadVerdict) -> bool {
-    path.canonicalize().is_ok_and(|path| path == verdict.file)
-}
-
-/// `heddle config init`: creates the configuration file with a new key. Does not replace an
-/// existing file.
 fn init(path: &Path) -> Result {
-    let failed = |error: io::Error| {
-        let remedy = match error.kind() {
-            ErrorKind::PermissionDenied => ": run this command as root, with sudo",
-            _ => "",
-        };
-        Failure::new(format!("cannot create {}: {error}{remedy}", path.display()))
-    };
-    let text = new_configuration()?;
-    fs::create_dir_all(path.parent().unwrap_or(path)).map_err(failed)?;
-    // Only the owner may read the file, since it contains the gossip key.
-    let mut file = fs::File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(failed)?;
-    file.write_all(text.as_bytes()).map_err(failed)?;
+    config::create(path)?;
     print(&format!(
         "created {}: run `heddle init` or `heddle join TOKEN`, or give all nodes the same \"electors\" and \"keys\" with `heddle config set`",
         path.display()

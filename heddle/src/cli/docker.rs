@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use cli_common::output::{Failure, Result, print};
 
-use super::{Settings, log, removal};
+use super::{Settings, log};
 
 #[derive(Debug, Args)]
 pub struct Docker {
@@ -19,7 +19,7 @@ impl Docker {
         // The driver may start before `heddle init` has written the configuration.
         let config = settings.load_optional()?;
         if self.remove {
-            removal::stop_unused_driver(settings, &config).await;
+            host_setup::cleanup::stop_unused_driver(settings, &config).await;
             let was_removed = docker_driver::remove(&config).await?;
             if was_removed {
                 print("removed Docker's network \"heddle\"")?;

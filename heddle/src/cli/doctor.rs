@@ -26,7 +26,7 @@ pub async fn run(config: &Config, file: &Path, options: Doctor) -> Result {
         findings = doctor::examine(config, status)?;
     }
     // Ignore errors: the `daemon` check reports a daemon that doesn't respond.
-    if let Ok(Some(refusal)) = super::config::reload_refusal(config, file).await {
+    if let Ok(Some(refusal)) = host_setup::config::reload_refusal(config, file).await {
         findings.push(Finding {
             check: "settings",
             severity: Severity::Warning,

@@ -1,6 +1,7 @@
 //! Completion scripts and manual pages, generated from the command line.
 
 use std::io;
+use std::path::{Path, PathBuf};
 
 use clap::builder::PossibleValuesParser;
 use clap::{Command, CommandFactory};
@@ -13,6 +14,23 @@ use super::Cli;
 
 /// The subcommands of `heddle config` whose positional argument is a setting.
 const KEY_COMMANDS: [&str; 3] = ["get", "set", "unset"];
+const COMPLETIONS: [(Shell, &str); 3] = [
+    (Shell::Bash, "share/bash-completion/completions/heddle"),
+    (Shell::Fish, "share/fish/vendor_completions.d/heddle.fish"),
+    (Shell::Zsh, "share/zsh/site-functions/_heddle"),
+];
+
+/// The completion scripts and manual pages, each with its path below the installation prefix.
+pub fn installed() -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
+    let mut files = Vec::new();
+    for (shell, path) in COMPLETIONS {
+        files.push((path.into(), completion_script(shell)));
+    }
+    for (name, page) in manual_pages()? {
+        files.push((Path::new("share/man/man1").join(name), page));
+    }
+    Ok(files)
+}
 
 pub fn completion_script(shell: Shell) -> Vec<u8> {
     // Without its `string` feature, clap only accepts static strings.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use cli_common::output::{Failure, Format, Result, print, print_error, table};
+use diagnosis::api::{call, request};
 use diagnosis::directory::Directory;
 use hyper::Method;
 use itertools::Itertools;
@@ -12,7 +13,6 @@ use node_api::config::Config;
 use node_api::socket::names::{ListedName, NameOrigin, NameSelection, NameState, PATH};
 
 use super::Settings;
-use super::api::{call, request};
 
 #[derive(Debug, Args)]
 pub struct Names {

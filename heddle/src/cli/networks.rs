@@ -3,12 +3,11 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result, table};
+use diagnosis::api::call;
 use hyper::Method;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::socket::networks::{ListedNetwork, PATH};
-
-use super::api::call;
 
 pub async fn run(config: &Config, format: Format) -> Result {
     let networks: Vec<ListedNetwork> = call(config, Method::GET, PATH).await?;

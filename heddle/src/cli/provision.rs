@@ -4,12 +4,9 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use cli_common::output::{Failure, Result};
+use host_setup::{Settings, UNIT_CONFIG, location};
 use provision::Binaries;
 pub use provision::Options;
-
-use super::Settings;
-use super::install::location;
-use super::systemd::UNIT_CONFIG;
 
 pub fn run(mut options: Options, settings: &Settings) -> Result {
     let has_other_config = settings.config != Path::new(UNIT_CONFIG);

@@ -5,11 +5,8 @@ mod verdict;
 use std::time::{Duration, Instant};
 
 use cli_common::options;
-use cli_common::output::{
-    Failure, Result, UNLIMITED_COLUMNS, exit_code, is_reader_gone, wrapped_line,
-};
-use diagnosis::client;
-use hyper::Method;
+use cli_common::output::{Result, UNLIMITED_COLUMNS, exit_code, is_reader_gone, wrapped_line};
+use diagnosis::api;
 use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::status::{PeerState, Status};
 use tokio::time::sleep;
@@ -38,7 +35,7 @@ pub async fn run(config: &Config, options: options::Status) -> Result {
     let text = |status: &Status, columns| view.text(status, columns);
     let deadline = Instant::now() + Duration::from_secs(options.wait.unwrap_or(0));
     let mut status = loop {
-        match request(config).await {
+        match api::status(config).await {
             Ok(status) if status.ready => break status,
             result if Instant::now() >= deadline => break result?,
             // The daemon is not ready, or does not respond yet.
@@ -49,7 +46,7 @@ pub async fn run(config: &Config, options: options::Status) -> Result {
     while options.watch && !is_reader_gone() {
         sleep(POLL_INTERVAL).await;
         // The daemon doesn't respond while it's restarting.
-        let Ok(current) = request(config).await else {
+        let Ok(current) = api::status(config).await else {
             continue;
         };
         // Don't compare the peer table, because round-trip times change with every probe.
@@ -59,17 +56,6 @@ pub async fn run(config: &Config, options: options::Status) -> Result {
         }
     }
     Ok(exit_code(status.ready))
-}
-
-pub async fn request(config: &Config) -> Result<Status> {
-    let status = client::get(&config.run_dir, "/status").await;
-    status.map_err(Failure::unavailable)
-}
-
-/// Whether a daemon accepts connections on its socket, even if it then fails to respond.
-pub async fn is_daemon_running(config: &Config) -> bool {
-    let response = client::request(&config.run_dir, Method::GET, "/healthz").await;
-    !matches!(response, Err(client::Error::Connect { .. }))
 }
 
 impl StatusView {

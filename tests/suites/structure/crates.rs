@@ -48,6 +48,7 @@ fn rules_reject_each_kind_of_violation() {
         ("logic/domain-rules", "logic/flows"),
         ("commands/installer", "overlay-daemon"),
         ("overlay-daemon", "commands/diagnosis"),
+        ("overlay-daemon", "commands/host-setup"),
     ] {
         assert!(!is_allowed(user, used, true), "{user} uses {used}");
     }
@@ -84,6 +85,8 @@ fn is_allowed(user: &str, used: &str, is_own: bool) -> bool {
         "kubectl-plugin" if used == "commands/cli-common" => true,
         // The diagnosis reads the objects of the daemon through `overlay_daemon::inspect`.
         "commands/diagnosis" if used == "overlay-daemon" => true,
+        // Setting up a host calls the code of features through `overlay_daemon::commands`.
+        "commands/host-setup" if used == "overlay-daemon" => true,
         // The daemon repairs the rules of running pods with the code that has written them.
         "overlay-daemon" if used == "plugins" => true,
         "ipam" | "plugins" => is_library,

@@ -1,0 +1,39 @@
+//! A command's requests to the local daemon. A failure carries the command's message and exit code.
+
+use cli_common::output::{Failure, Result};
+use hyper::Method;
+use hyper::body::Bytes;
+use node_api::config::Config;
+use node_api::status::Status;
+use serde::de::DeserializeOwned;
+
+use crate::client;
+
+pub async fn status(config: &Config) -> Result<Status> {
+    let status = client::get(&config.run_dir, "/status").await;
+    status.map_err(Failure::unavailable)
+}
+
+/// Whether a daemon accepts connections on its socket, even if it then fails to respond.
+pub async fn is_daemon_running(config: &Config) -> bool {
+    let response = client::request(&config.run_dir, Method::GET, "/healthz").await;
+    !matches!(response, Err(client::Error::Connect { .. }))
+}
+
+/// Like [`request`], but parses the response as JSON.
+pub async fn call<T: DeserializeOwned>(config: &Config, method: Method, path: &str) -> Result<T> {
+    let body = request(config, method, path).await?;
+    Ok(serde_json::from_slice(&body).map_err(client::Error::from)?)
+}
+
+/// Returns the response body. If the daemon refuses, the body becomes the error message.
+pub async fn request(config: &Config, method: Method, path: &str) -> Result<Bytes> {
+    let response = client::request(&config.run_dir, method, path).await;
+    match response.map_err(Failure::unavailable)? {
+        (status, body) if status.is_success() => Ok(body),
+        (status, body) if body.is_empty() => Err(Failure::new(format!(
+            "the daemon responded {status}: use the same version of `heddle` and the daemon"
+        ))),
+        (_, sentence) => Err(Failure::new(String::from_utf8_lossy(&sentence))),
+    }
+}

@@ -1,0 +1,69 @@
+//! Removes what the daemon created on this node, for `heddle cleanup`, `leave` and `uninstall`.
+
+use cli_common::output::{Failure, Result};
+use diagnosis::api;
+use node_api::config::Config;
+use overlay_daemon::commands::{CleanupReport, check_cleanup};
+
+use crate::settings::Settings;
+use crate::{firewall, systemd};
+
+/// `heddle cleanup`. With `force`, it also cleans up while the daemon runs.
+pub async fn run(settings: &Settings, force: bool) -> Result<CleanupReport> {
+    let config = &settings.load()?;
+    if !force && let Err(failure) = check_daemon_stopped(config).await {
+        return Err(Failure::new(format!("{failure}, or use --force")));
+    }
+    stop_unused_driver(settings, config).await;
+    clean_node(config)
+}
+
+/// Removes Docker's network and what the daemon created on this node. Returns a line for each
+/// object that was removed or restored.
+pub(crate) async fn remove_daemon_objects(settings: &Settings) -> Result<Vec<String>> {
+    let config = settings.load_optional()?;
+    check_daemon_stopped(&config).await?;
+    check_cleanup(&config)?;
+    systemd::stop_docker_driver(settings);
+    let mut lines = Vec::new();
+    if installer::has_docker() {
+        let was_removed = docker_driver::remove(&config).await?;
+        if was_removed {
+            lines.push("removed Docker's network \"heddle\"".to_owned());
+        }
+    }
+    let report = clean_node(&config)?;
+    for object in report.removed {
+        lines.push(format!("removed {object}"));
+    }
+    for object in report.restored {
+        lines.push(format!("restored {object}"));
+    }
+    Ok(lines)
+}
+
+/// Stops the Docker driver if the daemon is stopped and no containers are left. The driver outlives
+/// the daemon, and would undo a removal.
+pub async fn stop_unused_driver(settings: &Settings, config: &Config) {
+    if !api::is_daemon_running(config).await && check_cleanup(config).is_ok() {
+        systemd::stop_docker_driver(settings);
+    }
+}
+
+/// Fails if the daemon runs, since it would undo a cleanup.
+pub(crate) async fn check_daemon_stopped(config: &Config) -> Result<()> {
+    if api::is_daemon_running(config).await {
+        return Err(Failure::new(
+            "the daemon is running and would restore what is removed: stop it first (systemctl stop heddle, or in your service manager)",
+        ));
+    }
+    Ok(())
+}
+
+/// Removes everything that the daemon created, and our rules in the host's firewall. Returns what
+/// was removed or restored.
+pub(crate) fn clean_node(config: &Config) -> Result<CleanupReport> {
+    let mut report = overlay_daemon::commands::cleanup(config).map_err(Failure::new)?;
+    report.removed.extend(firewall::close(config)?);
+    Ok(report)
+}

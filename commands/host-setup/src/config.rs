@@ -1,0 +1,16 @@
+//! The work of `heddle config`.
+//!
+//! - `file`: reads or creates the file
+//! - `check`: validates a configuration
+//! - `change`: `set` and `unset`; `reload` applies the change, and `advice` and `effects` explain it
+
+mod advice;
+mod change;
+mod check;
+mod effects;
+mod file;
+mod reload;
+
+pub use self::change::{ChangeOptions, Edit, change};
+pub use self::check::{reload_refusal, validate};
+pub use self::file::{create, effective};

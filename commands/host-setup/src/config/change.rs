@@ -1,0 +1,295 @@
+//! `heddle config set` and `unset`. All checks run before the file is replaced; the firewall and
+//! the daemon are updated afterwards.
+
+use std::env;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::ExitCode;
+
+use cli_common::output::{Failure, Result, print, print_error};
+use diagnosis::api;
+use itertools::Itertools;
+use node_api::config::{Config, ConfigText, SettingKey};
+use node_api::host::identity::StoredIdentity;
+use node_api::ports;
+use node_api::status::About;
+use node_host::host_addresses;
+use overlay_daemon::commands::check_change_offline;
+use toml::Table;
+
+use super::check::check_files;
+use super::file::check_not_kubernetes;
+use super::reload::RunningDaemon;
+use super::{advice, effects};
+use crate::firewall;
+use crate::settings::Settings;
+use crate::systemd::UNIT_CONFIG;
+
+/// A setting with its new value as entered; `None` removes the setting.
+pub type Edit = (SettingKey, Option<String>);
+
+#[derive(Clone, Copy, Debug)]
+pub struct ChangeOptions {
+    /// Apply the change even if it can disconnect containers.
+    pub force: bool,
+    pub no_firewall: bool,
+}
+
+/// Edits the configuration file, and applies it to this host.
+pub async fn change(edits: Vec<Edit>, options: ChangeOptions, settings: &Settings) -> Result {
+    Change { edits, options }.apply(settings).await
+}
+
+struct Change {
+    edits: Vec<Edit>,
+    options: ChangeOptions,
+}
+
+impl Change {
+    async fn apply(&self, settings: &Settings) -> Result {
+        let _lock = lock(&settings.config)?;
+        let old_text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        if !self.options.force {
+            check_not_kubernetes(settings, &old_text)?;
+        }
+        let text = self.edit(&old_text)?;
+        self.check_not_overridden(settings)?;
+        let new = text
+            .load_with_placeholders(settings, host_addresses)
+            .map_err(Failure::configuration)?;
+        new.check_mistakes().map_err(Failure::configuration)?;
+        let warnings = check_files(&new)?;
+        // The old file may be invalid, and this change may be the fix.
+        let old = settings.load().ok();
+        let current = old.as_ref().unwrap_or(&new);
+        let daemon = RunningDaemon::find(settings, current, &text).await?;
+        let is_of_this_node = daemon.is_some()
+            || (old_text.names_cluster() && is_node_file(&settings.config, current));
+        if is_of_this_node && !self.options.force {
+            check_safe_to_apply(daemon.as_ref(), old.as_ref(), &new)?;
+        }
+
+        let is_edited = text.reveal() != old_text.reveal();
+        let is_unapplied_edit = !is_edited && daemon.as_ref().is_some_and(|it| !it.is_up_to_date());
+        let has_other_ports = old
+            .as_ref()
+            .is_none_or(|old| firewall::needs_update(old, &new));
+        let changes_firewall =
+            is_of_this_node && !self.options.no_firewall && (has_other_ports || is_unapplied_edit);
+        if is_edited {
+            text.write_keeping_permissions()?;
+        }
+        let outcome = async {
+            if changes_firewall {
+                firewall::open(&new).await?;
+            }
+            self.reload(daemon, &new, &text).await
+        };
+        let state = match outcome.await {
+            Err(failure) if is_edited => {
+                undo(&old_text, old.as_ref().filter(|_| changes_firewall)).await?;
+                return Err(failure);
+            }
+            outcome => outcome?,
+        };
+
+        self.print_values(&new, is_edited)?;
+        print(state)?;
+        if is_edited {
+            self.print_advice(&new, &text)?;
+        }
+        if is_edited && text.names_cluster() {
+            self.print_effects(old.as_ref(), &new);
+        }
+        for warning in warnings {
+            print_error(&format!("warning: {warning}"));
+        }
+        if is_of_this_node {
+            self.print_daemon_warnings(&new).await;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &SettingKey> {
+        self.edits.iter().map(|(key, _)| key)
+    }
+
+    fn edit(&self, old: &ConfigText) -> Result<ConfigText> {
+        let mut text = old.clone();
+        for (key, value) in &self.edits {
+            let edited = match value {
+                Some(value) => text.assign(key, value),
+                None => text.remove(key),
+            };
+            edited.map_err(Failure::configuration)?;
+        }
+        Ok(text)
+    }
+
+    /// Fails if an environment variable or option overrides a changed key, since validation would
+    /// then not see the new value.
+    fn check_not_overridden(&self, settings: &Settings) -> Result<()> {
+        let options = Table::try_from(settings)?;
+        for key in self.keys() {
+            let mut variables = key.variables().into_iter();
+            if let Some(variable) = variables.find(|name| env::var_os(name).is_some()) {
+                return Err(Failure::configuration(format!(
+                    "\"{key}\": the environment variable {variable} overrides it: unset the variable first"
+                )));
+            }
+            if key.find(&options).is_some() {
+                let option = key.top_level().replace('_', "-");
+                return Err(Failure::usage(format!(
+                    "\"{key}\": the option --{option} overrides it: leave the option out"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the file if a daemon is running, and returns a line that says whether that worked.
+    async fn reload(
+        &self,
+        daemon: Option<RunningDaemon>,
+        new: &Config,
+        text: &ConfigText,
+    ) -> Result<&'static str> {
+        match daemon {
+            Some(daemon) => match daemon.apply(new, text).await? {
+                Some(applied) => self.compare(new, &applied),
+                None => Ok("not applied yet: restart the daemon"),
+            },
+            None if text.names_cluster() => {
+                Ok("not applied yet: no daemon is running with this file")
+            }
+            None => Ok("not applied yet: run `heddle init` or `heddle join`"),
+        }
+    }
+
+    /// Returns a line that says whether the daemon's settings have the new values.
+    fn compare(&self, new: &Config, applied: &Table) -> Result<&'static str> {
+        let wanted = Table::try_from(new)?;
+        if self
+            .keys()
+            .all(|key| key.find(&wanted) == key.find(applied))
+        {
+            return Ok("applied on this host");
+        }
+        Ok("not applied: an option or an environment variable of the daemon overrides the file")
+    }
+
+    /// The values come from the parsed configuration, which redacts secrets.
+    fn print_values(&self, new: &Config, is_edited: bool) -> Result<()> {
+        let values = Table::try_from(new)?;
+        let verb = if is_edited { "saved" } else { "unchanged" };
+        for key in self.keys() {
+            match key.find(&values) {
+                Some(value) => print(&format!("{verb}: {key} = {value}"))?,
+                None => print(&format!("{verb}: {key} is not set"))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints the daemon's warnings on the subjects that the changed keys affect. A valid value may
+    /// still not work on this host, e.g. a port that another program holds.
+    async fn print_daemon_warnings(&self, new: &Config) {
+        let Ok(status) = api::status(new).await else {
+            return;
+        };
+        let subjects = self.keys().filter_map(warning_subject).collect_vec();
+        for warning in status.warnings {
+            if subjects.contains(&warning.about) {
+                print_error(&format!("warning: {}: {}", warning.text, warning.remedy));
+            }
+        }
+    }
+
+    /// These are warnings and not refusals, because scripts rely on `unset` succeeding.
+    fn print_effects(&self, old: Option<&Config>, new: &Config) {
+        let removals = self.edits.iter().filter(|(_, value)| value.is_none());
+        let effects = removals
+            .filter_map(|(key, _)| effects::of_removal(key, old, new))
+            .chain(old.and_then(|old| effects::of_routing(old, new)));
+        for effect in effects {
+            print_error(&format!("warning: {effect}"));
+        }
+    }
+
+    fn print_advice(&self, new: &Config, text: &ConfigText) -> Result<()> {
+        let notes = self
+            .keys()
+            .filter_map(|key| advice::of(key, new, text.names_cluster()));
+        for note in notes.unique() {
+            print(&format!("note: {note}"))?;
+        }
+        Ok(())
+    }
+}
+
+/// The subject under which the daemon warns that a setting's value doesn't work. Subjects never
+/// change once released, so this also holds for a daemon of another version.
+fn warning_subject(key: &SettingKey) -> Option<About> {
+    match key.to_string().as_str() {
+        "cluster_cidrs" => Some(About::ADDRESSES),
+        "electors" => Some(About::new("gossip")),
+        "network_policy" | "trusted_resolvers" => Some(About::new("policy")),
+        name if ports::ALL.iter().any(|(port, _)| port.key == name) => Some(About::PORTS),
+        _ => None,
+    }
+}
+
+/// Restores the file and, if `firewall_config` is given, the firewall rules.
+async fn undo(old_text: &ConfigText, firewall_config: Option<&Config>) -> Result<()> {
+    old_text.write_keeping_permissions()?;
+    if let Some(config) = firewall_config
+        && let Err(failure) = firewall::open(config).await
+    {
+        print_error(&format!("warning: cannot restore the firewall: {failure}"));
+    }
+    Ok(())
+}
+
+/// Whether this host's stopped daemon will start with `file`. If the unit's file defines a cluster,
+/// any other file may be meant for another host.
+fn is_node_file(file: &Path, config: &Config) -> bool {
+    let unit_file = Path::new(UNIT_CONFIG);
+    if ConfigText::read(unit_file).is_ok_and(|text| text.names_cluster()) {
+        file.canonicalize().ok() == unit_file.canonicalize().ok()
+    } else {
+        StoredIdentity::load(&config.state_dir).is_some()
+    }
+}
+
+/// Serializes concurrent changes. Locks the directory, because the file itself gets replaced.
+fn lock(file: &Path) -> Result<File> {
+    let target = file.canonicalize().or_else(|_| std::path::absolute(file));
+    let locked = target.and_then(|file| {
+        let path = file.parent().unwrap_or(&file);
+        fs::create_dir_all(path)?;
+        let directory = File::open(path)?;
+        directory.lock()?;
+        Ok(directory)
+    });
+    locked.map_err(|error| {
+        Failure::new(format!(
+            "cannot change {}: {error}: check the path, and run this command with sudo",
+            file.display()
+        ))
+    })
+}
+
+/// Fails for a change that a reload would refuse.
+fn check_safe_to_apply(
+    daemon: Option<&RunningDaemon>,
+    old: Option<&Config>,
+    new: &Config,
+) -> Result<()> {
+    match (daemon, old) {
+        (Some(daemon), _) => daemon.check_reload_allowed(),
+        (None, Some(old)) if StoredIdentity::load(&old.state_dir).is_some() => {
+            check_change_offline(old, new).map_err(Failure::configuration)
+        }
+        (None, _) => Ok(()),
+    }
+}

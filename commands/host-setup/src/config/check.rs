@@ -1,0 +1,75 @@
+//! Validates a configuration beyond parsing it: the files that it refers to, and whether the
+//! running daemon would reload it.
+
+use std::path::Path;
+
+use cli_common::output::{Failure, Result};
+use diagnosis::client;
+use hyper::Method;
+use node_api::Problem;
+use node_api::config::Config;
+use node_api::socket::reload::{CHECK_RELOAD, ReloadVerdict};
+use overlay_daemon::commands::check_membership_files;
+
+/// Returns the warnings, or the first error. An edit that the running daemon would refuse is an
+/// error too.
+pub async fn validate(config: &Config, path: &Path) -> Result<Vec<Problem>> {
+    config.check_mistakes().map_err(Failure::configuration)?;
+    let mut warnings = check_files(config)?;
+    match reload_refusal(config, path).await {
+        Ok(None) => {}
+        Ok(Some(refusal)) => return Err(Failure::configuration(refusal)),
+        Err(error) => warnings.push(Problem::new(
+            "cannot tell whether a reload would be refused",
+            error,
+        )),
+    }
+    Ok(warnings)
+}
+
+/// Checks the files that the configuration refers to, and returns all warnings. A missing file is
+/// only a warning, but the files' contents are then left unchecked.
+pub fn check_files(config: &Config) -> Result<Vec<Problem>> {
+    let mut warnings = config.warnings.clone();
+    match config.missing_file().map_err(Failure::configuration)? {
+        Some(missing) => warnings.push(missing),
+        None => check_membership_files(config).map_err(Failure::configuration)?,
+    }
+    Ok(warnings)
+}
+
+/// Why the daemon using this file would refuse to reload it. `None` if it wouldn't refuse, or if no
+/// daemon uses the file.
+pub async fn reload_refusal(
+    config: &Config,
+    path: &Path,
+) -> std::result::Result<Option<String>, client::Error> {
+    let verdict = reload_verdict(config, path).await?;
+    Ok(verdict.and_then(|verdict| verdict.refusal))
+}
+
+/// Returns `None` if no daemon uses the file. Also tries the default `run_dir`, where the daemon
+/// still listens if `run_dir` itself is the setting that changed.
+pub async fn reload_verdict(
+    config: &Config,
+    path: &Path,
+) -> std::result::Result<Option<ReloadVerdict>, client::Error> {
+    for run_dir in [&config.run_dir, &Config::default().run_dir] {
+        let body = match client::request(run_dir, Method::POST, CHECK_RELOAD).await {
+            Ok((status, body)) if status.is_success() => body,
+            // No daemon listens there, or it's 0.2.0 or older and lacks the route.
+            Ok(_) | Err(client::Error::Connect { .. }) => continue,
+            Err(error) => return Err(error),
+        };
+        let verdict: ReloadVerdict = serde_json::from_slice(&body)?;
+        if is_daemons_file(path, &verdict) {
+            return Ok(Some(verdict));
+        }
+    }
+    Ok(None)
+}
+
+/// A path that can't be resolved, such as a pipe, is never the daemon's file.
+pub fn is_daemons_file(path: &Path, verdict: &ReloadVerdict) -> bool {
+    path.canonicalize().is_ok_and(|path| path == verdict.file)
+}

@@ -1,0 +1,173 @@
+//! Asks the running daemon to check a new configuration, and applies it.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use cli_common::output::{Failure, Result, print_error};
+use diagnosis::client;
+use hyper::StatusCode;
+use nix::sys::signal::{Signal, kill};
+use node_api::config::{Config, ConfigText};
+use node_api::socket::reload::{CHECK_PROPOSAL, ProposalVerdict};
+use node_api::status::Status;
+use tokio::time::sleep;
+use toml::Table;
+
+use super::check::{is_daemons_file, reload_verdict};
+use crate::settings::Settings;
+use crate::systemd::{has_unit, systemctl};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the socket may refuse connections during a reload. A stopped daemon's stale socket also
+/// refuses connections.
+const RELOAD_GAP: Duration = Duration::from_secs(2);
+/// Warn if the node isn't ready again after this long.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The daemon that uses the file being changed.
+pub struct RunningDaemon {
+    run_dir: PathBuf,
+    has_unit: bool,
+    verdict: ProposalVerdict,
+}
+
+impl RunningDaemon {
+    /// Asks the daemon to check `text`. Returns `None` if no daemon uses the file.
+    pub async fn find(
+        settings: &Settings,
+        old: &Config,
+        text: &ConfigText,
+    ) -> Result<Option<Self>> {
+        let unchanged = |error| Failure::unavailable(format!("nothing was changed: {error}"));
+        let verdict = match ask_across_reload(&old.run_dir, text).await {
+            Ok(Some(verdict)) if is_daemons_file(&settings.config, &verdict.reload) => verdict,
+            Ok(Some(_)) | Err(client::Error::Connect { .. }) => return Ok(None),
+            Ok(None) => {
+                let verdict = reload_verdict(old, &settings.config).await;
+                return match verdict.map_err(unchanged)? {
+                    Some(_) => Err(Failure::unavailable(
+                        "nothing was changed: the running daemon is older than this command: restart it first, as with `systemctl restart heddle`",
+                    )),
+                    None => Ok(None),
+                };
+            }
+            Err(error) => return Err(unchanged(error)),
+        };
+        Ok(Some(Self {
+            run_dir: old.run_dir.clone(),
+            has_unit: has_unit(settings),
+            verdict,
+        }))
+    }
+
+    pub fn is_up_to_date(&self) -> bool {
+        self.verdict.is_in_force
+    }
+
+    /// Fails if the daemon would refuse to reload the text.
+    pub fn check_reload_allowed(&self) -> Result<()> {
+        match &self.verdict.reload.refusal {
+            Some(refusal) => Err(Failure::configuration(refusal)),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes the daemon load the file, which contains `text`. Returns the daemon's settings, or
+    /// `None` if the operator has to restart it.
+    pub async fn apply(self, new: &Config, text: &ConfigText) -> Result<Option<Table>> {
+        if self.verdict.is_in_force {
+            return Ok(Some(self.verdict.settings));
+        }
+        let was_ready = status(&self.run_dir)
+            .await
+            .is_some_and(|status| status.ready);
+        let process = client::daemon_process(&self.run_dir).await;
+        let run_dir = match (&self.verdict.reload.refusal, process) {
+            (None, Some(process)) => {
+                kill(process, Signal::SIGHUP)?;
+                &self.run_dir
+            }
+            _ if self.has_unit => {
+                // A daemon that fails to start is handled below.
+                let _ = systemctl(&["restart", "heddle"]);
+                &new.run_dir
+            }
+            _ => return Ok(None),
+        };
+        match await_start(run_dir, text, was_ready).await {
+            Some(settings) => Ok(Some(settings)),
+            None => Err(Failure::unavailable(
+                "the daemon does not run with the change, so the file is as before: see its log (`journalctl -u heddle`) and `heddle status`",
+            )),
+        }
+    }
+}
+
+/// Like [`ask`], but waits out a reload, which is still in progress when `systemctl reload`
+/// returns.
+async fn ask_across_reload(
+    run_dir: &Path,
+    text: &ConfigText,
+) -> std::result::Result<Option<ProposalVerdict>, client::Error> {
+    let start = Instant::now();
+    let mut patience = RELOAD_GAP;
+    loop {
+        let answer = ask(run_dir, text).await;
+        match &answer {
+            Err(client::Error::Request(_) | client::Error::Rejected(_)) => patience = READY_TIMEOUT,
+            Err(client::Error::Connect { source, .. })
+                if source.kind() == ErrorKind::ConnectionRefused => {}
+            _ => return answer,
+        }
+        if start.elapsed() > patience {
+            return answer;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns `None` if the daemon is older than 0.5.0 and lacks the route.
+async fn ask(
+    run_dir: &Path,
+    text: &ConfigText,
+) -> std::result::Result<Option<ProposalVerdict>, client::Error> {
+    match client::post(run_dir, CHECK_PROPOSAL, &text.reveal().into()).await? {
+        (StatusCode::OK, body) => Ok(Some(serde_json::from_slice(&body)?)),
+        (StatusCode::NOT_FOUND, _) => Ok(None),
+        (status, _) => Err(client::Error::Rejected(format!(
+            "the daemon responded {status}: try again"
+        ))),
+    }
+}
+
+async fn status(run_dir: &Path) -> Option<Status> {
+    client::get(run_dir, "/status").await.ok()
+}
+
+/// Waits until the daemon has applied `text`, and returns its settings, or `None` after
+/// [`START_TIMEOUT`]. If the node was ready before the change, also waits up to [`READY_TIMEOUT`]
+/// for it to be ready again, and warns if it isn't.
+async fn await_start(run_dir: &Path, text: &ConfigText, was_ready: bool) -> Option<Table> {
+    let start = Instant::now();
+    while start.elapsed() < START_TIMEOUT {
+        sleep(POLL_INTERVAL).await;
+        let (Ok(Some(verdict)), Some(status)) = (ask(run_dir, text).await, status(run_dir).await)
+        else {
+            continue;
+        };
+        let is_unready = was_ready && !status.ready;
+        if !verdict.is_in_force || (is_unready && start.elapsed() < READY_TIMEOUT) {
+            continue;
+        }
+        if is_unready {
+            print_error(&format!(
+                "warning: this node is not ready: {}",
+                status.problems.join("; ")
+            ));
+        }
+        return Some(verdict.settings);
+    }
+    None
+}

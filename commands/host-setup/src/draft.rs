@@ -1,0 +1,197 @@
+//! The configuration of a host that is in no cluster yet, and the checks before it is written.
+
+use std::net::IpAddr;
+
+use cli_common::output::{Failure, Result, print};
+use diagnosis::api::is_daemon_running;
+use diagnosis::doctor::check_kernel_usable;
+use netlink::{Handle, features};
+use node_api::Problem;
+use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
+use node_api::host::identity::StoredIdentity;
+use node_host::host_addresses;
+use overlay_daemon::commands::{CLUSTER_KEYS, VpnToIssuer};
+use overlay_daemon::inspect::{self, Uplink};
+use toml::Table;
+
+use crate::launch::SetupOptions;
+use crate::settings::Settings;
+
+pub const PUBLIC_ADDRESS: &str = "public_address";
+pub const DIRECT_ACCESS: &str = "direct_access";
+pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";
+pub const PREFER_IPV4: &str = "prefer_ipv4";
+
+/// Stands in for the cluster CIDRs while they are unknown, because a configuration without any
+/// cannot be parsed.
+const PLACEHOLDER_CIDR: &str = "10.32.0.0/12";
+
+/// A configuration that doesn't have the cluster's settings yet.
+pub struct Draft {
+    text: ConfigText,
+    /// The name that the daemon will use.
+    pub node_name: String,
+    /// Whether the operator has said how other nodes reach this host.
+    has_chosen_path: bool,
+    /// The underlay addresses, if the uplink can be determined without knowing an elector.
+    pub endpoints: std::result::Result<Vec<IpAddr>, Problem>,
+}
+
+impl Draft {
+    /// Starts from the existing text, and adds a new gossip key and the command-line options. Fails
+    /// if the host still has node state.
+    pub fn new(mut text: ConfigText, settings: &Settings, start: &SetupOptions) -> Result<Self> {
+        let local = host_settings(text.clone(), settings)?;
+        check_no_node_state(&local, settings)?;
+        // This generates the gossip key, and resets the electors to the example's placeholders.
+        text.forget_cluster()?;
+        text.set(&Table::try_from(settings)?)?;
+        set_public_address(&mut text, start.public_address.as_ref())?;
+        let uplink = inspect::uplink(&mut Handle::new()?, &local);
+        Ok(Self {
+            has_chosen_path: local.underlay.is_some() || text.has_own(PUBLIC_ADDRESS),
+            text,
+            endpoints: uplink.map(|uplink| uplink.endpoints),
+            node_name: local.node_name,
+        })
+    }
+
+    /// Makes a VPN the `underlay` if the cluster runs over it, unless the operator has decided.
+    pub fn consider_vpn(&mut self, vpn: &VpnToIssuer) -> Result<()> {
+        if self.has_chosen_path {
+            return Ok(());
+        }
+        let name = &vpn.name;
+        if !vpn.is_only_way {
+            return print(&format!(
+                "the token's issuer answers through the VPN {name}\nif this host has no other route to the cluster, it needs --underlay {name}"
+            ));
+        }
+        self.text.set_detected_underlay(name)?;
+        print(&format!(
+            "this host reaches the cluster only over the VPN {name} (setting \"underlay\")"
+        ))
+    }
+
+    /// The uplink that the host would use with the cluster settings in `values`.
+    pub fn uplink(&self, values: &Table) -> std::result::Result<Uplink, Problem> {
+        let mut text = self.text.clone();
+        text.set(values)?;
+        inspect::uplink(&mut Handle::new()?, &text.parse(host_addresses)?)
+    }
+
+    /// Adds the cluster settings in `values`, and returns the text and its parsed form. Fails if a
+    /// daemon couldn't run with this configuration on this host.
+    pub fn complete(
+        mut self,
+        values: &Table,
+    ) -> std::result::Result<(ConfigText, Config), Problem> {
+        let mut values = values.clone();
+        // Containers on a host without IPv4 reach other machines only over IPv6.
+        if !self.uplink(&values)?.endpoints.iter().any(IpAddr::is_ipv4) {
+            values.remove(PREFER_IPV4);
+        }
+        self.text.set(&values)?;
+        let config = self.text.parse(host_addresses)?;
+        let mut handle = Handle::new()?;
+        let uplink = inspect::uplink(&mut handle, &config)?;
+        let foreign_routes = inspect::foreign_routes(&mut handle, &config)?;
+        config.validate_for_host(&uplink.endpoints, &foreign_routes)?;
+        if config.encryption == Encryption::Required && !handle.supports_link_kind("wireguard")? {
+            let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard");
+            return Err(problem.with_remedy(features::WIREGUARD.remedy()));
+        }
+        check_kernel_usable(&config)?;
+        Ok((self.text, config))
+    }
+}
+
+/// The settings of a host that is in no cluster, such as its name and its uplink.
+pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config> {
+    text.forget_cluster()?;
+    let mut values = Table::try_from(settings)?;
+    values.insert("cluster_cidrs".to_owned(), vec![PLACEHOLDER_CIDR].into());
+    text.set(&values)?;
+    // "none" is only valid with encryption, a cluster setting that we don't know yet.
+    text.unset(PUBLIC_ADDRESS)?;
+    let mut local = text.parse(host_addresses).map_err(Failure::configuration)?;
+    // The electors influence the choice of the uplink, but these are only the example's
+    // placeholders.
+    local.electors.clear();
+    Ok(local)
+}
+
+/// Whether `init` or `join` may write this key.
+pub fn is_written_by_setup(key: &str) -> bool {
+    CLUSTER_KEYS.contains(&key)
+        || [
+            PUBLIC_ADDRESS,
+            DIRECT_ACCESS,
+            AUTOMATIC_ELECTORS,
+            PREFER_IPV4,
+        ]
+        .contains(&key)
+        || matches!(key, "node_name" | "underlay")
+}
+
+/// Fails if a host whose configuration names no cluster still has the state of a node.
+pub fn check_no_node_state(local: &Config, settings: &Settings) -> Result<()> {
+    if StoredIdentity::load(&local.state_dir).is_some() {
+        return Err(Failure::new(format!(
+            "{} contains the state of a node, but {} does not define a cluster: restore this file, or run `heddle leave --force`",
+            local.state_dir.display(),
+            settings.config.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Fails if another program is using one of the daemon's ports. At the next boot the daemon would
+/// bind it first, and that program would fail.
+pub async fn check_ports_free(config: &Config) -> std::result::Result<(), Problem> {
+    if is_daemon_running(config).await {
+        return Ok(());
+    }
+    overlay_daemon::commands::check_ports(config)
+}
+
+/// Sets `public_address`. If `address` is `None`, any existing value is kept.
+pub fn set_public_address(
+    text: &mut ConfigText,
+    address: Option<&PublicAddress>,
+) -> std::result::Result<(), Problem> {
+    let mut values = Table::new();
+    if let Some(address) = address {
+        values.insert(PUBLIC_ADDRESS.to_owned(), address.to_string().into());
+    }
+    text.set(&values)
+}
+
+/// On a host that is already a node, fails if an option differs from the configuration file. This
+/// checks the options that `init` and `join` share; the caller passes any mismatch among its own
+/// options in `differing_option`.
+pub fn check_options_match_file(
+    settings: &Settings,
+    start: &SetupOptions,
+    differing_option: Option<&str>,
+) -> Result<()> {
+    // Pass an empty table, so that `in_file` has no command-line overrides.
+    let in_file = Config::load(&settings.config, Table::new(), host_addresses)
+        .map_err(Failure::configuration)?;
+    let with_options = settings.load()?;
+    let option = if let Some(option) = differing_option {
+        option
+    } else if with_options.node_name != in_file.node_name {
+        "--node-name"
+    } else if with_options.underlay != in_file.underlay {
+        "--underlay"
+    } else if start.public_address.is_some() && start.public_address != in_file.public_address {
+        "--public-address"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(format!(
+        "{option} differs from {}, and this host is already a node: change that file, or run `heddle leave` first",
+        settings.config.display()
+    )))
+}

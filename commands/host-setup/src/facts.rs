@@ -1,0 +1,102 @@
+//! `heddle facts`: describes this host for `heddle provision` and other provisioning tools.
+
+use std::fs;
+use std::path::Path;
+
+use cli_common::output::{Failure, Result};
+use diagnosis::api;
+use diagnosis::client;
+use itertools::Itertools;
+use netlink::Handle;
+use node_api::config::{Config, ConfigText, MembershipKind, PublicAddress};
+use node_api::state_files::UPGRADE;
+use overlay_daemon::{commands, inspect};
+use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
+
+use crate::settings::Settings;
+use crate::upgrade::reached_peers;
+use crate::{draft, location, process, ranges};
+
+pub async fn gather(settings: &Settings) -> Result<Facts> {
+    let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+    let is_configured = text.names_cluster();
+    let config = if is_configured {
+        settings.load()?
+    } else {
+        draft::host_settings(text, settings)?
+    };
+    let daemon = daemon(&config).await;
+    // A Kubernetes node has state too, but its configuration is in the daemon's pod.
+    if !is_configured && daemon.is_none() {
+        draft::check_no_node_state(&config, settings)?;
+    }
+    let mut handle = Handle::new()?;
+    let uplink = inspect::uplink(&mut handle, &config);
+    Ok(Facts {
+        version: env!("CARGO_PKG_VERSION").into(),
+        cluster: is_configured.then(|| cluster(&config)),
+        installed: installed(),
+        daemon,
+        upgrade_unfinished: UPGRADE.path(&config.state_dir).exists(),
+        systemd: installer::has_systemd(),
+        wireguard: handle.supports_link_kind("wireguard").unwrap_or(false),
+        addresses: uplink.map(|uplink| uplink.endpoints).unwrap_or_default(),
+        routes: inspect::foreign_routes(&mut handle, &config)?,
+        default_cidrs: ranges::free_ranges().unwrap_or_default(),
+        node: config.node_name,
+    })
+}
+
+fn cluster(config: &Config) -> Cluster {
+    let is_gossip = config.membership == MembershipKind::Gossip;
+    let standing = is_gossip.then(|| match commands::installation_state(config) {
+        commands::InstallationState::New => MembershipState::New,
+        commands::InstallationState::Joining => MembershipState::Joining,
+        commands::InstallationState::Member(_) => MembershipState::Member,
+        commands::InstallationState::Lost => MembershipState::Lost,
+        commands::InstallationState::Ended => MembershipState::Ended,
+    });
+    let configured = config.keys.iter();
+    let configured = configured.map(|key| gossip::Key::from_secret(key.reveal().as_bytes()));
+    // Damaged state yields no keys; the standing reports the damage.
+    let keys = configured.chain(inspect::applied_keys(config).unwrap_or_default());
+    let fingerprints = keys.map(|key| format!("{:016x}", key.fingerprint()));
+    Cluster {
+        membership: config.membership,
+        standing,
+        key_fingerprints: fingerprints.sorted().dedup().collect(),
+        cidrs: config.cluster_cidrs.clone(),
+        encryption: config.encryption,
+        public_address: config.public_address.as_ref().map(ToString::to_string),
+        hidden: config.public_address == Some(PublicAddress::Hidden),
+    }
+}
+
+fn installed() -> Option<Installed> {
+    // On a host that has both, the unit in /etc overrides the package's.
+    let path = location::installed_binary()
+        .or_else(|| location::has_package().then(|| location::PACKAGED_PROGRAM.into()))?;
+    let plugins = location::installed_plugins().ok();
+    Some(Installed {
+        path: path.display().to_string(),
+        packaged: location::is_packaged(&path),
+        version: installer::version_of(&path).ok(),
+        sha256: sha256(&path),
+        plugins_sha256: plugins.and_then(|plugins| sha256(&plugins)),
+    })
+}
+
+async fn daemon(config: &Config) -> Option<Daemon> {
+    let status = api::status(config).await.ok()?;
+    let process = client::daemon_process(&config.run_dir).await;
+    Some(Daemon {
+        sha256: process.and_then(|process| sha256(&process::binary(process))),
+        reached_peers: reached_peers(&status).cloned().collect(),
+        ready: status.ready,
+        version: status.version,
+    })
+}
+
+fn sha256(path: &Path) -> Option<String> {
+    fs::read(path).ok().map(|bytes| provision::sha256(&bytes))
+}

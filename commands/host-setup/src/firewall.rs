@@ -1,0 +1,78 @@
+//! Opens what a node needs in ufw and firewalld, using their native rules, and closes it again.
+//! Both keep the rules across reloads and reboots. We recognise our rules by a mark, so we need no
+//! other state and never change an administrator's rule.
+//!
+//! An *opening* describes packets that the firewall has to accept: those to ports of this host, or
+//! the forwarded ones of a cluster CIDR. The mark is a comment in ufw, and a priority in firewalld.
+//!
+//! A cluster that runs over a VPN opens its ports only on the VPN. Ports that we already opened to
+//! everyone stay open, because a node may depend on them.
+
+mod firewalld;
+mod ufw;
+
+use cli_common::output::{Failure, Result, print};
+use diagnosis::api;
+use diagnosis::firewall::{openings, vpn_interface};
+use netlink::Handle;
+use node_api::config::Config;
+
+/// A callback that gets the firewall's name and a description of each new rule.
+type Report<'a> = &'a dyn Fn(&str, &str) -> Result<()>;
+
+/// Updates our rules in each active firewall, and prints the changes.
+pub async fn open(config: &Config) -> Result<()> {
+    let print_rule = |firewall: &str, rule: &str| print(&format!("opened in {firewall}: {rule}"));
+    open_and_report(config, &print_rule).await
+}
+
+/// Like [`open`], but passes the new rules to `report`.
+pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> {
+    // Only a running daemon knows the node's CIDRs and its peers.
+    let status = api::status(config).await.ok();
+    let vpn = vpn_interface(&mut Handle::new()?, config, status.as_ref());
+    let own_cidrs = status.map(|status| status.pod_cidrs).unwrap_or_default();
+    let needed = openings(config);
+    let remedy = |error: Failure| {
+        Failure::new(format!(
+            "{error}: fix that, or open the ports yourself and use --no-firewall"
+        ))
+    };
+    ufw::open(config, &needed, vpn.as_deref(), report).map_err(remedy)?;
+    firewalld::open(config, &needed, &own_cidrs, vpn.as_deref(), report).map_err(remedy)
+}
+
+/// Whether a configuration change requires different rules.
+pub fn needs_update(old: &Config, new: &Config) -> bool {
+    if openings(old) != openings(new) {
+        return true;
+    }
+    // `open` reports this error.
+    let Ok(mut route) = Handle::new() else {
+        return true;
+    };
+    let old_vpn = vpn_interface(&mut route, old, None);
+    let leaves_vpn = old_vpn.is_some() && old_vpn != vpn_interface(&mut route, new, None);
+    // Only our rules for the old VPN become outdated. If we have none, the ports are already open,
+    // or the administrator manages them.
+    leaves_vpn && has_vpn_rules().unwrap_or(true)
+}
+
+/// Whether we have opened ports only for a VPN in an active firewall.
+fn has_vpn_rules() -> Result<bool> {
+    Ok(ufw::has_vpn_rules()? || firewalld::has_vpn_rules()?)
+}
+
+/// Removes our rules, and returns what was removed.
+pub fn close(config: &Config) -> Result<Vec<String>> {
+    let mut closed = Vec::new();
+    let had_ufw_rules = ufw::close()?;
+    if had_ufw_rules {
+        closed.push("the rules in ufw".to_owned());
+    }
+    let had_firewalld_rules = firewalld::close(&openings(config))?;
+    if had_firewalld_rules {
+        closed.push("the rules in firewalld".to_owned());
+    }
+    Ok(closed)
+}

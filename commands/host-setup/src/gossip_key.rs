@@ -1,0 +1,75 @@
+//! Replaces the gossip key on all nodes. The local daemon does the work, and is polled until every
+//! node has confirmed.
+
+use std::time::Duration;
+
+use cli_common::output::{Failure, Result, print, print_error};
+use diagnosis::api::call;
+use hyper::Method;
+use node_api::config::Config;
+use node_api::socket::electors::RotationProgress;
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The daemon's route for starting a gossip key rotation (POST) and reading its progress (GET).
+const ROTATION: &str = "/gossip-key/rotation";
+
+/// How a gossip key rotation treats nodes that are down.
+#[derive(Clone, Copy, Debug)]
+pub enum DownNodes {
+    /// The rotation needs all nodes.
+    Wait,
+    /// The nodes that are down do not get the new key.
+    Exclude,
+    /// The nodes that are down get the new key when they return.
+    Defer,
+}
+
+impl DownNodes {
+    /// The query string for [`ROTATION`].
+    fn query(self) -> &'static str {
+        match self {
+            Self::Wait => "",
+            Self::Exclude => "?force",
+            Self::Defer => "?defer",
+        }
+    }
+}
+
+/// Removes a node, and replaces the gossip key without it. Nodes that are down get the key when
+/// they return.
+pub(crate) async fn expel(config: &Config, node: &str) -> Result<()> {
+    call::<()>(config, Method::POST, &format!("/expel/{node}")).await?;
+    print(&format!("{node} is removed from the cluster"))?;
+    // Rotate twice: the first rotation may only finish an interrupted one, whose key the node
+    // knows.
+    for _ in 0..2 {
+        if let Err(failure) = rotate(config, DownNodes::Defer).await {
+            print_error(&format!(
+                "warning: {node} still knows the gossip key, and can return under another name"
+            ));
+            return Err(failure);
+        }
+    }
+    Ok(())
+}
+
+/// Rotates the gossip key, and waits for all nodes to confirm. The daemon keeps the progress only
+/// in memory, so seeing `Idle` after we start means that it restarted.
+pub async fn rotate(config: &Config, down_nodes: DownNodes) -> Result<()> {
+    let query = down_nodes.query();
+    call::<()>(config, Method::POST, &format!("{ROTATION}{query}")).await?;
+    let cause = loop {
+        match call(config, Method::GET, ROTATION).await? {
+            RotationProgress::Running => sleep(POLL_INTERVAL).await,
+            RotationProgress::Done => return Ok(()),
+            RotationProgress::Stalled(nodes) => {
+                break format!("no confirmation from {}", nodes.join(", "));
+            }
+            RotationProgress::Idle => break "the daemon has restarted".to_owned(),
+        }
+    };
+    Err(Failure::new(format!(
+        "the gossip key is not replaced yet: {cause}: repeat the command when all daemons run"
+    )))
+}

@@ -1,0 +1,198 @@
+//! `heddle init`: the first node of a cluster.
+
+mod invitation;
+mod private_token;
+
+use std::process::ExitCode;
+
+use cli_common::output::{Failure, Result, print};
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use netlink::Handle;
+use node_api::config::{Config, ConfigText, Encryption, MembershipKind, PublicAddress};
+use overlay_daemon::commands::resolve_reach;
+use overlay_daemon::inspect;
+use toml::{Table, Value};
+
+use self::invitation::{conditions, invitation};
+use crate::draft::{
+    AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, PREFER_IPV4, check_options_match_file,
+    check_ports_free,
+};
+use crate::launch::{Launcher, SetupOptions};
+use crate::ranges::free_ranges;
+use crate::readiness::Role;
+use crate::settings::Settings;
+use crate::summary::Summary;
+use crate::token;
+use crate::verbosity::Verbosity;
+
+/// How long the token in the invitation is valid.
+const TOKEN_SECONDS: u32 = 24 * 3600;
+
+/// The options of `heddle init`, whose help describes them.
+#[derive(Debug)]
+pub struct Init {
+    pub cidrs: Vec<IpNetwork>,
+    pub encrypt: bool,
+    pub multicast: bool,
+    pub direct_access: Vec<IpNetwork>,
+    pub no_token: bool,
+    pub start: SetupOptions,
+}
+
+impl Init {
+    pub async fn run(self, settings: &Settings) -> Result {
+        let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        // If the file names a cluster, this host is a node already, and the command keeps the file.
+        let new_text = if text.names_cluster() {
+            let differing_option = self.differing_option(&settings.load()?);
+            check_options_match_file(settings, &self.start, differing_option)?;
+            None
+        } else {
+            Some(self.configure(text, settings).await?)
+        };
+        let (status, mut summary) = Launcher::new(&self.start)
+            .launch(settings, new_text.as_ref(), Role::First)
+            .await?;
+        let config = settings.load()?;
+        let is_gossip = config.membership == MembershipKind::Gossip;
+        if is_gossip {
+            describe_cluster(&config, self.start.verbosity, &mut summary)?;
+        }
+        // A hidden host's token would be useless, since nobody can connect to it.
+        let is_hidden = config.public_address == Some(PublicAddress::Hidden);
+        let can_invite = is_gossip && !is_hidden && !self.no_token;
+        // Only a running daemon can create a token.
+        if can_invite && status.is_none() {
+            summary.next_steps.push(
+                "then: run `heddle token create` to get a token for `heddle join` on other hosts"
+                    .into(),
+            );
+        }
+        summary.print()?;
+        if can_invite && status.is_some() {
+            let token = token::create(&config, TOKEN_SECONDS, None).await?;
+            print(&format!("\n{}", invitation(&token).trim_end()))?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// The configuration of a new cluster with this host as its only elector. The file is not
+    /// written yet.
+    async fn configure(&self, text: ConfigText, settings: &Settings) -> Result<ConfigText> {
+        let mut values = self.cluster_values(&text);
+        let has_ranges = !self.cidrs.is_empty() || text.has_own("cluster_cidrs");
+        let draft = Draft::new(text, settings, &self.start)?;
+        let mut electors = draft.endpoints.clone()?;
+        // The first address identifies this host.
+        electors.truncate(1);
+        values.insert("electors".into(), string_array(&electors));
+        if !has_ranges {
+            choose_ranges(&draft, &mut values)?;
+        }
+        let uplink = draft.uplink(&values).map_err(Failure::configuration)?;
+        if let Some(problem) = uplink.small_mtu {
+            return Err(Failure::configuration(problem));
+        }
+        let (text, config) = draft.complete(&values).map_err(Failure::configuration)?;
+        if let Some(value @ (PublicAddress::Auto | PublicAddress::Hidden)) = &config.public_address
+        {
+            return Err(Failure::configuration(format!(
+                "--public-address is {value}, but the other hosts must be able to connect to the first one: use its IP address or DNS name"
+            )));
+        }
+        check_ports_free(&config).await?;
+        // This only checks that a name in `public_address` resolves. There is no earlier address to
+        // prefer.
+        resolve_reach(&config, None)
+            .await
+            .map_err(Failure::configuration)?;
+        Ok(text)
+    }
+
+    /// The settings for a new cluster: the options, plus defaults for keys that `text` lacks or
+    /// leaves at the example's value.
+    fn cluster_values(&self, text: &ConfigText) -> Table {
+        let mut values = Table::new();
+        if !self.cidrs.is_empty() {
+            values.insert("cluster_cidrs".into(), string_array(&self.cidrs));
+        }
+        for key in ["names", AUTOMATIC_ELECTORS, PREFER_IPV4] {
+            if !text.has_own(key) {
+                values.insert(key.into(), true.into());
+            }
+        }
+        if !self.direct_access.is_empty() || !text.has_own(DIRECT_ACCESS) {
+            values.insert(DIRECT_ACCESS.into(), string_array(&self.direct_access));
+        }
+        if self.encrypt {
+            values.insert("encryption".into(), "required".into());
+        }
+        if self.multicast {
+            values.insert("multicast".into(), true.into());
+        }
+        values
+    }
+
+    /// The first option that contradicts an existing configuration, and would be ignored because
+    /// the file is kept.
+    fn differing_option(&self, config: &Config) -> Option<&'static str> {
+        if self
+            .cidrs
+            .iter()
+            .any(|cidr| !config.cluster_cidrs.contains(cidr))
+        {
+            Some("--cidr")
+        } else if self.encrypt && config.encryption != Encryption::Required {
+            Some("--encrypt")
+        } else if self.multicast && !config.multicast {
+            Some("--multicast")
+        } else if !self.direct_access.is_empty()
+            && config.direct_access.as_ref() != Some(&self.direct_access)
+        {
+            Some("--direct-access")
+        } else {
+            None
+        }
+    }
+}
+
+/// Adds what the operator should know before other hosts join.
+fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary) -> Result<()> {
+    // The daemon reports a missing uplink.
+    let uplink = inspect::uplink(&mut Handle::new()?, config).ok();
+    let vpn = config
+        .underlay
+        .as_deref()
+        .filter(|_| uplink.as_ref().is_some_and(|uplink| uplink.is_vpn));
+    summary.result.push(conditions(config, vpn));
+    if config.public_address.is_none()
+        && vpn.is_none()
+        && let Some(uplink) = &uplink
+    {
+        let advice = private_token::advice(&uplink.endpoints, verbosity);
+        summary.warnings.extend(advice);
+    }
+    Ok(())
+}
+
+fn string_array(values: &[impl ToString]) -> Value {
+    values.iter().map(ToString::to_string).collect_vec().into()
+}
+
+/// Adds free ranges to `values`, leaving out IPv6 if the uplink's MTU is too small for it.
+fn choose_ranges(draft: &Draft, values: &mut Table) -> Result<()> {
+    let mut ranges = free_ranges()?;
+    values.insert("cluster_cidrs".into(), string_array(&ranges));
+    let uplink = draft.uplink(values).map_err(Failure::configuration)?;
+    if uplink.small_mtu.is_none() {
+        return Ok(());
+    }
+    ranges.retain(IpNetwork::is_ipv4);
+    values.insert("cluster_cidrs".into(), string_array(&ranges));
+    print(&format!(
+        "the cluster is IPv4-only: the MTU of {} is too small for IPv6 in containers",
+        uplink.name
+    ))
+}

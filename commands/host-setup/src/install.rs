@@ -1,0 +1,174 @@
+//! `heddle install`, and the installation step of `init`, `join` and `upgrade`.
+
+mod daemon_files;
+pub mod next_step;
+mod node;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use cli_common::output::{Result, print, print_error};
+use installer::{Notice, Options};
+use node_api::escape;
+
+pub use self::daemon_files::Documents;
+use self::daemon_files::daemon_files;
+use crate::cleanup::remove_daemon_objects;
+use crate::location;
+use crate::settings::Settings;
+use crate::systemd::UNIT_DIRECTORY;
+use crate::verbosity::Verbosity;
+
+/// The options of `heddle install`, whose help describes them.
+#[derive(Debug)]
+pub struct Install {
+    pub from: Option<PathBuf>,
+    pub bin_dir: Option<PathBuf>,
+    pub conf_dir: Option<PathBuf>,
+    pub with_conf: bool,
+    pub daemon: bool,
+    pub prefix: PathBuf,
+    pub replace: bool,
+    pub dry_run: bool,
+    pub uninstall: bool,
+    pub documents: Documents,
+}
+
+impl Install {
+    pub async fn run(self, settings: &Settings) -> Result {
+        let options = self.options(settings)?;
+        // The installer removes only files. What the daemon created on the node is removed first,
+        // and only if the daemon's directory has the manifest of an installation.
+        let removes_daemon = options.uninstall
+            && !options.dry_run
+            && options
+                .daemon_dir
+                .as_deref()
+                .is_some_and(installer::is_installed);
+        if removes_daemon {
+            for line in remove_daemon_objects(settings).await? {
+                print(&line)?;
+            }
+        }
+        // The installer's advice only applies to a host in a cluster, and must be printed last.
+        let mut step_of_node = None;
+        run_installer(&options, |notice| {
+            let is_step = matches!(notice, Notice::ConfigureDaemon | Notice::RestartDaemon);
+            if is_step {
+                step_of_node = Some(notice.to_string());
+            }
+            !is_step
+        })?;
+        if let Some(step) = next_step::for_new_host(&options, &settings.config).or(step_of_node) {
+            print(&escape(&step))?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn options(self, settings: &Settings) -> Result<Options> {
+        let prefix = installer::resolve(&self.prefix)?;
+        // A removal includes the daemon, unless it is limited to one plugin directory.
+        let with_daemon = self.daemon || (self.uninstall && self.bin_dir.is_none());
+        Ok(Options {
+            from: self.from.or_else(node::plugins_of_installed_program),
+            bin_dir: self.bin_dir,
+            conf_dir: self.conf_dir,
+            with_conf: self.with_conf,
+            conflist: conflist(settings),
+            daemon_dir: with_daemon.then(|| prefix.join("bin")),
+            daemon_files: if self.daemon && !self.uninstall {
+                daemon_files(&prefix, self.documents)?
+            } else {
+                Vec::new()
+            },
+            replace: self.replace,
+            dry_run: self.dry_run,
+            uninstall: self.uninstall,
+        })
+    }
+}
+
+/// Installs whatever this machine needs to be a node, printing only changes and problems. Used by
+/// `heddle init` and `heddle join`, which write the configuration themselves.
+pub fn install_node(settings: &Settings, documents: Documents, verbosity: Verbosity) -> Result<()> {
+    let options = Options {
+        conflist: conflist(settings),
+        ..node::options(documents)?
+    };
+    install_and_summarise(&options, verbosity)?;
+    if let Some(note) = options.daemon_dir.as_deref().and_then(next_step::path_note) {
+        print(&note)?;
+    }
+    Ok(())
+}
+
+/// Replaces the `installed` binary with this one, and the plugins with `plugins`.
+pub fn replace_node(
+    settings: &Settings,
+    installed: &Path,
+    plugins: PathBuf,
+    documents: Documents,
+    verbosity: Verbosity,
+) -> Result<()> {
+    let prefix = location::prefix(installed).unwrap_or(Path::new(location::DEFAULT_PREFIX));
+    let options = Options {
+        conflist: conflist(settings),
+        ..node::options_for(prefix, plugins, documents)?
+    };
+    if location::installed_plugins().is_err() {
+        print_error(
+            "warning: Heddle's plugins are in none of the usual directories: if you installed them with --bin-dir, also run `heddle install --bin-dir DIR`",
+        );
+    }
+    install_and_summarise(&options, verbosity)?;
+    // No runtime is known to use these plugins, so they must not block the upgrade.
+    if let Err(error) = installer::update_leftover_plugins(&options, &mut |_notice| ()) {
+        print_error(&format!("warning: {error}"));
+    }
+    for file in &options.daemon_files {
+        let is_unit = file.path.starts_with(UNIT_DIRECTORY);
+        if is_unit && fs::read(&file.path).is_ok_and(|bytes| bytes != file.bytes) {
+            print_error(&format!(
+                "warning: {} was edited, so it was not updated: move your changes to a drop-in, delete the file, and run `heddle install --daemon`",
+                file.path.display()
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Runs the installer, and prints its problems and one line for all changes.
+fn install_and_summarise(options: &Options, verbosity: Verbosity) -> Result<()> {
+    let mut has_changed = false;
+    run_installer(options, |notice| match notice {
+        Notice::Done(_) => {
+            has_changed = true;
+            verbosity == Verbosity::Verbose
+        }
+        _ => matches!(notice, Notice::PrecedingConf(_) | Notice::MissingFeature(_)),
+    })?;
+    if has_changed {
+        print(concat!("installed Heddle ", env!("CARGO_PKG_VERSION")))?;
+    }
+    Ok(())
+}
+
+/// Runs the installer, and prints the notices that `is_printed` selects.
+pub fn run_installer(options: &Options, mut is_printed: impl FnMut(&Notice) -> bool) -> Result<()> {
+    // A failure to print must not interrupt the installation, so return the first one at the end.
+    let mut output = Ok(());
+    installer::run(options, &mut |notice| {
+        if output.is_ok() && is_printed(notice) {
+            output = print(&escape(&notice.to_string()));
+        }
+    })?;
+    output
+}
+
+/// The path of the daemon's conflist, or `None` (the default path) if the configuration is invalid.
+/// That must not block the installation, which may be an upgrade that makes it valid.
+fn conflist(settings: &Settings) -> Option<PathBuf> {
+    let config = settings.load_optional().ok()?;
+    Some(config.conflist_path())
+}

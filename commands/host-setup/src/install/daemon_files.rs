@@ -1,0 +1,77 @@
+//! The files of the daemon, which `heddle install --daemon` installs.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use cli_common::output::{Failure, Result};
+use installer::NewFile;
+use node_api::config::new_configuration;
+
+use crate::systemd::{UNIT_CONFIG, UNIT_DIRECTORY};
+
+const UNITS: [(&str, &str); 2] = [
+    (
+        "heddle.service",
+        include_str!("../../../../conf/heddle.service"),
+    ),
+    (
+        "heddle-early.service",
+        include_str!("../../../../conf/heddle-early.service"),
+    ),
+];
+/// The Docker driver's unit, which is installed only if Docker is.
+const DOCKER_UNIT: (&str, &str) = (
+    "heddle-docker.service",
+    include_str!("../../../../conf/heddle-docker.service"),
+);
+/// The binary's path in the unit templates, which is replaced with the real one on installation.
+const UNIT_PROGRAM: &str = "/usr/local/bin/heddle";
+
+/// Generates the completion scripts and man pages, each with its path below the installation
+/// prefix. The caller supplies this function, because only it knows the command line.
+pub type Documents = fn() -> io::Result<Vec<(PathBuf, Vec<u8>)>>;
+
+/// Lists the daemon's files, starting with the running binary. An existing configuration is left
+/// out, since it belongs to the operator.
+pub fn daemon_files(prefix: &Path, documents: Documents) -> Result<Vec<NewFile>> {
+    let program = prefix.join("bin/heddle");
+    let bytes = fs::read("/proc/self/exe")
+        .map_err(|error| Failure::new(format!("cannot read the running program: {error}")))?;
+    let mut files = vec![NewFile {
+        path: program.clone(),
+        bytes,
+        mode: 0o755,
+    }];
+
+    let mut units = UNITS.to_vec();
+    if installer::has_docker() {
+        units.push(DOCKER_UNIT);
+    }
+    for (name, template) in units {
+        let unit = template.replace(UNIT_PROGRAM, &program.to_string_lossy());
+        files.push(public_file(
+            Path::new(UNIT_DIRECTORY).join(name),
+            unit.into_bytes(),
+        ));
+    }
+    if !Path::new(UNIT_CONFIG).exists() {
+        // Only the owner may read the configuration, since it contains the gossip key.
+        files.push(NewFile {
+            path: UNIT_CONFIG.into(),
+            bytes: new_configuration()?.into_bytes(),
+            mode: 0o600,
+        });
+    }
+    for (path, bytes) in documents()? {
+        files.push(public_file(prefix.join(path), bytes));
+    }
+    Ok(files)
+}
+
+fn public_file(path: PathBuf, bytes: Vec<u8>) -> NewFile {
+    NewFile {
+        path,
+        bytes,
+        mode: 0o644,
+    }
+}

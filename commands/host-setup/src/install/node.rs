@@ -1,0 +1,49 @@
+//! What `heddle init`, `join` and `upgrade` install.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use cli_common::output::Result;
+use installer::Options;
+
+use super::daemon_files::{Documents, daemon_files};
+use crate::location::{self, DEFAULT_PREFIX, is_packaged, plugins};
+use crate::systemd::UNIT_CONFIG;
+
+/// The options for `init` and `join`. A packaged binary installs only the plugins; any other also
+/// installs the daemon.
+pub fn options(documents: Documents) -> Result<Options> {
+    // The path is unknown only without /proc, and then `daemon_files` fails with a message.
+    let program = env::current_exe().unwrap_or_default();
+    if is_packaged(&program) {
+        return Ok(Options {
+            from: Some(plugins(&program)?),
+            ..Options::default()
+        });
+    }
+    let prefix = location::prefix(&program).unwrap_or(Path::new(DEFAULT_PREFIX));
+    options_for(prefix, plugins(&program)?, documents)
+}
+
+/// The options that install `plugins`, and this program as the daemon without its configuration.
+pub fn options_for(prefix: &Path, plugins: PathBuf, documents: Documents) -> Result<Options> {
+    let prefix = installer::resolve(prefix)?;
+    let mut daemon_files = daemon_files(&prefix, documents)?;
+    daemon_files.retain(|file| file.path != Path::new(UNIT_CONFIG));
+    Ok(Options {
+        from: Some(plugins),
+        daemon_dir: Some(prefix.join("bin")),
+        daemon_files,
+        ..Options::default()
+    })
+}
+
+/// If the running binary is an installed one, finds its `heddle-cni`, which won't be next to it.
+pub fn plugins_of_installed_program() -> Option<PathBuf> {
+    let program = env::current_exe().ok()?;
+    if !is_packaged(&program) && !installer::is_installed(program.parent()?) {
+        return None;
+    }
+    // The installer reports missing plugins.
+    plugins(&program).ok()
+}

@@ -1,0 +1,32 @@
+//! `heddle join`: adds this host to an existing cluster.
+//!
+//! The *issuer* is the node that created the token. Its answer, the *admission*, contains the
+//! cluster's settings and the number of running nodes. To *dial back*, the issuer sends datagrams
+//! to this host's ports, which shows whether other nodes can open connections to it.
+//!
+//! A host that has never been a node continues in `first_join`, and any other in `rejoin`. Both
+//! adjust the issuer's answer in `admission`.
+
+mod admission;
+mod first_join;
+mod rejoin;
+
+use cli_common::output::{Failure, Result};
+use node_api::config::ConfigText;
+use overlay_daemon::commands::Token;
+
+use self::first_join::join_as_new;
+use crate::launch::{Launcher, SetupOptions};
+use crate::settings::Settings;
+
+/// Makes this host a node of the token's cluster, or repairs it if it already is one.
+pub async fn join(token: &Token, settings: &Settings, options: &SetupOptions) -> Result<()> {
+    let launcher = Launcher::new(options);
+    let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+    if text.names_cluster() {
+        rejoin::run(token, text, settings, &launcher).await
+    } else {
+        join_as_new(token, text, settings, &launcher, None).await?;
+        Ok(())
+    }
+}

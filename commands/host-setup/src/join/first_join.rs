@@ -1,0 +1,132 @@
+//! `heddle join` on a host that has never been a node.
+
+use cli_common::output::{Failure, Result, print, print_error};
+use diagnosis::doctor::check_kernel_usable;
+use node_api::Problem;
+use node_api::config::{Config, ConfigText, PublicAddress};
+use overlay_daemon::commands::{
+    Admission, Introduction, Token, end_installation, find_public_address, request_admission,
+    resolve_reach, vpn_to_issuer,
+};
+
+use super::admission::{accept_name, is_host_name, keep_encryption};
+use crate::draft::{Draft, check_ports_free, set_public_address};
+use crate::launch::Launcher;
+use crate::readiness::Role;
+use crate::settings::Settings;
+use crate::systemd::has_unit;
+use crate::{firewall, service};
+
+/// Wait until the node knows this many peers, if the cluster has that many.
+const AWAITED_PEERS: usize = 2;
+
+/// Joins a host that has never been a node. `attempt` is the configuration from an earlier,
+/// unfinished `join`. Returns false if that attempt is left running.
+pub async fn join_as_new(
+    token: &Token,
+    text: ConfigText,
+    settings: &Settings,
+    launcher: &Launcher<'_>,
+    attempt: Option<&Config>,
+) -> Result<bool> {
+    let is_host_name = is_host_name(&text, settings);
+    let has_suffix = text.has_generated_name();
+    let mut draft = Draft::new(text, settings, launcher.options)?;
+    // Admission consumes one use of the token, so first check what every cluster needs.
+    let minimal = Config {
+        masquerade: false,
+        ..Config::default()
+    };
+    check_kernel_usable(&minimal).map_err(unsuitable)?;
+    let host = Introduction {
+        node_name: draft.node_name.clone(),
+        is_host_name,
+        has_suffix,
+        ..Introduction::default()
+    };
+    let mut admission = request_admission(token, &host).await?;
+    accept_name(&host, &mut admission)?;
+    if let Some(attempt) = attempt {
+        keep_encryption(attempt, &mut admission);
+    }
+    if let Some(vpn) = vpn_to_issuer(token, &admission)? {
+        draft.consider_vpn(&vpn)?;
+    }
+    // With the unit, the daemon starts and reports this problem itself.
+    let uplink = draft.uplink(&admission.settings).map_err(unsuitable)?;
+    if let Some(problem) = uplink.small_mtu
+        && !has_unit(settings)
+    {
+        print_error(&format!("warning: {problem}"));
+    }
+    let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
+    if is_host_name {
+        text.mark_name_as_generated()?;
+    }
+    // This only checks that a name in `public_address` resolves. There is no earlier address to
+    // prefer.
+    resolve_reach(&config, None).await.map_err(unsuitable)?;
+    match attempt {
+        // Nothing would start the daemon again.
+        Some(attempt) if !has_unit(settings) && *attempt == config => {
+            return Ok(false);
+        }
+        Some(attempt) => service::stop_daemon(settings, attempt).await?,
+        None => check_ports_free(&config).await.map_err(unsuitable)?,
+    }
+    let test_ports = async {
+        // The firewall comes first: a closed port would make this host count as hidden behind NAT.
+        launcher.open_firewall(&config).await?;
+        Result::Ok(find_public_address(token, &admission, &config).await?)
+    };
+    let public_address = test_ports.await.inspect_err(|_| close_firewall(&config))?;
+    set_public_address(&mut text, public_address.as_ref())?;
+    if let Some(attempt) = attempt {
+        end_installation(attempt)?;
+    }
+    if let Some(address) = &public_address
+        && let Some(remark) = reachability_remark(address, &admission)
+    {
+        print(remark)?;
+    }
+    let role = Role::Joining(admission.nodes.min(AWAITED_PEERS));
+    launcher.run(settings, Some(&text), role).await?;
+    Ok(true)
+}
+
+/// Tells the operator how other nodes reach this host, if that was detected.
+fn reachability_remark(address: &PublicAddress, admission: &Admission) -> Option<&'static str> {
+    let is_by_ipv6 = admission.is_by_global_ipv6();
+    match address {
+        PublicAddress::Auto if is_by_ipv6 => Some("the other nodes reach this host over IPv6"),
+        PublicAddress::Hidden if is_by_ipv6 => Some(
+            "this host accepts no incoming connections over IPv6\n\
+             it connects out to the other nodes, or reaches them through an elector",
+        ),
+        PublicAddress::Auto => Some("this host is behind NAT, and its router forwards the ports"),
+        PublicAddress::Hidden => Some(
+            "this host is behind NAT, and accepts no incoming connections\n\
+             it connects out to the other nodes, or reaches them through an elector",
+        ),
+        _ => None,
+    }
+}
+
+/// Closes the firewall again, so that a join that fails before it has written the configuration
+/// leaves nothing open.
+fn close_firewall(config: &Config) {
+    if let Err(error) = firewall::close(config) {
+        print_error(&format!("warning: {error}"));
+    }
+}
+
+/// Builds the error for a host that can't run with the cluster's configuration. The usual remedy
+/// for `cluster_cidrs` is replaced, since the cluster's ranges are already fixed.
+fn unsuitable(mut problem: Problem) -> Failure {
+    if problem.subject == "\"cluster_cidrs\"" {
+        problem.remedy = Some(
+            "renumber that network, or create the cluster with `heddle init --cidr CIDR`".into(),
+        );
+    }
+    Failure::configuration(format!("cannot join: {problem}"))
+}

@@ -1,0 +1,229 @@
+//! `heddle join` on a host that is already configured for a cluster: either a rerun, or the repair
+//! of a node that can't come back by itself.
+
+use cli_common::output::{Failure, Result, print, print_error};
+use itertools::Itertools;
+use node_api::config::{Config, ConfigText, MembershipKind, Secret};
+use node_api::status::{PeerState, Status};
+use node_host::host_addresses;
+use overlay_daemon::commands::{
+    AdmittedAs, InstallationState, Introduction, Token, end_installation, installation_state,
+    request_admission,
+};
+use overlay_daemon::inspect::applied_keys;
+use toml::Table;
+
+use super::admission::{ENCRYPTION, accept_name, is_host_name, keep_encryption};
+use super::first_join::join_as_new;
+use crate::draft::{
+    AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, check_options_match_file, set_public_address,
+};
+use crate::launch::Launcher;
+use crate::readiness::Role;
+use crate::service;
+use crate::settings::Settings;
+
+/// Settings that a member doesn't take from the issuer. Different electors would count as a manual
+/// change.
+const OWN_SETTINGS: [&str; 5] = [
+    "electors",
+    "network",
+    "names_port",
+    DIRECT_ACCESS,
+    PREFER_IPV4,
+];
+
+/// Starts the daemon. Only if the node doesn't work does this contact the issuer and adopt its
+/// settings.
+pub async fn run(
+    token: &Token,
+    text: ConfigText,
+    settings: &Settings,
+    launcher: &Launcher<'_>,
+) -> Result<()> {
+    let config = settings.load()?;
+    if config.membership != MembershipKind::Gossip {
+        return Err(other_cluster(settings));
+    }
+    let has_gossip_key = has_key_of(token, &config);
+    let unchanged = check_options_match_file(settings, launcher.options, None);
+    let may_work = match installation_state(&config) {
+        InstallationState::New if !has_gossip_key => return Err(other_cluster(settings)),
+        InstallationState::New | InstallationState::Member(_) => {
+            unchanged.map(|()| has_gossip_key)?
+        }
+        InstallationState::Lost => unchanged.map(|()| false)?,
+        InstallationState::Joining => has_gossip_key && unchanged.is_ok(),
+        InstallationState::Ended => false,
+    };
+    let mut repair = Repair {
+        token,
+        settings,
+        launcher,
+        config: &config,
+        has_gossip_key,
+        keeps_settings: false,
+    };
+    if !may_work {
+        return repair.run(text).await.map(drop);
+    }
+    // Don't wait for a peer, because this may be the only node.
+    let first = launcher.run(settings, None, Role::Joining(0)).await;
+    if first
+        .as_ref()
+        .is_ok_and(|status| status.as_ref().is_none_or(works))
+    {
+        return Ok(());
+    }
+    repair.keeps_settings = matches!(&first, Ok(Some(status)) if reaches_most(status));
+    match repair.run(text).await {
+        Ok(true) => return Ok(()),
+        Ok(false) => {}
+        Err(failure) => print_error(&format!("warning: cannot repair this node: {failure}")),
+    }
+    first.map(drop)
+}
+
+/// Requires that no peer is missed: hosts that missed the same change still reach each other, so
+/// reaching one peer proves nothing.
+fn works(status: &Status) -> bool {
+    missed_peers(status) == 0
+}
+
+/// Whether the node reaches at least as many peers as it misses.
+fn reaches_most(status: &Status) -> bool {
+    let reached = status
+        .peers
+        .values()
+        .filter(|peer| peer.state == PeerState::Established);
+    reached.count() >= missed_peers(status)
+}
+
+fn missed_peers(status: &Status) -> usize {
+    status
+        .peers
+        .values()
+        .filter(|peer| matches!(peer.state, PeerState::Unreachable | PeerState::Failed))
+        .count()
+}
+
+/// Discards the issuer's settings except a stronger `encryption`, and prints how to adopt them.
+fn decline_differences(values: &mut Table) {
+    for (key, value) in values.iter().filter(|(key, _)| *key != ENCRYPTION) {
+        let value = value.to_string().replace('\'', r"'\''");
+        print_error(&format!(
+            "warning: the token's issuer has a different {key}, but this host reaches most nodes and keeps its own: fix the issuer or, if its value is right, run `heddle config set --force {key} '{value}'`"
+        ));
+    }
+    values.retain(|key, _| key == ENCRYPTION);
+}
+
+struct Repair<'a> {
+    token: &'a Token,
+    settings: &'a Settings,
+    launcher: &'a Launcher<'a>,
+    config: &'a Config,
+    has_gossip_key: bool,
+    /// Whether the node agrees with most peers, so that the issuer may be the outdated one.
+    keeps_settings: bool,
+}
+
+impl Repair<'_> {
+    /// Asks the issuer, and restarts the daemon with its answer. Returns false if nothing differs.
+    async fn run(&self, mut text: ConfigText) -> Result<bool> {
+        let Self {
+            token,
+            settings,
+            launcher,
+            config,
+            has_gossip_key,
+            keeps_settings,
+        } = *self;
+        let state = installation_state(config);
+        if state == InstallationState::Joining {
+            return join_as_new(token, text, settings, launcher, Some(config)).await;
+        }
+        let host = Introduction {
+            node_name: config.node_name.clone(),
+            is_host_name: (state != InstallationState::Lost || text.has_generated_name())
+                && is_host_name(&text, settings),
+            has_suffix: text.has_generated_name(),
+            node_key: match state {
+                InstallationState::Member(key) => Some(key),
+                _ => None,
+            },
+            has_gossip_key,
+        };
+        let mut admission = request_admission(token, &host).await?;
+        keep_encryption(config, &mut admission);
+        accept_name(&host, &mut admission)?;
+        let is_member = admission.admitted_as == Some(AdmittedAs::Member);
+        let mut values = admission.settings;
+        if is_member {
+            self.keep_differences(&mut values)?;
+            if keeps_settings {
+                decline_differences(&mut values);
+            }
+            if values.is_empty() {
+                return Ok(false);
+            }
+            print(&format!(
+                "taking the cluster's settings: {}",
+                values.keys().join(", ")
+            ))?;
+        } else {
+            // `heddle init` sets this key only on the first node, and this host is now joining as
+            // an ordinary one.
+            text.unset(AUTOMATIC_ELECTORS)?;
+            // This was decided for the host when it first joined.
+            values.remove(PREFER_IPV4);
+            text.set(&Table::try_from(settings)?)?;
+            set_public_address(&mut text, launcher.options.public_address.as_ref())?;
+        }
+        text.set(&values)?;
+        if host.is_host_name && !is_member {
+            text.mark_name_as_generated()?;
+        }
+        let admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
+        if !is_member && !has_gossip_key && admitted.cluster_identity() != config.cluster_identity()
+        {
+            return Err(other_cluster(settings));
+        }
+        service::stop_daemon(settings, config).await?;
+        if !is_member {
+            end_installation(config)?;
+        }
+        // The issuer has just answered, so there is at least one peer to wait for.
+        launcher
+            .run(settings, Some(&text), Role::Joining(1))
+            .await?;
+        Ok(true)
+    }
+
+    /// Keeps only those of the issuer's settings that a member needs to adopt.
+    fn keep_differences(&self, values: &mut Table) -> Result<()> {
+        let own = Table::try_from(self.config)?;
+        values.retain(|key, value| match key {
+            "keys" => !self.has_gossip_key,
+            _ => !OWN_SETTINGS.contains(&key) && own.get(key) != Some(value),
+        });
+        Ok(())
+    }
+}
+
+/// Whether the token's cluster has one of this node's gossip keys, configured or active.
+fn has_key_of(token: &Token, config: &Config) -> bool {
+    // Damaged state yields no keys; the join will replace it.
+    let applied = applied_keys(config).unwrap_or_default();
+    // The keys in the file may have been replaced, but they identify the token with which this node
+    // joined.
+    let keys = config.keys.iter().map(Secret::reveal);
+    token.is_for_cluster_with(keys.chain(applied.iter().map(|key| key.reveal())))
+}
+
+fn other_cluster(settings: &Settings) -> Failure {
+    Failure::new(format!(
+        "cannot join: according to {}, this host is a node of another cluster: run `heddle leave` first",
+        settings.config.display()
+    ))
+}

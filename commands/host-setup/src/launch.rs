@@ -1,0 +1,220 @@
+//! The steps that `heddle init` and `heddle join` share once they have a configuration: install,
+//! write the file, open the firewall, and start the daemon.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::time::Duration;
+
+use cli_common::output::{Failure, Result, print, print_error};
+use diagnosis::api::is_daemon_running;
+use diagnosis::doctor::dns_option_advice;
+use diagnosis::exposure::has_plain_public_traffic;
+use installer::platform::{DOCKER_SNAP, DOCKER_SNAP_REMEDY, MislabelledBinary, uses_docker_snap};
+use ipnetwork::IpNetwork;
+use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
+use node_api::status::Status;
+use overlay_daemon::commands::{Arrival, begin_installation};
+
+use crate::firewall;
+use crate::install::{self, Documents};
+use crate::readiness::{self, Role};
+use crate::settings::Settings;
+use crate::summary::Summary;
+use crate::systemd::{UNIT_CONFIG, has_unit, systemctl};
+use crate::verbosity::Verbosity;
+
+const PLAIN_TRAFFIC: &str = "caution: traffic between public addresses is unencrypted
+  This node or a peer uses a public address, so others can read and forge
+  the containers' traffic. To encrypt it, run
+  `heddle config set encryption preferred` on all nodes, then the same command
+  with `required`. For a new cluster, use `heddle init --encrypt`.";
+
+/// The options that `heddle init` and `heddle join` share.
+#[derive(Debug)]
+pub struct SetupOptions {
+    pub public_address: Option<PublicAddress>,
+    pub no_install: bool,
+    pub no_firewall: bool,
+    /// How long the node may take to become ready.
+    pub wait: Duration,
+    pub verbosity: Verbosity,
+    pub documents: Documents,
+}
+
+pub struct Launcher<'a> {
+    pub options: &'a SetupOptions,
+    /// The firewall is opened in several steps, and reported once.
+    has_reported_firewall: Cell<bool>,
+}
+
+impl<'a> Launcher<'a> {
+    pub fn new(options: &'a SetupOptions) -> Self {
+        Self {
+            options,
+            has_reported_firewall: Cell::new(false),
+        }
+    }
+
+    /// Opens what the configuration needs in the host's firewall, unless `--no-firewall` is given.
+    pub async fn open_firewall(&self, config: &Config) -> Result<()> {
+        if self.options.no_firewall {
+            return Ok(());
+        }
+        if self.options.verbosity == Verbosity::Verbose {
+            return firewall::open(config).await;
+        }
+        let summarise = |firewall: &str, _rule: &str| {
+            let was_reported = self.has_reported_firewall.replace(true);
+            if was_reported {
+                return Ok(());
+            }
+            print(&format!(
+                "opened in {firewall}: Heddle's ports, and forwarding for containers"
+            ))
+        };
+        firewall::open_and_report(config, &summarise).await
+    }
+
+    /// Like [`Self::launch`], but also prints the summary.
+    pub async fn run(
+        &self,
+        settings: &Settings,
+        new_text: Option<&ConfigText>,
+        role: Role,
+    ) -> Result<Option<Status>> {
+        let (status, summary) = self.launch(settings, new_text, role).await?;
+        summary.print()?;
+        Ok(status)
+    }
+
+    /// Installs what is missing, writes `new_text` as the configuration, opens the firewall, and
+    /// starts the daemon. Returns the ready node's status (`None` if the operator has to start the
+    /// daemon) and the summary for the operator.
+    pub async fn launch(
+        &self,
+        settings: &Settings,
+        new_text: Option<&ConfigText>,
+        role: Role,
+    ) -> Result<(Option<Status>, Summary)> {
+        if !self.options.no_install {
+            install::install_node(settings, self.options.documents, self.options.verbosity)?;
+        }
+        if let Some(text) = new_text {
+            text.write()?;
+            print(&format!("wrote {}", settings.config.display()))?;
+        }
+        let config = settings.load()?;
+        if new_text.is_some() {
+            // The initial gossip state records how the node entered its cluster. If the
+            // configuration lists a joined node's address as an elector, that entry refers to an
+            // earlier node at the same address.
+            let arrival = match role {
+                Role::First => Arrival::Configured,
+                Role::Joining(_) => Arrival::Joined,
+            };
+            begin_installation(&config, arrival)?;
+        }
+        self.open_firewall(&config).await?;
+        if has_unit(settings) {
+            systemctl(&["daemon-reload"])?;
+            systemctl(&["enable", "heddle"])?;
+            let verb = if new_text.is_some() {
+                "restart"
+            } else {
+                "start"
+            };
+            systemctl(&[verb, "heddle"]).map_err(explain_failed_start)?;
+        } else if new_text.is_some() || !is_daemon_running(&config).await {
+            // Without the unit, the operator has to start the daemon, or to restart it for the new
+            // configuration.
+            let blockades = readiness::find_blockades(&config, None);
+            let mut summary = readiness::warn_of(&config, &blockades);
+            summary.warnings.extend(warnings(&config, &[]));
+            summary.next_steps = manual_start(settings, &config);
+            return Ok((None, summary));
+        }
+        let outcome = readiness::wait(&config, role, self.options.wait).await;
+        // The node may have received its CIDRs, even if it reaches no peer yet.
+        self.open_firewall(&config).await?;
+        let (status, mut summary) = outcome?;
+        if has_unit(settings) && installer::has_docker() {
+            // systemd has started the driver together with the daemon.
+            let network = docker_driver::wait_for_network().await;
+            if let Err(error) = network {
+                print_error(&format!("warning: {error}"));
+            }
+        }
+        summary
+            .warnings
+            .extend(warnings(&config, &status.pod_cidrs));
+        summary.next_steps.extend(manual_driver_start(settings));
+        Ok((Some(status), summary))
+    }
+}
+
+/// Adds the likely cause if SELinux is in the way: the journal only says "Permission denied".
+fn explain_failed_start(failure: Failure) -> Failure {
+    let Some(binary) = MislabelledBinary::find() else {
+        return failure;
+    };
+    Failure::new(format!(
+        "{failure}; the likely cause is {}: {}: run `{}`",
+        binary.path,
+        binary.cause(),
+        binary.remedy()
+    ))
+}
+
+/// Warns if Docker is the snap, if its containers need an extra option to resolve cluster names, or
+/// if unencrypted traffic probably crosses the internet.
+fn warnings(config: &Config, pod_cidrs: &[IpNetwork]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if uses_docker_snap() {
+        warnings.push(format!("warning: {DOCKER_SNAP}\n  {DOCKER_SNAP_REMEDY}"));
+    }
+    if config.names
+        && installer::has_docker()
+        && let Some(advice) = dns_option_advice(pod_cidrs)
+    {
+        warnings.push(format!("warning: {advice}"));
+    }
+    if has_plain_public_traffic(config, None) {
+        warnings.push(PLAIN_TRAFFIC.to_owned());
+    }
+    warnings
+}
+
+/// What the operator has to start on a host without the units.
+fn manual_start(settings: &Settings, config: &Config) -> Vec<String> {
+    let option = config_option(settings);
+    let mut steps = vec![format!(
+        "next: run `heddle daemon{option}` under this host's service manager"
+    )];
+    steps.extend(manual_driver_start(settings));
+    if config.encryption == Encryption::Required {
+        steps.push(format!(
+            "at boot, run `heddle block-unencrypted{option}` once before the network comes up"
+        ));
+    }
+    steps
+}
+
+/// The step for starting the Docker driver, if the host has Docker and no unit starts it.
+fn manual_driver_start(settings: &Settings) -> Option<String> {
+    if !installer::has_docker() || has_unit(settings) {
+        return None;
+    }
+    Some(format!(
+        "for Docker, also run `heddle docker{}`, and start it before dockerd at boot",
+        config_option(settings)
+    ))
+}
+
+/// The `--config` option, with a leading space, if another command needs it to find this file.
+fn config_option(settings: &Settings) -> String {
+    if settings.config == Path::new(UNIT_CONFIG) {
+        String::new()
+    } else {
+        format!(" --config {}", settings.config.display())
+    }
+}

@@ -1,0 +1,159 @@
+//! `heddle leave`: undoes `heddle init` and `heddle join`, but leaves the binaries installed.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use cli_common::output::{Failure, Result, print, print_error};
+use diagnosis::api;
+use hyper::Method;
+use node_api::config::{Config, ConfigText, MembershipKind};
+use node_api::host::identity::StoredIdentity;
+use node_api::socket::electors::ChangeState;
+use node_api::status::PeerState;
+use overlay_daemon::commands::check_cleanup;
+use tokio::time::sleep;
+
+use crate::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS};
+use crate::settings::Settings;
+use crate::{cleanup, electors, firewall, service};
+
+/// How long the daemon gets to notify its peers.
+const FAREWELL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A resignation is repeated, because the proposed successors may be leaving too.
+const RESIGNATION_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a node that the others still need waits for one of them to leave or take over as
+/// elector. By then, any proposal that names it as an elector has expired.
+const PATIENCE: Duration = Duration::from_secs(12);
+
+#[derive(Debug)]
+pub struct Leave {
+    /// Leave even if the daemon cannot tell its peers.
+    pub force: bool,
+    /// `heddle uninstall` gives its own advice.
+    pub is_uninstalling: bool,
+}
+
+impl Leave {
+    pub async fn run(self, settings: &Settings) -> Result {
+        let mut text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        let config = settings.load_optional()?;
+        if !text.names_cluster() && StoredIdentity::load(&config.state_dir).is_none() {
+            print("this host is not in a cluster")?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        check_can_leave(&config)?;
+        let is_released = match tell_peers(&config).await {
+            // With --force, the node leaves without telling its peers. The last line says how to
+            // release its CIDRs.
+            Err(_) if self.force => false,
+            result => result?,
+        };
+        if !self.is_uninstalling {
+            service::note_other_service_manager(settings);
+        }
+        service::stop(settings, &config).await?;
+        if let Err(error) = docker_driver::remove(&config).await {
+            print_error(&format!("warning: {error}"));
+        }
+        // `clean_node` would close the firewall too, but we don't print what it removes, and want
+        // to report these rules.
+        for rules in firewall::close(&config)? {
+            print(&format!("removed {rules}"))?;
+        }
+        cleanup::check_daemon_stopped(&config).await?;
+        cleanup::clean_node(&config)?;
+        if settings.config.exists() {
+            if text.has_generated_name() {
+                text.mark_name_as_generated()?;
+            }
+            text.forget_cluster()?;
+            text.unset(PUBLIC_ADDRESS)?;
+            text.unset(AUTOMATIC_ELECTORS)?;
+            text.unset(DIRECT_ACCESS)?;
+            text.unset(PREFER_IPV4)?;
+            text.write()?;
+        }
+        let name = &config.node_name;
+        print(&format!("{name} has left the cluster"))?;
+        if !is_released {
+            print(&format!(
+                "next: run `heddle forget {name}` on another node to release this node's subnets"
+            ))?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Fails if the cluster does not use gossip, or if this node still has containers.
+fn check_can_leave(config: &Config) -> Result<()> {
+    if config.membership != MembershipKind::Gossip {
+        return Err(Failure::new(
+            "cannot leave: \"membership\" is not \"gossip\": stop the daemon, and run `heddle cleanup`",
+        ));
+    }
+    check_cleanup(config).map_err(|problem| {
+        let problem = problem.with_remedy(
+            "remove the containers that `heddle pods` lists, then run this command again",
+        );
+        Failure::new(format!("cannot leave: {problem}"))
+    })
+}
+
+/// Has the daemon tell its peers that this node is leaving, after trying to hand over its elector
+/// role if it has one. Returns true if no further command is needed to release the node CIDRs, i.e.
+/// if a peer is reachable or there are none.
+async fn tell_peers(config: &Config) -> Result<bool> {
+    if !api::is_daemon_running(config).await {
+        return Err(Failure::unavailable(
+            "cannot leave: the daemon is not running, so it cannot tell the other nodes: start it, or use --force",
+        ));
+    }
+    // Read the peers first, to get their states from before this node leaves.
+    let peers = api::status(config).await?.peers;
+    retire(config).await?;
+    sleep(FAREWELL).await;
+    let is_lost = |state| matches!(state, PeerState::Down | PeerState::Unreachable);
+    Ok(peers.is_empty() || peers.values().any(|peer| !is_lost(peer.state)))
+}
+
+/// Repeats the request to leave for as long as the cluster keeps changing, as it does when several
+/// hosts leave at once.
+async fn retire(config: &Config) -> Result<()> {
+    let request = |route| api::call::<()>(config, Method::POST, route);
+    let mut known_state = None;
+    let mut changed_at = Instant::now();
+    let mut next_resignation = Instant::now();
+    loop {
+        let peers = api::status(config).await?.peers.len();
+        let Ok(list) = electors::status(config).await else {
+            // Gossip hasn't started. The daemon's refusal will tell the operator what to do.
+            return request("/leave").await;
+        };
+        let is_handover = list.change == ChangeState::Handover;
+        let state = Some((list.number, is_handover, peers));
+        if state != known_state {
+            known_state = state;
+            changed_at = Instant::now();
+            next_resignation = changed_at;
+        }
+        let patience = if is_handover {
+            electors::HANDOVER_TIMEOUT
+        } else {
+            PATIENCE
+        };
+        if changed_at.elapsed() > patience || (peers == 0 && !list.automatic) {
+            return request("/leave").await;
+        }
+        // A daemon before 0.5.0 would leave before its successors have copied the grants.
+        let may_hand_over = list.automatic && list.change != ChangeState::Complete && peers > 0;
+        if !may_hand_over && request("/leave").await.is_ok() {
+            return Ok(());
+        }
+        if list.automatic && !is_handover && Instant::now() >= next_resignation {
+            request("/resign").await?;
+            next_resignation = Instant::now() + RESIGNATION_INTERVAL;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,66 @@
+//! Sets up, changes, upgrades and removes Heddle on the host where the command runs.
+//!
+//! Each command takes plain options, which `heddle` fills from its command line, and prints its
+//! progress as it goes. A command that fails or is killed can be run again.
+//!
+//! # Layout
+//! In reading order. A module uses only those above it.
+//!
+//! The host:
+//! - `settings`, `verbosity`: the options that the commands share
+//! - `systemd`, `service`, `process`: the units, stopping the daemon, and its process
+//! - [`location`]: where the binaries are installed
+//! - `firewall`: Heddle's rules in ufw and firewalld
+//! - [`cleanup`]: removes what the daemon created
+//! - `install`: installs the binaries and units, through the `installer` crate
+//! - [`config`]: checks and changes the configuration
+//!
+//! The cluster, through the local daemon:
+//! - [`token`], [`electors`], [`gossip_key`], [`forget`]
+//!
+//! Becoming a node:
+//! - `summary`, `readiness`: waits until the node works, and reports the result
+//! - `launch`: installs, writes the configuration, and starts the daemon
+//! - `ranges`, `draft`: builds the configuration
+//! - `init`, `join`: the two commands
+//!
+//! Later in a node's life:
+//! - [`upgrade`]: replaces the binaries
+//! - `leave`, `uninstall`: undo `init` and `join`
+//! - [`facts`]: describes the host for `heddle provision`
+
+pub mod cleanup;
+pub mod config;
+mod draft;
+pub mod electors;
+pub mod facts;
+mod firewall;
+pub mod forget;
+pub mod gossip_key;
+mod init;
+mod install;
+mod join;
+mod launch;
+mod leave;
+pub mod location;
+mod process;
+mod ranges;
+mod readiness;
+mod service;
+mod settings;
+mod summary;
+mod systemd;
+pub mod token;
+mod uninstall;
+pub mod upgrade;
+mod verbosity;
+
+pub use init::Init;
+pub use install::{Documents, Install};
+pub use join::join;
+pub use launch::SetupOptions;
+pub use leave::Leave;
+pub use settings::Settings;
+pub use systemd::UNIT_CONFIG;
+pub use uninstall::Uninstall;
+pub use verbosity::Verbosity;

@@ -1,0 +1,47 @@
+//! The daemon's process, for the commands that replace or remove its binary.
+
+use std::fs;
+use std::path::PathBuf;
+
+use cli_common::output::{Failure, Result};
+use diagnosis::api::is_daemon_running;
+use diagnosis::client;
+use nix::unistd::Pid;
+use node_api::config::Config;
+
+/// kubelet sets this variable in each container.
+const POD_VARIABLE: &[u8] = b"KUBERNETES_SERVICE_HOST=";
+
+/// The running daemon.
+///
+/// # Errors
+/// If it runs in a Kubernetes pod or outside this PID namespace, where other tools manage it.
+pub async fn host_daemon(config: &Config) -> Result<Option<Pid>> {
+    match client::daemon_process(&config.run_dir).await {
+        Some(process) if is_in_pod(process) => Err(Failure::new(
+            "this node's daemon runs in a Kubernetes pod: use Helm or kubectl to upgrade or remove Heddle",
+        )),
+        // Ask again, because the daemon may have started in between.
+        None if is_daemon_running(config).await => {
+            let process = client::daemon_process(&config.run_dir).await;
+            process.map(Some).ok_or_else(|| {
+                Failure::new(
+                    "the daemon runs in another PID namespace: run this command where the daemon runs",
+                )
+            })
+        }
+        process => Ok(process),
+    }
+}
+
+/// The binary that a process runs. It stays readable after its file is replaced.
+pub fn binary(process: Pid) -> PathBuf {
+    format!("/proc/{process}/exe").into()
+}
+
+fn is_in_pod(process: Pid) -> bool {
+    // A process that just exited has no environment.
+    let environment = fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
+    let mut variables = environment.split(|byte| *byte == 0);
+    variables.any(|variable| variable.starts_with(POD_VARIABLE))
+}

@@ -1,0 +1,119 @@
+//! Heddle's systemd units.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use cli_common::output::{Failure, Result};
+use nix::unistd::Pid;
+use tokio::time::sleep;
+
+use crate::settings::Settings;
+
+/// The file that the unit's daemon reads.
+pub const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
+pub const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+pub const DOCKER_DRIVER: &str = "heddle-docker.service";
+/// In the order in which they are stopped.
+const UNITS: [&str; 3] = [DOCKER_DRIVER, "heddle.service", "heddle-early.service"];
+/// systemd's default limit for starting or stopping a service.
+const JOB_TIMEOUT: Duration = Duration::from_secs(90);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The state of a service. One that does not exist counts as stopped.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unit {
+    /// Whether the service is running, or systemd is trying to start it.
+    pub is_started: bool,
+    pub process: Option<Pid>,
+    /// Whether a start, stop or reload is queued or in progress.
+    has_job: bool,
+}
+
+impl Unit {
+    pub fn find(name: &str) -> Result<Self> {
+        let mut unit = Self::default();
+        if !installer::has_systemd() {
+            return Ok(unit);
+        }
+        let properties = query(&["show", "--property=ActiveState,MainPID,Job", name])?;
+        for line in properties.lines() {
+            match line.split_once('=') {
+                Some(("ActiveState", "active" | "activating" | "reloading")) => {
+                    unit.is_started = true;
+                }
+                Some(("MainPID", id)) if id != "0" => {
+                    unit.process = Some(Pid::from_raw(id.parse()?));
+                }
+                Some(("Job", id)) => unit.has_job = !id.is_empty(),
+                _ => {}
+            }
+        }
+        Ok(unit)
+    }
+
+    /// Like [`Self::find`], but first waits for the unit's jobs to finish. A job outlives the
+    /// command that started it.
+    pub async fn find_when_idle(name: &str) -> Result<Self> {
+        let deadline = Instant::now() + JOB_TIMEOUT;
+        loop {
+            let unit = Self::find(name)?;
+            if !unit.has_job || Instant::now() >= deadline {
+                return Ok(unit);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Stops and disables the units that Heddle has installed.
+pub fn disable_units() -> Result<()> {
+    if !installer::has_systemd() {
+        return Ok(());
+    }
+    for unit in UNITS {
+        if Path::new(UNIT_DIRECTORY).join(unit).is_file() {
+            systemctl(&["disable", "--now", unit])?;
+        }
+    }
+    Ok(())
+}
+
+pub fn stop_docker_driver(settings: &Settings) {
+    if has_unit(settings) && installer::has_docker() {
+        // The command fails if Docker was installed after Heddle. The unit is then missing, and
+        // there is no driver to stop.
+        let _ = systemctl(&["stop", DOCKER_DRIVER]);
+    }
+}
+
+/// Whether systemd manages this host, and its unit uses this configuration.
+pub fn has_unit(settings: &Settings) -> bool {
+    installer::has_systemd() && settings.config == Path::new(UNIT_CONFIG)
+}
+
+pub fn systemctl(arguments: &[&str]) -> Result<()> {
+    query(arguments).map(drop)
+}
+
+/// Runs systemctl, and returns its output.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "systemctl is the interface of systemd that needs no D-Bus daemon"
+)]
+fn query(arguments: &[&str]) -> Result<String> {
+    let cause = match Command::new("systemctl").args(arguments).output() {
+        Ok(output) if output.status.success() => {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        Ok(output) => {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            stderr.lines().next().unwrap_or_default().to_owned()
+        }
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(format!(
+        "`systemctl {}` failed ({cause}): see `journalctl -u heddle`, then repeat this command",
+        arguments.join(" ")
+    )))
+}

@@ -1,0 +1,16 @@
+//! Creates the tokens with which hosts join.
+
+use cli_common::output::Result;
+use diagnosis::api;
+use hyper::Method;
+use node_api::config::Config;
+
+/// In the request for a token, this number of uses means any number.
+const UNLIMITED_USES: u16 = 0;
+
+/// Asks the daemon for a token that is valid for `seconds`, and admits at most `uses` hosts.
+pub async fn create(config: &Config, seconds: u32, uses: Option<u16>) -> Result<String> {
+    let uses = uses.unwrap_or(UNLIMITED_USES);
+    let path = format!("/create-token/{seconds}/{uses}");
+    api::call(config, Method::POST, &path).await
+}

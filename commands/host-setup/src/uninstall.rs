@@ -1,0 +1,192 @@
+//! `heddle uninstall`: leaves the cluster, and removes the services, binaries and configuration.
+//!
+//! The binary goes last, so that an interrupted command can be repeated.
+
+use std::fs;
+use std::path::Path;
+use std::process::ExitCode;
+
+use cli_common::output::{Failure, Result, print};
+use cni::files;
+use diagnosis::api;
+use installer::{Notice, Options};
+use node_api::config::{Config, ConfigText, MembershipKind};
+use overlay_daemon::commands::check_cleanup;
+
+use crate::draft::is_written_by_setup;
+use crate::leave::Leave;
+use crate::settings::Settings;
+use crate::systemd::{self, UNIT_CONFIG, Unit, systemctl};
+use crate::verbosity::Verbosity;
+use crate::{cleanup, install, location, process, service};
+
+/// The options of `heddle uninstall`, whose help describes them.
+#[derive(Debug)]
+pub struct Uninstall {
+    pub force: bool,
+    pub keep_config: bool,
+    pub verbosity: Verbosity,
+}
+
+impl Uninstall {
+    pub async fn run(self, settings: &Settings) -> Result {
+        let has_default_path = settings.config == Path::new(UNIT_CONFIG);
+        // With a mistyped path, the node would be removed without leaving its cluster.
+        let config = if has_default_path {
+            settings.load_optional()?
+        } else {
+            settings.load()?
+        };
+        let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        let daemon = process::host_daemon(&config).await?;
+        let binary = location::installed_binary();
+        let is_node = text.names_cluster();
+        check_installed_by_heddle(binary.as_deref(), is_node || daemon.is_some())?;
+        let options = Options {
+            daemon_dir: binary.as_deref().and_then(Path::parent).map(Path::to_owned),
+            uninstall: true,
+            ..Options::default()
+        };
+        let has_files = check_removal(&config, &options)?;
+        if !has_files {
+            print("nothing to remove: Heddle is not installed")?;
+            return Ok(ExitCode::SUCCESS);
+        }
+
+        if !is_node && !self.force {
+            check_no_peers(&config, settings).await?;
+        }
+        let has_other_manager = daemon.is_some() && daemon != Unit::find("heddle")?.process;
+        let is_gossip = config.membership == MembershipKind::Gossip;
+        if is_node && is_gossip {
+            let leave = Leave {
+                force: self.force,
+                is_uninstalling: true,
+            };
+            leave.run(settings).await?;
+        }
+        // A supervisor would restart the daemon, and no binary would be left to clean up after it.
+        if has_other_manager {
+            return Err(Failure::unavailable(
+                "Heddle is still installed, because heddle.service does not run the daemon: stop and disable `heddle daemon` and `heddle docker` yourself, then run this command again",
+            ));
+        }
+        if binary.is_some() {
+            systemd::disable_units()?;
+            service::terminate(&config).await?;
+            for line in cleanup::remove_daemon_objects(settings).await? {
+                self.verbosity.print(&line)?;
+            }
+            if has_default_path && !self.keep_config {
+                self.remove_configuration(&settings.config, &text)?;
+            }
+        }
+        install::run_installer(&options, |notice| {
+            self.verbosity == Verbosity::Verbose
+                || matches!(notice, Notice::Modified { .. } | Notice::PodsRemain(_))
+        })?;
+        if installer::has_systemd() {
+            systemctl(&["daemon-reload"])?;
+        } else if binary.is_some() {
+            print("next: remove Heddle's commands from this host's service manager")?;
+        }
+        if let Some(step) = departure_step(&config) {
+            print(&step)?;
+        }
+        print("Heddle is uninstalled")?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    /// Keeps a file with the operator's own settings, since it may be the only copy.
+    fn remove_configuration(&self, path: &Path, text: &ConfigText) -> Result<()> {
+        if let Some(key) = text.own_keys().find(|key| !is_written_by_setup(key)) {
+            return print(&format!(
+                "kept {}, which has your own settings, such as {key:?}",
+                path.display()
+            ));
+        }
+        files::remove(path)
+            .map_err(|error| Failure::new(format!("cannot remove {}: {error}", path.display())))?;
+        self.verbosity
+            .print(&format!("removed {}", path.display()))?;
+        if let Some(directory) = path.parent()
+            && fs::remove_dir(directory).is_err()
+            && directory.exists()
+        {
+            print(&format!(
+                "kept {}, which has other files",
+                directory.display()
+            ))?;
+        }
+        Ok(())
+    }
+}
+
+/// Fails if a package manager or the operator has put the daemon on this host.
+fn check_installed_by_heddle(binary: Option<&Path>, has_daemon: bool) -> Result<()> {
+    if location::has_package() {
+        return Err(Failure::new(
+            "cannot uninstall: Heddle was installed from a package: run `heddle leave`, then remove the package with apt-get or rpm",
+        ));
+    }
+    if binary.is_none() && has_daemon {
+        return Err(Failure::new(
+            "cannot uninstall: Heddle did not install this host's daemon: run `heddle leave` and `heddle install --uninstall`, then delete the binary",
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if the daemon is in a cluster although this configuration names none. The node would
+/// vanish without leaving it.
+async fn check_no_peers(config: &Config, settings: &Settings) -> Result<()> {
+    let status = api::status(config).await;
+    if status.is_ok_and(|status| !status.peers.is_empty()) {
+        return Err(Failure::new(format!(
+            "cannot uninstall: the daemon has peers, but {} defines no cluster: pass the daemon's configuration with --config, or use --force",
+            settings.config.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Returns whether there is anything to remove.
+///
+/// # Errors
+/// Fails if containers still use the daemon's network or the standalone plugins, because only the
+/// plugins can detach them.
+fn check_removal(config: &Config, options: &Options) -> Result<bool> {
+    check_cleanup(config).map_err(|problem| {
+        let problem = problem.with_remedy(
+            "remove the containers that `heddle pods` lists, then run this command again",
+        );
+        Failure::new(format!("cannot uninstall: {problem}"))
+    })?;
+    let dry_run = Options {
+        dry_run: true,
+        ..options.clone()
+    };
+    let mut notices = Vec::new();
+    installer::run(&dry_run, &mut |notice| notices.push(notice.clone()))?;
+    match notices.first() {
+        Some(Notice::PodsRemain(_)) => Err(Failure::new(
+            "cannot uninstall: containers still use Heddle's plugins: remove them, or remove only the files with `heddle install --uninstall`",
+        )),
+        Some(Notice::NothingToRemove(_)) => Ok(false),
+        _ => Ok(true),
+    }
+}
+
+/// The manual step that removes a node from a cluster it can't leave by itself.
+fn departure_step(config: &Config) -> Option<String> {
+    let node = &config.node_name;
+    match config.membership {
+        MembershipKind::Gossip | MembershipKind::Kubernetes => None,
+        MembershipKind::Static => Some(format!(
+            "next: remove {node} from the nodes file on the other nodes"
+        )),
+        MembershipKind::Etcd => Some(format!(
+            "next: run `heddle forget {node}` on another node to release this node's subnets"
+        )),
+    }
+}

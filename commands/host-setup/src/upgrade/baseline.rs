@@ -1,0 +1,157 @@
+//! What a node could do before an upgrade, and must be able to do after it.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use cli_common::output::{Failure, Result};
+use cni::files::{self, Durability, Limit};
+use diagnosis::api;
+use itertools::Itertools;
+use node_api::config::Config;
+use node_api::state_files::UPGRADE;
+use node_api::status::{PeerState, Status};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of lost peers that the message names.
+const LISTED_PEERS: usize = 5;
+
+/// Stored in a file from an upgrade's first change until it succeeds. Otherwise a rerun would
+/// assume that peers lost in the upgrade had been down all along.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Baseline {
+    ready: bool,
+    peers: BTreeSet<String>,
+}
+
+impl Baseline {
+    /// The baseline of an unfinished upgrade.
+    pub fn load(config: &Config) -> Result<Option<Self>> {
+        let path = UPGRADE.path(&config.state_dir);
+        files::read_json(&path, Limit::Large).map_err(|error| {
+            Failure::new(format!(
+                "cannot read {} ({error}): delete it, and check `heddle peers` after the upgrade",
+                path.display()
+            ))
+        })
+    }
+
+    pub fn save(&self, config: &Config) -> Result<()> {
+        let path = UPGRADE.path(&config.state_dir);
+        files::replace(&path, &serde_json::to_vec(self)?, 0o600, Durability::Fsync)
+            .map_err(|error| Failure::new(format!("cannot write {}: {error}", path.display())))
+    }
+
+    pub fn remove(config: &Config) -> Result<()> {
+        let path = UPGRADE.path(&config.state_dir);
+        files::remove(&path)
+            .map_err(|error| Failure::new(format!("cannot remove {}: {error}", path.display())))
+    }
+
+    /// Adds what the node can do according to `status`.
+    pub fn extend(&mut self, status: &Status) {
+        self.ready |= status.ready;
+        self.peers.extend(reached_peers(status).cloned());
+    }
+
+    pub fn forget_peers(&mut self) {
+        self.peers.clear();
+    }
+
+    /// Returns the first status that meets the baseline.
+    pub async fn wait(&self, config: &Config, timeout: Duration) -> Result<Status> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let cause = match api::status(config).await {
+                Ok(status) => match self.shortfall(&status) {
+                    None => return Ok(status),
+                    Some(cause) => cause,
+                },
+                Err(_) => "the new daemon does not respond: see `journalctl -u heddle`".to_owned(),
+            };
+            if Instant::now() >= deadline {
+                return Err(Failure::new(format!(
+                    "the upgrade is unfinished after {} s: {cause}",
+                    timeout.as_secs()
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// What the node lacks, with the remedy; `None` if it meets the baseline.
+    fn shortfall(&self, status: &Status) -> Option<String> {
+        let node = &status.node;
+        if self.ready && !status.ready {
+            let problem = status.problems.first();
+            let problem = problem.map_or("run `heddle doctor`", String::as_str);
+            return Some(format!("{node} is not ready: {problem}"));
+        }
+        let reached = reached_peers(status).cloned().collect();
+        let lost = self.peers.difference(&reached).collect_vec();
+        if lost.is_empty() {
+            return None;
+        }
+        let mut names = lost.iter().take(LISTED_PEERS).join(", ");
+        if lost.len() > LISTED_PEERS {
+            names += &format!(" and {} more", lost.len() - LISTED_PEERS);
+        }
+        Some(format!(
+            "{node} no longer reaches {names}: fix what `heddle doctor` reports and run `heddle upgrade` again, or add --no-peer-check if the upgrade is not the cause"
+        ))
+    }
+}
+
+/// The peers that answer this node's probes.
+pub fn reached_peers(status: &Status) -> impl Iterator<Item = &String> {
+    let peers = status.peers.iter();
+    peers
+        .filter(|(_, peer)| peer.state == PeerState::Established)
+        .map(|(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::status::Peer;
+
+    use super::*;
+
+    fn status(ready: bool, peers: &[(&str, PeerState)]) -> Status {
+        let mut status = Status {
+            node: "n1".into(),
+            ready,
+            ..Status::default()
+        };
+        for &(name, state) in peers {
+            let peer = Peer {
+                state,
+                ..Peer::default()
+            };
+            status.peers.insert(name.into(), peer);
+        }
+        status
+    }
+
+    #[test]
+    fn upgrade_requires_only_what_worked_before() {
+        use PeerState::{Down, Established, Probing};
+
+        let mut baseline = Baseline::default();
+        let before = status(false, &[("n2", Established), ("n3", Down)]);
+        baseline.extend(&before);
+        assert_eq!(baseline.shortfall(&before), None);
+        for peers in [&[("n2", Probing), ("n3", Established)][..], &[]] {
+            let shortfall = baseline.shortfall(&status(true, peers)).unwrap();
+            assert!(shortfall.starts_with("n1 no longer reaches n2: "));
+        }
+
+        // A second attempt starts from the broken node, and keeps the first one's requirements.
+        let broken = status(true, &[("n2", Down)]);
+        baseline.extend(&broken);
+        assert!(baseline.shortfall(&broken).is_some());
+        baseline.forget_peers();
+        assert_eq!(baseline.shortfall(&broken), None);
+        assert!(baseline.shortfall(&before).unwrap().contains("not ready"));
+    }
+}
