@@ -145,9 +145,7 @@ async fn retire(config: &Config) -> Result<()> {
         if changed_at.elapsed() > patience || (peers == 0 && !list.automatic) {
             return request("/leave").await;
         }
-        // A daemon before 0.5.0 would leave before its successors have copied the grants.
-        let may_hand_over = list.automatic && list.change != ChangeState::Complete && peers > 0;
-        if !may_hand_over && request("/leave").await.is_ok() {
+        if request("/leave").await.is_ok() {
             return Ok(());
         }
         if list.automatic && !is_handover && Instant::now() >= next_resignation {

@@ -50,14 +50,14 @@ pub async fn reload_refusal(
 
 /// Returns `None` if no daemon uses the file. Also tries the default `run_dir`, where the daemon
 /// still listens if `run_dir` itself is the setting that changed.
-pub async fn reload_verdict(
+async fn reload_verdict(
     config: &Config,
     path: &Path,
 ) -> std::result::Result<Option<ReloadVerdict>, client::Error> {
     for run_dir in [&config.run_dir, &Config::default().run_dir] {
         let body = match client::request(run_dir, Method::POST, CHECK_RELOAD).await {
             Ok((status, body)) if status.is_success() => body,
-            // No daemon listens there, or it's 0.2.0 or older and lacks the route.
+            // A daemon that is starting or exiting gives no verdict.
             Ok(_) | Err(client::Error::Connect { .. }) => continue,
             Err(error) => return Err(error),
         };

@@ -14,7 +14,7 @@ use node_api::status::Status;
 use tokio::time::sleep;
 use toml::Table;
 
-use super::check::{is_daemons_file, reload_verdict};
+use super::check::is_daemons_file;
 use crate::settings::Settings;
 use crate::systemd::{has_unit, systemctl};
 
@@ -40,20 +40,14 @@ impl RunningDaemon {
         old: &Config,
         text: &ConfigText,
     ) -> Result<Option<Self>> {
-        let unchanged = |error| Failure::unavailable(format!("nothing was changed: {error}"));
         let verdict = match ask_across_reload(&old.run_dir, text).await {
-            Ok(Some(verdict)) if is_daemons_file(&settings.config, &verdict.reload) => verdict,
-            Ok(Some(_)) | Err(client::Error::Connect { .. }) => return Ok(None),
-            Ok(None) => {
-                let verdict = reload_verdict(old, &settings.config).await;
-                return match verdict.map_err(unchanged)? {
-                    Some(_) => Err(Failure::unavailable(
-                        "nothing was changed: the running daemon is older than this command: restart it first, as with `systemctl restart heddle`",
-                    )),
-                    None => Ok(None),
-                };
+            Ok(verdict) if is_daemons_file(&settings.config, &verdict.reload) => verdict,
+            Ok(_) | Err(client::Error::Connect { .. }) => return Ok(None),
+            Err(error) => {
+                return Err(Failure::unavailable(format!(
+                    "nothing was changed: {error}"
+                )));
             }
-            Err(error) => return Err(unchanged(error)),
         };
         Ok(Some(Self {
             run_dir: old.run_dir.clone(),
@@ -110,7 +104,7 @@ impl RunningDaemon {
 async fn ask_across_reload(
     run_dir: &Path,
     text: &ConfigText,
-) -> std::result::Result<Option<ProposalVerdict>, client::Error> {
+) -> std::result::Result<ProposalVerdict, client::Error> {
     let start = Instant::now();
     let mut patience = RELOAD_GAP;
     loop {
@@ -128,14 +122,12 @@ async fn ask_across_reload(
     }
 }
 
-/// Returns `None` if the daemon is older than 0.5.0 and lacks the route.
 async fn ask(
     run_dir: &Path,
     text: &ConfigText,
-) -> std::result::Result<Option<ProposalVerdict>, client::Error> {
+) -> std::result::Result<ProposalVerdict, client::Error> {
     match client::post(run_dir, CHECK_PROPOSAL, &text.reveal().into()).await? {
-        (StatusCode::OK, body) => Ok(Some(serde_json::from_slice(&body)?)),
-        (StatusCode::NOT_FOUND, _) => Ok(None),
+        (StatusCode::OK, body) => Ok(serde_json::from_slice(&body)?),
         (status, _) => Err(client::Error::Rejected(format!(
             "the daemon responded {status}: try again"
         ))),
@@ -153,8 +145,7 @@ async fn await_start(run_dir: &Path, text: &ConfigText, was_ready: bool) -> Opti
     let start = Instant::now();
     while start.elapsed() < START_TIMEOUT {
         sleep(POLL_INTERVAL).await;
-        let (Ok(Some(verdict)), Some(status)) = (ask(run_dir, text).await, status(run_dir).await)
-        else {
+        let (Ok(verdict), Some(status)) = (ask(run_dir, text).await, status(run_dir).await) else {
             continue;
         };
         let is_unready = was_ready && !status.ready;

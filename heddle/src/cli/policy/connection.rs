@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use cli_common::output::{Failure, Result, exit_code, print, print_error};
 use diagnosis::directory::Directory;
 use diagnosis::trace::service::{self, Client, ClientPort};
-use diagnosis::{client, services};
+use diagnosis::{api, services};
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::escape;
@@ -103,13 +103,7 @@ fn canonical_name(directory: &Directory, text: &str) -> Result<String> {
 /// The DNS answers that the daemon has seen for the pod with this address.
 async fn request_lookups(config: &Config, source: IpAddr) -> Result<Lookups> {
     let path = format!("/policy/lookups/{source}");
-    let response = client::request(&config.run_dir, hyper::Method::GET, &path).await;
-    let (status, body) = response.map_err(Failure::unavailable)?;
-    // Older daemons lack the route.
-    if status == hyper::StatusCode::NOT_FOUND {
-        return Ok(Lookups::default());
-    }
-    Ok(serde_json::from_slice(&body).map_err(client::Error::from)?)
+    api::call(config, hyper::Method::GET, &path).await
 }
 
 /// The local state needed to reach verdicts. Each method that prints verdicts returns whether all
