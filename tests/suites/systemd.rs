@@ -56,6 +56,8 @@ pub fn cases() -> Vec<Case> {
         lifecycle::cluster_is_upgraded_under_traffic_and_uninstalled,
         lifecycle::lost_peer_fails_every_run_until_it_returns,
         lifecycle::killed_upgrade_is_finished_by_the_next_run,
+        lifecycle::unfinished_upgrade_requires_a_peer_until_it_is_forgotten,
+        lifecycle::unsupported_release_is_upgraded_only_without_containers,
         lifecycle::refused_upgrade_changes_nothing,
         lifecycle::operators_changes_survive_upgrade_and_uninstall,
         lifecycle::init_is_brief_unless_it_is_verbose,

@@ -15,7 +15,7 @@ use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
 use crate::settings::Settings;
 use crate::upgrade::reached_peers;
-use crate::{draft, location, process, ranges};
+use crate::{VERSION, draft, location, old_release, process, ranges};
 
 pub async fn gather(settings: &Settings) -> Result<Facts> {
     let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
@@ -33,10 +33,12 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
     let mut handle = Handle::new()?;
     let uplink = inspect::uplink(&mut handle, &config);
     Ok(Facts {
-        version: env!("CARGO_PKG_VERSION").into(),
+        version: VERSION.into(),
         cluster: is_configured.then(|| cluster(&config)),
         installed: installed(),
+        plugins_version: old_release::plugins_version(),
         daemon,
+        containers: old_release::has_containers(&config)?,
         upgrade_unfinished: UPGRADE.path(&config.state_dir).exists(),
         systemd: installer::has_systemd(),
         wireguard: handle.supports_link_kind("wireguard").unwrap_or(false),
@@ -80,20 +82,22 @@ fn installed() -> Option<Installed> {
     Some(Installed {
         path: path.display().to_string(),
         packaged: location::is_packaged(&path),
-        version: installer::version_of(&path).ok(),
+        version: old_release::version_of(&path),
         sha256: sha256(&path),
         plugins_sha256: plugins.and_then(|plugins| sha256(&plugins)),
     })
 }
 
 async fn daemon(config: &Config) -> Option<Daemon> {
-    let status = api::status(config).await.ok()?;
+    let version = client::daemon_version(&config.run_dir).await.ok()?;
+    // The full status of an unsupported release may be unreadable.
+    let status = api::status(config).await.unwrap_or_default();
     let process = client::daemon_process(&config.run_dir).await;
     Some(Daemon {
         sha256: process.and_then(|process| sha256(&process::binary(process))),
         reached_peers: reached_peers(&status).cloned().collect(),
         ready: status.ready,
-        version: status.version,
+        version,
     })
 }
 

@@ -43,6 +43,7 @@ pub struct Init {
 
 impl Init {
     pub async fn run(self, settings: &Settings) -> Result {
+        let launcher = Launcher::new(&self.start, settings).await?;
         let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         // If the file names a cluster, this host is a node already, and the command keeps the file.
         let new_text = if text.names_cluster() {
@@ -52,7 +53,7 @@ impl Init {
         } else {
             Some(self.configure(text, settings).await?)
         };
-        let (status, mut summary) = Launcher::new(&self.start)
+        let (status, mut summary) = launcher
             .launch(settings, new_text.as_ref(), Role::First)
             .await?;
         let config = settings.load()?;

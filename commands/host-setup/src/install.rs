@@ -15,10 +15,10 @@ use node_api::escape;
 pub use self::daemon_files::Documents;
 use self::daemon_files::daemon_files;
 use crate::cleanup::remove_daemon_objects;
-use crate::location;
 use crate::settings::Settings;
 use crate::systemd::UNIT_DIRECTORY;
 use crate::verbosity::Verbosity;
+use crate::{location, old_release};
 
 /// The options of `heddle install`, whose help describes them.
 #[derive(Debug)]
@@ -37,6 +37,9 @@ pub struct Install {
 
 impl Install {
     pub async fn run(self, settings: &Settings) -> Result {
+        if self.daemon && !self.uninstall {
+            old_release::check_before_install(settings).await?;
+        }
         let options = self.options(settings)?;
         // The installer removes only files. What the daemon created on the node is removed first,
         // and only if the daemon's directory has the manifest of an installation.

@@ -21,7 +21,7 @@ use crate::settings::Settings;
 
 /// Makes this host a node of the token's cluster, or repairs it if it already is one.
 pub async fn join(token: &Token, settings: &Settings, options: &SetupOptions) -> Result<()> {
-    let launcher = Launcher::new(options);
+    let launcher = Launcher::new(options, settings).await?;
     let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
     if text.names_cluster() {
         rejoin::run(token, text, settings, &launcher).await

@@ -15,13 +15,13 @@ use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
 use node_api::status::Status;
 use overlay_daemon::commands::{Arrival, begin_installation};
 
-use crate::firewall;
 use crate::install::{self, Documents};
 use crate::readiness::{self, Role};
 use crate::settings::Settings;
 use crate::summary::Summary;
 use crate::systemd::{UNIT_CONFIG, has_unit, systemctl};
 use crate::verbosity::Verbosity;
+use crate::{firewall, old_release};
 
 const PLAIN_TRAFFIC: &str = "caution: traffic between public addresses is unencrypted
   This node or a peer uses a public address, so others can read and forge
@@ -48,11 +48,15 @@ pub struct Launcher<'a> {
 }
 
 impl<'a> Launcher<'a> {
-    pub fn new(options: &'a SetupOptions) -> Self {
-        Self {
+    /// Fails if the installation would be refused, so call this before the first change.
+    pub async fn new(options: &'a SetupOptions, settings: &Settings) -> Result<Self> {
+        if !options.no_install {
+            old_release::check_before_install(settings).await?;
+        }
+        Ok(Self {
             options,
             has_reported_firewall: Cell::new(false),
-        }
+        })
     }
 
     /// Opens what the configuration needs in the host's firewall, unless `--no-firewall` is given.

@@ -10,6 +10,7 @@
 //! - `settings`, `verbosity`: the options that the commands share
 //! - `systemd`, `service`, `process`: the units, stopping the daemon, and its process
 //! - [`location`]: where the binaries are installed
+//! - `old_release`: refuses to replace an unsupported release under running containers
 //! - `firewall`: Heddle's rules in ufw and firewalld
 //! - [`cleanup`]: removes what the daemon created
 //! - `install`: installs the binaries and units, through the `installer` crate
@@ -43,6 +44,7 @@ mod join;
 mod launch;
 mod leave;
 pub mod location;
+mod old_release;
 mod process;
 mod ranges;
 mod readiness;
@@ -64,3 +66,5 @@ pub use settings::Settings;
 pub use systemd::UNIT_CONFIG;
 pub use uninstall::Uninstall;
 pub use verbosity::Verbosity;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,6 +1,6 @@
 //! The daemon's process, for the commands that replace or remove its binary.
 
-use std::fs;
+use std::ffi::OsStr;
 use std::path::PathBuf;
 
 use cli_common::output::{Failure, Result};
@@ -8,9 +8,10 @@ use diagnosis::api::is_daemon_running;
 use diagnosis::client;
 use nix::unistd::Pid;
 use node_api::config::Config;
+use procfs::process::Process;
 
 /// kubelet sets this variable in each container.
-const POD_VARIABLE: &[u8] = b"KUBERNETES_SERVICE_HOST=";
+const POD_VARIABLE: &str = "KUBERNETES_SERVICE_HOST";
 
 /// The running daemon.
 ///
@@ -41,7 +42,6 @@ pub fn binary(process: Pid) -> PathBuf {
 
 fn is_in_pod(process: Pid) -> bool {
     // A process that just exited has no environment.
-    let environment = fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
-    let mut variables = environment.split(|byte| *byte == 0);
-    variables.any(|variable| variable.starts_with(POD_VARIABLE))
+    let environment = Process::new(process.as_raw()).and_then(|process| process.environ());
+    environment.is_ok_and(|variables| variables.contains_key(OsStr::new(POD_VARIABLE)))
 }

@@ -18,8 +18,13 @@ pub struct Facts {
     pub cluster: Option<Cluster>,
     /// The installed binaries; null if there are none.
     pub installed: Option<Installed>,
+    /// The version of the installed `heddle-cni`; null if it is missing or cannot be run.
+    pub plugins_version: Option<String>,
     /// The running daemon; null if none responds.
     pub daemon: Option<Daemon>,
+    /// Whether running containers are connected through Heddle.
+    #[serde(default)]
+    pub containers: bool,
     /// Whether `heddle upgrade` was interrupted, or failed its check of the peers.
     pub upgrade_unfinished: bool,
     /// Whether systemd manages the host.

@@ -11,14 +11,13 @@
 //! - `run`: the order of the steps, and the output
 //! - `plan`: what to do, as a pure function of the facts
 //! - `host`: the commands that run on a host
-//! - `shell`, `password`: the connection, and the prompt for sudo's password
+//! - `shell`: the connection, and becoming root
 //! - `binaries`, `destination`: the local input
 
 mod binaries;
 mod destination;
 pub mod facts;
 mod host;
-mod password;
 mod plan;
 mod run;
 mod shell;

@@ -9,6 +9,7 @@ use gossip::transit::is_private;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::release::{OLDEST_SUPPORTED, is_too_old};
 
 use crate::facts::{Cluster, MembershipState};
 use crate::{Destination, Facts, Options, VERSION};
@@ -58,6 +59,10 @@ pub enum HostProblem {
     OtherBinaries(String),
     #[error("it has Heddle {0}, which is newer than {VERSION}: run this command with that version")]
     Newer(String),
+    #[error(
+        "it has Heddle {0} and running containers: upgrade it to {OLDEST_SUPPORTED} first, or stop its containers"
+    )]
+    TooOld(String),
     #[error("it has a package of another version: install {VERSION} with its package manager")]
     OtherPackage,
     #[error("it does not run systemd: run `heddle init` or `heddle join` on it, and leave it out")]
@@ -162,6 +167,12 @@ fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
         .find(|other| installer::is_newer(other, VERSION))
     {
         return Err(HostProblem::Newer(newer.to_owned()));
+    }
+    let mut versions = host.versions().chain(facts.plugins_version.as_deref());
+    if facts.containers
+        && let Some(old) = versions.find(|version| is_too_old(version))
+    {
+        return Err(HostProblem::TooOld(old.to_owned()));
     }
     if facts.package().is_some() && !host.is_current() {
         return Err(HostProblem::OtherPackage);

@@ -14,7 +14,7 @@ use cli_common::output::{Failure, Result};
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-use crate::{Destination, password, report};
+use crate::{Destination, report};
 
 /// None of these affect users, keys or host keys, so `ssh` authenticates as usual. As with `scp`,
 /// an alias's remote command and port forwardings are ignored.
@@ -115,11 +115,14 @@ impl Shell {
                 return Err(Failure::new("sudo did not accept the password"));
             }
             let prompt = format!("{}: password for sudo: ", self.destination);
-            let password = password::ask(&prompt).map_err(|error| match error.kind() {
-                ErrorKind::Interrupted => Failure::new("no password was entered"),
-                _ => Failure::new("sudo needs a password, and there is no terminal to ask on"),
-            })?;
-            self.send(&password)?;
+            let password =
+                rpassword::prompt_password(prompt).map_err(|error| match error.kind() {
+                    ErrorKind::Interrupted | ErrorKind::UnexpectedEof => {
+                        Failure::new("no password was entered")
+                    }
+                    _ => Failure::new("sudo needs a password, and there is no terminal to ask on"),
+                })?;
+            self.send(format!("{password}\n").as_bytes())?;
             has_sent_password = true;
         }
         self.run(":").map(drop)

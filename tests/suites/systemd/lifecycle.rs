@@ -23,6 +23,7 @@ ExecStartPre=+/usr/sbin/nft "add table inet cut; add chain inet cut in { type fi
 "#;
 /// The plugin directory of Debian's containerd.
 const PLUGINS: &str = "/usr/lib/cni/heddle-cni";
+const BASELINE: &str = "/var/lib/heddle/upgrade.json";
 const DROP_IN: &str = "/etc/systemd/system/heddle.service.d/test.conf";
 
 /// n1 runs Docker. n3 is switched off while the others are upgraded.
@@ -111,6 +112,54 @@ pub fn lost_peer_fails_every_run_until_it_returns() -> Result {
     expect_upgraded(host)
 }
 
+/// n2 stays off for longer than `grace_seconds`, so the status of n1 no longer lists it.
+pub fn unfinished_upgrade_requires_a_peer_until_it_is_forgotten() -> Result {
+    let fabric = fabric()?;
+    let mut hosts = cluster(&fabric, PREVIOUS, 2)?;
+    hosts[0].sh("heddle config set grace_seconds 1")?;
+    hosts[1].power_off()?;
+    let host = &hosts[0];
+    host.write(BASELINE, r#"{"ready":true,"peers":["n2"]}"#)?;
+    let impatient = format!("{UPGRADE} --wait 5");
+    expect_refusal(host, &impatient, "n1 no longer reaches n2")?;
+    wait::until(TIMEOUT, "the end of the grace period", || {
+        host.sh("heddle status --wait 10 >/dev/null; ! heddle nodes | grep '^n2 '")
+    })?;
+    expect_refusal(host, &impatient, "n1 no longer reaches n2")?;
+
+    host.sh("heddle forget --force n2")?;
+    wait::until(TIMEOUT, "the upgrade", || host.sh(&impatient))?;
+    expect_upgraded(host)
+}
+
+/// The unsupported release is an imitation: a script in place of the installed binary.
+pub fn unsupported_release_is_upgraded_only_without_containers() -> Result {
+    let fabric = fabric()?;
+    let host = machine(&fabric, PREVIOUS, 1)?;
+    host.sh("/root/old/heddle init
+        ip netns add web; heddle cnitool add heddle /run/netns/web
+        rm /usr/local/bin/heddle")?;
+    host.write("/usr/local/bin/heddle", "#!/bin/sh\necho heddle 0.0.9\n")?;
+    host.sh("chmod +x /usr/local/bin/heddle")?;
+    let before = host.sh(INVOCATIONS)?;
+    for arguments in ["upgrade", "upgrade --force", "install --daemon", "init"] {
+        let command = format!("/root/new/heddle {arguments}");
+        expect_refusal(&host, &command, "has Heddle 0.0.9 and running containers")?;
+    }
+    host.sh(&format!(
+        "cmp /root/old/heddle-cni {PLUGINS}; test ! -e {BASELINE}"
+    ))?;
+    assert_eq!(host.sh(INVOCATIONS)?, before);
+
+    // The container ends without a DEL, so its lease stays.
+    host.sh("ip netns delete web; ls /var/lib/cni/networks/heddle/10.*")?;
+    wait::until(TIMEOUT, "the end of the veth pair", || {
+        host.sh("! ip -brief link | grep '^veth'")
+    })?;
+    host.sh(UPGRADE)?;
+    expect_upgraded(&host)
+}
+
 /// The host has another prefix than the default.
 pub fn killed_upgrade_is_finished_by_the_next_run() -> Result {
     let fabric = fabric()?;
@@ -118,7 +167,7 @@ pub fn killed_upgrade_is_finished_by_the_next_run() -> Result {
     let install = "/root/old/heddle install --daemon --prefix /opt/h";
     host.sh(&format!("{install}; /opt/h/bin/heddle init"))?;
     for stage in [
-        "test -e /var/lib/heddle/upgrade.json",
+        &format!("test -e {BASELINE}"),
         &format!("cmp -s /root/new/heddle-cni {PLUGINS}"),
         "cmp -s /root/new/heddle /opt/h/bin/heddle",
         "test ! -e /proc/$daemon",
@@ -181,9 +230,12 @@ pub fn daemon_outside_the_unit_is_neither_started_nor_stopped() -> Result {
     let fabric = fabric()?;
     let host = machine(&fabric, PREVIOUS, 1)?;
     host.sh("/root/old/heddle init; systemctl stop heddle")?;
+    // An earlier upgrade has failed.
+    host.write(BASELINE, r#"{"ready":true,"peers":[]}"#)?;
     let output = host.sh(UPGRADE)?;
     ensure!(output.contains("was not started"), "{output}");
     host.sh("cmp /root/new/heddle /usr/local/bin/heddle; ! systemctl is-active heddle")?;
+    host.sh(&format!("test ! -e {BASELINE}"))?;
     expect_upgraded_service(&host, "heddle-docker")?;
 
     host.sh("/root/old/heddle install --daemon; systemd-run --unit own heddle daemon")?;
@@ -319,7 +371,7 @@ fn expect_upgraded(host: &Machine) -> Result {
     expect_upgraded_service(host, "heddle")?;
     expect_upgraded_service(host, "heddle-docker")?;
     host.sh(&format!(
-        "cmp /root/new/heddle-cni {PLUGINS}; test ! -e /var/lib/heddle/upgrade.json"
+        "cmp /root/new/heddle-cni {PLUGINS}; test ! -e {BASELINE}"
     ))?;
     Ok(())
 }

@@ -55,8 +55,9 @@ fn fresh_hosts_become_a_cluster_once() -> Result {
     assert!(screen.contains("did not accept the password"), "{screen}");
     let screen = site.type_into(&format!("{command}; stty -a"), "half\\003")?;
     let screen = screen.stdout;
-    assert!(screen.contains("no password was entered"), "{screen}");
     assert!(screen.contains(" echo ") && !screen.contains("-isig"));
+    let screen = site.type_into(&command, "\\004")?.stdout;
+    assert!(screen.contains("no password was entered"), "{screen}");
 
     let keys = format!("{PASSWORD}\\n");
     let output = site.type_into(&command, &keys)?;
@@ -149,5 +150,12 @@ fn refusals_change_nothing() -> Result {
     let facts: Value = serde_json::from_str(&facts)?;
     assert_eq!(facts["cluster"]["standing"], "member");
     assert_eq!(facts["daemon"], Value::Null);
-    Ok(())
+
+    // A script in place of the installed binary imitates an unsupported release.
+    site.hosts[0].sh("systemctl start heddle
+        ip netns add web; heddle cnitool add heddle /run/netns/web
+        rm /usr/local/bin/heddle")?;
+    site.hosts[0].write("/usr/local/bin/heddle", "#!/bin/sh\necho heddle 0.0.9\n")?;
+    site.hosts[0].sh("chmod +x /usr/local/bin/heddle")?;
+    expect("host3 host1", "host1: it has Heddle 0.0.9 and running")
 }

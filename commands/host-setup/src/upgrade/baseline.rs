@@ -1,6 +1,7 @@
 //! What a node could do before an upgrade, and must be able to do after it.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Result};
@@ -19,10 +20,10 @@ const LISTED_PEERS: usize = 5;
 
 /// Stored in a file from an upgrade's first change until it succeeds. Otherwise a rerun would
 /// assume that peers lost in the upgrade had been down all along.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Baseline {
-    ready: bool,
-    peers: BTreeSet<String>,
+    pub ready: bool,
+    pub peers: BTreeSet<String>,
 }
 
 impl Baseline {
@@ -49,14 +50,27 @@ impl Baseline {
             .map_err(|error| Failure::new(format!("cannot remove {}: {error}", path.display())))
     }
 
-    /// Adds what the node can do according to `status`.
-    pub fn extend(&mut self, status: &Status) {
-        self.ready |= status.ready;
-        self.peers.extend(reached_peers(status).cloned());
+    /// The time since the baseline was saved; zero if that is unknown, or the clock was set back.
+    pub fn age(config: &Config) -> Duration {
+        let file = fs::metadata(UPGRADE.path(&config.state_dir));
+        let saved = file.and_then(|file| file.modified()).ok();
+        saved
+            .and_then(|time| time.elapsed().ok())
+            .unwrap_or_default()
     }
 
-    pub fn forget_peers(&mut self) {
-        self.peers.clear();
+    /// What the node can do according to `status`.
+    pub fn of(status: &Status) -> Self {
+        Self {
+            ready: status.ready,
+            peers: reached_peers(status).cloned().collect(),
+        }
+    }
+
+    /// Adds the requirements of `other`.
+    pub fn extend(&mut self, other: &Self) {
+        self.ready |= other.ready;
+        self.peers.extend(other.peers.iter().cloned());
     }
 
     /// Returns the first status that meets the baseline.
@@ -133,13 +147,20 @@ mod tests {
         status
     }
 
+    /// The previous release reads and writes the same file.
+    #[test]
+    fn file_format_is_stable() {
+        let json = r#"{"ready":true,"peers":["n2"]}"#;
+        let baseline: Baseline = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&baseline).unwrap(), json);
+    }
+
     #[test]
     fn upgrade_requires_only_what_worked_before() {
         use PeerState::{Down, Established, Probing};
 
-        let mut baseline = Baseline::default();
         let before = status(false, &[("n2", Established), ("n3", Down)]);
-        baseline.extend(&before);
+        let mut baseline = Baseline::of(&before);
         assert_eq!(baseline.shortfall(&before), None);
         for peers in [&[("n2", Probing), ("n3", Established)][..], &[]] {
             let shortfall = baseline.shortfall(&status(true, peers)).unwrap();
@@ -148,9 +169,9 @@ mod tests {
 
         // A second attempt starts from the broken node, and keeps the first one's requirements.
         let broken = status(true, &[("n2", Down)]);
-        baseline.extend(&broken);
+        baseline.extend(&Baseline::of(&broken));
         assert!(baseline.shortfall(&broken).is_some());
-        baseline.forget_peers();
+        baseline.peers.clear();
         assert_eq!(baseline.shortfall(&broken), None);
         assert!(baseline.shortfall(&before).unwrap().contains("not ready"));
     }

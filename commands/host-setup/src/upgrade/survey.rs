@@ -1,0 +1,142 @@
+//! Gathers the facts from which an upgrade is planned. Nothing here changes the host.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use cli_common::output::{Failure, Result};
+use diagnosis::doctor::settled_status;
+use diagnosis::{api, client};
+use nix::unistd::Pid;
+use node_api::config::{Config, MembershipKind};
+use node_api::release::is_too_old;
+use node_api::status::Status;
+use overlay_daemon::inspect::known_nodes;
+
+use super::baseline::Baseline;
+use super::plan::{Daemon, Facts, Installed, Unfinished};
+use crate::systemd::Unit;
+use crate::{VERSION, location, old_release, process};
+
+/// This binary, even after the installation has replaced its file.
+const THIS_BINARY: &str = "/proc/self/exe";
+
+pub async fn survey(config: &Config) -> Result<Facts> {
+    let unit = Unit::find_when_idle("heddle").await?;
+    let process = process::host_daemon(config).await?;
+    let unfinished = Baseline::load(config)?.map(|baseline| Unfinished {
+        baseline,
+        age: Baseline::age(config),
+    });
+    let installed = location::installed_binary().map(installed).transpose()?;
+    let daemon = match process {
+        Some(process) if is_running_this_binary(process) => {
+            let mut daemon = Daemon {
+                is_this_binary: true,
+                is_run_by_unit: unit.process == Some(process),
+                version: VERSION.to_owned(),
+                ..Daemon::default()
+            };
+            // The check of the unfinished upgrade waits for a daemon that does not respond yet.
+            if unfinished.is_some()
+                && let Ok(status) = settled_status(&config.run_dir).await
+            {
+                daemon.members = members(config, &status);
+            }
+            Some(daemon)
+        }
+        Some(process) => Some(other_daemon(config, process, unit).await?),
+        None => None,
+    };
+    Ok(Facts {
+        installed,
+        has_package: location::has_package(),
+        plugins_version: old_release::plugins_version(),
+        has_containers: old_release::has_containers(config)?,
+        daemon,
+        is_unit_started: unit.is_started,
+        unfinished,
+    })
+}
+
+fn installed(path: PathBuf) -> Result<Installed> {
+    let is_this_binary = is_this_binary(&path);
+    let new_plugins = new_plugins(is_this_binary)?;
+    Ok(Installed {
+        is_this_binary,
+        version: old_release::version_of(&path),
+        has_new_plugins: are_installed(&new_plugins),
+        new_plugins,
+        path,
+    })
+}
+
+/// Describes a daemon that runs another binary.
+async fn other_daemon(config: &Config, process: Pid, unit: Unit) -> Result<Daemon> {
+    let version = client::daemon_version(&config.run_dir).await;
+    let mut daemon = Daemon {
+        is_run_by_unit: unit.process == Some(process),
+        version: version.map_err(Failure::unavailable)?,
+        ..Daemon::default()
+    };
+    if is_too_old(&daemon.version) {
+        // Its peers are probably as old, so the new daemon is not expected to reach them. Its
+        // full status may be unreadable.
+        daemon.baseline.ready = api::status(config).await.is_ok_and(|status| status.ready);
+        return Ok(daemon);
+    }
+    // A daemon that has just started reaches no peer yet, and would give an empty baseline.
+    let status = settled_status(&config.run_dir)
+        .await
+        .map_err(Failure::unavailable)?;
+    daemon.baseline = Baseline::of(&status);
+    daemon.members = members(config, &status);
+    Ok(daemon)
+}
+
+/// `None` if the node is not ready, because it may then not know its cluster.
+fn members(config: &Config, status: &Status) -> Option<BTreeSet<String>> {
+    if !status.ready {
+        return None;
+    }
+    let mut members: BTreeSet<_> = status.peers.keys().cloned().collect();
+    if config.membership == MembershipKind::Gossip {
+        // The status omits a member that has been unreachable for `grace_seconds`.
+        members.extend(known_nodes(config).ok()?);
+    }
+    Some(members)
+}
+
+/// The `heddle-cni` to install. A new one is required unless this binary is already installed.
+fn new_plugins(is_installed: bool) -> Result<PathBuf> {
+    let binary = env::current_exe()?;
+    let beside = binary.with_file_name("heddle-cni");
+    if is_installed && !beside.is_file() {
+        return location::installed_plugins();
+    }
+    if !beside.is_file() || installer::version_of(&beside)? != VERSION {
+        return Err(Failure::new(format!(
+            "cannot upgrade: {} is missing or is not version {VERSION}: copy both new binaries into one directory",
+            beside.display()
+        )));
+    }
+    Ok(beside)
+}
+
+fn are_installed(plugins: &Path) -> bool {
+    location::installed_plugins().is_ok_and(|installed| have_same_content(plugins, &installed))
+}
+
+pub fn is_running_this_binary(process: Pid) -> bool {
+    is_this_binary(&process::binary(process))
+}
+
+/// Builds from source share a version number, so the contents are compared.
+fn is_this_binary(path: &Path) -> bool {
+    have_same_content(path, Path::new(THIS_BINARY))
+}
+
+/// False if either file cannot be read.
+fn have_same_content(one: &Path, other: &Path) -> bool {
+    matches!((fs::read(one), fs::read(other)), (Ok(one), Ok(other)) if one == other)
+}
