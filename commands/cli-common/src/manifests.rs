@@ -1,8 +1,8 @@
 //! Reads and writes policies as kubectl manifests.
 //!
 //! `files` reads the bytes, and `documents` splits them into objects. This module finds the kind of
-//! each object, checks it against the shapes in `api`, and converts it to a policy. `yaml` writes
-//! suggested policies.
+//! each object, checks it against the shapes in `api`, and converts it to a policy.
+//! `suggestion` writes suggested policies.
 //!
 //! Anything that the API server would reject is an error here. So is an unknown field, because
 //! ignoring it would change the policy's meaning.
@@ -11,9 +11,9 @@ mod api;
 mod documents;
 mod files;
 mod shape;
+mod suggestion;
 #[cfg(test)]
 mod tests;
-mod yaml;
 
 use flows::AnyPolicy;
 use serde_json::Value;
@@ -21,7 +21,7 @@ use serde_json::Value;
 pub use self::documents::objects;
 pub use self::files::read_each;
 pub use self::shape::Mistake;
-pub use self::yaml::write;
+pub use self::suggestion::write;
 
 /// The other kinds in the policies' API groups. Any unlisted kind in these groups is treated as a
 /// typo.
