@@ -271,7 +271,9 @@ mod tests {
     fn pod_has_the_configuration_of_the_daemon_but_not_its_token_or_priority() {
         let text = include_str!("../../../conf/kubernetes/base/daemonset.yaml")
             .replace("{path: /etc/cni/net.d", "{path: /run/multus/cni/net.d");
-        let daemon_set: Value = serde_saphyr::from_str(&text).unwrap();
+        let daemon_set: Value = k8s_access::documents::parse(text.as_bytes())
+            .unwrap()
+            .remove(0);
         let mut daemon = daemon_set["spec"]["template"].clone();
         daemon["spec"]["imagePullSecrets"] = json!([{"name": "registry"}]);
 

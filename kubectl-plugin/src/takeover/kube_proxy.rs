@@ -50,12 +50,8 @@ impl KubeProxy {
         let invalid = |cause: &str| {
             Problem::new(SUBJECT, cause).with_remedy("use the file that its flag --config names")
         };
-        let documents: Vec<Value> =
-            k8s_access::documents::parse(text.as_ref()).map_err(|error| {
-                let message = error.to_string();
-                let first_line = message.lines().next().unwrap_or_default();
-                invalid(first_line)
-            })?;
+        let documents = k8s_access::documents::parse(text.as_ref())
+            .map_err(|error| invalid(&error.to_string()))?;
         let found = documents
             .into_iter()
             .find(|document| document["kind"] == "KubeProxyConfiguration");

@@ -60,9 +60,10 @@ pub async fn run(plugin: &CredentialPlugin, supervision: Supervision) -> Result<
             "its output is not an ExecCredential with a status",
         )
     };
-    let credentials = documents::parse::<ExecCredential>(&output).map_err(|_| invalid())?;
-    let first = credentials.into_iter().next().ok_or_else(invalid)?;
-    Ok(first.status)
+    let documents = documents::parse(&output).map_err(|_| invalid())?;
+    let first = documents.first().ok_or_else(invalid)?;
+    let credential = ExecCredential::deserialize(first).map_err(|_| invalid())?;
+    Ok(credential.status)
 }
 
 /// Builds the plugin's command line and environment. The plugin inherits stdin only if a person is

@@ -213,14 +213,15 @@ fn take_authorization(user: &mut User) -> Result<Option<HeaderValue>, Problem> {
 
 /// The `Authorization` header for the token in `file`; `None` if the file is empty.
 fn bearer_of_file(file: &Path) -> Result<Option<HeaderValue>, Problem> {
-    let content = documents::load(file).map_err(|error| Problem::new(file.display(), error))?;
-    bearer(&String::from_utf8_lossy(&content))
+    let token = documents::load(file)
+        .and_then(|bytes| documents::decode(&bytes))
+        .map_err(|error| Problem::new(file.display(), error))?;
+    bearer(&token)
 }
 
-/// The `Authorization` header for a token, with any byte order mark and surrounding whitespace
-/// stripped.
+/// The `Authorization` header for a token, without any surrounding whitespace.
 fn bearer(token: &str) -> Result<Option<HeaderValue>, Problem> {
-    authorization("Bearer", token.trim_start_matches('\u{feff}').trim())
+    authorization("Bearer", token.trim())
 }
 
 /// The `Authorization` header value; `None` for an empty token.
@@ -266,6 +267,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn token_file_is_decoded_and_invalid_bytes_are_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let header = |bytes: &[u8]| {
+            std::fs::write(&file, bytes).unwrap();
+            bearer_of_file(file.path())
+        };
+        assert_eq!(header(b"\xef\xbb\xbfab\r\n").unwrap().unwrap(), "Bearer ab");
+        assert_eq!(header(b"\xff\xfea\0b\0\n\0").unwrap().unwrap(), "Bearer ab");
+        assert!(header(b"a\xe9b").unwrap_err().to_string().contains("UTF-8"));
+    }
 
     #[test]
     fn each_value_of_the_impersonated_user_is_a_header() {

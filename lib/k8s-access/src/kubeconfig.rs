@@ -9,7 +9,6 @@ use base::{Problem, error_chain};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use secrecy::ExposeSecret;
-use serde_json::Value;
 
 use self::format::Cluster;
 pub(crate) use self::format::{AuthProvider, CredentialPlugin, InteractiveMode};
@@ -21,15 +20,7 @@ pub(crate) const SUBJECT: &str = "kubeconfig";
 
 /// Reads a file. An empty value counts as absent, and paths are relative to the file.
 pub fn read(path: &Path) -> Result<Kubeconfig, Problem> {
-    let parts = read_documents(path).map_err(|error| match error {
-        // The parser's message is left out, because it can quote a secret.
-        Error::Syntax(line, _) => Problem::new(
-            path.display(),
-            format!("line {line} is not valid in a kubeconfig"),
-        )
-        .with_remedy("`kubectl config view` names the mistake"),
-        error => Problem::new(path.display(), error),
-    })?;
+    let parts = read_documents(path).map_err(|error| Problem::new(path.display(), error))?;
     let mut file = merge(parts);
     let directory = path.parent().unwrap_or(path);
     for named in &mut file.clusters {
@@ -48,26 +39,7 @@ pub fn read(path: &Path) -> Result<Kubeconfig, Problem> {
 /// The YAML documents of a file, each of which is a kubeconfig.
 fn read_documents(path: &Path) -> Result<Vec<Kubeconfig>, Error> {
     let bytes = documents::load(path)?;
-    documents::parse(&bytes).or_else(|error| as_json(&bytes).ok_or(error))
-}
-
-/// Fallback that parses a file the way kubectl does: convert it to JSON first, which drops
-/// duplicate keys, and treat `null` as absent. If this also fails, the caller reports the first
-/// attempt's error, which has a line number.
-fn as_json(bytes: &[u8]) -> Option<Vec<Kubeconfig>> {
-    fn remove_nulls(value: &mut Value) {
-        match value {
-            Value::Object(fields) => {
-                fields.retain(|key, value| !value.is_null() || key == "extension");
-                fields.values_mut().for_each(remove_nulls);
-            }
-            Value::Array(items) => items.iter_mut().for_each(remove_nulls),
-            _ => {}
-        }
-    }
-    let mut parts = Value::Array(documents::parse(bytes).ok()?);
-    remove_nulls(&mut parts);
-    serde_json::from_value(parts).ok()
+    documents::parse_yaml(&documents::decode(&bytes)?)
 }
 
 /// Merges kubeconfigs. The first `current-context` wins, and so does the first entry with a given

@@ -2,3 +2,4 @@
 
 pub mod access;
 pub mod identity;
+pub mod nodes_file;

@@ -10,12 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_util::ticks;
-use cni::files::{self, Limit};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use inotify::{EventOwned, Inotify, WatchMask};
 use itertools::{EitherOrBoth, Itertools};
 use node_api::config::{Config, shorten};
-use node_api::host::access;
+use node_api::host::{access, nodes_file};
 use node_api::view::{validate_node, validate_pod_cidr};
 use node_api::{KnownAddresses, Node, Problem};
 use tokio::sync::watch;
@@ -100,8 +99,7 @@ fn reuse_unchanged(nodes: &mut [Arc<Node>], previous: &[Arc<Node>]) {
 
 fn read(path: &Path) -> Result<String, Problem> {
     access::check_readable("\"nodes_file\"", path)?;
-    files::read_text_up_to(path, Limit::Nodes)
-        .map_err(|error| invalid(path, format!("cannot read it: {error}")))
+    nodes_file::read(path).map_err(|error| invalid(path, format!("cannot read it: {error}")))
 }
 
 /// Validates the file for `heddle config check`. This also fails on other nodes' invalid entries,

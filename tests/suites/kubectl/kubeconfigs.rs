@@ -129,7 +129,7 @@ pub fn mistakes_reveal_no_secret() -> Result {
         ),
         (
             "exec: {API, command: ./login, args: SECRET}",
-            "is not valid in a kubeconfig",
+            r#""args" must be a list"#,
         ),
         (r#"token: "a\nSECRET""#, "line break"),
         (

@@ -25,7 +25,8 @@ pub(super) struct NamedCluster {
 #[derive(Debug, Deserialize)]
 pub(super) struct NamedUser {
     pub name: String,
-    pub user: Option<User>,
+    /// Boxed, so that an entry without a user takes little memory.
+    pub user: Option<Box<User>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -131,7 +132,7 @@ mod tests {
                     users:\n\
                     clusters:\n\
                     - name: 2027\n  cluster: {insecure-skip-tls-verify: \"true\"}\n";
-        let files: Vec<Kubeconfig> = documents::parse(text.as_bytes()).unwrap();
+        let files: Vec<Kubeconfig> = documents::parse_yaml(text).unwrap();
         let named = &files[0].clusters[0];
         assert_eq!(named.name, "2027");
         assert_eq!(
@@ -139,5 +140,45 @@ mod tests {
             Some(true)
         );
         assert!(files[0].contexts.is_empty() && files[0].users.is_empty());
+    }
+
+    #[test]
+    fn strings_keep_their_spelling_and_extensions_their_types() {
+        let text = "users: [{name: a, name: 1.10, user: {as: 0123, as-groups: [no]}}]\n\
+                    clusters: [{name: a, cluster: {extensions: [{name: a, extension: {a: 1, b: null}}]}}]";
+        let files: Vec<Kubeconfig> = documents::parse_yaml(text).unwrap();
+        let named = &files[0].users[0];
+        let user = named.user.as_ref().unwrap();
+        assert_eq!(named.name, "1.10");
+        assert_eq!(user.impersonate.as_deref(), Some("0123"));
+        assert_eq!(user.impersonate_groups, Some(vec!["no".to_owned()]));
+        let cluster = files[0].clusters[0].cluster.as_ref().unwrap();
+        let extension = &cluster.extensions.as_ref().unwrap()[0].extension;
+        assert_eq!(*extension, Some(serde_json::json!({"a": 1, "b": null})));
+    }
+
+    #[test]
+    fn wrong_type_is_reported_with_line_and_key_but_without_the_value() {
+        for (user, expected) in [
+            ("SECRET", r#""user" must be a mapping"#),
+            ("{token: [SECRET]}", r#""token" must be a string"#),
+            ("{exec: {args: SECRET}}", r#""args" must be a list"#),
+            (
+                "{exec: {provideClusterInfo: SECRET}}",
+                r#""provideClusterInfo" must be true or false"#,
+            ),
+            (
+                "{exec: {interactiveMode: SECRET}}",
+                r#""interactiveMode" must be one of Never, IfAvailable, Always"#,
+            ),
+            (
+                "{auth-provider: {config: {a: SECRET}}}",
+                r#""auth-provider" has an entry without "name""#,
+            ),
+        ] {
+            let text = format!("users:\n- name: a\n  user: {user}\n");
+            let error = documents::parse_yaml::<Kubeconfig>(&text).unwrap_err();
+            assert_eq!(error.to_string(), format!("line 3: {expected}"));
+        }
     }
 }

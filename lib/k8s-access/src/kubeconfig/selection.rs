@@ -120,7 +120,7 @@ impl Kubeconfig {
     fn user(&self) -> Option<&User> {
         let name = self.context()?.user.as_ref()?;
         let named = self.users.iter().find(|named| named.name == *name)?;
-        named.user.as_ref()
+        named.user.as_deref()
     }
 }
 

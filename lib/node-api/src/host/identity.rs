@@ -95,7 +95,7 @@ fn listed_endpoints(nodes_file: &Path, name: &str) -> Option<Vec<IpAddr>> {
     struct File {
         node: Vec<StoredIdentity>,
     }
-    let text = files::read_text_up_to(nodes_file, Limit::Nodes).ok()?;
+    let text = super::nodes_file::read(nodes_file).ok()?;
     let file: File = toml::from_str(&text).ok()?;
     let entry = file.node.into_iter().find(|entry| entry.name == name)?;
     Some(entry.endpoints)

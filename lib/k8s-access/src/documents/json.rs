@@ -1,0 +1,110 @@
+//! Parses a sequence of JSON values. serde_json has no limits, so a first pass measures the values
+//! without storing them.
+
+use std::fmt;
+
+use serde::de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::{Deserializer, Value};
+
+use super::limits::{Limit, Size};
+
+/// The inner error means that the text is not JSON.
+pub fn parse(text: &str) -> Result<serde_json::Result<Vec<Value>>, Limit> {
+    let mut meter = Meter::default();
+    // A stream takes no seed, so it only finds the end of each value.
+    let mut stream = Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    let mut start = 0;
+    while let Some(skipped) = stream.next() {
+        if let Err(error) = skipped {
+            return Ok(Err(error));
+        }
+        let end = stream.byte_offset();
+        if meter
+            .deserialize(&mut Deserializer::from_str(&text[start..end]))
+            .is_err()
+        {
+            // For any other error, the second pass stops at the same place and reports its line.
+            break;
+        }
+        start = end;
+    }
+    if let Some(limit) = meter.exceeded {
+        return Err(limit);
+    }
+    Ok(Deserializer::from_str(text).into_iter().collect())
+}
+
+#[derive(Default)]
+struct Meter {
+    size: Size,
+    depth: usize,
+    /// serde's errors can only carry a message, so the cause is kept here.
+    exceeded: Option<Limit>,
+}
+
+impl Meter {
+    fn add<E: de::Error>(&mut self, part: Size) -> Result<(), E> {
+        self.size.add(part, self.depth).map_err(|limit| {
+            self.exceeded = Some(limit);
+            E::custom(limit)
+        })
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for &mut Meter {
+    type Value = ();
+
+    fn deserialize<D: de::Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Meter {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
+        formatter.write_str("a JSON value")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<(), E> {
+        self.add(Size::scalar(0))
+    }
+
+    fn visit_bool<E: de::Error>(self, _: bool) -> Result<(), E> {
+        self.visit_unit()
+    }
+
+    fn visit_i64<E: de::Error>(self, _: i64) -> Result<(), E> {
+        self.visit_unit()
+    }
+
+    fn visit_u64<E: de::Error>(self, _: u64) -> Result<(), E> {
+        self.visit_unit()
+    }
+
+    fn visit_f64<E: de::Error>(self, _: f64) -> Result<(), E> {
+        self.visit_unit()
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
+        self.add(Size::scalar(text.len()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
+        self.depth += 1;
+        self.add(Size::COLLECTION)?;
+        while items.next_element_seed(&mut *self)?.is_some() {}
+        self.depth -= 1;
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        self.depth += 1;
+        self.add(Size::COLLECTION)?;
+        while entries.next_key_seed(&mut *self)?.is_some() {
+            entries.next_value_seed(&mut *self)?;
+        }
+        self.depth -= 1;
+        Ok(())
+    }
+}
