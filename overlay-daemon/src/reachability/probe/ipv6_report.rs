@@ -1,8 +1,7 @@
 //! The byte in a probe that says whether its sender is receiving our IPv6 probes.
 //!
 //! Dual-stack nodes probe each other over IPv4, and test IPv6 with [one-way probes](super::one_way).
-//! Only their receiver notices a loss, so it tells the sender. Nodes before 0.6.0 neither send nor
-//! read the byte.
+//! Only their receiver notices a loss, so it tells the sender.
 
 use super::opinion::POSITION as OPINION_POSITION;
 
@@ -11,8 +10,8 @@ const POSITION: usize = OPINION_POSITION + 1;
 /// The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ipv6Report {
-    /// The sender is older, sends no IPv6 probes, or has no result yet. Its silence is no sign of a
-    /// broken path.
+    /// The sender sends no IPv6 probes, or has no result yet. Its silence is no sign of a broken
+    /// path.
     Absent = 0,
     /// The sender sends IPv6 probes, and receives them.
     NoLoss = 1,

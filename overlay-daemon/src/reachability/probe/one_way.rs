@@ -5,8 +5,7 @@
 //! therefore records when datagrams arrive from a peer's VXLAN device, for each address
 //! family. `heddle cluster check` collects the results from all nodes.
 //!
-//! While a path works, the ordinary probes cover the first family. Nodes before 0.3.0 get what they
-//! expect: datagrams in both families with each probe, alternating between large and small.
+//! While a path works, the ordinary probes cover the first family.
 //!
 //! On-demand tests would let any member flood the cluster, so these datagrams are sent at a
 //! constant rate, and results in a large cluster can be minutes old. Pod traffic cannot replace
@@ -40,8 +39,6 @@ pub(super) enum OneWayRound {
     SecondFamily(Opinion),
     /// A small one for each family.
     All(Opinion),
-    /// One of this size in bytes for each family.
-    Large(u32),
 }
 
 /// Tracks when each peer's one-way probes last arrived.
@@ -129,8 +126,8 @@ impl OneWayProbes {
     /// Records an ordinary or one-way probe. Unknown senders are ignored.
     pub(super) fn record(&mut self, from: IpAddr, datagram: &[u8], now: Instant) {
         let now = self.seconds(now);
-        // Older nodes send large datagrams. Newer ones measure the MTU themselves and report the
-        // result in their opinion.
+        // A daemon measures the MTU itself and reports the result in its opinion. A command's probe
+        // shows only that its own size arrives.
         let carries_large = match Opinion::of(datagram) {
             Opinion::Missing => datagram.len() > SMALL_PAYLOAD as usize,
             Opinion::Works | Opinion::Doubtful => true,
@@ -206,17 +203,14 @@ impl OneWayProbes {
         probed: IpAddr,
         round: OneWayRound,
     ) -> Vec<(IpAddr, Vec<u8>)> {
-        let (opinion, size) = match round {
-            OneWayRound::SecondFamily(opinion) | OneWayRound::All(opinion) => (opinion, SMALLEST),
-            OneWayRound::Large(size) => (Opinion::Works, size),
-        };
+        let (OneWayRound::SecondFamily(opinion) | OneWayRound::All(opinion)) = round;
         let includes_probed = !matches!(round, OneWayRound::SecondFamily(_));
         let paths = self.peers.get(name).into_iter();
         paths
             .flat_map(|paths| common_addresses(paths, &self.own))
             .filter(|to| includes_probed || *to != probed)
             // The id is 0, because these datagrams get no reply.
-            .map(|to| (to, opinion.datagram(Kind::OneWayProbe, 0, to, size)))
+            .map(|to| (to, opinion.datagram(Kind::OneWayProbe, 0, to, SMALLEST)))
             .collect()
     }
 
@@ -277,10 +271,7 @@ mod tests {
             lengths.collect::<Vec<_>>()
         };
         let all = OneWayRound::All(Opinion::Works);
-        assert_eq!(
-            sent(&OWN, OneWayRound::Large(1450)),
-            [(V4, 1422), (V6, 1402)]
-        );
+        assert_eq!(sent(&OWN, all), [(V4, 14), (V6, 14)]);
         assert_eq!(
             sent(&OWN, OneWayRound::SecondFamily(Opinion::Works)),
             [(V6, 14)]

@@ -96,8 +96,8 @@ pub struct PeerProbe {
     pub has_had_ipv6: bool,
     /// When the peer last sent a probe to this node.
     pub(super) last_request: Option<Instant>,
-    /// When the last one-way probes were sent, and which.
-    last_one_way: Option<(Instant, OneWayRound)>,
+    /// When the last one-way probes were sent.
+    last_one_way: Option<Instant>,
     /// The measured path MTU in bytes, if it is less than the target's.
     pub(super) limit: Option<u32>,
     /// When `limit` was measured; `None` if the path has changed since.
@@ -204,11 +204,9 @@ impl PeerProbe {
     }
 
     /// Whether neither node has doubts, so that the next probe can wait longer. One more probe
-    /// follows the doubtful ones, to tell the peer that the path works. A peer whose opinion is
-    /// `Missing` is never settled.
+    /// follows the doubtful ones, to tell the peer that the path works.
     pub(super) fn is_settled(&self) -> bool {
-        self.has_replies(DOUBTFUL_PROBES)
-            && !matches!(self.opinion, Opinion::Doubtful | Opinion::Missing)
+        self.has_replies(DOUBTFUL_PROBES) && self.opinion != Opinion::Doubtful
     }
 
     /// When the pending probe raises doubts. `None` if the path is slow, or if there already are
@@ -268,15 +266,11 @@ impl PeerProbe {
     pub(super) fn begin_one_way_round(&mut self, now: Instant) -> Option<OneWayRound> {
         let opinion = self.own_opinion();
         let round = match self.last_one_way {
-            // Nodes before 0.3.0 expect small and large datagrams in turn.
-            Some((_, OneWayRound::All(_))) if self.opinion == Opinion::Missing => {
-                OneWayRound::Large(self.limit.unwrap_or(self.target.mtu))
-            }
             _ if !self.is_settled() => OneWayRound::All(opinion),
-            Some((time, _)) if now < time + SECOND_FAMILY_INTERVAL => return None,
+            Some(time) if now < time + SECOND_FAMILY_INTERVAL => return None,
             _ => OneWayRound::SecondFamily(opinion),
         };
-        self.last_one_way = Some((now, round));
+        self.last_one_way = Some(now);
         Some(round)
     }
 

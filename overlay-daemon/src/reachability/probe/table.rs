@@ -483,13 +483,13 @@ impl ProbeTable {
             }
             self.change(&name, |probe| {
                 probe.last_request = Some(now);
-                if opinion != Opinion::Test {
+                if !matches!(opinion, Opinion::Test | Opinion::Missing) {
                     probe.opinion = opinion;
                     probe.peer_ipv6 = Ipv6Report::of(request);
                 }
             });
         }
-        if matches!(opinion, Opinion::Doubtful | Opinion::Missing) {
+        if opinion == Opinion::Doubtful {
             self.hurry(&name);
         }
     }

@@ -307,16 +307,21 @@ fn probes_are_rarer_only_if_gossip_spreads_failures() {
 }
 
 #[test]
-fn peer_with_doubts_and_older_peer_are_probed_every_two_seconds() {
-    for (opinion, large) in [(Opinion::Doubtful, 0), (Opinion::Missing, 5)] {
-        let mut cluster = Cluster::settled(19, true);
-        cluster.receive_from_first(opinion);
-        let is_confirmed = cluster.table.confirmed().contains("n0");
-        assert_eq!(is_confirmed, opinion == Opinion::Missing);
-        let mut one_way = cluster.run(20);
-        one_way.retain(|(to, it)| *to == FIRST && Kind::of(it) == Some(Kind::OneWayProbe));
-        assert_eq!((one_way.len(), count_large(&one_way)), (10, large));
-    }
+fn peer_with_doubts_is_probed_every_two_seconds() {
+    let mut cluster = Cluster::settled(19, true);
+    cluster.receive_from_first(Opinion::Doubtful);
+    assert!(!cluster.table.confirmed().contains("n0"));
+    let mut one_way = cluster.run(20);
+    one_way.retain(|(to, it)| *to == FIRST && Kind::of(it) == Some(Kind::OneWayProbe));
+    assert_eq!((one_way.len(), count_large(&one_way)), (10, 0));
+}
+
+#[test]
+fn probe_of_a_command_does_not_replace_the_opinion_of_its_daemon() {
+    let mut cluster = Cluster::settled(19, true);
+    cluster.receive_from_first(Opinion::Doubtful);
+    cluster.receive_from_first(Opinion::Missing);
+    assert!(!cluster.table.confirmed().contains("n0"));
 }
 
 #[test]
@@ -428,7 +433,6 @@ fn ipv6_that_returns_late_after_an_outage_is_not_lost() {
     }
 }
 
-/// An older node's probes look the same.
 #[test]
 fn node_without_ipv6_raises_no_alarm() {
     let mut pair = Pair::new();
