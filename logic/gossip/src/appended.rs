@@ -1,7 +1,6 @@
-//! A serde adapter for fields that older releases don't know about. In the state file (JSON), such
-//! a field is serialized in place as usual. In a datagram (postcard), it is skipped and appended
-//! after the message instead, where older releases ignore it. See
-//! [`crate::wire::Message::encode_with`].
+//! A serde adapter for appended fields. In the state file (JSON), such a field is serialized in
+//! place as usual. In a datagram (postcard), it is skipped and appended after the message instead.
+//! See [`crate::wire::Message::encode_with`].
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -25,7 +25,7 @@ pub struct Grant {
     /// The owner's latest session to claim the slot.
     pub session: u64,
     pub attempt: u64,
-    /// The owner's key; all zeros in state files written by older versions.
+    /// The owner's key, which may be [`PublicKey::UNKNOWN`].
     #[serde(default)]
     pub key: PublicKey,
     /// Whether the elector has promised that the grant does not expire.

@@ -280,11 +280,9 @@ fn newest_of_each_owner(mut grants: Vec<Grant>) -> Vec<Grant> {
     newest
 }
 
-/// Whether a grant belongs to the node with this name, instance and key. Grants from earlier
-/// versions have no key, and match any.
+/// Whether a grant belongs to the node with this name, instance and key.
 fn is_owner(grant: &Grant, name: &str, instance: u64, key: PublicKey) -> bool {
-    let has_key = grant.key == key || grant.key == PublicKey::default();
-    grant.owner == name && grant.instance == instance && has_key
+    grant.owner == name && grant.instance == instance && grant.key.admits(key)
 }
 
 #[cfg(test)]

@@ -34,7 +34,6 @@ fn settings() -> Settings {
         slots: 256,
         quarantine: Settings::QUARANTINE,
         keeps_slots: true,
-        first_version: crate::record::FIRST_VERSION,
         seed: [9; 32],
     }
 }

@@ -62,9 +62,6 @@ pub struct Settings {
     /// Whether this node asks the electors to keep its slot without expiry, and makes the same
     /// promise to others when it is an elector.
     pub keeps_slots: bool,
-    /// Normally [`crate::record::FIRST_VERSION`]. Passing an earlier release's value makes peers
-    /// treat this node as running that release.
-    pub first_version: u32,
     /// Seed for random choices (peers, delays). Must be unpredictable and new at each start.
     pub seed: [u8; 32],
 }
@@ -74,20 +71,17 @@ impl Settings {
 }
 
 /// State that must survive a restart. The driver keeps it in one file, which it replaces atomically
-/// and with fsync.
+/// and with fsync, and calls [`PersistentState::migrate`] after reading it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PersistentState {
-    /// The node's name. `None` in files written by older versions.
-    #[serde(default)]
+    /// The node's name. `None` before the first session.
     pub name: Option<String>,
-    /// The node's local gossip address. `None` in files written by older versions.
-    #[serde(default)]
+    /// The node's local gossip address. `None` before the first session.
     pub address: Option<SocketAddr>,
     /// Random number chosen at the first start. Distinguishes this installation from an earlier one
     /// with the same name.
     pub instance: u64,
-    /// The private key, generated at the first start. `None` in files written by older versions.
-    #[serde(default)]
+    /// The private key. If there is none, the next session generates it.
     pub private_key: Option<PrivateKey>,
     /// The last session's number: its start time in µs since the epoch, but always higher than the
     /// previous session's.
@@ -265,12 +259,6 @@ pub enum AbsentNodes {
 /// Why the electors or the key cannot be changed now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// These members would not follow the change.
-    #[error(
-        "an older version of Heddle is on {}: upgrade it there, or run `heddle forget` for a node that will never return",
-        listed(.0)
-    )]
-    OlderNodes(Vec<String>),
     /// These members would not get the new key.
     #[error(
         "no gossip from {}: start the daemon there, run `heddle forget` for a node that will never return, or exclude it with --force",
@@ -403,11 +391,9 @@ pub struct Member {
     pub reach: Reach,
     /// Whether the node has a public address, but answers at its local one.
     pub is_in_site: bool,
-    /// See [`Record::supports_roaming`].
-    pub supports_roaming: bool,
     /// The session number: no less than the member's process start time, in µs since the epoch by
     /// its own clock.
     pub session: u64,
-    /// The node's key; `None` if the node is only known from a state file of protocol version 1.
+    /// The node's key; `None` if its record has [`PublicKey::UNKNOWN`].
     pub key: Option<PublicKey>,
 }

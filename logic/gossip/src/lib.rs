@@ -14,6 +14,8 @@
 //! - *session*: a number that identifies one run of the daemon; it increases with every restart
 //! - *record*: what a node publishes about itself, signed with its key. A *restored* record was
 //!   loaded from the state file and hasn't been received from a peer since startup.
+//! - *outdated* node: a node whose release is too old to gossip with. Its record is kept and its
+//!   datagrams are dropped.
 //! - *tombstone*: a record that marks its node as forgotten
 //! - *removal*: a permanent ban on a node's key, which may also *take away* the node's slot
 //! - *digest*: a set of hashes over all records, which two nodes compare to find differences
@@ -27,8 +29,7 @@
 //!   *attempt*, each *elector* *grants* it to one node at a time, and the grants of a majority make
 //!   that node its *owner*.
 //! - *quarantine*: how long an elector reserves a slot after the owner's last claim
-//! - *kept* grant: a grant that the elector has *promised* never to expire. Releases before 0.3.0
-//!   can't make this promise.
+//! - *kept* grant: a grant that the elector has *promised* never to expire.
 //! - *fenced* claim: a claim that hasn't been confirmed recently. New pods get no addresses from
 //!   its slot.
 //!
@@ -55,7 +56,6 @@
 //! In reading order; each module uses only those listed after it.
 //!
 //! - [`transport`]: [`Gossip`], the entry point, which adds encryption and counters to the machine
-//! - [`older_peers`]: the nodes that use version 1 of the protocol
 //! - [`machine`]: combines members, records, grants and claims
 //! - `parts`: the state of the machine, with one type for each concern
 //! - [`owner`]: this node's claim of a slot; starts with its state diagram
@@ -63,6 +63,7 @@
 //! - [`swim`]: failure detection, using the `foca` crate
 //! - [`record_store`]: the records of all nodes, spread by updates and digests
 //! - [`storage`]: which part of the state is on disk, and what may be sent before it is
+//! - `migration`: brings a state file of any release up to date
 //! - [`interface`]: settings, inputs, outputs and persistent state
 //! - [`keyring`]: the active encryption keys and their rotation
 //! - [`seal`]: encryption, signature and replay protection of datagrams
@@ -73,20 +74,22 @@
 //! - [`record`], [`node`], [`claim`]: the published data
 //! - [`transit`]: addresses derived from a node's key
 //! - [`signature`]: a node's key pair
+//! - `encoding`: the size and hash of an encoded value
 //! - [`limits`]: size limits and value ranges
 
 mod appended;
 pub mod claim;
 pub mod election;
 pub mod elector;
+mod encoding;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod interface;
 pub mod keyring;
 pub mod limits;
 pub mod machine;
+mod migration;
 pub mod node;
-pub mod older_peers;
 pub mod owner;
 mod parts;
 pub mod record;

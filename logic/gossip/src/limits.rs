@@ -8,9 +8,6 @@ pub use feature_types::members::MAX_ELECTORS;
 /// datagram.
 pub const VERSION: u8 = 4;
 
-/// The version without signatures. Its messages are not accepted.
-pub const UNSIGNED_VERSION: u8 = 1;
-
 /// A session number is the process's start time in µs since the epoch. Numbers further ahead of the
 /// receiver's clock than this are rejected, so that a higher valid number always exists. The limit
 /// is 200 years because a host without a clock boots in 1970.

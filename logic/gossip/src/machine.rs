@@ -48,6 +48,7 @@ use crate::parts::discovery::DiscoveryTimer;
 use crate::parts::installation::Installation;
 use crate::parts::nat::Nat;
 use crate::parts::outbox::Outbox;
+use crate::parts::outdated::OutdatedPeers;
 use crate::parts::roster::Roster;
 use crate::parts::rounds::Rounds;
 use crate::parts::sender::Sender;
@@ -85,6 +86,7 @@ pub struct Machine {
     nat: Nat,
     checks: LivenessChecks,
     conflicts: NameConflicts,
+    outdated: OutdatedPeers,
     installation: Installation,
     change: ElectorChange,
     recovery: Option<Recovery>,
@@ -186,6 +188,16 @@ impl Machine {
             self.notify_duplicate(from, &sender.name, now);
             return self.finish(now);
         }
+        let decoded = Message::decode_with_summary(&datagram.payload);
+        if let Ok((message, _)) = &decoded
+            && self.outdated.is_outdated(&sender, message, &self.roster)
+        {
+            let is_new = self.outdated.note_datagram(&sender, now);
+            if is_new {
+                self.outbox.note_change();
+            }
+            return self.finish(now);
+        }
         // The sender is entitled to its name. It may have replaced an earlier installation, and the
         // datagram proves that it is running.
         self.follow_reinstallation(&sender, now);
@@ -193,7 +205,7 @@ impl Machine {
         self.end_check(&sender, time_of_answered_ping, now);
         self.nat
             .note_datagram(self.roster.address_of(&sender), from, now);
-        match Message::decode_with_summary(&datagram.payload) {
+        match decoded {
             Ok(_) if self.has_left => {}
             Ok((message, summary)) => self.process_with_summary(&sender, message, summary, now),
             Err(error) => {
@@ -259,6 +271,16 @@ impl Machine {
         self.wrong_sender
     }
 
+    /// Number of messages from outdated nodes.
+    pub fn outdated_datagrams(&self) -> u64 {
+        self.outdated.dropped_datagrams()
+    }
+
+    /// See [`crate::Gossip::outdated_peers`].
+    pub fn outdated_peers(&self, now: Time) -> Vec<&str> {
+        self.outdated.names(&self.roster, now)
+    }
+
     pub fn malformed(&self) -> u64 {
         self.malformed
     }
@@ -284,11 +306,12 @@ impl Machine {
         summary: Summary,
         now: Time,
     ) {
+        let has_other_removals = summary.removals != self.removals.hash();
         match &message {
             Message::Digest { .. } => {
                 self.process(sender, message, now);
                 self.send_list_if_outdated(sender, summary.number);
-                if self.has_other_removals(sender, summary) {
+                if has_other_removals {
                     self.exchange_removals(sender);
                 }
             }
@@ -296,8 +319,7 @@ impl Machine {
             // removed node. Ignore the step until both sides agree on the removals; the sender will
             // retry.
             Message::Key(KeyMessage { step, .. })
-                if step.phase != RotationPhase::Complete
-                    && self.has_other_removals(sender, summary) =>
+                if step.phase != RotationPhase::Complete && has_other_removals =>
             {
                 self.exchange_removals(sender);
             }

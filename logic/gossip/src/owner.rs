@@ -37,7 +37,8 @@ use crate::wire::{ClaimRequest, Message, Terms};
 use answers::Answers;
 use slot_order::SlotOrder;
 
-/// Backoff between requests for a promise, capped by the confirmation interval.
+/// Backoff between requests for a promise, capped by the confirmation interval. It keeps a lost
+/// datagram from leaving a new slot without a promise for a whole interval.
 const PROMISE_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::MAX);
 /// How many times to request the slot that this host's existing pods use. One attempt isn't enough,
 /// because a change of electors also ends an attempt.
@@ -390,14 +391,6 @@ impl Owner {
         self.next_request = now;
     }
 
-    /// Asks again for the promise to keep the slot, because an elector may have been upgraded.
-    pub fn seek_promise(&mut self, now: Duration) {
-        if self.lacks_promise() {
-            self.promise_pauses.reset();
-            self.repeat_claim(now);
-        }
-    }
-
     /// Cuts short the wait that follows finding all slots owned, because one may have become free.
     pub fn search_again(&mut self, now: Duration) {
         if let OwnerPhase::Idle {
@@ -493,9 +486,9 @@ impl Owner {
     }
 
     /// Updates `is_kept`. A claim becomes kept once a majority has promised, and stops being kept
-    /// as soon as one elector grants it without a promise, since that elector may have been
-    /// downgraded to a release without promises. Claims sent before `held_since` didn't request a
-    /// promise, so their answers don't count.
+    /// as soon as one elector grants it without a promise, since that elector is configured to
+    /// let grants expire. Claims sent before `held_since` didn't request a promise, so their answers
+    /// don't count.
     fn update_promise(&mut self) {
         let is_promised = self.is_kept || self.answers.promises() >= self.majority();
         let is_kept = is_promised && !self.answers.lacks_promise(self.held_since);

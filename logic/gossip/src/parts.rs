@@ -11,6 +11,7 @@ pub mod discovery;
 pub mod installation;
 pub mod nat;
 pub mod outbox;
+pub mod outdated;
 pub mod roster;
 pub mod rounds;
 pub mod seats;

@@ -11,14 +11,13 @@ use crate::transit::{self, NodeId};
 /// Number of buckets into which records are hashed for comparison.
 pub const BUCKETS: usize = 64;
 
-/// The first [`Record::version`] of a session. It doubles as a capability indicator, because we
-/// can't add a signed field for that: older releases would fail to decode the record or to verify
-/// its signature. 0.1.0 build 2 starts at 0.
+/// The first [`Record::version`] of a session. A record can't gain a signed field, because peers
+/// would fail to decode it, so the version also shows what its node supports. A lower version marks
+/// an [outdated](Record::is_outdated) node, and every higher one is accepted.
 pub const FIRST_VERSION: u32 = 1 << 28;
-/// The first [`Record::version`] of a session in release 0.2.0.
-pub const FIRST_VERSION_WITH_ROAMING: u32 = 3 << 26;
-/// The first [`Record::version`] of a session in 0.1.0 build 3.
-const FIRST_VERSION_WITH_COMMANDS: u32 = 1 << 27;
+/// Below this version, a record's address says nothing about its [`Record::reach`]. State files may
+/// hold such records, and their signatures rule out a migration.
+const FIRST_VERSION_WITH_REACH: u32 = 3 << 26;
 
 /// A node's published data with its version. Only the node itself creates and signs new versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +38,7 @@ pub struct Record {
     /// Whether this is a tombstone: the node and all its sessions up to this one are removed
     /// permanently. Not signed, because `heddle forget` sets it on another node.
     pub forgotten: bool,
-    /// The node's public key; all zeros in state files written by older versions.
+    /// The node's public key. In a stored record, it may be [`PublicKey::UNKNOWN`].
     #[serde(default)]
     pub key: PublicKey,
     /// Signature over all other fields except `forgotten`, made with `key`.
@@ -59,19 +58,10 @@ impl Record {
         (self.session, version)
     }
 
-    /// Whether the node takes part when a command changes the electors or the key.
-    pub fn follows_commands(&self) -> bool {
-        self.version >= FIRST_VERSION_WITH_COMMANDS
-    }
-
-    /// Whether the node identifies electors by key and supports public addresses and relays.
-    pub fn supports_roaming(&self) -> bool {
-        self.version >= FIRST_VERSION_WITH_ROAMING
-    }
-
-    /// Whether the node runs release 0.3.0 or later, and so supports kept grants and removals.
-    pub fn is_since_0_3(&self) -> bool {
-        self.version >= FIRST_VERSION
+    /// Whether the session that published this record runs a release that is too old to gossip
+    /// with. The node may have been upgraded since.
+    pub fn is_outdated(&self) -> bool {
+        self.version < FIRST_VERSION
     }
 
     pub fn id(&self) -> NodeId {
@@ -82,8 +72,8 @@ impl Record {
     /// one of its endpoints, a transit address, or a router's public address.
     pub fn reach(&self) -> Reach {
         match self.address.ip() {
-            // A release without roaming has neither public nor transit addresses.
-            ip if self.node.endpoints.contains(&ip) || !self.supports_roaming() => Reach::Local,
+            _ if self.version < FIRST_VERSION_WITH_REACH => Reach::Local,
+            ip if self.node.endpoints.contains(&ip) => Reach::Local,
             ip if transit::PREFIX.contains(ip) => Reach::Hidden,
             ip => Reach::Public(ip),
         }

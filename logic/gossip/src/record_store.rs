@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 
 use rand::{Rng, RngExt};
 
+use crate::encoding::encoded_size;
 use crate::limits::MAX_PAYLOAD;
 use crate::record::{BUCKETS, Record};
 use crate::signature::PrivateKey;
-use crate::wire::{Buckets, Message, encoded_size};
+use crate::wire::{Buckets, Message};
 
 /// Maximum number of datagrams sent in reply to one digest.
 const MAX_ANSWER_DATAGRAMS: usize = 12;

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::encoding::encoded_hash;
 use crate::record::name_hash;
 use crate::signature::PublicKey;
 use crate::transit::NodeId;
-use crate::wire::encoded_hash;
 
 /// Beyond this number, the oldest removal is dropped.
 const MAX_REMOVALS: usize = 1024;
@@ -91,8 +91,7 @@ impl Removals {
     pub fn merge(&mut self, removals: &[Removal]) -> bool {
         let before = self.hash;
         for removal in removals {
-            // All protocol version 1 nodes have the default key, so it doesn't identify a node.
-            if removal.key == PublicKey::default() {
+            if !removal.key.is_known() {
                 continue;
             }
             let known = self.by_key.entry(removal.key).or_insert(*removal);
@@ -111,8 +110,6 @@ impl Removals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::MAX_PAYLOAD;
-    use crate::wire::{Message, Summary};
 
     fn removal(number: u64, node: usize) -> Removal {
         Removal {
@@ -138,14 +135,5 @@ mod tests {
         assert_eq!(forwards.iter().count(), MAX_REMOVALS);
         assert_eq!(forwards.of(all[100].key), Some(&all[100]));
         assert!(!backwards.merge(&all[..5]));
-    }
-
-    #[test]
-    fn largest_message_fits_into_a_datagram() {
-        let message = Message::Removals {
-            removals: vec![removal(u64::MAX, 0); REMOVALS_PER_MESSAGE],
-            wants_reply: true,
-        };
-        assert!(message.encode_with(Summary::default()).unwrap().len() <= MAX_PAYLOAD);
     }
 }

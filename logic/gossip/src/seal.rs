@@ -24,9 +24,7 @@ use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::limits::{
-    NONCE_BYTES, SIGNATURE_BYTES, TAG_BYTES, UNSIGNED_VERSION, VERSION, is_plausible_session,
-};
+use crate::limits::{NONCE_BYTES, SIGNATURE_BYTES, TAG_BYTES, VERSION, is_plausible_session};
 use crate::signature::{PrivateKey, PublicKey, Purpose, Signature};
 
 /// Size of the [`ReplayWindow`] in words.
@@ -103,13 +101,6 @@ pub enum Rejected {
     FutureSession,
     #[error("unsupported protocol version")]
     Version,
-    /// An authentic datagram of [`UNSIGNED_VERSION`] that isn't a replay.
-    #[error("`{sender}` uses an older protocol version")]
-    OlderVersion {
-        /// The sending node's name.
-        sender: String,
-        session: u64,
-    },
     /// Too short or undecodable.
     #[error("malformed datagram")]
     Malformed,
@@ -259,10 +250,6 @@ impl Seal {
         admits: impl FnOnce(Header<'_>) -> bool,
     ) -> Result<Opened, Rejected> {
         let (&version, rest) = datagram.split_first().ok_or(Rejected::Malformed)?;
-        if version == UNSIGNED_VERSION {
-            let with_sender = self.identify_older(rest);
-            return Err(with_sender.unwrap_or(Rejected::Version));
-        }
         if version != VERSION {
             return Err(Rejected::Version);
         }
@@ -334,27 +321,6 @@ impl Seal {
         self.ciphers
             .iter()
             .any(|cipher| reveals_header(cipher, nonce, sealed))
-    }
-
-    /// Identifies the sender of a version 1 datagram, and marks the datagram as received. Returns
-    /// `None` if it can't be opened, is a replay, or carries this node's name; the caller then
-    /// rejects it just for its version.
-    ///
-    /// In version 1, the additional data is just the version, and the header has no key.
-    fn identify_older(&mut self, datagram: &[u8]) -> Option<Rejected> {
-        let body = self.decrypt(datagram, &[UNSIGNED_VERSION]).ok()?;
-        let ((sender, session, counter), _payload) =
-            postcard::take_from_bytes::<(String, u64, u64)>(&body).ok()?;
-        // Use the default key as a placeholder.
-        let window = self
-            .senders
-            .entry((PublicKey::default(), sender.clone()))
-            .or_default();
-        let is_new = window.accept(session, counter);
-        if !is_new || sender == self.name {
-            return None;
-        }
-        Some(Rejected::OlderVersion { sender, session })
     }
 
     /// Decrypts with the first key that works. `datagram` starts with the nonce.

@@ -63,8 +63,8 @@ impl PrivateKey {
     /// it, by XORing it with a hash of their X25519 shared secret. Never use one `context` for two
     /// secrets. The result isn't authenticated.
     ///
-    /// Returns `None` if the secret is too long, or if the peer's key is invalid or weak, like the
-    /// all-zero key from older versions.
+    /// Returns `None` if the secret is too long, or if the peer's key is invalid or weak, like
+    /// [`PublicKey::UNKNOWN`].
     pub fn mask(&self, peer: PublicKey, context: u64, secret: &[u8]) -> Option<Vec<u8>> {
         // The error only says that the bytes aren't a valid key.
         let peer = VerifyingKey::from_bytes(&peer.0).ok()?;
@@ -101,6 +101,19 @@ impl fmt::Debug for PrivateKey {
 pub struct PublicKey(#[serde(with = "hex_or_bytes")] [u8; 32]);
 
 impl PublicKey {
+    /// Stands for the key in a record or grant that was stored without one. It identifies no node,
+    /// and verifies no signature. Such grants are handed over, so the value is part of the protocol.
+    pub const UNKNOWN: Self = Self([0; 32]);
+
+    pub fn is_known(self) -> bool {
+        self != Self::UNKNOWN
+    }
+
+    /// Whether a node with `key` may be the one for which this key was stored.
+    pub fn admits(self, key: Self) -> bool {
+        self == key || !self.is_known()
+    }
+
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
@@ -210,7 +223,6 @@ mod tests {
                 .public()
                 .verify(Purpose::Record, b"content", &signature)
         );
-        // Records from older versions have the default key.
-        assert!(!PublicKey::default().verify(Purpose::Record, b"content", &Signature::default()));
+        assert!(!PublicKey::UNKNOWN.verify(Purpose::Record, b"content", &Signature::default()));
     }
 }

@@ -5,10 +5,12 @@ mod hostile_member;
 mod identity;
 mod lines;
 mod members;
+mod migration;
 mod nat;
-mod older_version;
+mod outdated;
 mod rest;
 mod untrusted_input;
+mod wire_format;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -47,7 +49,6 @@ fn settings(node: u8, keys: &[&str]) -> Settings {
         slots: 16,
         quarantine: Settings::QUARANTINE,
         keeps_slots: true,
-        first_version: record::FIRST_VERSION,
         seed: [node; 32],
     }
 }
@@ -321,7 +322,7 @@ fn record(name: &str, endpoint: u8, session: u64, signer: u8) -> Record {
         address: address(endpoint),
         instance: 66,
         session,
-        version: 1,
+        version: record::FIRST_VERSION,
         generation: session,
         slot: None,
         forgotten: false,
@@ -356,7 +357,7 @@ fn tombstone_with_a_future_session_is_ignored() {
     let updates = wire::Message::Updates(vec![tombstone.clone()]);
     send_as(&mut net, 6, 0, &updates);
     assert!(member_record(&net, 0, "node-2").is_some());
-    // Also if an earlier version has stored it.
+    // Also if it is in the state file.
     tombstone.generation = 0;
     net.disks.get_mut(&0).unwrap().known = vec![tombstone];
     net.start(0, &["k"]);

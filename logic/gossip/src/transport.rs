@@ -17,7 +17,6 @@ use crate::interface::{
 };
 use crate::keyring::Keyring;
 use crate::machine::Machine;
-use crate::older_peers::OlderPeers;
 use crate::record::Record;
 use crate::seal::{Opened, Rejected, Seal};
 use crate::signature::PrivateKey;
@@ -52,7 +51,7 @@ pub struct Counters {
     pub wrong_key: u64,
     /// Rejected: a replay, or from a session that has ended or lies in the future.
     pub replay: u64,
-    /// Rejected: unsupported protocol version.
+    /// Rejected: unsupported protocol version, or sent by an outdated node.
     pub version: u64,
     /// Rejected: not a valid datagram or message.
     pub malformed: u64,
@@ -78,7 +77,7 @@ impl Counters {
             Rejected::Replay | Rejected::EndedSession(_) | Rejected::FutureSession => {
                 &mut self.replay
             }
-            Rejected::Version | Rejected::OlderVersion { .. } => &mut self.version,
+            Rejected::Version => &mut self.version,
             Rejected::Malformed => &mut self.malformed,
             Rejected::DuplicateName => &mut self.duplicate_name,
             Rejected::WrongSignature | Rejected::NotAdmitted => &mut self.wrong_sender,
@@ -95,7 +94,6 @@ pub struct Gossip {
     counters: Counters,
     /// Senders whose datagrams cannot be opened, with the reason and the time of the last one.
     mismatches: BTreeMap<IpAddr, (Mismatch, Duration)>,
-    older_peers: OlderPeers,
 }
 
 impl Gossip {
@@ -116,7 +114,6 @@ impl Gossip {
             seal,
             counters: Counters::default(),
             mismatches: BTreeMap::new(),
-            older_peers: OlderPeers::default(),
         };
         let outputs = gossip.encrypt(outputs);
         (gossip, outputs)
@@ -192,16 +189,11 @@ impl Gossip {
     fn note_rejection(&mut self, from: SocketAddr, bytes: &[u8], rejected: &Rejected, now: Time) {
         tracing::trace!(%from, reason = %rejected, "rejected a gossip datagram");
         self.counters.count(rejected);
-        match rejected {
-            Rejected::WrongKey => match self.translated_receiver(bytes, now) {
+        if *rejected == Rejected::WrongKey {
+            match self.translated_receiver(bytes, now) {
                 Some(address) => self.machine.note_sighting(address, now),
                 None => self.remember_mismatch(from.ip(), bytes, now.monotonic),
-            },
-            Rejected::OlderVersion { sender, session } => {
-                self.older_peers
-                    .note_datagram(sender, *session, now.monotonic);
             }
-            _ => {}
         }
     }
 
@@ -276,9 +268,10 @@ impl Gossip {
         self.machine.record()
     }
 
-    /// The sorted names of the running nodes that use version 1 of the protocol.
-    pub fn older_peers(&self, now: Time) -> Vec<&str> {
-        self.older_peers.names(self.nodes(), now.monotonic)
+    /// The sorted names of the nodes whose datagrams were recently dropped because their release is
+    /// too old, and that have been neither upgraded nor forgotten since.
+    pub fn outdated_peers(&self, now: Time) -> Vec<&str> {
+        self.machine.outdated_peers(now)
     }
 
     /// When [`Input::Tick`] is due, by the monotonic clock.
@@ -364,6 +357,7 @@ impl Gossip {
 
     pub fn counters(&self) -> Counters {
         Counters {
+            version: self.counters.version + self.machine.outdated_datagrams(),
             malformed: self.counters.malformed + self.machine.malformed(),
             wrong_sender: self.counters.wrong_sender + self.machine.wrong_sender(),
             ..self.counters

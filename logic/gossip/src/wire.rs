@@ -4,18 +4,16 @@
 //! | message | summary or holders, for some messages | flags, for some messages |
 //! ```
 //! Postcard encodes neither names nor types, so the order of all fields and variants is part of the
-//! protocol. Fields added in later releases are appended after the message, where older releases
-//! ignore them.
+//! protocol. A new field has to be appended after the message, where a receiver that doesn't know
+//! it ignores it.
 
 use std::net::SocketAddr;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::election::{ElectorList, Holders, Reply, Request};
 use crate::keyring::Step;
-use crate::limits::MAX_PAYLOAD;
 use crate::record::{BUCKETS, Identity, Record};
 use crate::removals::Removal;
 use crate::transit::NodeId;
@@ -81,7 +79,7 @@ pub enum Message {
     Ping(Challenge),
     /// Echoes a ping's content back to its source.
     Pong(Challenge),
-    /// Nodes that are no longer members. Only sent to nodes running 0.3.0 or later.
+    /// Nodes that are no longer members.
     Removals {
         /// Some or all of the sender's removals.
         removals: Vec<Removal>,
@@ -90,8 +88,7 @@ pub enum Message {
     },
 }
 
-/// Lets the receiver detect that either node has missed a change. Fields that the sender's release
-/// doesn't support are 0.
+/// Lets the receiver detect that either node has missed a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The number of the sender's list of electors.
@@ -201,7 +198,7 @@ pub struct ClaimRequest {
     pub sent: u64,
     /// Configured address of the elector.
     pub elector: SocketAddr,
-    /// Appended after the message, so a 0.2.0 elector neither sees nor echoes the terms.
+    /// Appended after the message.
     #[serde(skip)]
     pub terms: Terms,
 }
@@ -267,6 +264,16 @@ impl Message {
         )
     }
 
+    /// The records that the message carries.
+    pub fn records(&self) -> Vec<&Record> {
+        match self {
+            Self::Updates(records) => records.iter().collect(),
+            Self::Digest { own, .. } => vec![own],
+            Self::Records { records, .. } => records.iter().map(|(record, _)| record).collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Tags a claim or an answer with a list number. Other messages, and all messages under list 0,
     /// are returned unchanged.
     #[must_use]
@@ -282,8 +289,8 @@ impl Message {
         }
     }
 
-    /// Encodes the message, followed by the fields that older releases don't know about: the
-    /// holders or the sender's summary, then the flags.
+    /// Encodes the message, followed by the appended fields: the holders or the sender's summary,
+    /// then the flags.
     pub fn encode_with(&self, summary: Summary) -> postcard::Result<Vec<u8>> {
         let mut bytes = self.encode()?;
         // `holders` and `flags` are also used for decoding, so they need a mutable message.
@@ -327,8 +334,7 @@ impl Message {
         Ok((message, summary))
     }
 
-    /// The fields that release 0.2.0 doesn't know about. They come last in the datagram, in the
-    /// order of this vector.
+    /// The appended flags. They come last in the datagram, in the order of this vector.
     fn flags(&mut self) -> Vec<&mut bool> {
         match self {
             Self::Claim(claim)
@@ -361,27 +367,7 @@ impl Message {
     }
 }
 
-/// The number of bytes that `value` takes in a message. A value that can't be encoded is a bug, and
-/// counts as filling a whole datagram.
-pub(crate) fn encoded_size(value: &(impl Serialize + ?Sized)) -> usize {
-    let encoded = postcard::to_allocvec(value);
-    debug_assert!(encoded.is_ok(), "{encoded:?}");
-    encoded.map_or(MAX_PAYLOAD, |bytes| bytes.len())
-}
-
-/// The SHA-256 hash of `prefix` followed by the encoding of `value`. A value that can't be encoded
-/// is a bug.
-pub(crate) fn encoded_hash(prefix: &[u8], value: &impl Serialize) -> [u8; 32] {
-    let mut hasher = Sha256::new_with_prefix(prefix);
-    let encoded = postcard::to_allocvec(value);
-    debug_assert!(encoded.is_ok(), "{encoded:?}");
-    if let Ok(bytes) = encoded {
-        hasher.update(bytes);
-    }
-    hasher.finalize().into()
-}
-
-/// Takes the next value from the bytes after a message. Older releases don't append it, so a
+/// Takes the next value from the bytes after a message. Not every message has one, so a
 /// decoding failure isn't an error: this value and all later ones get their defaults.
 fn take_appended<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> T {
     let (value, remaining) = postcard::take_from_bytes(rest).unwrap_or_default();

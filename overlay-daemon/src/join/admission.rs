@@ -1,7 +1,6 @@
 //! Builds the issuer's reply to a new node.
 //!
-//! `connection` holds the TCP connection's addresses as the new node reports them. 0.1.0 build 3
-//! reports none.
+//! `connection` holds the TCP connection's addresses as the new node reports them.
 
 use std::net::IpAddr;
 
@@ -13,13 +12,11 @@ use crate::core::State;
 use crate::membership::source::{AppliedGossip, Membership, OwnNode, PeerLiveness};
 use crate::overlay::OverlayReport;
 
-const MAX_LISTED_NODES: usize = 5;
-
 impl Admission {
     /// A reply without settings. If a router translated the new node's address, it reports the
     /// `source` that we see.
-    pub(super) fn of_connection(connection: Option<ConnectionEnds>, source: IpAddr) -> Self {
-        let is_translated = connection.is_some_and(|connection| connection.local != source);
+    pub(super) fn of_connection(connection: ConnectionEnds, source: IpAddr) -> Self {
+        let is_translated = connection.local != source;
         Self {
             translated: is_translated.then_some(source),
             ..Self::default()
@@ -31,10 +28,10 @@ impl Admission {
     pub(super) fn new(
         config: &Config,
         state: &State,
-        connection: Option<ConnectionEnds>,
+        connection: ConnectionEnds,
         source: IpAddr,
     ) -> Result<Self, Problem> {
-        let mut applied = state.watch::<AppliedGossip>().borrow().clone();
+        let applied = state.watch::<AppliedGossip>().borrow().clone();
         if applied.keys.is_empty() {
             return Err(Problem::new("this node", "it is not ready"));
         }
@@ -45,20 +42,13 @@ impl Admission {
         settings.insert("keys".into(), keys.into());
         // A host that dialed our underlay address rather than our public one is in the same site.
         let own = state.shared::<OwnNode>();
-        let is_in_site = connection
-            .is_some_and(|connection| own.endpoints.borrow().contains(&connection.dialed));
+        let is_in_site = own.endpoints.borrow().contains(&connection.dialed);
         let electors = if is_in_site {
             applied.site_electors
         } else {
             applied.electors
         };
         settings.insert("electors".into(), electors.into());
-        if applied.has_sites && connection.is_none() {
-            // 0.1.0 build 3 cannot reach nodes behind NAT. It refuses this key, and tells the
-            // operator to upgrade.
-            settings = toml::Table::from_iter([("public_address".into(), "auto".into())]);
-        }
-        applied.older_nodes.truncate(MAX_LISTED_NODES);
         // The new node learns the number of running nodes: the peers that are up, and this one.
         let peers = state
             .watch::<Membership>()
@@ -79,7 +69,6 @@ impl Admission {
             direct_access: config.direct_access.clone(),
             prefer_ipv4: config.prefer_ipv4,
             nodes: peers + 1,
-            older_nodes: Some(applied.older_nodes),
             other_addresses: applied.other_addresses,
             ..Self::of_connection(connection, source)
         })

@@ -49,9 +49,7 @@ pub(super) async fn examine(
 /// The host as gossip sees it: its name, and its address unless it is behind NAT.
 pub(super) fn newcomer(request: &JoinRequest, source: IpAddr) -> Newcomer {
     // A NAT router's address is shared by its whole site, so it doesn't identify the host.
-    let local = request
-        .connection
-        .map_or(source, |connection| connection.local);
+    let local = request.connection.local;
     Newcomer {
         name: request.node_name.clone(),
         address: (local == source).then_some(source),

@@ -88,15 +88,6 @@ async fn negotiate(token: &Token, host: &Introduction) -> Result<Admission, Prob
         addresses = vec![connection.dialed];
         let answer = session.ask(token, &attempt, None).await;
         match answer.map_err(|error| failed(token, issuer, &error))? {
-            // An issuer of release 0.2.0 ignores the key.
-            Ok(admission) if attempt.node_key.is_some() && admission.admitted_as.is_none() => {
-                return Err(refused(
-                    token,
-                    &attempt.node_name,
-                    issuer,
-                    Refusal::UnknownNode,
-                ));
-            }
             Ok(mut admission) => {
                 admission.node_name = attempt.node_name;
                 return accept_settings(admission.received_on(connection), issuer);
@@ -210,7 +201,7 @@ impl IssuerSession {
         let request = JoinRequest {
             secret: token.secret,
             node_name: host.node_name.clone(),
-            connection: Some(self.connection),
+            connection: self.connection,
             dial_back,
             node_key: host.node_key,
             is_host_name: host.is_host_name,
@@ -234,7 +225,7 @@ fn accept_settings(mut admission: Admission, issuer: SocketAddr) -> Result<Admis
                     .settings
                     .insert("direct_access".into(), list.into());
             }
-            // Only `true` is written, so that a host of an older cluster can still be downgraded.
+            // `false` is the default, which the configuration file need not spell out.
             if admission.prefer_ipv4 {
                 admission.settings.insert("prefer_ipv4".into(), true.into());
             }
@@ -278,6 +269,11 @@ fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal)
 fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
     if let Some(expired) = expired(token) {
         expired
+    } else if messages::is_unsupported(error) {
+        problem(
+            format!("the node at {issuer} runs a release of Heddle that this one cannot join"),
+            "upgrade that node, or create the token on a node that has this host's release",
+        )
     } else if is_other_key(error) {
         let cause =
             format!("the node at {issuer} has not issued this token, which is for another cluster");

@@ -15,7 +15,6 @@ use itertools::Itertools;
 use netlink::{Handle, sysctl};
 use node_api::Problem;
 use node_api::config::{Config, PublicAddress};
-use node_api::view::printable_name;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use tracing::debug;
@@ -34,8 +33,7 @@ const COPIES: usize = 3;
 /// before it replies.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The value of `public_address` for a new node with this configuration, in a cluster that supports
-/// it.
+/// The value of `public_address` for a new node with this configuration.
 ///
 /// # Errors
 /// If the other nodes could not reach this one.
@@ -49,20 +47,6 @@ pub async fn find_public_address(
         None => survey(token, admission, config).await?,
         given => given.clone(),
     };
-    // `older_nodes` lists the nodes whose version doesn't support NAT. An issuer that old sends no
-    // list.
-    let older = match &admission.older_nodes {
-        Some(nodes) => nodes.iter().map(|name| printable_name(name)).join(", "),
-        None => "the issuer of the token".into(),
-    };
-    if address.is_some() && !older.is_empty() {
-        return Err(problem(
-            format!(
-                "this host is behind NAT, which the version of Heddle on {older} does not support"
-            ),
-            "upgrade all nodes first",
-        ));
-    }
     if address == Some(PublicAddress::Hidden) && !has_ipv6() {
         return Err(problem(
             "this host is behind NAT, so it needs IPv6 inside the tunnels, but IPv6 is disabled",
@@ -84,13 +68,9 @@ async fn survey(
     admission: &Admission,
     config: &Config,
 ) -> Result<Option<PublicAddress>, Problem> {
-    // `survey_firewall` can choose a `public_address` for a host without NAT, which older nodes
-    // would not support.
-    let all_support_nat = admission.older_nodes.as_ref().is_some_and(Vec::is_empty);
     if let Some(connection) = admission.connection
         && connection.dialed.is_ipv6()
         && admission.translated.is_none()
-        && all_support_nat
     {
         survey_firewall(token, admission, config, connection.dialed).await
     } else {

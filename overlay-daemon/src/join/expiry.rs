@@ -32,7 +32,7 @@ impl Clocks {
 pub(super) struct Expiry {
     /// In seconds since the epoch.
     pub expires: u64,
-    /// The total lifetime in seconds. `None` in files written by 0.2.0 or earlier.
+    /// The total lifetime in seconds. A stored token may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     seconds: Option<u32>,
     #[serde(skip)]

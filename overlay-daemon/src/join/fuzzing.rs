@@ -5,7 +5,7 @@ use std::path::Path;
 use futures_util::FutureExt;
 use node_api::config::{Config, ConfigText};
 
-use super::messages::{self, CLUSTER_KEYS, JoinAnswer, JoinRequest, MAX_ANSWER, MAX_REQUEST};
+use super::messages::{self, CLUSTER_KEYS, JoinAnswer, MAX_ANSWER, MAX_REQUEST, ReceivedRequest};
 use super::token::{self, Token};
 
 /// Parses `bytes` as a token's text and as its fields without the checksum. Asserts that any
@@ -24,7 +24,7 @@ pub fn exchange(bytes: &[u8]) {
     let length = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     for message in [bytes, &[&length.to_be_bytes()[..], bytes].concat()] {
         // For a request, only check that parsing doesn't panic.
-        let _ = messages::receive::<JoinRequest>(&mut &*message, MAX_REQUEST).now_or_never();
+        let _ = messages::receive::<ReceivedRequest>(&mut &*message, MAX_REQUEST).now_or_never();
         let answer = messages::receive::<JoinAnswer>(&mut &*message, MAX_ANSWER).now_or_never();
         if let Some(Ok(Ok(admission))) = answer
             && admission.foreign_key().is_none()

@@ -24,7 +24,9 @@ use tokio_rustls::TlsAcceptor;
 use tracing::{debug, error, info, warn};
 
 use super::expiry::{Clocks, Expiry};
-use super::messages::{self, Admission, AdmittedAs, JoinAnswer, JoinRequest, MAX_REQUEST, Refusal};
+use super::messages::{
+    self, Admission, AdmittedAs, JoinAnswer, JoinRequest, MAX_REQUEST, ReceivedRequest, Refusal,
+};
 use super::reservations::Reservations;
 use super::store::{Applicant, TokenStore};
 use super::token::{self, SecretHash, Token};
@@ -285,7 +287,7 @@ impl Issuer {
         let applicant = Applicant {
             name: name.clone(),
             address,
-            local: request.connection.map(|connection| connection.local),
+            local: Some(request.connection.local),
         };
         // Check the token before the examination result, so that a token refusal takes precedence.
         // The use is counted in a copy of the store and only takes effect with the commit below. A
@@ -376,8 +378,14 @@ async fn accept(
 async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state: State) {
     let exchange = async {
         let mut stream = acceptor.accept(stream).await?;
-        let request: JoinRequest = messages::receive(&mut stream, MAX_REQUEST).await?;
         let source = from.ip().to_canonical();
+        let request = match messages::receive(&mut stream, MAX_REQUEST).await? {
+            ReceivedRequest::Supported(request) => request,
+            ReceivedRequest::Unsupported { secret } => {
+                let refusal = refuse_unsupported(&state, &secret, source).await;
+                return messages::send(&mut stream, &JoinAnswer::Err(refusal)).await;
+            }
+        };
         let hash = token::secret_hash(&request.secret);
         let is_valid = ask(&state, |result| IssuerCommand::Check(hash, result)).await;
         // The examination can take seconds. It runs in this task, so that other hosts need not wait
@@ -399,6 +407,18 @@ async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state
     if let Err(error) = result.unwrap_or_else(|elapsed| Err(io::Error::from(elapsed))) {
         debug!(%from, %error, "the exchange with a new node failed");
     }
+}
+
+/// Refuses a host whose release is too old. That release knows no refusal for this case, so it gets
+/// the one that refers the operator to this node's log. Only a valid token causes a log line.
+async fn refuse_unsupported(state: &State, secret: &token::TokenSecret, source: IpAddr) -> Refusal {
+    let hash = token::secret_hash(secret);
+    let is_valid = ask(state, |result| IssuerCommand::Check(hash, result)).await;
+    if is_valid != Some(true) {
+        return Refusal::UnknownToken;
+    }
+    warn!(%source, "cannot admit the host at {source}: its release of Heddle is too old; install this node's release there");
+    Refusal::IssuerFailed
 }
 
 fn tls_problem(error: rustls::Error) -> Problem {

@@ -40,19 +40,26 @@ pub const CLUSTER_KEYS: [&str; 18] = [
 pub(super) struct JoinRequest {
     pub secret: TokenSecret,
     pub node_name: String,
-    /// 0.1.0 build 3 sends none.
-    #[serde(default)]
-    pub connection: Option<ConnectionEnds>,
+    pub connection: ConnectionEnds,
     /// Asks the issuer only to send these bytes to each of the node's ports. This doesn't count as
     /// a use of the token and returns no settings.
-    #[serde(default)]
     pub dial_back: Option<[u8; 16]>,
     /// The node key of a host that still has a node's state but lacks the gossip key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub node_key: Option<PublicKey>,
-    /// Whether the name is just the hostname. Releases before 0.4.0 neither send nor read this.
-    #[serde(default)]
+    /// Whether the name is just the hostname.
     pub is_host_name: bool,
+}
+
+/// What the issuer receives from a host.
+#[derive(Deserialize)]
+#[serde(untagged)]
+pub(super) enum ReceivedRequest {
+    Supported(JoinRequest),
+    /// A request from a release that is too old to join.
+    Unsupported {
+        secret: TokenSecret,
+    },
 }
 
 /// The TCP connection's addresses as the new node sees them.
@@ -70,29 +77,23 @@ pub(super) type JoinAnswer = Result<Admission, Refusal>;
 pub struct Admission {
     /// The cluster-wide settings.
     pub settings: toml::Table,
-    /// The setting of the same name. Hosts running 0.3.0 would reject it in `settings`.
-    #[serde(default)]
+    /// The setting of the same name. It is not among the [`CLUSTER_KEYS`].
     pub(super) direct_access: Option<Vec<IpNetwork>>,
-    /// The setting of the same name. Hosts before 0.6.0 would reject it in `settings`.
-    #[serde(default)]
+    /// The setting of the same name. It is not among the [`CLUSTER_KEYS`]. An issuer that omits
+    /// it is too old to join.
     pub(super) prefer_ipv4: bool,
     /// The number of running nodes.
     pub nodes: usize,
-    /// `None` if the issuer runs 0.2.0.
-    #[serde(default)]
+    /// `None` in the answer to a [`JoinRequest::dial_back`].
     pub admitted_as: Option<AdmittedAs>,
     /// The source of the connection, if a router has translated it.
-    #[serde(default)]
     pub(super) translated: Option<IpAddr>,
-    /// Some of the nodes whose version doesn't support NAT. `None` if the issuer itself is that
-    /// old.
-    #[serde(default)]
-    pub(super) older_nodes: Option<Vec<String>>,
+    /// Always empty. A 0.6.0 host behind NAT refuses to join without this list.
+    #[serde(skip_deserializing)]
+    pub(super) older_nodes: [String; 0],
     /// Maps each address of a dual-stack elector to its address in the other family.
-    #[serde(default)]
     pub(super) other_addresses: std::collections::BTreeMap<IpAddr, IpAddr>,
-    /// Whether the issuer's uplink is a VPN. `None` if the issuer is older than 0.5.0.
-    #[serde(default)]
+    /// Whether the issuer's uplink is a VPN. `None` while the issuer has no uplink.
     pub(super) is_in_vpn: Option<bool>,
     /// The name under which the host was admitted.
     #[serde(skip)]
@@ -158,6 +159,76 @@ pub(super) async fn receive<T: DeserializeOwned>(
     let mut json = vec![0; length.into()];
     stream.read_exact(&mut json).await?;
     // The parser's message could quote a secret.
-    serde_json::from_slice(&json)
-        .map_err(|_| io::Error::new(ErrorKind::InvalidData, "the message is malformed"))
+    serde_json::from_slice(&json).map_err(|error| {
+        if error.is_data() {
+            io::Error::new(ErrorKind::InvalidData, UnsupportedMessage)
+        } else {
+            io::Error::new(ErrorKind::InvalidData, "the message is malformed")
+        }
+    })
+}
+
+/// Valid JSON whose fields are not the ones that this release expects.
+#[derive(Debug, thiserror::Error)]
+#[error("the message has an unsupported format")]
+struct UnsupportedMessage;
+
+/// Whether [`receive`] has failed because the sender runs an incompatible release.
+pub(super) fn is_unsupported(error: &io::Error) -> bool {
+    error
+        .get_ref()
+        .is_some_and(|cause| cause.is::<UnsupportedMessage>())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    async fn transfer<T: DeserializeOwned>(message: &impl Serialize) -> io::Result<T> {
+        let mut bytes = Vec::new();
+        send(&mut bytes, message).await?;
+        receive(&mut &*bytes, MAX_ANSWER).await
+    }
+
+    #[tokio::test]
+    async fn request_without_the_required_fields_is_unsupported() {
+        let mut request = json!({
+            "secret": vec![2; 16],
+            "node_name": "n2",
+            "connection": {"local": "192.0.2.2", "dialed": "192.0.2.1"},
+            "dial_back": null,
+            "node_key": gossip::PrivateKey::new([1; 32]).public(),
+        });
+        let received = transfer(&request).await.unwrap();
+        assert!(matches!(received, ReceivedRequest::Unsupported { secret } if secret == [2; 16]));
+        request["is_host_name"] = true.into();
+        let ReceivedRequest::Supported(received) = transfer(&request).await.unwrap() else {
+            panic!("the request of the previous release is refused");
+        };
+        assert_eq!(transfer::<Value>(&received).await.unwrap(), request);
+    }
+
+    #[tokio::test]
+    async fn admission_has_the_format_of_the_previous_release() {
+        let mut answer = json!({"Ok": {
+            "settings": {"vni": 7},
+            "direct_access": null,
+            "prefer_ipv4": false,
+            "nodes": 2,
+            "admitted_as": "New",
+            "translated": null,
+            "older_nodes": ["n9"],
+            "other_addresses": {"192.0.2.1": "2001:db8::1"},
+            "is_in_vpn": false,
+        }});
+        let received: JoinAnswer = transfer(&answer).await.unwrap();
+        answer["Ok"]["older_nodes"] = json!([]);
+        assert_eq!(transfer::<Value>(&received).await.unwrap(), answer);
+
+        answer["Ok"].as_object_mut().unwrap().remove("prefer_ipv4");
+        let error = transfer::<JoinAnswer>(&answer).await.err().unwrap();
+        assert!(is_unsupported(&error));
+    }
 }

@@ -20,8 +20,8 @@ pub(super) struct TokenStore {
     /// The TLS private key, generated with the first token.
     pub private_key: Option<[u8; 32]>,
     tokens: Vec<IssuedToken>,
-    /// The fingerprints of the gossip keys under which all these tokens were created. Empty in a
-    /// file of 0.1.0 build 3.
+    /// The fingerprints of the gossip keys under which all these tokens were created. A stored file
+    /// may lack them.
     #[serde(default)]
     keys: BTreeSet<u64>,
 }
@@ -114,7 +114,7 @@ impl TokenStore {
         let Some(left) = &mut issued.uses_left else {
             return Ok(());
         };
-        // 0.1.0 build 3 doesn't send `local`, so compare only the source address in that case.
+        // If a stored use lacks `local`, compare only the source address.
         let is_same_host = |earlier: &&mut Applicant| {
             earlier.address == node.address
                 && earlier.local.is_none_or(|local| Some(local) == node.local)

@@ -34,8 +34,7 @@ pub struct Token {
     pub(super) expires: u64,
     /// See [`cluster_tag`].
     pub(super) cluster_tag: [u8; 4],
-    /// The issuer's public address or name. It is appended after the other fields, and only if set,
-    /// because 0.1.0 build 3 would reject it.
+    /// The issuer's public address or name. It is appended after the other fields, and only if set.
     #[serde(skip)]
     pub(super) public: Option<PublicAddress>,
 }

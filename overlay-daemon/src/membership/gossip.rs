@@ -85,8 +85,8 @@ pub fn applied_keys(config: &Config) -> Result<Vec<Key>, Problem> {
 }
 
 /// Whether a node keeps its CIDRs no matter how long it is silent. If not, they expire after
-/// `quarantine_seconds`. Earlier releases wrote the default quarantine into every configuration
-/// file, so only a non-default value enables expiry.
+/// `quarantine_seconds`. Many configuration files spell out the default quarantine, so
+/// only a non-default value enables expiry.
 fn keeps_slots(config: &Config) -> bool {
     Duration::from_secs(config.quarantine_seconds) == Settings::QUARANTINE
 }
@@ -232,7 +232,6 @@ async fn settings(
         slots: config.slots(),
         quarantine: Duration::from_secs(config.quarantine_seconds),
         keeps_slots: keeps_slots(config),
-        first_version: gossip::record::FIRST_VERSION,
         seed: random()?,
     })
 }

@@ -132,10 +132,6 @@ pub struct AppliedGossip {
     pub other_addresses: BTreeMap<IpAddr, IpAddr>,
     /// Where a new node of another site finds this one.
     pub public_address: Option<PublicAddress>,
-    /// Whether any node is behind NAT.
-    pub has_sites: bool,
-    /// The nodes whose version does not support NAT.
-    pub older_nodes: Vec<String>,
     /// The gossip keys. The first one encrypts, all decrypt.
     pub keys: Vec<gossip::Key>,
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::{ElectorList, Page, Request};
 use crate::claim::Grant;
+use crate::encoding::encoded_size;
 use crate::limits::MAX_PAYLOAD;
-use crate::wire::encoded_size;
 
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for the remaining previous electors once a majority has answered. Their copies

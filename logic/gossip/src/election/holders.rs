@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::transit::NodeId;
 
-/// The part of a list that 0.1.0 build 3 doesn't know about. In a datagram, it is appended after
-/// the message.
+/// The holders of a list's seats. In a datagram, they are appended after the message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holders {
     /// A seat has no entry until its holder is known. The configured list starts out that way.

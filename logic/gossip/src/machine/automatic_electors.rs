@@ -6,7 +6,6 @@
 
 use super::Machine;
 use crate::interface::Time;
-use crate::record::Record;
 
 impl Machine {
     /// Whether the nodes choose the electors: either they chose the current list, or this node is
@@ -38,11 +37,6 @@ impl Machine {
         let Some((addresses, holders)) = next else {
             return;
         };
-        // Releases without roaming identify electors by address only, and would ignore the new
-        // list's holders.
-        if !self.roster.member_records().all(Record::supports_roaming) {
-            return;
-        }
         // No need to report a refusal: the next round tries again.
         if self.check_electors(&addresses, now).is_ok() {
             self.propose(addresses, holders, now);

@@ -16,7 +16,6 @@ use crate::elector::Elector;
 use crate::interface::Time;
 use crate::parts::change::{HandoverProgress, Requests};
 use crate::parts::sender::Sender;
-use crate::record::Record;
 use crate::transit::NodeId;
 use crate::wire::{ListMessage, Message};
 
@@ -150,12 +149,9 @@ impl Machine {
         }
     }
 
-    /// Sends the current list to a sender that has an older one, unless the sender's release
-    /// doesn't support changing the electors.
+    /// Sends the current list to a sender that has an older one.
     pub(super) fn send_list_if_outdated(&mut self, sender: &Sender, senders_number: u64) {
-        let is_outdated = senders_number < self.election.list.number;
-        let known = self.roster.known_record(&sender.name);
-        if is_outdated && known.is_none_or(Record::follows_commands) {
+        if senders_number < self.election.list.number {
             let message = ListMessage::Current(self.election.list.clone());
             self.send(self.roster.address_of(sender), &Message::List(message));
         }
@@ -211,10 +207,7 @@ impl Machine {
                 Some(reply)
             }
             Request::Accept(proposal) => {
-                // A 0.2.0 elector would expire grants that their owners rely on being kept.
-                let breaks_promises =
-                    self.seats().has_kept_slots() && self.seats().adds_older_elector(&proposal);
-                if breaks_promises || !self.may_vote(list) || !is_valid_list(&proposal.addresses) {
+                if !self.may_vote(list) || !is_valid_list(&proposal.addresses) {
                     return None;
                 }
                 let reply = self.election.accept(proposal);
@@ -232,10 +225,7 @@ impl Machine {
             .election
             .list
             .has_electors(&proposers_list.addresses, &proposers_list.holders);
-        // No need to report the error: the proposer runs the same check for the operator's command,
-        // and names the nodes whose release is too old.
-        let can_all_follow = self.roster.check_versions().is_ok();
-        self.is_serving() && has_same_electors && can_all_follow
+        self.is_serving() && has_same_electors
     }
 
     /// Passes a reply for the seat `elector` to the handover or proposal that requested it.

@@ -46,7 +46,6 @@ impl Machine {
     /// Checks that a change to the electors at these addresses can complete and leaves a working
     /// cluster.
     pub fn check_electors(&self, addresses: &[SocketAddr], now: Time) -> Result<(), Refusal> {
-        self.roster.check_versions()?;
         let absent = self.seats().check_candidates(addresses)?;
         let current = self.electors(now);
         let lacks_majority = 2 * absent.len() >= addresses.len();

@@ -2,7 +2,6 @@
 //! and removals.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 
 use super::Machine;
 use super::renames::RenamedProcess;
@@ -61,7 +60,7 @@ impl Machine {
             .grant(claim.slot)
             .is_some_and(|grant| grant.is_kept);
         // The answer echoes the claim, with `keep` now carrying our promise.
-        claim.terms.keep &= granted && (was_kept || self.may_promise());
+        claim.terms.keep &= granted && (was_kept || self.settings.keeps_slots);
         let is_new_promise = claim.terms.keep && !was_kept;
         if is_new_promise {
             self.elector.keep(claim.slot);
@@ -88,13 +87,10 @@ impl Machine {
     }
 
     /// Whether another member publishes the slot as its own. This elector may be missing that grant
-    /// if its disk was restored from a backup. The record only reserves the slot if both the
-    /// member's release and the electors support kept grants; otherwise the grant may have expired.
+    /// if its disk was restored from a backup. If grants expire, the record reserves nothing.
     fn is_reserved(&self, claim: &ClaimRequest, key: PublicKey) -> bool {
-        let is_other_owner = |record: &Record| {
-            record.slot == Some(claim.slot) && record.key != key && record.is_since_0_3()
-        };
-        self.roster.member_records().any(is_other_owner) && self.may_promise()
+        let is_other_owner = |record: &Record| record.slot == Some(claim.slot) && record.key != key;
+        self.settings.keeps_slots && self.roster.member_records().any(is_other_owner)
     }
 
     /// Whether the slot is held back until all others are used, because it was taken away from a
@@ -121,20 +117,6 @@ impl Machine {
         // The claim waits while any slot is still unused.
         used.len() < self.settings.slots as usize
     }
-
-    /// Whether all electors would honor a promise to keep a grant, including the electors in any
-    /// proposal that this node has accepted.
-    fn may_promise(&self) -> bool {
-        let holds_promises = |seat: &SocketAddr| match self.seats().holder(*seat) {
-            Some(holder) => holder.is_since_0_3(),
-            // An unknown holder could run any release, so it's only safe if it won't return.
-            None => self.seats().is_vacant(*seat),
-        };
-        let accepted = self.election.accepted.as_ref();
-        self.settings.keeps_slots
-            && self.election.list.addresses.iter().all(holds_promises)
-            && !accepted.is_some_and(|proposal| self.seats().adds_older_elector(proposal))
-    }
 }
 
 /// Returns the slots that aren't free, according to the other nodes' records and the removals. If a
@@ -147,8 +129,8 @@ pub(super) fn owned_slots<'a>(
     let not_removed = records.filter(|record| !removals.contains(record.key));
     let published = not_removed.filter_map(|record| {
         let usage = if record.forgotten {
-            // A tombstone without a removal means that a 0.2.0 node forgot the owner. Removals are
-            // numbered from 1, so this slot sorts before all slots that were taken away.
+            // The owner was forgotten, but no removal is known for it. Removals are numbered from
+            // 1, so this slot sorts before all other slots that were taken away.
             SlotUse::TakenAway(0)
         } else if let Some((Liveness::Alive, _)) = swim.state(name_hash(&record.node.name)) {
             SlotUse::Alive

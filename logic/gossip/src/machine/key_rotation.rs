@@ -32,12 +32,6 @@ impl Machine {
 
     /// Checks that all members can take part in a rotation, given how it treats `absent` nodes.
     pub fn check_rotation(&self, absent: AbsentNodes) -> Result<(), Refusal> {
-        self.roster.check_versions()?;
-        if absent == AbsentNodes::Defer {
-            // A release that doesn't support removals would pass the new key to a removed node.
-            self.roster
-                .check_members(|record| record.is_since_0_3() || !self.roster.is_running(record))?;
-        }
         let down = self.nodes().filter(|member| member.state == Liveness::Down);
         let down: Vec<String> = down.map(|member| member.node.name.clone()).collect();
         if absent == AbsentNodes::Wait && !down.is_empty() {

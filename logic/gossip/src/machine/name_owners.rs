@@ -86,9 +86,7 @@ impl Machine {
         let Some(known) = self.roster.known_record(name) else {
             return true;
         };
-        // State files written by older versions have no keys.
-        let lacks_key = known.key == PublicKey::default();
-        if known.key == key || lacks_key || known.forgotten {
+        if known.key.admits(key) || known.forgotten {
             return true;
         }
         self.check_gone(name, now)
@@ -135,27 +133,16 @@ impl Machine {
         }
     }
 
-    /// Requests a signed answer from the node itself: a pong or, if it runs an older version, its
-    /// record.
+    /// Requests a signed answer from the node itself.
     fn request_answer(&mut self, name: &str, now: Time) {
         let Some(known) = self.roster.known_record(name) else {
             return;
         };
         let to = known.address;
-        let request = if known.supports_roaming() {
-            // A ping that carries a transit address only tests whether the node is running.
-            let transit_address = SocketAddr::new(known.id().address(Lane::ANY), to.port());
-            self.ping(known.id(), transit_address, now)
-        } else {
-            Message::Records {
-                records: Vec::new(),
-                // Bit n requests the records of bucket n, here the one that has the node's own
-                // record.
-                wanted: 1 << known.bucket(),
-                more: false,
-            }
-        };
-        self.send(to, &request);
+        // A ping that carries a transit address only tests whether the node is running.
+        let transit_address = SocketAddr::new(known.id().address(Lane::ANY), to.port());
+        let ping = self.ping(known.id(), transit_address, now);
+        self.send(to, &ping);
     }
 
     /// Whether a record is newer than the known one. If two nodes use one name, the electors decide

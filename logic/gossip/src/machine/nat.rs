@@ -14,13 +14,14 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::Machine;
+use crate::encoding::encoded_hash;
 use crate::interface::Time;
 use crate::node::Reach;
 use crate::parts::nat::MAX_PINGS_PER_ROUND;
 use crate::parts::sender::Sender;
 use crate::record::Record;
 use crate::transit::{Lane, NodeId, is_private, is_transit};
-use crate::wire::{Challenge, Message, encoded_hash};
+use crate::wire::{Challenge, Message};
 
 /// Answers that arrive later than this after the ping are ignored.
 const PING_TIMEOUT_SECONDS: u64 = 10;
@@ -127,14 +128,10 @@ impl Machine {
     }
 
     /// Pings a digest's source address, unless that's where the sender is expected to be. `record`
-    /// is the sender's own record from the digest. Sources inside a tunnel need no test, and
-    /// releases without roaming don't understand pings.
+    /// is the sender's own record from the digest. Sources inside a tunnel need no test.
     pub(super) fn test_source(&mut self, record: &Record, sender: &Sender, now: Time) {
         let source = sender.address;
-        if self.is_expected_source(record, sender)
-            || is_transit(source)
-            || !record.supports_roaming()
-        {
+        if self.is_expected_source(record, sender) || is_transit(source) {
             return;
         }
         let id = NodeId::of(sender.key);

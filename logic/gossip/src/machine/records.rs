@@ -10,7 +10,7 @@ use crate::node::Liveness;
 use crate::parts::conflicts::Evidence;
 use crate::parts::nat::RecordAddresses;
 use crate::parts::sender::{Sender, is_accepted, is_moderately_ahead};
-use crate::record::{Identity, Record, name_hash};
+use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
 use crate::record_store::AnswerKind;
 use crate::wire::Buckets;
 
@@ -223,11 +223,9 @@ impl Machine {
         let messages = self.swim.change_identity(identity, now.monotonic);
         self.send_swim(messages);
         self.owner.start_session(session, now.monotonic);
-        // Every session starts at this version, which tells peers what release we run.
-        let version = self.settings.first_version;
         self.roster.change_own(|own| {
             own.session = session;
-            own.version = version;
+            own.version = FIRST_VERSION;
         });
         self.store(now);
     }

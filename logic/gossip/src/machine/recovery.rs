@@ -32,11 +32,8 @@ pub(super) struct Recovery {
 }
 
 impl Machine {
-    /// Checks that the nodes at these addresses can form a forced list: they are all running, and
-    /// all running members support the change.
+    /// Checks that the nodes at these addresses can form a forced list: they are all running.
     pub fn check_forced_electors(&self, addresses: &[SocketAddr]) -> Result<(), Refusal> {
-        self.roster
-            .check_members(|record| record.supports_roaming() || !self.roster.is_running(record))?;
         let absent = self.seats().check_candidates(addresses)?;
         if absent.is_empty() {
             Ok(())
@@ -119,8 +116,9 @@ impl Machine {
                 // will be newer than this grant.
                 attempt: 0,
                 key: record.key,
-                // An absent owner may be relying on the lost electors' promise.
-                is_kept: self.settings.keeps_slots && record.is_since_0_3(),
+                // An absent owner may be relying on the lost electors' promise. An outdated one
+                // has never had a promise.
+                is_kept: self.settings.keeps_slots && !record.is_outdated(),
             })
         };
         records.into_iter().filter_map(grant).collect()

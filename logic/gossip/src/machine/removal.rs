@@ -11,11 +11,10 @@ use super::Machine;
 use crate::interface::Time;
 use crate::node::Liveness;
 use crate::parts::sender::Sender;
-use crate::record::Record;
 use crate::removals::{REMOVALS_PER_MESSAGE, Removal};
 use crate::signature::PublicKey;
 use crate::transit::{Lane, NodeId};
-use crate::wire::{Message, Summary};
+use crate::wire::Message;
 
 impl Machine {
     /// Whether the node with this key has left or was removed.
@@ -43,8 +42,7 @@ impl Machine {
         if record.key != self.record().key && !is_renamed {
             self.remove(record.key, name, record.slot, now);
         }
-        // The tombstone also covers protocol version 1 nodes, which have no key that a removal
-        // could name.
+        // The tombstone also covers a node whose key is unknown, which no removal can name.
         self.forget(name, now);
     }
 
@@ -74,12 +72,8 @@ impl Machine {
         self.removals.merge(&[removal]);
     }
 
-    /// Sends a removal to all peers whose release supports removals.
     fn send_to_members(&mut self, removal: Removal) {
-        let peers = self
-            .roster
-            .peer_records()
-            .filter(|record| record.is_since_0_3());
+        let peers = self.roster.peer_records();
         let addresses: Vec<SocketAddr> = peers.map(|record| record.address).collect();
         for address in addresses {
             self.send(address, &single_removal(removal));
@@ -118,16 +112,6 @@ impl Machine {
     pub(super) fn release_removed_grants(&mut self) {
         self.elector
             .remove(|grant| self.removals.contains(grant.key));
-    }
-
-    /// Whether the sender's removals differ from this node's. Releases before 0.3.0 don't support
-    /// removals, so their hash is ignored.
-    pub(super) fn has_other_removals(&self, sender: &Sender, summary: Summary) -> bool {
-        summary.removals != self.removals.hash()
-            && self
-                .roster
-                .known_record(&sender.name)
-                .is_none_or(Record::is_since_0_3)
     }
 
     /// Sends all our removals and requests the sender's.

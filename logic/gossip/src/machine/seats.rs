@@ -1,7 +1,6 @@
 //! Binds the [seats](crate::parts::seats) of the electors to the keys of their holders.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use super::Machine;
 use crate::election::Holders;
@@ -17,7 +16,6 @@ impl Machine {
             &self.roster,
             &self.removals,
             &self.elector,
-            &self.owner,
         )
     }
 
@@ -73,11 +71,10 @@ impl Machine {
     pub(super) fn bind_seats(&mut self) {
         let own = self.roster.own().id();
         for seat in self.election.list.addresses.clone() {
-            // Records from older versions' state files have no key, and therefore the default ID.
             let peers = self
                 .roster
                 .member_records()
-                .filter(|record| record.id() != own && record.id() != NodeId::default());
+                .filter(|record| record.id() != own && record.key.is_known());
             let holder = peers
                 .filter(|record| record.is_at(seat.ip()))
                 .max_by_key(|record| record.session);
@@ -99,18 +96,13 @@ impl Machine {
     }
 
     /// Prepares for a new version of a peer's record: binds the seats before its key or address
-    /// changes, and asks an upgraded elector to promise that this node's grant does not expire.
+    /// changes.
     pub(super) fn follow_holder(&mut self, record: &Record) {
         let Some(known) = self.roster.known_record(&record.node.name) else {
             return;
         };
-        let is_upgraded = record.is_since_0_3() && !known.is_since_0_3();
         if known.key != record.key || known.address != record.address {
             self.bind_seats();
-        }
-        if is_upgraded && self.seats().has_seat(record.id()) {
-            // A time in the past makes the request due with the next tick.
-            self.owner.seek_promise(Duration::ZERO);
         }
     }
 }
@@ -127,16 +119,6 @@ impl PersistentState {
             .private_key
             .as_ref()
             .map(|key| NodeId::of(key.public()));
-        // State files from older releases have no holders. If there are grants, this node must have
-        // held the seat at its stored address.
-        let list = &mut self.election.list;
-        if let Some(address) = self.address
-            && let Some(own_id) = own_id
-            && list.addresses.contains(&address)
-            && !self.grants.is_empty()
-        {
-            list.holders.by_seat.entry(address).or_insert(own_id);
-        }
         let configured = settings.electors.iter();
         let seats: Vec<SocketAddr> = configured
             .map(|address| self.seat_for(*address, own_id, settings))

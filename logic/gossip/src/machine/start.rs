@@ -25,9 +25,10 @@ use crate::parts::discovery::DiscoveryTimer;
 use crate::parts::installation::Installation;
 use crate::parts::nat::Nat;
 use crate::parts::outbox::Outbox;
+use crate::parts::outdated::OutdatedPeers;
 use crate::parts::roster::Roster;
 use crate::parts::rounds::Rounds;
-use crate::record::{Identity, Record, name_hash};
+use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
 use crate::record_store::RecordStore;
 use crate::removals::Removals;
 use crate::signature::{PrivateKey, PublicKey, Signature};
@@ -120,6 +121,7 @@ impl Machine {
             nat: Nat::new(state.site, now.monotonic),
             checks: LivenessChecks::default(),
             conflicts: NameConflicts::new(previous_address, now),
+            outdated: OutdatedPeers::default(),
             installation: Installation::new(state.arrival),
             change: ElectorChange::idle(),
             recovery: None,
@@ -210,8 +212,7 @@ fn first_record(
         address: gossip_address(settings, NodeId::of(key)),
         instance: state.instance,
         session,
-        // A session's initial version tells peers what release we run.
-        version: settings.first_version,
+        version: FIRST_VERSION,
         generation: session,
         slot: state.claim.map(|claim| claim.slot),
         forgotten: false,

@@ -19,7 +19,6 @@ use crate::election::Holders;
 use crate::interface::{Arrival, Naming, Newcomer, Predecessor, Time};
 use crate::parts::sender::Sender;
 use crate::record::Record;
-use crate::signature::PublicKey;
 
 impl Machine {
     pub fn arrival(&self) -> Arrival {
@@ -90,9 +89,7 @@ impl Machine {
     /// known node must have failed to answer.
     pub(super) fn follow_reinstallation(&mut self, sender: &Sender, now: Time) {
         let is_replaced = self.roster.known_record(&sender.name).is_some_and(|known| {
-            // Records from older versions' state files have the default key.
-            let has_other_key = known.key != sender.key && known.key != PublicKey::default();
-            has_other_key
+            !known.key.admits(sender.key)
                 && !known.forgotten
                 && known.session < sender.session
                 && known.is_at(sender.address.ip())

@@ -64,18 +64,11 @@ impl LivenessChecks {
         if known.key != sender.key {
             return None;
         }
-        if let Some(pretender) = pretender {
+        if pretender.is_some() {
             // The known process must be running at the same time as the pretender. Otherwise a
             // delayed datagram could make a host that merely moved look like a clone.
-            let runs_beside = if known.supports_roaming() {
-                let is_fresh_pong = pinged.is_some_and(|second| second >= since.as_secs());
-                known.session == sender.session && is_fresh_pong
-            } else {
-                // Older releases don't answer pings, so accept any datagram that isn't from the
-                // pretender's address.
-                pretender != sender.address
-            };
-            if !runs_beside {
+            let is_fresh_pong = pinged.is_some_and(|second| second >= since.as_secs());
+            if known.session != sender.session || !is_fresh_pong {
                 return None;
             }
         }

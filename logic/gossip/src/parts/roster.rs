@@ -12,11 +12,10 @@ use super::nat::Nat;
 use super::sender::{Sender, is_plausible};
 use crate::claim::Grant;
 use crate::election::Holders;
-use crate::interface::{Member, Refusal, Time};
+use crate::interface::{Member, Time};
 use crate::node::Liveness;
 use crate::record::{Record, name_hash};
 use crate::record_store::RecordStore;
-use crate::signature::PublicKey;
 use crate::swim::Swim;
 use crate::wire::Message;
 
@@ -119,7 +118,7 @@ impl Roster {
     }
 
     /// Whether another installation has taken the grant owner's name. Comparing keys isn't enough,
-    /// because grants from older versions have no key.
+    /// because the grant's key may be unknown.
     pub fn has_lost_name(&self, grant: &Grant) -> bool {
         self.known_record(&grant.owner)
             .is_some_and(|record| record.key != grant.key && record.instance != grant.instance)
@@ -129,24 +128,6 @@ impl Roster {
     pub fn has_restored_tombstone_for(&self, record: &Record) -> bool {
         let restored = self.restored.get(&record.node.name);
         restored.is_some_and(|stored| stored.forgotten && stored.stamp() > record.stamp())
-    }
-
-    /// Checks that every member, even an absent one, runs a release that supports changing the
-    /// electors and the key.
-    pub fn check_versions(&self) -> Result<(), Refusal> {
-        self.check_members(Record::follows_commands)
-    }
-
-    /// Checks that every member's release is recent enough. The refusal names the members that are
-    /// too old.
-    pub fn check_members(&self, is_recent: impl Fn(&Record) -> bool) -> Result<(), Refusal> {
-        let older = self.member_records().filter(|record| !is_recent(record));
-        let older: Vec<String> = older.map(|record| record.node.name.clone()).collect();
-        if older.is_empty() {
-            Ok(())
-        } else {
-            Err(Refusal::OlderNodes(older))
-        }
     }
 
     /// [`Member::down_since`] by node name, to be stored.
@@ -270,10 +251,8 @@ impl Roster {
             address: record.address,
             reach: record.reach(),
             is_in_site: nat.is_in_site(record.address),
-            supports_roaming: record.supports_roaming(),
             session: record.session,
-            // Records from older versions' state files have the default key, which means no key.
-            key: Some(record.key).filter(|key| *key != PublicKey::default()),
+            key: Some(record.key).filter(|key| key.is_known()),
         })
     }
 
@@ -282,12 +261,17 @@ impl Roster {
         if name == self.own().node.name {
             return (Liveness::Alive, Duration::ZERO);
         }
-        if self.records.get(name).is_none() {
+        let Some(record) = self.records.get(name) else {
             // The node is only known from the state file.
             return (Liveness::Suspect, Duration::ZERO);
+        };
+        match swim.state(name_hash(name)) {
+            // A peer that still accepts an outdated node may report it as running. It must not get
+            // a seat or a new key because of that.
+            Some((_, since)) if record.is_outdated() => (Liveness::Down, since),
+            Some(detected) => detected,
+            None => (Liveness::Down, now.monotonic),
         }
-        let detected = swim.state(name_hash(name));
-        detected.unwrap_or((Liveness::Down, now.monotonic))
     }
 
     /// Tracks when a member went down, and returns whether that time changed. A restored member

@@ -13,7 +13,6 @@ use super::roster::Roster;
 use crate::election::{ElectorList, Holders};
 use crate::elector::Elector;
 use crate::node::Reach;
-use crate::owner::Owner;
 use crate::record::{Record, name_hash};
 use crate::removals::Removals;
 use crate::transit::NodeId;
@@ -25,7 +24,6 @@ pub struct Seats<'a> {
     roster: &'a Roster,
     removals: &'a Removals,
     elector: &'a Elector,
-    owner: &'a Owner,
 }
 
 impl<'a> Seats<'a> {
@@ -34,14 +32,12 @@ impl<'a> Seats<'a> {
         roster: &'a Roster,
         removals: &'a Removals,
         elector: &'a Elector,
-        owner: &'a Owner,
     ) -> Self {
         Self {
             list,
             roster,
             removals,
             elector,
-            owner,
         }
     }
 
@@ -102,11 +98,6 @@ impl<'a> Seats<'a> {
         let remaining =
             seats.filter(|seat| list.holders.of(*seat) != Some(lost) && !self.is_vacant(*seat));
         remaining.count() >= list.majority()
-    }
-
-    /// Whether any owner may be relying on a promise, which a 0.2.0 elector would break.
-    pub fn has_kept_slots(&self) -> bool {
-        self.owner.is_kept() || self.elector.grants().any(|grant| grant.is_kept)
     }
 
     /// The running member that has the name or the address of a seat's holder. A hidden member does

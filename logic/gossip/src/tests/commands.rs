@@ -1,7 +1,6 @@
 //! Changes of the electors and of the key by command, and nodes that leave.
 
 use super::*;
-use crate::record::FIRST_VERSION;
 
 /// The nodes 0 to 4, of which 0 to 2 are the electors.
 fn cluster() -> Net {
@@ -87,29 +86,6 @@ fn changes_that_would_stop_the_cluster_are_refused() {
 }
 
 #[test]
-fn absent_node_of_an_older_version_prevents_changes() {
-    let mut net = cluster();
-    net.nodes.clear();
-    for disk in net.disks.values_mut() {
-        let records = disk.known.iter_mut();
-        let older = records.filter(|record| record.node.name == "node-4");
-        older.for_each(|record| record.version -= FIRST_VERSION);
-    }
-    (0..4).for_each(|node| net.start(node, &["k"]));
-    let refusal = Err(Refusal::OlderNodes(vec!["node-4".into()]));
-    assert_eq!(net.nodes[&0].check_rotation(AbsentNodes::Exclude), refusal);
-    assert_eq!(
-        net.nodes[&0].check_electors(&[address(0)], net.time()),
-        refusal
-    );
-    // The electors refuse it too.
-    net.command(3, Input::ChangeElectors(vec![address(3)]));
-    net.run(12);
-    let electors = net.nodes[&3].electors(net.time());
-    assert_eq!((electors.list.number, electors.is_proposing), (0, false));
-}
-
-#[test]
 fn concurrent_rotations_end_with_one_key_and_lose_no_datagram() {
     let mut net = cluster();
     (1..3).for_each(|node| net.rotate(node, AbsentNodes::Wait));
@@ -173,7 +149,7 @@ fn only_the_receiver_can_unmask_a_key() {
     let masked = a.mask(b.public(), 7, b"secret").unwrap();
     assert_eq!(b.mask(a.public(), 7, &masked).unwrap(), b"secret");
     assert_ne!(c.mask(a.public(), 7, &masked).unwrap(), b"secret");
-    assert_eq!(a.mask(PublicKey::default(), 7, b"secret"), None);
+    assert_eq!(a.mask(PublicKey::UNKNOWN, 7, b"secret"), None);
 }
 
 #[test]

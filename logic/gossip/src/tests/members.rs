@@ -1,7 +1,6 @@
 //! Nodes that are absent for long, removed, stolen or reinstalled.
 
 use super::*;
-use crate::record::FIRST_VERSION_WITH_ROAMING;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
@@ -59,16 +58,6 @@ impl Net {
     }
 }
 
-/// Makes the named node one of release 0.2.0.
-fn previous_release(name: &str) -> impl Fn(&mut Settings) {
-    move |settings| {
-        if settings.name == name {
-            settings.keeps_slots = false;
-            settings.first_version = FIRST_VERSION_WITH_ROAMING;
-        }
-    }
-}
-
 fn only_first_elector(settings: &mut Settings) {
     settings.electors.truncate(1);
 }
@@ -83,33 +72,32 @@ fn slot_after_a_year(mut net: Net) -> Option<u32> {
 }
 
 #[test]
-fn slot_stays_with_its_node_unless_an_elector_has_the_previous_release() {
-    let net = cluster_with(5, previous_release("node-4"));
+fn slot_stays_with_its_node_unless_an_elector_lets_grants_expire() {
+    let expiry_at = |name: &'static str| {
+        move |settings: &mut Settings| settings.keeps_slots = settings.name != name
+    };
+    let net = cluster_with(5, expiry_at("node-4"));
     let slot = net.slot(3);
     assert!(slot.is_some() && slot_after_a_year(net) == slot);
 
-    let net = cluster_with(5, previous_release("node-2"));
+    let net = cluster_with(5, expiry_at("node-2"));
     assert_eq!(slot_after_a_year(net), None);
 
-    let mut net = cluster_with(5, previous_release("node-2"));
+    let mut net = cluster_with(5, expiry_at("node-2"));
     net.start(2, &["k"]);
-    net.run(5);
+    net.run(75);
     assert_eq!(slot_after_a_year(net), slot);
 }
 
 #[test]
-fn node_of_the_previous_release_gets_no_seat_while_slots_are_kept() {
-    let mut net = cluster_with(5, previous_release("node-4"));
-    let list = vec![address(4)];
-    let refusal = Refusal::OlderNodes(vec!["node-4".into()]);
-    assert_eq!(
-        net.nodes[&3].check_electors(&list, net.time()),
-        Err(refusal)
-    );
-    // Its own command has no such check.
-    net.command(4, Input::ChangeElectors(list));
-    net.run(12);
-    assert_eq!(net.nodes[&0].electors(net.time()).list.number, 0);
+fn majority_promises_a_slot_although_an_elector_has_never_run() {
+    let mut net = Net::new();
+    for node in [0, 1, 3] {
+        net.start(node, &["k"]);
+    }
+    net.run(15);
+    let slot = net.slot(3);
+    assert!(slot.is_some() && slot_after_a_year(net) == slot);
 }
 
 #[test]
@@ -149,7 +137,7 @@ fn forgotten_node_stays_removed() {
     }
 }
 
-/// Release 0.2.0 removes a node by a tombstone alone.
+/// A state file may have a tombstone without a removal.
 #[test]
 fn stored_tombstone_is_not_replaced_by_an_older_record() {
     let mut net = cluster(4);

@@ -1,4 +1,4 @@
-//! The pings by which a node finds its way to a hidden one, and the bytes that older nodes read.
+//! The pings by which a node finds its way to a hidden one, and the size of a list.
 
 use super::*;
 use crate::election::{Ballot, ElectorList, Holders, Proposal, Request};
@@ -93,7 +93,7 @@ fn replies_to_a_new_public_address_are_not_reported_as_an_unknown_key() {
 }
 
 #[test]
-fn longest_list_fits_a_datagram_and_older_nodes_read_it_without_the_holders() {
+fn longest_list_fits_a_datagram_and_its_holders_are_appended() {
     let seats = |first: u16| {
         Vec::from_iter(
             (first..)

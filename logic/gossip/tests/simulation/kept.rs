@@ -1,9 +1,6 @@
-//! Runs in which slots do not expire. Some nodes have release 0.2.0 at first, commands change the
-//! electors, and hosts are alone for many quarantines. Then electors are reinstalled while an owner
-//! is absent. There are fewer slots than nodes, so a lost one is taken at once.
-//!
-//! A node of release 0.2.0 is today's state machine with expiry, which publishes that version and
-//! receives only what it understands.
+//! Runs in which slots do not expire. Some nodes are configured with expiry at first, commands
+//! change the electors, and hosts are alone for many quarantines. Then electors are reinstalled
+//! while an owner is absent. There are fewer slots than nodes, so a lost one is taken at once.
 
 use std::time::Duration;
 
@@ -51,7 +48,7 @@ pub fn run(seed: u64) -> Summary {
     }
     run.faults.end(&mut run.world);
     for host in 0..run.world.hosts.len() {
-        run.upgrade(host);
+        run.end_expiry(host);
     }
     run.converge();
     run.summary.changes = count_changes(run.list_number()).1;
@@ -71,10 +68,10 @@ impl Run {
         };
         let mut world = World::new(rng.next_u64(), hosts, cluster);
         world.keeps_slots = true;
-        let share_of_previous_release = [0.0, 0.3, 0.8][rng.random_range(0..3)];
+        let share_with_expiry = [0.0, 0.3, 0.8][rng.random_range(0..3)];
         let faults = Faults::new(&mut world).keeping_disks();
         for host in 0..hosts {
-            world.hosts[host].is_previous_release = rng.random_bool(share_of_previous_release);
+            world.hosts[host].has_expiry = rng.random_bool(share_with_expiry);
             world.start(host);
         }
         Self {
@@ -89,17 +86,17 @@ impl Run {
         let host = self.world.rng.random_range(0..self.world.hosts.len());
         match self.world.rng.random_range(0..10) {
             0..=1 => change_electors(&mut self.world),
-            2..=3 => self.upgrade(host),
+            2..=3 => self.end_expiry(host),
             4 => self.world.hosts[host].side = 99,
             5 => self.faults.end(&mut self.world),
             _ => self.faults.inject(&mut self.world),
         }
     }
 
-    fn upgrade(&mut self, host: usize) {
-        if self.world.hosts[host].is_previous_release {
+    fn end_expiry(&mut self, host: usize) {
+        if self.world.hosts[host].has_expiry {
             self.world.crash(host);
-            self.world.hosts[host].is_previous_release = false;
+            self.world.hosts[host].has_expiry = false;
             self.world.start(host);
         }
     }
@@ -167,8 +164,7 @@ impl Run {
         }
     }
 
-    /// Checks that no host loses a promised slot, and that there is no promise while an elector has
-    /// release 0.2.0.
+    /// Checks that no host loses a promised slot.
     fn advance(&mut self, time: Instant) {
         self.world.run(self.world.now + time, |_| false);
         for (number, host) in self.world.hosts.iter().enumerate() {
@@ -183,10 +179,6 @@ impl Run {
                 continue;
             };
             let electors = machine.electors(self.world.time(number));
-            let has_older_elector = self.world.hosts.iter().any(|other| {
-                other.is_previous_release && electors.list.addresses.contains(&other.address)
-            });
-            assert!(!(electors.keep_own_slot && has_older_elector));
             let is_alone = electors.keep_own_slot && electors.is_confirmation_overdue;
             assert!(!is_alone || machine.may_assign_addresses(self.world.time(number)));
             self.summary.alone += u64::from(is_alone);

@@ -122,7 +122,7 @@ fn nodes_agree_after_new_addresses_and_forced_recoveries() {
 
 #[test]
 #[ignore = "slow"]
-fn kept_slot_stays_with_its_owner_in_a_mixed_version_cluster() {
+fn kept_slot_stays_with_its_owner() {
     let summaries = run_seeds(COMMAND_SEEDS, kept::run);
     let seeds = summaries.len() as u64;
     let sum = |field: fn(&kept::Summary) -> u64| summaries.iter().map(field).sum::<u64>();

@@ -7,11 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use gossip::election::Reply;
 use gossip::limits::SEAL_OVERHEAD;
-use gossip::record::{FIRST_VERSION, FIRST_VERSION_WITH_ROAMING};
 use gossip::seal::Opened;
-use gossip::wire::{ListMessage, Message, Terms};
+use gossip::wire::{ListMessage, Message};
 use gossip::{
     ClaimState, Input, Key, Machine, Output, PersistentState, PublicKey, Reach, Settings,
     StateWriter, Time,
@@ -53,8 +51,8 @@ pub struct Host {
     /// Its address behind a router, if it has one.
     pub private: Option<IpAddr>,
     pub is_hidden: bool,
-    /// Whether it stands for a node of release 0.2.0, from its next start on.
-    pub is_previous_release: bool,
+    /// Whether it is configured to let grants expire, from its next start on.
+    pub has_expiry: bool,
     /// When a hidden host last sent to each address. Its router passes only the answers.
     pub dialed: BTreeMap<SocketAddr, Instant>,
     pub machine: Option<Machine>,
@@ -162,7 +160,7 @@ impl World {
             address: address(n),
             private: None,
             is_hidden: false,
-            is_previous_release: false,
+            has_expiry: false,
             dialed: BTreeMap::new(),
             machine: None,
             disk: None,
@@ -229,12 +227,7 @@ impl World {
             keys: vec![Key::from_secret(b"not used to encrypt")],
             slots: self.cluster.slots,
             quarantine: self.cluster.quarantine,
-            keeps_slots: self.keeps_slots && !host.is_previous_release,
-            first_version: if host.is_previous_release {
-                FIRST_VERSION_WITH_ROAMING
-            } else {
-                FIRST_VERSION
-            },
+            keeps_slots: self.keeps_slots && !host.has_expiry,
             seed: std::array::from_fn(|_| self.rng.next_u32() as u8),
         };
         let host = &mut self.hosts[number];
@@ -327,12 +320,6 @@ impl World {
         let Some((to, from)) = self.route(number, to) else {
             return;
         };
-        let understood = if self.hosts[to].is_previous_release {
-            as_previous_release_reads(&bytes)
-        } else {
-            Some(bytes)
-        };
-        let Some(bytes) = understood else { return };
         let datagram = Rc::new(self.datagram(number, bytes));
         let copies = if self.network.repeat > 0.0 && self.rng.random_bool(self.network.repeat) {
             3
@@ -524,27 +511,6 @@ impl World {
             _ => {}
         }
     }
-}
-
-/// The part of a message that release 0.2.0 understands.
-fn as_previous_release_reads(bytes: &[u8]) -> Option<Vec<u8>> {
-    let (mut message, mut summary) = Message::decode_with_summary(bytes).unwrap();
-    summary.removals = 0;
-    match &mut message {
-        Message::Removals { .. } => return None,
-        Message::Claim(claim)
-        | Message::Answer { of: claim, .. }
-        | Message::List(ListMessage::Claim { claim, .. } | ListMessage::Answer { of: claim, .. }) =>
-        {
-            claim.terms = Terms::default();
-        }
-        Message::List(ListMessage::Reply {
-            reply: Reply::Grants(page),
-            ..
-        }) => page.grants.iter_mut().for_each(|it| it.is_kept = false),
-        _ => {}
-    }
-    Some(message.encode_with(summary).unwrap())
 }
 
 /// Checks that an elector grants each slot to one owner, and each owner one slot. A handover can

@@ -32,8 +32,6 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> AppliedGossip {
         electors.push(remote);
         site_electors.push(local);
     }
-    // `supports_roaming` means that the member's version supports public addresses and relays.
-    let older = gossip.nodes().filter(|member| !member.supports_roaming);
     AppliedGossip {
         electors,
         site_electors,
@@ -47,8 +45,6 @@ pub(super) fn of(gossip: &Gossip, config: &Config, now: Time) -> AppliedGossip {
             (Some(PublicAddress::Auto), Reach::Local) => None,
             (configured, _) => configured.clone(),
         },
-        has_sites: gossip.nodes().any(|member| member.reach != Reach::Local),
-        older_nodes: older.map(|member| member.node.name.clone()).collect(),
         keys: gossip.keyring().keys().to_vec(),
     }
 }

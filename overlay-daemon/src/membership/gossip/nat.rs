@@ -1,6 +1,4 @@
 //! Nodes behind NAT: which addresses to reach them at, and the related notes and warnings.
-//!
-//! `supports_roaming` means that a member's version supports public addresses and relays.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -113,9 +111,11 @@ pub(super) fn other_addresses(gossip: &Gossip, electors: &Electors) -> BTreeMap<
 /// The transit ids of this node and of the peers in `membership`, and which of them can relay.
 pub(super) fn transit(gossip: &Gossip, electors: &Electors, membership: &Membership) -> Transit {
     let mut transit = Transit::default();
-    for member in gossip.nodes().filter(|member| member.supports_roaming) {
+    for member in gossip.nodes() {
         let name = &member.node.name;
-        let id = NodeId::of(member.key.unwrap_or_default());
+        let Some(id) = member.key.map(NodeId::of) else {
+            continue;
+        };
         let node = TransitNode {
             id,
             is_hidden: member.reach == Reach::Hidden,
@@ -176,28 +176,5 @@ pub(super) fn unexpected_translation(
         Severity::Error,
         text,
         remedy,
-    ))
-}
-
-/// Warns if the cluster has both a node behind NAT and one of an older version, which would send to
-/// its private address.
-pub(super) fn older_nodes(gossip: &Gossip) -> Option<Warning> {
-    let translated = &gossip
-        .nodes()
-        .find(|member| member.reach != Reach::Local)?
-        .node
-        .name;
-    let older = &gossip
-        .nodes()
-        .find(|member| !member.supports_roaming)?
-        .node
-        .name;
-    Some(Warning::new(
-        About::ADDRESSES,
-        Severity::Error,
-        format!(
-            "an older version of Heddle is on {older}, which cannot reach {translated} behind NAT"
-        ),
-        format!("upgrade Heddle on {older}"),
     ))
 }

@@ -17,7 +17,7 @@ use node_api::{Node, Problem, Severity};
 use super::edited_ranges::{contradiction, ungranted_cidr};
 use super::state_file::GossipFile;
 use super::warnings::{
-    ignored_edit, missing_electors, no_gossip, older_version, scarce_cidrs, warnings,
+    ignored_edit, missing_electors, no_gossip, outdated_peers, scarce_cidrs, warnings,
 };
 use super::{evidence, nat};
 use crate::membership::ABOUT_GOSSIP;
@@ -67,9 +67,7 @@ pub(super) fn membership(
     membership
         .problems
         .extend(claim_problem(gossip, config, translation.as_ref(), now));
-    membership
-        .warnings
-        .extend(translation.into_iter().chain(nat::older_nodes(gossip)));
+    membership.warnings.extend(translation);
     membership.warnings.extend(scarce_cidrs(gossip, config));
     membership.notes.extend(nat::note(gossip, config));
     let electors = gossip.electors(now);
@@ -154,10 +152,10 @@ fn add_peers(
         .filter(|member| member.reach == Reach::Local || member.node.name != config.node_name)
         .flat_map(|member| nat::dialed_endpoints(member, gossip))
         .collect();
-    let older = gossip.older_peers(now);
+    let outdated = gossip.outdated_peers(now);
     let has_hidden_nodes = gossip.nodes().any(|member| member.reach == Reach::Hidden);
     let mut known = 0;
-    // The peers that answer probes, but whose gossip is missing.
+    // The peers that answer probes, but whose gossip is missing for an unknown reason.
     let mut silent = Vec::new();
     let keys = Arc::make_mut(&mut membership.keys);
     for member in gossip
@@ -174,9 +172,7 @@ fn add_peers(
         let endpoints = nat::dialed_endpoints(member, gossip);
         // For a member that is not alive: whether its address belongs to a live node.
         let is_replaced = || endpoints.iter().any(|ip| live_endpoints.contains(ip));
-        // Only probes can show whether a peer of an older version works.
-        let is_older = older.binary_search(&name.as_str()).is_ok() && !is_replaced();
-        let mut state = liveness(member, is_older);
+        let mut state = liveness(member);
         if state == PeerLiveness::Down {
             let last_answer = reachability.last_answer(name, now.monotonic);
             let silence = now
@@ -195,7 +191,9 @@ fn add_peers(
             }
             if reachability.is_answering(name) {
                 state = PeerLiveness::Up;
-                silent.push(name.as_str());
+                if !outdated.contains(&name.as_str()) {
+                    silent.push(name.as_str());
+                }
             }
         }
         if let Some(key) = member.key {
@@ -213,8 +211,8 @@ fn add_peers(
         let remedy = evidence::no_gossip_remedy(gossip, config.gossip_port, now);
         membership.warnings.push(no_gossip(&silent, remedy));
     }
-    if !older.is_empty() {
-        membership.warnings.push(older_version(&older));
+    if !outdated.is_empty() {
+        membership.warnings.push(outdated_peers(&outdated));
     }
     if known > 0 && membership.nodes.is_empty() {
         // Only a warning: the others may have failed, and this node still works.
@@ -227,14 +225,10 @@ fn add_peers(
     }
 }
 
-/// The liveness of a member according to gossip. `is_older` means that its version does not gossip
-/// with this node.
-fn liveness(member: &Member, is_older: bool) -> PeerLiveness {
+/// The liveness of a member according to gossip.
+fn liveness(member: &Member) -> PeerLiveness {
     match member.state {
         Liveness::Alive => PeerLiveness::Up,
-        // Restored from an older version's state file, and not heard from yet.
-        Liveness::Suspect if member.key.is_none() => PeerLiveness::Up,
-        _ if is_older => PeerLiveness::Up,
         Liveness::Suspect => PeerLiveness::Suspect,
         Liveness::Down => PeerLiveness::Down,
     }

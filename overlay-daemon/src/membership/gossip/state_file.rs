@@ -139,13 +139,13 @@ impl GossipFile {
     }
 }
 
-/// Reads the state; `None` if there is no file.
+/// Reads and migrates the state; `None` if there is no file.
 ///
 /// # Errors
 /// If the file is damaged or cannot be read. The node must not start without it: it may have
 /// granted slots.
 pub(super) fn load(path: &Path) -> Result<Option<PersistentState>, Problem> {
-    files::read_json(path, Limit::Large).map_err(|error| match error {
+    let state = files::read_json(path, Limit::Large).map_err(|error| match error {
         JsonError::Damaged(error) => {
             Problem::new(path.display(), format!("the file is damaged: {error}"))
                 .with_remedy("restore it from a backup, or run `heddle join TOKEN` here")
@@ -153,5 +153,6 @@ pub(super) fn load(path: &Path) -> Result<Option<PersistentState>, Problem> {
         JsonError::Unreadable(error) => {
             Problem::new(path.display(), format!("cannot read it: {error}"))
         }
-    })
+    })?;
+    Ok(state.map(PersistentState::migrate))
 }

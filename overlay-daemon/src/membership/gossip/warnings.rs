@@ -1,4 +1,4 @@
-//! Warnings about other nodes: different versions, duplicate names and missing electors.
+//! Warnings about other nodes: outdated releases, duplicate names and missing electors.
 
 use std::net::IpAddr;
 
@@ -138,8 +138,8 @@ pub(super) fn no_gossip(names: &[&str], remedy: String) -> Warning {
     )
 }
 
-/// The warning about peers that use version 1 of the protocol.
-pub(super) fn older_version(names: &[&str]) -> Warning {
+/// The warning about peers whose release is too old to gossip with.
+pub(super) fn outdated_peers(names: &[&str]) -> Warning {
     let (listed, others) = names.split_at(names.len().min(LISTED));
     let mut peers = listed.join(", ");
     if !others.is_empty() {
@@ -148,9 +148,7 @@ pub(super) fn older_version(names: &[&str]) -> Warning {
     Warning::new(
         ABOUT_GOSSIP,
         Severity::Error,
-        format!(
-            "gossip of an older version from {peers}: these nodes exchange no changes with this one, which keeps its routes to them"
-        ),
-        "upgrade them before their \"grace_seconds\" have passed; `heddle cluster status` shows the versions",
+        format!("the release of Heddle on {peers} is too old, so this node ignores its gossip"),
+        "upgrade Heddle there, or run `heddle forget` for a node that you no longer need",
     )
 }

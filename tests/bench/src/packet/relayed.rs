@@ -185,7 +185,6 @@ fn greet(internet: &Internet, relay: &Member) -> Result {
             slots: config.slots(),
             quarantine: Settings::QUARANTINE,
             keeps_slots: true,
-            first_version: gossip::record::FIRST_VERSION,
             seed: [number; 32],
         };
         let state = PersistentState {

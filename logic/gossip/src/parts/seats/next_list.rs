@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Seats;
-use crate::election::{Holders, Proposal, is_valid_list};
+use crate::election::{Holders, is_valid_list};
 use crate::interface::{Refusal, Time};
 use crate::node::Reach;
 use crate::record::Record;
@@ -137,17 +137,11 @@ impl Seats<'_> {
             Reach::Public(_) => true,
             Reach::Hidden => false,
         };
-        // An elector of a release before 0.3.0 would break the promise that a grant does not
-        // expire.
-        let has_kept_slots = self.has_kept_slots();
         let mut candidates: Vec<&Record> = self
             .roster
             .member_records()
             .filter(|record| {
-                self.roster.is_running(record)
-                    && is_dialable(record)
-                    && !self.has_seat(record.id())
-                    && (record.is_since_0_3() || !has_kept_slots)
+                self.roster.is_running(record) && is_dialable(record) && !self.has_seat(record.id())
             })
             .collect();
         candidates.sort_by_key(|record| (!self.list.holders.includes(record.id()), record.session));
@@ -173,40 +167,10 @@ impl Seats<'_> {
                 Some(record) if record.reach() == Reach::Hidden => {
                     return Err(Refusal::Hidden(record.node.name.clone()));
                 }
-                // A new elector of a release before 0.3.0 would break the promise that a grant does
-                // not expire.
-                Some(record)
-                    if !record.is_since_0_3()
-                        && !self.has_seat(record.id())
-                        && self.has_kept_slots() =>
-                {
-                    return Err(Refusal::OlderNodes(vec![record.node.name.clone()]));
-                }
                 Some(record) if self.roster.is_running(record) => {}
                 _ => absent.push(*address),
             }
         }
         Ok(absent)
-    }
-
-    /// Whether a proposal gives a seat to a 0.2.0 node or to an unknown node.
-    pub fn adds_older_elector(&self, proposal: &Proposal) -> bool {
-        proposal.addresses.iter().any(|seat| {
-            // If the proposal names no holder, check the member at the seat's address.
-            let Some(id) = proposal.holders.of(*seat) else {
-                return !self
-                    .roster
-                    .member_at(*seat)
-                    .is_some_and(Record::is_since_0_3);
-            };
-            let is_added = !self.has_seat(id);
-            let is_recent = self
-                .roster
-                .member_records()
-                .any(|record| record.id() == id && record.is_since_0_3());
-            // A removed node has no record that shows its release, but it will never vote.
-            let is_removed = self.removals.of_id(id).is_some();
-            is_added && !is_recent && !is_removed
-        })
     }
 }
