@@ -44,7 +44,6 @@ const CONTAINER_KEY_DIGITS: usize = 32;
 pub struct System {
     network: String,
     conflist: PathBuf,
-    disabled_conflist: PathBuf,
     run_dir: PathBuf,
     names_port: u16,
     runtime: Runtime,
@@ -62,7 +61,6 @@ impl System {
         Ok(Self {
             network: config.network.clone(),
             conflist: config.conflist_path(),
-            disabled_conflist: config.disabled_conflist_path(),
             run_dir: config.run_dir.clone(),
             names_port: config.names_port,
             runtime: runtime::local(),
@@ -95,14 +93,6 @@ impl System {
             return Err(Error::NoConflist(self.conflist.clone()));
         }
         Ok(Conflist::load(&self.conflist)?)
-    }
-
-    /// Loads the conflist even if it's disabled. A node that must not allocate addresses may be
-    /// waiting for its pods to be deleted.
-    fn stored_conflist(&self) -> Result<Conflist, Error> {
-        // If both fail, the regular file's error is the more useful one.
-        self.conflist()
-            .or_else(|error| Conflist::load(&self.disabled_conflist).map_err(|_| error))
     }
 
     /// Runs ADD in the scratch namespace, and moves the container end to the host.
@@ -147,7 +137,7 @@ impl Host for System {
     }
 
     fn save(&self, endpoint: &Endpoint) -> Result<(), Error> {
-        Ok(endpoint.save(&self.runtime, &self.stored_conflist()?)?)
+        Ok(endpoint.save(&self.runtime, &self.conflist()?)?)
     }
 
     fn del(&self, endpoint: &Endpoint) -> Result<(), Error> {
@@ -159,14 +149,14 @@ impl Host for System {
             netns: None,
             ..endpoint.conf.clone()
         };
-        Ok(self.runtime.del(&self.stored_conflist()?, &conf)?)
+        Ok(self.runtime.del(&self.conflist()?, &conf)?)
     }
 
     fn passes_check(&self, endpoint: &Endpoint) -> bool {
         // The error doesn't matter: the result only decides whether `heddle doctor` runs CHECK
         // later.
         let check = |list| self.runtime.check(&list, &endpoint.conf).is_ok();
-        self.stored_conflist().is_ok_and(check)
+        self.conflist().is_ok_and(check)
     }
 
     fn admit(&self, container: &Container, new: &Endpoint) -> Result<(), Error> {
@@ -275,7 +265,7 @@ impl Host for System {
     }
 
     fn map_ports(&self, endpoint: &Endpoint) -> Result<(), Error> {
-        let list = self.stored_conflist()?;
+        let list = self.conflist()?;
         let conf = in_scratch(endpoint);
         let capability = port_mapping::CAPABILITY;
         Ok(self.runtime.apply_capability(&list, &conf, capability)?)

@@ -124,17 +124,9 @@ impl Site {
         let output = self.docker.command(HEDDLE, "docker --remove").output()?;
         assert!(output.stderr.contains("active endpoints"), "{output:?}");
         self.docker.start_driver(HEDDLE)?;
-        // A node that has lost its pod CIDR disables the conflist, and waits for the deletion of
-        // its pods.
         self.cluster.members[0].stop(false)?;
-        let (host, conflist) = (
-            self.local().node.space(),
-            "/etc/cni/net.d/10-heddle.conflist",
-        );
-        sh(host, &format!("mv {conflist} {conflist}.fenced"))?;
         self.docker.run("rm -f web")?;
         self.expect_pods(&[])?;
-        sh(host, &format!("mv {conflist}.fenced {conflist}"))?;
         self.docker.run("network prune -f")?;
         self.docker.wait_for_network()?;
         self.docker.stop_driver(Signal::SIGTERM)?;

@@ -36,7 +36,6 @@ pub fn files_do_not_follow_links() -> Result {
         "state/sysctls.new",
         "state/sysctls.json",
         "net.d/10-heddle.conflist",
-        "net.d/10-heddle.conflist.fenced",
     ];
     member.node.run(|| -> Result {
         for name in names {

@@ -24,11 +24,6 @@ impl Config {
         self.cni_conf_dir.join("10-heddle.conflist")
     }
 
-    /// The name that release 0.2.0 gives the conflist while the node must not allocate addresses.
-    pub fn disabled_conflist_path(&self) -> PathBuf {
-        self.conflist_path().with_extension("conflist.fenced")
-    }
-
     /// The destinations that are not masqueraded: pods' packets to them keep their source address.
     pub fn excluded_destinations(&self) -> impl Iterator<Item = IpNetwork> {
         let configured = self.cluster_cidrs.iter().chain(&self.masquerade_exclude);

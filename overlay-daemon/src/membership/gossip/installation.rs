@@ -131,11 +131,7 @@ fn was_node(config: &Config) -> bool {
         path.symlink_metadata()
             .is_ok_and(|metadata| metadata.is_file())
     };
-    let traces = [
-        NODE.path(&config.state_dir),
-        config.conflist_path(),
-        config.disabled_conflist_path(),
-    ];
+    let traces = [NODE.path(&config.state_dir), config.conflist_path()];
     traces.iter().any(|path| is_file(path)) && !is_file(&NODE_KEY.path(&config.state_dir))
 }
 
