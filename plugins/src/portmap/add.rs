@@ -133,7 +133,7 @@ fn fill(
     let mut is_missing = |transaction: &mut Transaction, chain: &str| -> netlink::Result<bool> {
         Ok(!is_created || !has_shared_chain(nft, transaction, chain)?)
     };
-    if plan.early != EarlyPorts::None && is_missing(transaction, early::PREROUTING)? {
+    if plan.early != EarlyPorts::None && is_missing(transaction, table::EARLY_PREROUTING)? {
         early::create(transaction);
     }
     if !displaced.guests.is_empty() && is_missing(transaction, sharing::GUESTS)? {

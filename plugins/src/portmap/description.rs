@@ -42,7 +42,7 @@ pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
     // All shared sets and chains are defined together, keyed by this chain's name.
     contents.define(PREROUTING, table::create);
     if plan.early != EarlyPorts::None {
-        contents.define(early::PREROUTING, early::create);
+        contents.define(table::EARLY_PREROUTING, early::create);
     }
     if !displaced.guests.is_empty() {
         contents.define(sharing::GUESTS, sharing::create);

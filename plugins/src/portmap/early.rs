@@ -18,18 +18,11 @@ use netlink::Handle;
 use netlink::nft::{Concatenation, Expr, Hook, KeyPart, Op, Transaction, Type};
 
 use super::reference;
-use super::table::{self, Location, PORT_MAPS};
+use super::table::{self, EARLY_PREROUTING, Location, PODMAN_DNS, PORT_MAPS};
 use crate::shared::pod_netns;
 use crate::shared::records::{self, RulePlugin};
 
-/// The early base chains. If the first one exists, all objects of [`create`] exist.
-pub const PREROUTING: &str = "portmap-early-prerouting";
 const OUTPUT: &str = "portmap-early-output";
-/// The set of DNS ports that podman containers publish on all addresses. With podman's
-/// `dns_bind_port`, netavark redirects this port on its bridges to its own DNS server, and those
-/// queries must reach netavark's rule first.
-pub const PODMAN_DNS: &str = "hostport_podman_dns";
-
 const DNS_PORT: u16 = 53;
 const PODMAN_BRIDGE_PREFIX: &str = "podman";
 /// Our Docker driver starts its container ids with this prefix.
@@ -135,7 +128,7 @@ pub fn create(transaction: &mut Transaction) {
     incoming.extend(IpFamily::ALL.map(skip_podman_dns));
     let outgoing = vec![table::skip_outgoing_loopback()];
     for (name, hook, exceptions) in [
-        (PREROUTING, Hook::DNAT_PREROUTING, incoming),
+        (EARLY_PREROUTING, Hook::DNAT_PREROUTING, incoming),
         (OUTPUT, Hook::DNAT_OUTPUT, outgoing),
     ] {
         transaction.add_base_chain(name, hook.shifted(-1));

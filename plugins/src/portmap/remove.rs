@@ -9,7 +9,7 @@ use cni::{Call, Result, identity};
 use netlink::nft::{Element, Handle, Key, Transaction, Value};
 
 use super::table::{self, LOOKUPS, Location, PORT_MAPS, PortMaps};
-use super::{early, localhost, sharing};
+use super::{localhost, sharing};
 use crate::shared::error::kernel;
 use crate::shared::lock::Lock;
 use crate::shared::rules;
@@ -169,11 +169,11 @@ fn elements(nft: &mut Handle) -> netlink::Result<Vec<SetElement>> {
 }
 
 fn early_elements(nft: &mut Handle) -> netlink::Result<Vec<SetElement>> {
-    if nft.chain(TABLE, early::PREROUTING)?.is_none() {
+    if nft.chain(TABLE, table::EARLY_PREROUTING)?.is_none() {
         return Ok(Vec::new());
     }
     let [_, all_ipv4_addresses, ..] = &PORT_MAPS;
-    let mut items = list(nft, all_ipv4_addresses, early::PODMAN_DNS)?;
+    let mut items = list(nft, all_ipv4_addresses, table::PODMAN_DNS)?;
     for maps in &PORT_MAPS {
         items.extend(list(nft, maps, maps.early)?);
     }

@@ -20,7 +20,6 @@ use base::IpFamily;
 use netlink::nft::{Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Transaction, Type};
 
 use super::conf::DEFAULT_MARK_BIT;
-use super::early;
 use crate::shared::shared_table::TablePart;
 use crate::shared::subnet::LOOPBACK_V4;
 
@@ -38,6 +37,12 @@ pub const LOOKUPS: &str = "hostports";
 pub const MASQUERADE: &str = "hostports_masquerade";
 /// Set of links on which `route_localnet` was enabled.
 pub const LOCALNET_LINKS: &str = "hostport_devices";
+/// Base chain for [early](super::early) ports. If it exists, all objects for such ports exist.
+pub const EARLY_PREROUTING: &str = "portmap-early-prerouting";
+/// The set of DNS ports that podman containers publish on all addresses. With podman's
+/// `dns_bind_port`, netavark redirects this port on its bridges to its own DNS server, and those
+/// queries must reach netavark's rule first.
+pub const PODMAN_DNS: &str = "hostport_podman_dns";
 
 const LOCALNET_GUARD: &str = "hostports_guard";
 const CHAIN_PREFIX: &str = "portmap-";
@@ -56,7 +61,7 @@ pub struct PortMaps {
     pub policies: &'static str,
     /// Set of host ports, each paired with the link that leads to its pod.
     pub hairpins: &'static str,
-    /// Set of [`early`] ports. Created when the first early port is added.
+    /// Set of [early](super::early) ports. Created when the first early port is added.
     pub early: &'static str,
 }
 
@@ -209,9 +214,9 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
         .collect();
     sets.push(LOCALNET_LINKS);
     sets.extend(IPVS_SERVICES);
-    if chains.iter().any(|chain| chain.name == early::PREROUTING) {
+    if chains.iter().any(|chain| chain.name == EARLY_PREROUTING) {
         sets.extend(PORT_MAPS.iter().map(|maps| maps.early));
-        sets.push(early::PODMAN_DNS);
+        sets.push(PODMAN_DNS);
     }
     let part = TablePart {
         chains: &[PREROUTING, OUTPUT, MASQUERADE, LOCALNET_GUARD, LOOKUPS],
