@@ -114,9 +114,14 @@ mod tests {
             node: "n1".into(),
             ..Status::default()
         };
-        for (name, state) in [("n2", "established"), ("n3", "unreachable")] {
-            let peer = serde_json::json!({"state": state, "path": "vxlan", "pod_cidrs": []});
-            let peer: Peer = serde_json::from_value(peer).unwrap();
+        for (name, state) in [
+            ("n2", PeerState::Established),
+            ("n3", PeerState::Unreachable),
+        ] {
+            let peer = Peer {
+                state,
+                ..Peer::default()
+            };
             status.peers.insert(name.into(), peer);
         }
         let is_refused = |node, force| obstacle(&status, node, force).is_some();
