@@ -252,3 +252,31 @@ async fn wait_for_handshakes(
     // On timeout, assume that the remaining peers are down and proceed without them.
     let _ = timeout(HANDSHAKE_TIMEOUT, tunnels.wait_for(is_complete)).await;
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/releases");
+
+    #[test]
+    fn recorded_keys_are_loaded() {
+        let settings = "membership = \"static\"\ncluster_cidrs = [\"10.32.0.0/12\"]\n\
+                        encryption = \"required\"";
+        let file = Path::new("heddle.toml");
+        let mut config = Config::parse(settings, file, toml::Table::new(), host_addresses).unwrap();
+        let state_dir = tempfile::tempdir().unwrap();
+        config.state_dir = state_dir.path().into();
+        let recordings = fs::read_dir(RELEASES).unwrap();
+        let files = recordings.map(|recording| FILE.path(&recording.unwrap().path()));
+        let files: Vec<_> = files.filter(|file| file.exists()).collect();
+        assert!(!files.is_empty());
+        for file in files {
+            fs::copy(&file, FILE.path(&config.state_dir)).unwrap();
+            let keys = load_keys(&config).unwrap().unwrap();
+            assert_eq!(file_content(&keys), fs::read_to_string(file).unwrap());
+        }
+    }
+}
