@@ -65,7 +65,6 @@ pub fn cases() -> Vec<Case> {
             concurrent::add_polls_for_a_lock_if_no_thread_can_start,
         )
         .needs(traced),
-        Case::new().needs(NEEDS),
         Case::new(
             "first_add_repairs_only_tables_of_an_earlier_boot",
             concurrent::first_add_repairs_only_tables_of_an_earlier_boot,
