@@ -225,7 +225,7 @@ spec:
             - {name: run, mountPath: /run/heddle}
             # Leased addresses: for the metrics, and for `heddle trace` on other nodes.
             - {name: leases, mountPath: /var/lib/cni/networks, readOnly: true}
-            # What the plugins and the runtime have stored about each pod, to restore its rules after a reload of the firewall.
+            # What the plugins and the runtime have stored about each pod: to restore its rules after a reload of the firewall, and to name it.
             - {name: plugin-records, mountPath: /run/heddle-cni, readOnly: true}
             - {name: runtime-cache, mountPath: /var/lib/cni/results, readOnly: true}
             - {name: cni-conf, mountPath: /etc/cni/net.d}

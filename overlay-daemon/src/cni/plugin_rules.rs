@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use async_util::ticks;
 use base::Backoff;
-use cni::runtime::CACHE_DIR;
 use cni_plugins::repair::{self, Outcome};
 use netlink::nft::{Family, Table};
 use node_api::config::Config;
@@ -52,7 +51,7 @@ pub struct PluginRules {
     /// Whether the first repair is running.
     pub is_pending: bool,
     failures: Vec<String>,
-    /// Whether the daemon runs in a pod that lacks the mounts needed for repairs.
+    /// Whether the daemon runs in a pod that lacks the mount needed for repairs.
     lacks_mounts: bool,
 }
 
@@ -70,8 +69,8 @@ impl PluginRules {
             Warning::new(
                 ABOUT,
                 Severity::Warning,
-                format!("the daemon's pod does not mount {RECORDS} and {CACHE_DIR}, so it cannot restore host ports and the source check after a firewall reload"),
-                "apply this release's manifests or chart, or add both mounts to your own",
+                format!("the daemon's pod does not mount {RECORDS}, so it cannot restore host ports and the source check after a firewall reload"),
+                "apply this release's manifests or chart, or add the mount to your own",
             )
         });
         let failures = self.failures.iter().take(MAX_WARNINGS).map(|failure| {
