@@ -1,4 +1,5 @@
 use flows::{Basis, SuggestedPolicy, Suggestion};
+use itertools::Itertools;
 use policy::NetworkPolicy;
 use proptest::prelude::*;
 use serde_json::json;
@@ -151,8 +152,61 @@ fn ports_with_a_leading_zero_are_octal_as_for_kubectl() {
     assert_eq!(read_port("0443"), read_port("291"));
 }
 
+#[test]
+fn suggestion_has_comments_and_quotes_what_kubectl_would_misread() {
+    let selector = json!({"matchLabels": {"at": "12:30", "no": "no"}});
+    let policy =
+        json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": {"podSelector": selector}});
+    let suggestion = suggestion_of(&serde_json::from_value(policy).unwrap(), "Deployment web");
+    let yaml = write("shop", &suggestion).unwrap();
+    for part in [
+        "# Note: Deployment web\n---\n# Deployment web\napiVersion: networking.k8s.io/v1\n",
+        r#"at: "12:30""#,
+        r#""no": "no""#,
+    ] {
+        assert!(yaml.contains(part) && !yaml.contains("null"), "{yaml}");
+    }
+}
+
+/// A suggestion with `text` in each of its comments.
+fn suggestion_of(policy: &NetworkPolicy, text: &str) -> Suggestion {
+    Suggestion {
+        cluster_policies: Vec::new(),
+        policies: vec![SuggestedPolicy {
+            subject: text.to_owned(),
+            policy: policy.clone(),
+        }],
+        flows: 1,
+        notes: vec![text.to_owned()],
+        basis: Basis {
+            since: None,
+            until: None,
+            problems: vec![text.to_owned()],
+            gaps: vec![text.to_owned()],
+            decisive_gaps: Vec::new(),
+        },
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #[test]
+    fn any_text_is_read_or_rejected_in_one_line(
+        text in r#"(a|0|no|<<|: |- |\? |&a |\*a|!a|!!int |---|\n| |[]\[{},:"'|>#%\\\t\r\x00é]){0,24}"#,
+    ) {
+        match objects(text.as_bytes()) {
+            // The kubectl plugin passes the objects on as JSON.
+            Ok(parsed) => {
+                let json = parsed.iter().join("\n");
+                prop_assert_eq!(objects(json.as_bytes()).unwrap(), parsed);
+            }
+            Err(error) => {
+                let message = error.to_string();
+                prop_assert!(message.contains("line ") && !message.contains('\n'), "{}", message);
+            }
+        }
+    }
+
     #[test]
     fn special_characters_survive_a_yaml_round_trip(
         text in "no|Y|null|~|1e3|0x1f|010|1_000|12:30|2026-01-01|<<|-|a: b #c|\n---\nkind: x|[ -~\n\r\t\u{85}\u{2028}\u{feff}é]{0,12}",
@@ -160,14 +214,7 @@ proptest! {
         let selector = json!({"matchLabels": {&text: text}, "matchExpressions": [{"key": text, "operator": "In", "values": [text]}]});
         let policy = json!({"metadata": {"namespace": text, "name": text}, "spec": {"podSelector": selector}});
         let policy: NetworkPolicy = serde_json::from_value(policy).unwrap();
-        let suggestion = Suggestion {
-            cluster_policies: Vec::new(),
-            policies: vec![SuggestedPolicy { subject: text.clone(), policy: policy.clone() }],
-            flows: 1,
-            notes: vec![text.clone()],
-            basis: Basis { since: None, until: None, problems: vec![text.clone()], gaps: vec![text.clone()], decisive_gaps: Vec::new() },
-        };
-        let yaml = write(&text, &suggestion).unwrap();
+        let yaml = write(&text, &suggestion_of(&policy, &text)).unwrap();
         let parsed = objects(yaml.as_bytes()).unwrap();
         let read: Vec<NetworkPolicy> = serde_json::from_value(parsed.into()).unwrap();
         prop_assert_eq!(read, [policy], "{}", yaml);
