@@ -194,15 +194,19 @@ pub fn create(transaction: &mut Transaction) {
         transaction.add_set(maps.hairpins, key_with_link);
     }
     transaction.add_set(LOCALNET_LINKS, Type::InterfaceName);
-    let [ipv4_services, ipv6_services] = IPVS_SERVICES;
-    transaction.add_set(ipv4_services, Type::Ipv4Service);
-    transaction.add_set(ipv6_services, Type::Ipv6Service);
+    add_ipvs_sets(transaction);
     for (name, hook, rules) in fixed_chains() {
         transaction.add_chain(&Chain { name, hook });
         for rule in rules {
             transaction.add_rule(name, rule, None);
         }
     }
+}
+
+fn add_ipvs_sets(transaction: &mut Transaction) {
+    let [ipv4, ipv6] = IPVS_SERVICES;
+    transaction.add_set(ipv4, Type::Ipv4Service);
+    transaction.add_set(ipv6, Type::Ipv6Service);
 }
 
 /// Deletes what [`create`] created, and all other objects for host ports. `chains` are all chains
@@ -213,6 +217,10 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
         .flat_map(|maps| [maps.targets, maps.policies, maps.hairpins])
         .collect();
     sets.push(LOCALNET_LINKS);
+    // 0.6.0 may have left a table without these sets, and deleting a missing set would fail.
+    if chains.iter().any(|chain| chain.name == LOOKUPS) {
+        add_ipvs_sets(transaction);
+    }
     sets.extend(IPVS_SERVICES);
     if chains.iter().any(|chain| chain.name == EARLY_PREROUTING) {
         sets.extend(PORT_MAPS.iter().map(|maps| maps.early));

@@ -117,10 +117,12 @@ pub fn only_ports_of_the_drivers_precede_other_rules() -> Result {
     let next = Publisher::start(&chain, "next", "", docker.port)?;
     assert_eq!(next.wins(&chain)?, [false, false]);
 
-    // The last DEL also deletes a chain with our prefix that it doesn't know.
+    // The last DEL also deletes a chain with our prefix that it doesn't know, and needs no set
+    // for IPVS.
     sh(
         chain.node.space(),
-        "nft 'add chain inet heddle_cni portmap-x; add rule inet heddle_cni portmap-x jump hostports'",
+        "nft 'add chain inet heddle_cni portmap-x; add rule inet heddle_cni portmap-x jump hostports'
+         nft 'flush chain inet heddle_cni hostports; delete set inet heddle_cni hostport_services4'",
     )?;
     // Another plugin's chain keeps the table.
     sh(chain.node.space(), "nft add chain inet heddle_cni other")?;
