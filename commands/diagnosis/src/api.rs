@@ -23,7 +23,7 @@ pub async fn is_daemon_running(config: &Config) -> bool {
 /// Like [`request`], but parses the response as JSON.
 pub async fn call<T: DeserializeOwned>(config: &Config, method: Method, path: &str) -> Result<T> {
     let body = request(config, method, path).await?;
-    Ok(serde_json::from_slice(&body).map_err(client::Error::from)?)
+    Ok(client::decode(&config.run_dir, &body).await?)
 }
 
 /// Returns the response body. If the daemon refuses, the body becomes the error message.
@@ -31,9 +31,9 @@ pub async fn request(config: &Config, method: Method, path: &str) -> Result<Byte
     let response = client::request(&config.run_dir, method, path).await;
     match response.map_err(Failure::unavailable)? {
         (status, body) if status.is_success() => Ok(body),
-        (status, body) if body.is_empty() => Err(Failure::new(format!(
-            "the daemon responded {status}: use the same version of `heddle` and the daemon"
-        ))),
+        (status, body) if body.is_empty() => {
+            Err(client::unexplained(&config.run_dir, status).await.into())
+        }
         (_, sentence) => Err(Failure::new(String::from_utf8_lossy(&sentence))),
     }
 }

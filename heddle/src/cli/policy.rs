@@ -53,7 +53,7 @@ async fn request(config: &Config) -> Result<Description> {
         };
         return Err(Failure::unavailable(message));
     }
-    Ok(serde_json::from_slice(&body)?)
+    Ok(client::decode(&config.run_dir, &body).await?)
 }
 
 /// Describes what a chain allows by naming its policies and those of the chains it continues to.

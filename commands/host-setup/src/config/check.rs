@@ -61,7 +61,7 @@ async fn reload_verdict(
             Ok(_) | Err(client::Error::Connect { .. }) => continue,
             Err(error) => return Err(error),
         };
-        let verdict: ReloadVerdict = serde_json::from_slice(&body)?;
+        let verdict: ReloadVerdict = client::decode(run_dir, &body).await?;
         if is_daemons_file(path, &verdict) {
             return Ok(Some(verdict));
         }

@@ -127,7 +127,8 @@ async fn ask(
     text: &ConfigText,
 ) -> std::result::Result<ProposalVerdict, client::Error> {
     match client::post(run_dir, CHECK_PROPOSAL, &text.reveal().into()).await? {
-        (StatusCode::OK, body) => Ok(serde_json::from_slice(&body)?),
+        (StatusCode::OK, body) => client::decode(run_dir, &body).await,
+        (status @ StatusCode::NOT_FOUND, _) => Err(client::unexplained(run_dir, status).await),
         (status, _) => Err(client::Error::Rejected(format!(
             "the daemon responded {status}: try again"
         ))),
