@@ -85,6 +85,10 @@ impl<'text> Parser<'text> {
         if let Some(context) = context {
             problem = format!("{problem} {context} in line {}", line(parser.context_mark));
         }
+        // The parser's message doesn't name the character, and a tab is invisible.
+        if self.text.as_bytes().get(parser.problem_mark.index as usize) == Some(&b'\t') {
+            problem.push_str(": use spaces instead of tabs");
+        }
         // For a forbidden character, the parser only knows the offset.
         let line = if parser.error == sys::YAML_READER_ERROR {
             let before = self.text.bytes().take(parser.problem_offset as usize);

@@ -142,6 +142,7 @@ fn errors_name_the_line_and_quote_no_value() {
             "a: 1\nb: \"SECRET\n\n",
             "while scanning a quoted scalar in line 2",
         ),
+        ("é:\n\tb: SECRET\n", "use spaces instead of tabs"),
         ("a: 1\nb: *SECRET\n", "line 2: an alias has no anchor"),
         ("a: 1\nb: &b [*b]\n", "line 2: an alias has no anchor"),
         ("a: &a 1\n---\nb: *a\n", "line 3: an alias has no anchor"),
