@@ -64,9 +64,6 @@ impl Leave {
         cleanup::check_daemon_stopped(&config).await?;
         cleanup::clean_node(&config)?;
         if settings.config.exists() {
-            if text.has_generated_name() {
-                text.mark_name_as_generated()?;
-            }
             text.forget_cluster()?;
             text.unset(PUBLIC_ADDRESS)?;
             text.unset(AUTOMATIC_ELECTORS)?;

@@ -1,7 +1,6 @@
 //! `heddle config set` and `unset`. All checks run before the file is replaced; the firewall and
 //! the daemon are updated afterwards.
 
-use std::env;
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::ExitCode;
@@ -131,8 +130,7 @@ impl Change {
     fn check_not_overridden(&self, settings: &Settings) -> Result<()> {
         let options = Table::try_from(settings)?;
         for key in self.keys() {
-            let mut variables = key.variables().into_iter();
-            if let Some(variable) = variables.find(|name| env::var_os(name).is_some()) {
+            if let Some(variable) = key.overriding_variable() {
                 return Err(Failure::configuration(format!(
                     "\"{key}\": the environment variable {variable} overrides it: unset the variable first"
                 )));

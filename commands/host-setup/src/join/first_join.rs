@@ -61,7 +61,7 @@ pub async fn join_as_new(
     }
     let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
     if is_host_name {
-        text.mark_name_as_generated()?;
+        text.mark_name_as_generated();
     }
     // This only checks that a name in `public_address` resolves. There is no earlier address to
     // prefer.

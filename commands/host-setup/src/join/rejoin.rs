@@ -182,7 +182,7 @@ impl Repair<'_> {
         }
         text.set(&values)?;
         if host.is_host_name && !is_member {
-            text.mark_name_as_generated()?;
+            text.mark_name_as_generated();
         }
         let admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
         if !is_member && !has_gossip_key && admitted.cluster_identity() != config.cluster_identity()

@@ -59,11 +59,11 @@ impl SettingKey {
         table.get(&self.name)
     }
 
-    /// The environment variables of this process that override this setting.
-    pub fn variables(&self) -> Vec<String> {
-        let variables = environment::variables().into_iter();
-        let overriding = variables.filter(|variable| variable.key == self.top_level());
-        overriding.map(|variable| variable.name).collect()
+    /// The environment variable of this process that overrides this setting, if there is one.
+    pub fn overriding_variable(&self) -> Option<String> {
+        let mut variables = environment::variables().into_iter();
+        let variable = variables.find(|variable| variable.key == self.top_level())?;
+        Some(variable.name)
     }
 
     /// Returns an error if this is not a valid key for the configuration `file`.

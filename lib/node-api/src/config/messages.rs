@@ -6,9 +6,10 @@ use std::path::Path;
 
 use cni::files;
 use itertools::Itertools;
+use serde::Deserialize;
 use serde_json::Value;
 use toml::Table;
-use toml::de::Error;
+use toml::de::{Deserializer, Error};
 
 use super::new::EXAMPLE;
 use super::schema::{self, Step};
@@ -36,12 +37,18 @@ pub(super) fn unreadable(file: &Path, error: &io::Error) -> Problem {
 }
 
 pub(super) fn parse_toml(text: &str, file: &Path) -> Result<Table, Problem> {
-    toml::from_str(text).map_err(|error| syntax_error(&error, text, file))
+    let document = Deserializer::parse(text).map_err(|error| syntax_error(&error, text, file))?;
+    // Only a number can fail here. The message would quote it, and it may be a secret.
+    Table::deserialize(document)
+        .map_err(|error| not_toml("the number is too large", &error, text, file))
 }
 
 pub(super) fn syntax_error(error: &Error, text: &str, file: &Path) -> Problem {
+    not_toml(error.message(), error, text, file)
+}
+
+fn not_toml(message: &str, error: &Error, text: &str, file: &Path) -> Problem {
     let (number, key) = locate(error, text);
-    let message = error.message();
     // Show the key only if it appears in the example configuration: any other text before an equals
     // sign may be a secret.
     let Some((key, example)) = key.and_then(|key| Some((key, example(key)?))) else {
@@ -112,9 +119,9 @@ pub(super) fn value_error(
     } else {
         format!("{cause}: {}", error.message())
     };
-    // An entry such as `[[bgp.peers]]` has no example of one line.
-    let is_entry = value.is_object() && matches!(path.last(), Some(Step::Index(_)));
-    let example = example(&key).filter(|_| !is_entry);
+    // If a table lacks a key, its header would be a useless example.
+    let is_incomplete = value.is_object() && !schema::keys_of(path).is_empty();
+    let example = example(&key).filter(|_| !is_incomplete);
     Problem {
         subject,
         cause: printable(&cause),
@@ -204,7 +211,8 @@ fn example(dotted: &str) -> Option<String> {
         lines.find(|line| *line == format!("[{table}]"))?;
     }
     let assignment = format!("{key} = ");
-    let line = lines.find(|line| line.starts_with(&assignment) || *line == format!("[[{dotted}]]"));
+    let is_header = |line: &str| line.starts_with('[') && line.trim_matches(['[', ']']) == dotted;
+    let line = lines.find(|line| line.starts_with(&assignment) || is_header(line));
     line.map(str::to_owned)
 }
 

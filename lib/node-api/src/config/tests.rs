@@ -70,6 +70,21 @@ fn errors_do_not_contain_secrets() {
 }
 
 #[test]
+fn errors_do_not_contain_numeric_secrets() {
+    for digits in [
+        "123456",
+        "12345678901234567890",
+        "1234567890123456789012345",
+    ] {
+        let message = load(&format!("keys = [{digits}]")).unwrap_err();
+        assert!(
+            message.contains("line 1: \"keys\"") && !message.contains("123456"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
 fn slot_has_a_cidr_in_each_range() {
     let config = load(GOOD).unwrap();
     assert_eq!(config.slots(), 256);

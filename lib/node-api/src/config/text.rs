@@ -119,12 +119,8 @@ impl ConfigText {
     }
 
     /// Marks the `node_name`, if there is one, as generated rather than chosen by the operator.
-    ///
-    /// # Errors
-    /// See [`Self::set`].
-    pub fn mark_name_as_generated(&mut self) -> Result<(), Problem> {
+    pub fn mark_name_as_generated(&mut self) {
         self.mark(NODE_NAME, GENERATED);
-        Ok(())
     }
 
     /// Whether `heddle join` generated the `node_name`.

@@ -134,7 +134,7 @@ fn mistakes_are_named_and_change_nothing() {
 fn setting_node_name_removes_the_generated_mark() {
     let mut text = file("node_name = 'ubuntu-2'\n");
     assert!(!text.has_generated_name());
-    text.mark_name_as_generated().unwrap();
+    text.mark_name_as_generated();
     assert!(text.has_generated_name());
     text.assign(&SettingKey::new("node_name"), "db-1").unwrap();
     assert!(!text.has_generated_name());
