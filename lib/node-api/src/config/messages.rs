@@ -44,7 +44,15 @@ pub(super) fn parse_toml(text: &str, file: &Path) -> Result<Table, Problem> {
 }
 
 pub(super) fn syntax_error(error: &Error, text: &str, file: &Path) -> Problem {
-    not_toml(error.message(), error, text, file)
+    // An editor may not show the character that the parser stopped at.
+    let rest = error.span().and_then(|span| text.get(span.start..));
+    let message = match rest.and_then(|rest| rest.chars().next()) {
+        Some(found) if !found.is_ascii() => {
+            format!("{}, found U+{:04X}", error.message(), u32::from(found))
+        }
+        _ => error.message().to_owned(),
+    };
+    not_toml(&message, error, text, file)
 }
 
 fn not_toml(message: &str, error: &Error, text: &str, file: &Path) -> Problem {

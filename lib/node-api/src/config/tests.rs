@@ -422,6 +422,19 @@ fn errors_name_the_file_the_line_and_the_key() {
 }
 
 #[test]
+fn syntax_error_names_a_character_outside_ascii() {
+    for line in [
+        "vni\u{a0}= 2",
+        "vni =\u{a0}2",
+        "bridge =\u{a0}\"a\"",
+        "\u{a0}vni = 2",
+    ] {
+        let error = load(line).unwrap_err();
+        assert!(error.contains("found U+00A0"), "{line}: {error}");
+    }
+}
+
+#[test]
 fn secret_with_surrounding_whitespace_is_reported_and_keeps_its_meaning() {
     assert_eq!(load(GOOD).unwrap().warnings, []);
     for secret in [" SECRET", "SECRET ", "SECRET\n", "SECRET\u{a0}"] {
