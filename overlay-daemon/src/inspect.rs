@@ -13,7 +13,7 @@ use procfs::net::{TcpState, tcp, tcp6};
 pub use crate::egress::{
     gateway_link as egress_gateway_link, installed_handling as egress_handling,
 };
-pub use crate::membership::gossip::{applied_keys, known_nodes};
+pub use crate::membership::gossip::applied_keys;
 pub use crate::overlay::firewall::accepted_peers;
 pub use crate::overlay::firewall::limits::blocked_addresses;
 pub use crate::overlay::firewall::vpn_only::vpn_only_drops;

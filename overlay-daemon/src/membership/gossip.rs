@@ -56,7 +56,7 @@ pub(crate) use self::api::retire;
 pub use self::dns_names::resolve_reach;
 use self::dns_names::{RESOLVE_INTERVAL, electors_at_start, reach_at_start};
 pub use self::installation::{
-    InstallationState, begin_installation, end_installation, installation_state, known_nodes,
+    InstallationState, begin_installation, end_installation, installation_state,
 };
 use self::state_file::{GossipFile, OutgoingDatagram, RETRY_INTERVAL};
 use super::reachability::AnsweringPeers;

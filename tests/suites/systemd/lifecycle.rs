@@ -112,7 +112,7 @@ pub fn lost_peer_fails_every_run_until_it_returns() -> Result {
     expect_upgraded(host)
 }
 
-/// n2 stays off for longer than `grace_seconds`, so the status of n1 no longer lists it.
+/// n2 stays off for longer than `grace_seconds`, so n1 has no route to it any more.
 pub fn unfinished_upgrade_requires_a_peer_until_it_is_forgotten() -> Result {
     let fabric = fabric()?;
     let mut hosts = cluster(&fabric, PREVIOUS, 2)?;
@@ -123,7 +123,7 @@ pub fn unfinished_upgrade_requires_a_peer_until_it_is_forgotten() -> Result {
     let impatient = format!("{UPGRADE} --wait 5");
     expect_refusal(host, &impatient, "n1 no longer reaches n2")?;
     wait::until(TIMEOUT, "the end of the grace period", || {
-        host.sh("heddle status --wait 10 >/dev/null; ! heddle nodes | grep '^n2 '")
+        host.sh("heddle nodes | grep '^n2 .* none$'")
     })?;
     expect_refusal(host, &impatient, "n1 no longer reaches n2")?;
 

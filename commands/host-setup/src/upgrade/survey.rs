@@ -8,10 +8,9 @@ use cli_common::output::{Failure, Result};
 use diagnosis::doctor::settled_status;
 use diagnosis::{api, client};
 use nix::unistd::Pid;
-use node_api::config::{Config, MembershipKind};
+use node_api::config::Config;
 use node_api::release::is_too_old;
 use node_api::status::Status;
-use overlay_daemon::inspect::known_nodes;
 
 use super::baseline::Baseline;
 use super::plan::{Daemon, Facts, Installed, Unfinished};
@@ -41,7 +40,7 @@ pub async fn survey(config: &Config) -> Result<Facts> {
             if unfinished.is_some()
                 && let Ok(status) = settled_status(&config.run_dir).await
             {
-                daemon.members = members(config, &status);
+                daemon.members = members(&status);
             }
             Some(daemon)
         }
@@ -90,21 +89,14 @@ async fn other_daemon(config: &Config, process: Pid, unit: Unit) -> Result<Daemo
         .await
         .map_err(Failure::unavailable)?;
     daemon.baseline = Baseline::of(&status);
-    daemon.members = members(config, &status);
+    daemon.members = members(&status);
     Ok(daemon)
 }
 
-/// `None` if the node is not ready, because it may then not know its cluster.
-fn members(config: &Config, status: &Status) -> Option<BTreeSet<String>> {
-    if !status.ready {
-        return None;
-    }
-    let mut members: BTreeSet<_> = status.peers.keys().cloned().collect();
-    if config.membership == MembershipKind::Gossip {
-        // The status omits a member that has been unreachable for `grace_seconds`.
-        members.extend(known_nodes(config).ok()?);
-    }
-    Some(members)
+/// The status lists a member that is down until it is removed. `None` if the node is not ready,
+/// because it may then not know its cluster.
+fn members(status: &Status) -> Option<BTreeSet<String>> {
+    status.ready.then(|| status.peers.keys().cloned().collect())
 }
 
 /// The `heddle-cni` to install. A new one is required unless this binary is already installed.

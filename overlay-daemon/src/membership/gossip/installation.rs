@@ -33,17 +33,6 @@ pub enum InstallationState {
     Lost,
 }
 
-/// The names of the other nodes that have neither left nor been removed, reachable or not.
-///
-/// # Errors
-/// If the state file cannot be read.
-pub fn known_nodes(config: &Config) -> Result<Vec<String>, Problem> {
-    let state = state_file::load(&GOSSIP.path(&config.state_dir))?;
-    let records = state.into_iter().flat_map(|state| state.known);
-    let members = records.filter(|record| !record.forgotten);
-    Ok(members.map(|record| record.node.name).collect())
-}
-
 pub fn installation_state(config: &Config) -> InstallationState {
     let state = match state_file::load(&GOSSIP.path(&config.state_dir)) {
         Ok(Some(state)) => state,
