@@ -4,7 +4,7 @@
 /// Enough for all objects of a large chart, with their CustomResourceDefinitions.
 pub const MAX_BYTES: usize = 16 << 20;
 /// Includes keys, lists and mappings.
-pub const MAX_VALUES: usize = 1_000_000;
+pub const MAX_VALUES: usize = 750_000;
 /// A mapping in a `serde_json::Value` takes over 600 bytes, even if it has only one key.
 pub const MAX_COLLECTIONS: usize = 150_000;
 pub const MAX_DEPTH: usize = 100;
