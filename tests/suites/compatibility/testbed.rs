@@ -11,6 +11,7 @@ use lab::overlay::{GOSSIP_KEY, Member, Placed};
 use lab::{Fabric, Result};
 use netlink::Mac;
 use node_api::names::vtep_mac;
+use node_api::state_files::OBSOLETE;
 use serde_json::{Value, json};
 
 use super::programs::Programs;
@@ -108,7 +109,22 @@ impl Testbed {
     pub fn restored_from(setup: &'static str, release: &Release, folder: &str) -> Result<Self> {
         let testbed = Self::new(setup, &Programs::current()?)?;
         release.restore(folder, &testbed.first.node)?;
+        let state_dir = release.path(folder).join("var/lib/heddle");
+        if OBSOLETE.iter().any(|file| file.path(&state_dir).exists()) {
+            testbed.supply_journals()?;
+        }
         Ok(testbed)
+    }
+
+    /// The daemon ignores obsolete copies of the API server's objects. The previous release's
+    /// journals have the same objects, so they stand in for the server's answers.
+    fn supply_journals(&self) -> Result {
+        let recorded = Release::previous().path(self.setup).join("var/lib/heddle");
+        let script = format!(
+            "find '{}' -name '*.jsonl' ! -name nodes.jsonl -exec cp -t /var/lib/heddle {{}} +",
+            recorded.display()
+        );
+        sh(self.first.node.space(), &script).map(drop)
     }
 
     /// Starts the membership source and both daemons, adds a pod to the first node, and uses the
