@@ -8,7 +8,7 @@ use super::*;
 /// The recordings of a release.
 const RELEASE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../tests/fixtures/releases/3c9d5199"
+    "/../tests/fixtures/releases/d0feab5c"
 );
 
 fn networks(cidrs: &[&str]) -> Vec<IpNetwork> {
