@@ -32,7 +32,6 @@ use cni::{AddResult, Call, Code, Plugin, Result};
 use netlink::features::{CONNTRACK, DNAT, FIB, MASQUERADE};
 
 pub use self::description::describe;
-use self::early::EarlyPorts;
 pub use self::ipvs::exempt_ipvs_services;
 use self::plan::Plan;
 use crate::shared::error::Failures;
@@ -53,12 +52,12 @@ impl Plugin for Portmap {
     fn add(&self, call: &Call) -> Result<AddResult> {
         let previous = call.require_prev_result()?;
         if let Some(mut plan) = Plan::of(call, previous)? {
-            let recorded = early::with_order(call);
-            plan.early = EarlyPorts::of(&recorded);
+            let (early, args) = early::decide(call);
+            plan.early = early;
             undo::on_failure(|undo| {
                 // Save the record first, so that a repair can restore the rules as soon as they
                 // exist.
-                records::save(&recorded, RulePlugin::Portmap, previous, undo);
+                records::save_with_args(call, &args, RulePlugin::Portmap, previous, undo);
                 add(call, &plan, undo)
             })?;
         }

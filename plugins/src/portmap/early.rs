@@ -12,8 +12,8 @@
 use std::borrow::Cow;
 
 use base::IpFamily;
+use cni::Call;
 use cni::netavark::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
-use cni::{Call, CniArgs};
 use netlink::Handle;
 use netlink::nft::{Concatenation, Expr, Hook, KeyPart, Op, Transaction, Type};
 
@@ -67,25 +67,22 @@ impl EarlyPorts {
     }
 }
 
-/// Returns the call as ADD should apply and record it. If the caller leaves the order to us, the
-/// decision is added as [`EARLY_PORTS`], because a repair cannot enter the container to repeat it.
-pub fn with_order(call: &Call) -> Cow<'_, Call> {
+/// The order of an ADD's ports, and the `CNI_ARGS` to record for it. If the caller leaves the order
+/// to us, they include the decision, because a repair cannot enter the container to repeat it.
+pub fn decide(call: &Call) -> (EarlyPorts, Cow<'_, str>) {
     if !is_undecided(call) {
-        return Cow::Borrowed(call);
+        return (EarlyPorts::of(call), call.args.raw().into());
     }
-    let order = if may_check_sources(call) && has_another_network(call) {
-        EARLY_ALL
+    let (early, value) = if may_check_sources(call) && has_another_network(call) {
+        (EarlyPorts::All, EARLY_ALL)
     } else {
-        EARLY_NONE
+        (EarlyPorts::None, EARLY_NONE)
     };
     let args = match call.args.raw() {
-        "" => format!("{EARLY_PORTS}={order}"),
-        args => format!("{args};{EARLY_PORTS}={order}"),
+        "" => format!("{EARLY_PORTS}={value}"),
+        args => format!("{args};{EARLY_PORTS}={value}"),
     };
-    Cow::Owned(Call {
-        args: CniArgs::new(args),
-        ..call.clone()
-    })
+    (early, args.into())
 }
 
 /// Whether it is up to us to decide if the ports are early. Our Docker driver's ports always are,

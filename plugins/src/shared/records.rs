@@ -83,9 +83,20 @@ struct Content<'a> {
 /// Saves the record of an ADD with this result. The pod works without it, so a failure is only a
 /// warning.
 pub fn save<'a>(call: &'a Call, kind: RulePlugin, result: &AddResult, undo: &mut Undo<'a>) {
+    save_with_args(call, call.args.raw(), kind, result, undo);
+}
+
+/// Like [`save`], but records `args` in place of the call's `CNI_ARGS`.
+pub fn save_with_args<'a>(
+    call: &'a Call,
+    args: &str,
+    kind: RulePlugin,
+    result: &AddResult,
+    undo: &mut Undo<'a>,
+) {
     undo.push("the record of the rules", move || remove(call, kind));
     let path = path(&owner_comment(call), kind);
-    if let Err(error) = write(&path, call, result) {
+    if let Err(error) = write(&path, call, args, result) {
         cni::warn(format_args!(
             "heddle: a reload of the firewall will remove the rules of this pod for good: cannot write {}: {error}",
             path.display()
@@ -94,13 +105,13 @@ pub fn save<'a>(call: &'a Call, kind: RulePlugin, result: &AddResult, undo: &mut
 }
 
 /// Writes the record, and creates the directory if it is missing.
-fn write(path: &Path, call: &Call, result: &AddResult) -> io::Result<()> {
+fn write(path: &Path, call: &Call, args: &str, result: &AddResult) -> io::Result<()> {
     let result = result.to_json(Version::LATEST).map_err(io::Error::other)?;
     let content = Content {
         container_id: &call.attachment.container_id,
         ifname: &call.attachment.ifname,
         netns: call.netns.as_deref().and_then(Path::to_str),
-        args: call.args.raw(),
+        args,
         conf: call.conf.raw(),
         result: &result,
     };
