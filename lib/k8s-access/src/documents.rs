@@ -6,6 +6,7 @@
 //! before a limit can apply. Instead, `yaml` builds a tree of `node`s within the `limits`, and
 //! `scalar` gives unquoted values their YAML 1.1 types.
 
+mod error;
 mod json;
 mod libyaml;
 mod limits;
@@ -22,36 +23,8 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub use self::libyaml::SyntaxError;
-pub use self::limits::Limit;
-use self::limits::MAX_BYTES;
-pub use self::node::Mismatch;
-
-/// No error quotes a value, because it can be a secret.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error("cannot read the file: {0}")]
-    Read(#[from] io::Error),
-    #[error(transparent)]
-    TooLarge(#[from] Limit),
-    #[error("line {line} is neither UTF-8 nor UTF-16: save the file as UTF-8")]
-    Encoding { line: usize },
-    #[error("the file is neither YAML nor JSON: {0}")]
-    Syntax(#[from] SyntaxError),
-    #[error("the file is not valid JSON: {0}")]
-    Json(serde_json::Error),
-    #[error(transparent)]
-    Mismatch(#[from] Mismatch),
-}
-
-impl From<yaml::Error> for Error {
-    fn from(error: yaml::Error) -> Self {
-        match error {
-            yaml::Error::Syntax(error) => error.into(),
-            yaml::Error::TooLarge(limit) => limit.into(),
-        }
-    }
-}
+pub use self::error::Error;
+use self::limits::{Limit, MAX_BYTES};
 
 /// Reads a file, or stdin if `path` is `-`.
 pub fn load(path: &Path) -> Result<Vec<u8>, Error> {
@@ -72,7 +45,8 @@ pub fn load(path: &Path) -> Result<Vec<u8>, Error> {
 /// the last value wins.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Value>, Error> {
     let text = decode(bytes)?;
-    let json_error = match json::parse(&text)? {
+    json::check_limits(&text)?;
+    let json_error = match json::parse(&text) {
         Ok(documents) => return Ok(documents),
         Err(error) => error,
     };

@@ -8,30 +8,20 @@ use serde_json::{Deserializer, Value};
 
 use super::limits::{Limit, Size};
 
-/// The inner error means that the text is not JSON.
-pub fn parse(text: &str) -> Result<serde_json::Result<Vec<Value>>, Limit> {
+/// Measures the text up to its end or its first syntax error, which [`parse`] reports.
+pub fn check_limits(text: &str) -> Result<(), Limit> {
     let mut meter = Meter::default();
-    // A stream takes no seed, so it only finds the end of each value.
-    let mut stream = Deserializer::from_str(text).into_iter::<IgnoredAny>();
-    let mut start = 0;
-    while let Some(skipped) = stream.next() {
-        if let Err(error) = skipped {
-            return Ok(Err(error));
-        }
-        let end = stream.byte_offset();
-        if meter
-            .deserialize(&mut Deserializer::from_str(&text[start..end]))
-            .is_err()
-        {
-            // For any other error, the second pass stops at the same place and reports its line.
-            break;
-        }
-        start = end;
+    let mut values = Deserializer::from_str(text);
+    while meter.deserialize(&mut values).is_ok() {}
+    meter.exceeded.map_or(Ok(()), Err)
+}
+
+/// Checks the syntax first, so that no tree is built for a text that is then read as YAML.
+pub fn parse(text: &str) -> serde_json::Result<Vec<Value>> {
+    for skipped in Deserializer::from_str(text).into_iter::<IgnoredAny>() {
+        skipped?;
     }
-    if let Some(limit) = meter.exceeded {
-        return Err(limit);
-    }
-    Ok(Deserializer::from_str(text).into_iter().collect())
+    Deserializer::from_str(text).into_iter().collect()
 }
 
 #[derive(Default)]

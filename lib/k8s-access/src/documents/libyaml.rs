@@ -1,4 +1,6 @@
 //! A safe interface to the event parser of `libyaml-rs`, which keeps the C library's API.
+//!
+//! `libyaml-safer` 0.3 would need no unsafe code, but it panics on valid input such as `[!a, b]`.
 
 #![allow(unsafe_code, reason = "all functions of libyaml-rs take raw pointers")]
 

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::error::Error;
 use super::libyaml::{EventKind, Parser, SyntaxError};
 use super::limits::{Limit, MAX_ALIASED_VALUES, MAX_BYTES, Size};
 use super::node::{Content, Node};
@@ -14,14 +15,6 @@ use super::scalar;
 
 /// What `!!` stands for in a tag.
 const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error(transparent)]
-    Syntax(#[from] SyntaxError),
-    #[error(transparent)]
-    TooLarge(#[from] Limit),
-}
 
 pub struct Reader<'text> {
     parser: Parser<'text>,

@@ -1,0 +1,24 @@
+//! Why a file cannot be read or parsed.
+
+use std::io;
+
+use super::libyaml::SyntaxError;
+use super::limits::Limit;
+use super::node::Mismatch;
+
+/// No error quotes a value, because it can be a secret.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot read the file: {0}")]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    TooLarge(#[from] Limit),
+    #[error("line {line} is neither UTF-8 nor UTF-16: save the file as UTF-8")]
+    Encoding { line: usize },
+    #[error("the file is neither YAML nor JSON: {0}")]
+    Syntax(#[from] SyntaxError),
+    #[error("the file is not valid JSON: {0}")]
+    Json(serde_json::Error),
+    #[error(transparent)]
+    Mismatch(#[from] Mismatch),
+}
