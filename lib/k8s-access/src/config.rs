@@ -8,7 +8,7 @@ use base::Problem;
 use hyper::Uri;
 
 use crate::certificate::ClientCertificate;
-use crate::kubeconfig::{Kubeconfig, SUBJECT, User};
+use crate::kubeconfig::User;
 use crate::trust::Trust;
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -45,28 +45,6 @@ impl Config {
             user: User::default(),
             certificate: ClientCertificate::default(),
         }
-    }
-
-    /// The settings of the current context.
-    ///
-    /// # Errors
-    /// If the context leads to no server, or its certificate authorities cannot be read.
-    pub fn from_kubeconfig(file: &Kubeconfig) -> Result<Self, Problem> {
-        let selection = file.select()?;
-        let url = selection.server.parse().map_err(|error| {
-            Problem::new(SUBJECT, format!("the server is not a URL ({error})"))
-                .with_remedy("use https://HOST:PORT")
-        })?;
-        Ok(Self {
-            url,
-            namespace: selection.namespace.unwrap_or(DEFAULT_NAMESPACE.to_owned()),
-            trust: selection.trust,
-            tls_server_name: selection.tls_server_name,
-            proxy_url: selection.proxy_url,
-            disable_compression: selection.disable_compression,
-            user: selection.user,
-            certificate: ClientCertificate::default(),
-        })
     }
 
     /// Removes all credentials, and keeps only the settings for impersonation. client-go reads no

@@ -129,7 +129,7 @@ impl CredentialState {
         if content == origin.content {
             return Ok(());
         }
-        let config = Config::from_kubeconfig(&kubeconfig::read(&origin.path)?)?;
+        let config = kubeconfig::read(&origin.path)?.select()?;
         if config.url != origin.server {
             return Err(
                 Problem::new(subject, "it names another server than at the start")

@@ -84,7 +84,7 @@ impl Login {
                 .missing_context()
                 .with_remedy("use --context with one of `kubectl config get-contexts`"));
         }
-        Config::from_kubeconfig(&merged)
+        merged.select()
     }
 
     /// The kubeconfigs to merge: `--kubeconfig` if given, otherwise the files in `list`

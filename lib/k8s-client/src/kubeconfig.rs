@@ -60,7 +60,7 @@ pub(super) fn load(keys: &Config, failover: Failover) -> Result<Access, Problem>
         .named_files()
         .try_for_each(|path| access::check_readable(KEY, path))
         .err();
-    k8s_access::Config::from_kubeconfig(&file)
+    file.select()
         .and_then(|config| access_by(config, keys, failover))
         .map_err(|problem| unreadable.unwrap_or(problem))
 }

@@ -45,7 +45,7 @@ impl Machine {
     fn start(&self, user: &Value) -> Credentials {
         self.write_kubeconfig(SERVER, user);
         let path = self.0.path().join("config");
-        let config = Config::from_kubeconfig(&kubeconfig::read(&path).unwrap()).unwrap();
+        let config = kubeconfig::read(&path).unwrap().select().unwrap();
         Credentials::following(&config, &path, config.url.clone()).unwrap()
     }
 

@@ -9,22 +9,11 @@ use serde_json::{Value, json};
 
 use super::format::{Cluster, Context, Kubeconfig, User};
 use super::{SUBJECT, data_or_file};
+use crate::config::Config;
 use crate::trust::Trust;
 
 /// The name of the cluster extension that is passed to credential plugins.
 const PLUGIN_EXTENSION: &str = "client.authentication.k8s.io/exec";
-
-/// The server and the user of the current context.
-#[derive(Debug)]
-pub(crate) struct Selection {
-    pub server: String,
-    pub namespace: Option<String>,
-    pub trust: Trust,
-    pub tls_server_name: Option<String>,
-    pub proxy_url: Option<String>,
-    pub disable_compression: bool,
-    pub user: User,
-}
 
 impl Kubeconfig {
     /// Whether the current context leads to a server.
@@ -48,9 +37,12 @@ impl Kubeconfig {
         self.context().is_some()
     }
 
-    /// The server and the user of the current context. Reads the certificate authorities, but not
-    /// the files of the user.
-    pub(crate) fn select(&self) -> Result<Selection, Problem> {
+    /// The settings of the current context. Reads the certificate authorities, but not the files of
+    /// the user.
+    ///
+    /// # Errors
+    /// If the context leads to no server, or its certificate authorities cannot be read.
+    pub fn select(&self) -> Result<Config, Problem> {
         let context = self.context().ok_or_else(|| {
             self.missing_context()
                 .with_remedy("select one with `kubectl config use-context`")
@@ -83,14 +75,20 @@ impl Kubeconfig {
         {
             plugin.cluster = Some(describe(cluster, authorities.as_deref()));
         }
-        Ok(Selection {
-            server,
-            namespace: context.namespace.clone().filter(|name| !name.is_empty()),
+        let url = server.parse().map_err(|error| {
+            Problem::new(SUBJECT, format!("the server is not a URL ({error})"))
+                .with_remedy("use https://HOST:PORT")
+        })?;
+        let defaults = Config::new(url);
+        let namespace = context.namespace.clone().filter(|name| !name.is_empty());
+        Ok(Config {
+            namespace: namespace.unwrap_or(defaults.namespace),
             trust: trust(cluster, authorities),
             tls_server_name: cluster.tls_server_name.clone(),
             proxy_url: cluster.proxy_url.clone(),
             disable_compression: cluster.disable_compression == Some(true),
             user,
+            ..defaults
         })
     }
 
