@@ -8,7 +8,8 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture};
 use hyper::Uri;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use k8s_access::link::Stream;
+use tokio::io::{AsyncRead, ReadBuf, join, split};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -83,27 +84,29 @@ impl ActiveServer {
     }
 
     /// Wraps `stream` so that it fails when the server is deactivated.
-    pub fn limit<S>(&self, stream: S) -> LimitedStream<S> {
+    pub fn limit(&self, stream: Box<dyn Stream>) -> Box<dyn Stream> {
         let mut deactivated = self.deactivated.clone();
         // An error means that the server was removed from the list, which ends the stream, too.
         let deactivated = async move { drop(deactivated.changed().await) }
             .boxed()
             .fuse();
-        LimitedStream {
-            stream,
+        let (reader, writer) = split(stream);
+        let reader = LimitedReader {
+            reader,
             deactivated,
-        }
+        };
+        Box::new(join(reader, writer))
     }
 }
 
-/// A stream whose reads fail once the server is deactivated, which closes the connection. hyper has
+/// A reader that fails once the server is deactivated, which closes the connection. hyper has
 /// no API for closing an HTTP/2 connection with open streams, but it is always reading.
-pub(super) struct LimitedStream<S> {
-    stream: S,
+struct LimitedReader<R> {
+    reader: R,
     deactivated: Fuse<BoxFuture<'static, ()>>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
+impl<R: AsyncRead + Unpin> AsyncRead for LimitedReader<R> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -114,24 +117,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
                 "the daemon changes to another API server",
             )));
         }
-        Pin::new(&mut self.stream).poll_read(context, buffer)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        data: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, data)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        Pin::new(&mut self.reader).poll_read(context, buffer)
     }
 }

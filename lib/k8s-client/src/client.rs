@@ -20,7 +20,6 @@ use serde::Serialize;
 use serde_json::Value;
 
 pub use self::events::ObjectEvent;
-use super::error::Action;
 use super::journal::Journal;
 use super::kubeconfig::Failover;
 use super::messages::Metadata;
@@ -187,19 +186,10 @@ impl Client {
         name: &str,
         patch: &Value,
     ) -> Result<Option<u64>, ApiError> {
-        let action = Action {
-            verb: "patch",
-            resource: &format!("{}/status", T::KIND.plural()),
-        };
+        let resource = format!("{}/status", T::KIND.plural());
         let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
-        let target = format!(
-            "{}/{name}/status?fieldManager={FIELD_MANAGER}",
-            T::KIND.path
-        );
-        let object = self
-            .transport
-            .patch(action, &target, patch.to_string().into())
-            .await?;
+        let path = format!("{}/{name}/status", T::KIND.path);
+        let object = self.patch_path(&resource, &path, patch).await?;
         // The patch has succeeded even if the answer has no numeric version.
         Ok(Metadata::of(&object).and_then(|metadata| metadata.resource_version.parse().ok()))
     }

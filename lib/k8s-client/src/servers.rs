@@ -154,7 +154,7 @@ impl Servers {
         };
         let has_successor = other_direct_count > 0;
         let server = ActiveServer::new(winner.url.clone(), &winner.health, has_successor);
-        link.stream = Box::new(server.limit(link.stream));
+        link.stream = server.limit(link.stream);
         Ok((link, Some(server)))
     }
 

@@ -1,5 +1,6 @@
 //! Requests for single objects in a namespace.
 
+use hyper::body::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -59,12 +60,9 @@ impl Client {
         name: &str,
         patch: &Value,
     ) -> Result<(), ApiError> {
-        self.patch_path(
-            kind.plural(),
-            &format!("{}/{name}", path(kind, namespace)),
-            patch,
-        )
-        .await
+        let path = format!("{}/{name}", path(kind, namespace));
+        self.patch_path(kind.plural(), &path, patch).await?;
+        Ok(())
     }
 
     /// Sends a strategic merge patch to the `status` subresource.
@@ -79,15 +77,18 @@ impl Client {
         patch: &Value,
     ) -> Result<(), ApiError> {
         let resource = format!("{}/status", kind.plural());
-        self.patch_path(
-            &resource,
-            &format!("{}/{name}/status", path(kind, namespace)),
-            patch,
-        )
-        .await
+        let path = format!("{}/{name}/status", path(kind, namespace));
+        self.patch_path(&resource, &path, patch).await?;
+        Ok(())
     }
 
-    async fn patch_path(&self, resource: &str, path: &str, patch: &Value) -> Result<(), ApiError> {
+    /// Returns the patched object.
+    pub(super) async fn patch_path(
+        &self,
+        resource: &str,
+        path: &str,
+        patch: &Value,
+    ) -> Result<Bytes, ApiError> {
         let action = Action {
             verb: "patch",
             resource,
@@ -95,8 +96,7 @@ impl Client {
         let target = format!("{path}?fieldManager={FIELD_MANAGER}");
         self.transport
             .patch(action, &target, patch.to_string().into())
-            .await?;
-        Ok(())
+            .await
     }
 }
 
