@@ -90,14 +90,7 @@ impl SessionState {
 
 impl fmt::Display for SessionState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Idle => "idle",
-            Self::Connect => "connect",
-            Self::Active => "active",
-            Self::OpenSent => "opensent",
-            Self::OpenConfirm => "openconfirm",
-            Self::Established => "established",
-        })
+        self.serialize(f)
     }
 }
 
@@ -130,11 +123,6 @@ impl BfdState {
 
 impl fmt::Display for BfdState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::AdminDown => "admindown",
-            Self::Down => "down",
-            Self::Init => "init",
-            Self::Up => "up",
-        })
+        self.serialize(f)
     }
 }
