@@ -13,7 +13,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use base::{IpFamily, subnet_of};
+use base::{IpFamily, subnet_of, with_prefix};
 use futures_util::future::join_all;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
@@ -166,7 +166,7 @@ impl Evidence<'_> {
             return declared.or(current);
         }
         // Without a current range, the search starts with the network of the pod CIDR itself.
-        let start = current.or_else(|| widened(own, own.prefix()).filter(fits))?;
+        let start = current.or_else(|| Some(subnet_of(own)).filter(fits))?;
         let mut range = start;
         for cidr in self.of_family(own) {
             if let Some(wider) = common_range(range, cidr).filter(fits) {
@@ -196,15 +196,8 @@ fn common_range(range: IpNetwork, cidr: IpNetwork) -> Option<IpNetwork> {
     let longest = range.prefix().min(cidr.prefix());
     (0..=longest)
         .rev()
-        .filter_map(|prefix| widened(range, prefix))
+        .map(|prefix| subnet_of(with_prefix(range.ip(), prefix)))
         .find(|wider| contains(*wider, cidr))
-}
-
-/// The network with this prefix length that contains `cidr`; `None` if the length is too large for
-/// its family.
-fn widened(cidr: IpNetwork, prefix: u8) -> Option<IpNetwork> {
-    let with_host_bits = IpNetwork::new(cidr.ip(), prefix).ok()?;
-    Some(subnet_of(with_host_bits))
 }
 
 /// The ranges in the ConfigMaps. Many distributions have neither ConfigMap, so an error is not
@@ -237,7 +230,7 @@ fn ranges_in(document: &str, field: &str) -> Vec<IpNetwork> {
         .unwrap_or_default()
         .split([',', ' ', '"', '\''])
         .filter_map(|word| word.parse::<IpNetwork>().ok())
-        .filter_map(|range| widened(range, range.prefix()))
+        .map(subnet_of)
         .collect()
 }
 
