@@ -43,7 +43,7 @@ pub fn healthy_hosts_get_no_alarm() -> Result {
         alone.node.space(),
         "echo '{“name”: 1}' >/etc/cni/net.d/10-mine.conflist",
     )?;
-    expect_output(&alone, "doctor", false, &["10-mine.conflist", "U+201C"]).map(drop)
+    expect_output(&alone, "doctor", false, &["10-mine.conflist", "column 2"]).map(drop)
 }
 
 /// The kernel and services such as systemd-resolved send multicasts on each interface.

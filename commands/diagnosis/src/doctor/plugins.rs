@@ -112,7 +112,7 @@ fn syntax_error(path: &Path) -> Option<NodeProblem> {
     let error = serde_json::from_slice::<Value>(&json).err()?;
     Some(NodeProblem::error(
         path.display().to_string(),
-        "the runtime cannot parse it",
-        error.to_string(),
+        format!("the runtime cannot parse it: {error}"),
+        "correct the file, or remove it",
     ))
 }
