@@ -3,8 +3,8 @@
 //! clap parses the arguments into a [`Command`], whose `run` method loads the configuration and
 //! calls that command's module. Most modules request a document from the daemon's socket or the
 //! `diagnosis` crate, and print it with [`Format::print`]. Their `text` functions render it for a
-//! terminal that is `columns` wide. The commands that change the host pass their options to the
-//! `host-setup` crate.
+//! terminal that is `columns` wide. The commands that change the host are in the `host-setup`
+//! crate, with their options.
 //!
 //! The doc comments of the types that derive clap's traits are the help texts.
 
@@ -27,7 +27,6 @@ mod facts;
 mod flows;
 mod gc;
 mod import;
-mod install;
 mod join;
 mod log;
 mod names;
@@ -43,7 +42,6 @@ mod services;
 mod setup;
 #[cfg(test)]
 mod snapshots;
-mod start_options;
 mod status;
 mod suggestions;
 mod token;
@@ -55,12 +53,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{env, fs};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use cli_common::options;
 use cli_common::output::{Failure, Format, Result, block_on, print_error, print_verbatim};
 use diagnosis::api;
-use host_setup::{Settings, forget};
+use host_setup::{Install, Settings, forget};
 
 use self::report::ReportScope;
 
@@ -70,32 +68,9 @@ use self::report::ReportScope;
 #[command(mut_subcommands = examples::add)]
 pub struct Cli {
     #[command(flatten)]
-    settings: ConfigurationOptions,
+    settings: Settings,
     #[command(subcommand)]
     command: Command,
-}
-
-/// The path of the configuration, and keys that override it.
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Configuration options")]
-struct ConfigurationOptions {
-    /// Path to the configuration file
-    #[arg(
-        long,
-        global = true,
-        default_value = "/etc/heddle/heddle.toml",
-        env = "HEDDLE_CONFIG"
-    )]
-    config: PathBuf,
-    /// This node's name (overrides the `node_name` setting)
-    #[arg(long, global = true)]
-    node_name: Option<String>,
-    /// Interface that connects to the other nodes (overrides the `underlay` setting)
-    #[arg(long, global = true)]
-    underlay: Option<String>,
-    /// Directory of the daemon's socket (overrides the `run_dir` setting)
-    #[arg(long, global = true)]
-    run_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -217,7 +192,7 @@ enum Command {
     },
     /// Install or remove the daemon and the CNI plugins; the plugins go where this host's container
     /// runtimes expect them
-    Install(install::Install),
+    Install(Install),
     /// Attach a network namespace to a network, check it or detach it, as a container runtime does
     Cnitool(cnitool::Cnitool),
     /// Print a shell completion script, for example for /etc/bash_completion.d/heddle
@@ -291,18 +266,7 @@ impl Cli {
                 "warning: only root can see and change all of this host's network: run this command with sudo",
             );
         }
-        block_on(self.command.run(&self.settings.into()))
-    }
-}
-
-impl From<ConfigurationOptions> for Settings {
-    fn from(options: ConfigurationOptions) -> Self {
-        Self {
-            config: options.config,
-            node_name: options.node_name,
-            underlay: options.underlay,
-            run_dir: options.run_dir,
-        }
+        block_on(self.command.run(&self.settings))
     }
 }
 
@@ -384,7 +348,7 @@ impl Command {
             Self::BlockUnencrypted => encryption::block_unencrypted(&settings.load()?),
             Self::Cleanup { check: true, .. } => cleanup::check(&settings.load()?),
             Self::Cleanup { force, .. } => cleanup::run(settings, force).await,
-            Self::Install(install) => install.run(settings).await,
+            Self::Install(install) => install.run(settings, documents::installed).await,
             Self::Cnitool(cnitool) => cnitool.run(),
             Self::Completion { shell } => print_completion(shell),
             Self::Man { directory } => write_manual_pages(&directory),

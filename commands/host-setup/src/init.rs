@@ -5,6 +5,7 @@ mod private_token;
 
 use std::process::ExitCode;
 
+use clap::Args;
 use cli_common::output::{Failure, Result, print};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
@@ -19,6 +20,7 @@ use crate::draft::{
     AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, PREFER_IPV4, check_options_match_file,
     check_ports_free,
 };
+use crate::install::Documents;
 use crate::launch::{Launcher, SetupOptions};
 use crate::ranges::free_ranges;
 use crate::readiness::Role;
@@ -30,20 +32,37 @@ use crate::verbosity::Verbosity;
 /// How long the token in the invitation is valid.
 const TOKEN_SECONDS: u32 = 24 * 3600;
 
-/// The options of `heddle init`, whose help describes them.
-#[derive(Debug)]
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Installs any missing files, writes the configuration with a new secret, opens the ports in ufw or \
+firewalld, starts the service, and waits until the node is ready. --node-name and --underlay are \
+saved in the configuration. If the host is already in a cluster, its configuration is kept, so it \
+is safe to run the command again.")]
 pub struct Init {
-    pub cidrs: Vec<IpNetwork>,
-    pub encrypt: bool,
-    pub multicast: bool,
-    pub direct_access: Vec<IpNetwork>,
-    pub no_token: bool,
-    pub start: SetupOptions,
+    /// Address range for the containers on all nodes; at most one each for IPv4 and IPv6 [default:
+    /// ranges that this host does not use]
+    #[arg(long = "cidr", value_name = "CIDR", value_delimiter = ',')]
+    cidrs: Vec<IpNetwork>,
+    /// Encrypt all traffic between containers on different nodes
+    #[arg(long)]
+    encrypt: bool,
+    /// Forward multicast from containers to other nodes
+    #[arg(long)]
+    multicast: bool,
+    /// Let this network reach all container ports; it needs a route to the containers [default:
+    /// none, so only published ports are open]
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    direct_access: Vec<IpNetwork>,
+    /// Do not create a join token; `heddle token create` prints one when you need it
+    #[arg(long)]
+    no_token: bool,
+    #[command(flatten)]
+    start: SetupOptions,
 }
 
 impl Init {
-    pub async fn run(self, settings: &Settings) -> Result {
-        let launcher = Launcher::new(&self.start, settings).await?;
+    pub async fn run(self, settings: &Settings, documents: Documents) -> Result {
+        let launcher = Launcher::new(&self.start, settings, documents).await?;
         let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
         // If the file names a cluster, this host is a node already, and the command keeps the file.
         let new_text = if text.names_cluster() {
@@ -53,9 +72,7 @@ impl Init {
         } else {
             Some(self.configure(text, settings).await?)
         };
-        let (status, mut summary) = launcher
-            .launch(settings, new_text.as_ref(), Role::First)
-            .await?;
+        let (status, mut summary) = launcher.launch(new_text.as_ref(), Role::First).await?;
         let config = settings.load()?;
         let is_gossip = config.membership == MembershipKind::Gossip;
         if is_gossip {

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::Args;
 use cli_common::output::{Result, print, print_error};
 use installer::{Notice, Options};
 use node_api::escape;
@@ -20,27 +21,54 @@ use crate::systemd::UNIT_DIRECTORY;
 use crate::verbosity::Verbosity;
 use crate::{location, old_release};
 
-/// The options of `heddle install`, whose help describes them.
-#[derive(Debug)]
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Installs each plugin as heddle-NAME, and also as NAME unless another file has this name. \
+DIR/.heddle.manifest lists the installed files. Without --bin-dir, the command also adds the \
+network heddle to podman 5 and Docker, if they are installed. --daemon also installs the systemd \
+unit, /etc/heddle/heddle.toml with a new key, completion scripts and man pages. --uninstall keeps \
+configuration directories, and files that were modified after installation. Exits with 1 on an \
+error, and with 2 on invalid arguments.")]
 pub struct Install {
-    pub from: Option<PathBuf>,
-    pub bin_dir: Option<PathBuf>,
-    pub conf_dir: Option<PathBuf>,
-    pub with_conf: bool,
-    pub daemon: bool,
-    pub prefix: PathBuf,
-    pub replace: bool,
-    pub dry_run: bool,
-    pub uninstall: bool,
-    pub documents: Documents,
+    /// Plugin binary to install [default: heddle-cni next to this binary, or the one that was
+    /// installed with it]
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Plugin directory [default: the directory of each detected runtime, or /opt/cni/bin]
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
+    /// Network configuration directory [default: the directory of each detected runtime, or
+    /// /etc/cni/net.d]
+    #[arg(long, value_name = "DIR")]
+    conf_dir: Option<PathBuf>,
+    /// Also install the example 10-heddle.conflist; not needed with the daemon, which writes its
+    /// own
+    #[arg(long)]
+    with_conf: bool,
+    /// Also install this binary as DIR/bin/heddle, with the files that the daemon needs
+    #[arg(long)]
+    daemon: bool,
+    /// Installation prefix for --daemon
+    #[arg(long, value_name = "DIR", default_value = location::DEFAULT_PREFIX)]
+    prefix: PathBuf,
+    /// Replace existing plugins of the same name, and back each up as NAME.before-heddle
+    #[arg(long)]
+    replace: bool,
+    /// Show what would change, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Remove the installed files and everything that the plugins and the daemon created on this
+    /// node, and restore the backups; with --bin-dir, remove only the files in that directory
+    #[arg(long)]
+    uninstall: bool,
 }
 
 impl Install {
-    pub async fn run(self, settings: &Settings) -> Result {
+    pub async fn run(self, settings: &Settings, documents: Documents) -> Result {
         if self.daemon && !self.uninstall {
             old_release::check_before_install(settings).await?;
         }
-        let options = self.options(settings)?;
+        let options = self.options(settings, documents)?;
         // The installer removes only files. What the daemon created on the node is removed first,
         // and only if the daemon's directory has the manifest of an installation.
         let removes_daemon = options.uninstall
@@ -69,7 +97,7 @@ impl Install {
         Ok(ExitCode::SUCCESS)
     }
 
-    fn options(self, settings: &Settings) -> Result<Options> {
+    fn options(self, settings: &Settings, documents: Documents) -> Result<Options> {
         let prefix = installer::resolve(&self.prefix)?;
         // A removal includes the daemon, unless it is limited to one plugin directory.
         let with_daemon = self.daemon || (self.uninstall && self.bin_dir.is_none());
@@ -81,7 +109,7 @@ impl Install {
             conflist: conflist(settings),
             daemon_dir: with_daemon.then(|| prefix.join("bin")),
             daemon_files: if self.daemon && !self.uninstall {
-                daemon_files(&prefix, self.documents)?
+                daemon_files(&prefix, documents)?
             } else {
                 Vec::new()
             },
@@ -147,7 +175,7 @@ fn install_and_summarise(options: &Options, verbosity: Verbosity) -> Result<()> 
     run_installer(options, |notice| match notice {
         Notice::Done(_) => {
             has_changed = true;
-            verbosity == Verbosity::Verbose
+            verbosity.verbose
         }
         _ => matches!(notice, Notice::PrecedingConf(_) | Notice::MissingFeature(_)),
     })?;

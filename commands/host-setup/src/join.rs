@@ -16,17 +16,23 @@ use node_api::config::ConfigText;
 use overlay_daemon::commands::Token;
 
 use self::first_join::join_as_new;
+use crate::install::Documents;
 use crate::launch::{Launcher, SetupOptions};
 use crate::settings::Settings;
 
 /// Makes this host a node of the token's cluster, or repairs it if it already is one.
-pub async fn join(token: &Token, settings: &Settings, options: &SetupOptions) -> Result<()> {
-    let launcher = Launcher::new(options, settings).await?;
+pub async fn join(
+    token: &Token,
+    settings: &Settings,
+    options: &SetupOptions,
+    documents: Documents,
+) -> Result<()> {
+    let launcher = Launcher::new(options, settings, documents).await?;
     let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
     if text.names_cluster() {
-        rejoin::run(token, text, settings, &launcher).await
+        rejoin::run(token, text, &launcher).await
     } else {
-        join_as_new(token, text, settings, &launcher, None).await?;
+        join_as_new(token, text, &launcher, None).await?;
         Ok(())
     }
 }

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
+use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::api::is_daemon_running;
 use diagnosis::doctor::dns_option_advice;
@@ -17,9 +18,9 @@ use overlay_daemon::commands::{Arrival, begin_installation};
 
 use crate::install::{self, Documents};
 use crate::readiness::{self, Role};
-use crate::settings::Settings;
+use crate::settings::{Settings, UNIT_CONFIG};
 use crate::summary::Summary;
-use crate::systemd::{UNIT_CONFIG, has_unit, systemctl};
+use crate::systemd::{has_unit, systemctl};
 use crate::verbosity::Verbosity;
 use crate::{firewall, old_release};
 
@@ -30,31 +31,46 @@ const PLAIN_TRAFFIC: &str = "caution: traffic between public addresses is unencr
   with `required`. For a new cluster, use `heddle init --encrypt`.";
 
 /// The options that `heddle init` and `heddle join` share.
-#[derive(Debug)]
+#[derive(Debug, Args)]
 pub struct SetupOptions {
-    pub public_address: Option<PublicAddress>,
-    pub no_install: bool,
-    pub no_firewall: bool,
-    /// How long the node may take to become ready.
-    pub wait: Duration,
-    pub verbosity: Verbosity,
-    pub documents: Documents,
+    /// For a host behind NAT: the IP address or DNS name at which other sites can reach it
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) public_address: Option<PublicAddress>,
+    /// Skip the installation; use this if the plugins and the systemd unit are already in place
+    #[arg(long)]
+    no_install: bool,
+    /// Do not open ports in ufw or firewalld
+    #[arg(long)]
+    no_firewall: bool,
+    /// Wait up to this many seconds for the node to become ready
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    wait: u32,
+    #[command(flatten)]
+    pub(crate) verbosity: Verbosity,
 }
 
 pub struct Launcher<'a> {
     pub options: &'a SetupOptions,
+    pub settings: &'a Settings,
+    documents: Documents,
     /// The firewall is opened in several steps, and reported once.
     has_reported_firewall: Cell<bool>,
 }
 
 impl<'a> Launcher<'a> {
     /// Fails if the installation would be refused, so call this before the first change.
-    pub async fn new(options: &'a SetupOptions, settings: &Settings) -> Result<Self> {
+    pub async fn new(
+        options: &'a SetupOptions,
+        settings: &'a Settings,
+        documents: Documents,
+    ) -> Result<Self> {
         if !options.no_install {
             old_release::check_before_install(settings).await?;
         }
         Ok(Self {
             options,
+            settings,
+            documents,
             has_reported_firewall: Cell::new(false),
         })
     }
@@ -64,7 +80,7 @@ impl<'a> Launcher<'a> {
         if self.options.no_firewall {
             return Ok(());
         }
-        if self.options.verbosity == Verbosity::Verbose {
+        if self.options.verbosity.verbose {
             return firewall::open(config).await;
         }
         let summarise = |firewall: &str, _rule: &str| {
@@ -80,13 +96,8 @@ impl<'a> Launcher<'a> {
     }
 
     /// Like [`Self::launch`], but also prints the summary.
-    pub async fn run(
-        &self,
-        settings: &Settings,
-        new_text: Option<&ConfigText>,
-        role: Role,
-    ) -> Result<Option<Status>> {
-        let (status, summary) = self.launch(settings, new_text, role).await?;
+    pub async fn run(&self, new_text: Option<&ConfigText>, role: Role) -> Result<Option<Status>> {
+        let (status, summary) = self.launch(new_text, role).await?;
         summary.print()?;
         Ok(status)
     }
@@ -96,12 +107,12 @@ impl<'a> Launcher<'a> {
     /// daemon) and the summary for the operator.
     pub async fn launch(
         &self,
-        settings: &Settings,
         new_text: Option<&ConfigText>,
         role: Role,
     ) -> Result<(Option<Status>, Summary)> {
+        let settings = self.settings;
         if !self.options.no_install {
-            install::install_node(settings, self.options.documents, self.options.verbosity)?;
+            install::install_node(settings, self.documents, self.options.verbosity)?;
         }
         if let Some(text) = new_text {
             text.write()?;
@@ -137,7 +148,8 @@ impl<'a> Launcher<'a> {
             summary.next_steps = manual_start(settings, &config);
             return Ok((None, summary));
         }
-        let outcome = readiness::wait(&config, role, self.options.wait).await;
+        let timeout = Duration::from_secs(self.options.wait.into());
+        let outcome = readiness::wait(&config, role, timeout).await;
         // The node may have received its CIDRs, even if it reaches no peer yet.
         self.open_firewall(&config).await?;
         let (status, mut summary) = outcome?;

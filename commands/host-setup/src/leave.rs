@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::api;
 use hyper::Method;
@@ -26,12 +27,18 @@ const RESIGNATION_INTERVAL: Duration = Duration::from_secs(3);
 /// elector. By then, any proposal that names it as an elector has expired.
 const PATIENCE: Duration = Duration::from_secs(12);
 
-#[derive(Debug)]
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Stops and disables the service, removes everything that `heddle cleanup` removes, and resets the \
+cluster's settings in the configuration file. The binaries stay installed.")]
 pub struct Leave {
-    /// Leave even if the daemon cannot tell its peers.
-    pub force: bool,
+    /// Leave even if the daemon is not running, or if the electors (the nodes that assign subnets)
+    /// would lose their quorum
+    #[arg(long)]
+    pub(crate) force: bool,
     /// `heddle uninstall` gives its own advice.
-    pub is_uninstalling: bool,
+    #[arg(skip)]
+    pub(crate) is_uninstalling: bool,
 }
 
 impl Leave {

@@ -1,7 +1,7 @@
 //! Sets up, changes, upgrades and removes Heddle on the host where the command runs.
 //!
-//! Each command takes plain options, which `heddle` fills from its command line, and prints its
-//! progress as it goes. A command that fails or is killed can be run again.
+//! Each command prints its progress as it goes. A command that fails or is killed can be run again.
+//! The doc comments of the options, which derive clap's `Args`, are the help texts of `heddle`.
 //!
 //! # Layout
 //! In reading order. A module uses only those above it.
@@ -62,9 +62,7 @@ pub use install::{Documents, Install};
 pub use join::join;
 pub use launch::SetupOptions;
 pub use leave::Leave;
-pub use settings::Settings;
-pub use systemd::UNIT_CONFIG;
+pub use settings::{Settings, UNIT_CONFIG};
 pub use uninstall::Uninstall;
-pub use verbosity::Verbosity;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -2,21 +2,34 @@
 
 use std::path::PathBuf;
 
+use clap::Args;
 use cli_common::output::{Failure, Result};
 use node_api::config::Config;
 use node_host::host_addresses;
 use serde::Serialize;
 
+/// The default file, which the unit's daemon reads.
+pub const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
+
 /// The path of the configuration file, and the settings that the command line overrides. Only the
 /// overrides are serialized.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Args, Serialize)]
+#[command(next_help_heading = "Configuration options")]
 pub struct Settings {
+    /// Path to the configuration file
+    #[arg(long, global = true, default_value = UNIT_CONFIG, env = "HEDDLE_CONFIG")]
     #[serde(skip)]
     pub config: PathBuf,
+    /// This node's name (overrides the `node_name` setting)
+    #[arg(long, global = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
+    /// Interface that connects to the other nodes (overrides the `underlay` setting)
+    #[arg(long, global = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub underlay: Option<String>,
+    /// Directory of the daemon's socket (overrides the `run_dir` setting)
+    #[arg(long, global = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run_dir: Option<PathBuf>,
 }

@@ -8,10 +8,8 @@ use cli_common::output::{Failure, Result};
 use nix::unistd::Pid;
 use tokio::time::sleep;
 
-use crate::settings::Settings;
+use crate::settings::{Settings, UNIT_CONFIG};
 
-/// The file that the unit's daemon reads.
-pub const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
 pub const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 pub const DOCKER_DRIVER: &str = "heddle-docker.service";
 /// In the order in which they are stopped.

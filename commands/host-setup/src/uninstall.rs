@@ -6,6 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
+use clap::Args;
 use cli_common::output::{Failure, Result, print};
 use cni::files;
 use diagnosis::api;
@@ -15,17 +16,26 @@ use overlay_daemon::commands::check_cleanup;
 
 use crate::draft::is_written_by_setup;
 use crate::leave::Leave;
-use crate::settings::Settings;
-use crate::systemd::{self, UNIT_CONFIG, Unit, systemctl};
+use crate::settings::{Settings, UNIT_CONFIG};
+use crate::systemd::{self, Unit, systemctl};
 use crate::verbosity::Verbosity;
 use crate::{cleanup, install, location, process, service};
 
-/// The options of `heddle uninstall`, whose help describes them.
-#[derive(Debug)]
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Leaves the cluster as `heddle leave` does, stops the services, and removes the network, the \
+binaries and the plugins. It also removes /etc/heddle/heddle.toml, unless that has settings that \
+`init` and `join` do not write. While containers are attached, it refuses and changes nothing.")]
 pub struct Uninstall {
-    pub force: bool,
-    pub keep_config: bool,
-    pub verbosity: Verbosity,
+    /// Leave the cluster even if the daemon is not running, or if the electors (the nodes that
+    /// assign subnets) would lose their quorum
+    #[arg(long)]
+    force: bool,
+    /// Keep the configuration file
+    #[arg(long)]
+    keep_config: bool,
+    #[command(flatten)]
+    verbosity: Verbosity,
 }
 
 impl Uninstall {
@@ -82,7 +92,7 @@ impl Uninstall {
             }
         }
         install::run_installer(&options, |notice| {
-            self.verbosity == Verbosity::Verbose
+            self.verbosity.verbose
                 || matches!(notice, Notice::Modified { .. } | Notice::PodsRemain(_))
         })?;
         if installer::has_systemd() {

@@ -12,6 +12,7 @@ mod survey;
 use std::path::Path;
 use std::time::Duration;
 
+use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use node_api::config::{Config, ConfigText};
 use node_api::status::Status;
@@ -26,14 +27,25 @@ use crate::systemd::{self, Unit, systemctl};
 use crate::verbosity::Verbosity;
 use crate::{VERSION, config, process};
 
-/// The options of `heddle upgrade`, whose help describes them.
-#[derive(Debug)]
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Run the new binary, with the new heddle-cni in the same directory. It checks the configuration, \
+installs both binaries, restarts the daemon and the Docker driver, and succeeds once this node \
+reaches every peer that it reached before. Containers stay connected. If this binary is already \
+running, nothing changes. A stopped daemon stays stopped. After a failure or an interruption, run \
+the command again. For plugins in a directory of your own, also run `heddle install --bin-dir DIR`.")]
 pub struct Upgrade {
-    pub force: bool,
-    pub wait: Duration,
-    pub no_peer_check: bool,
-    pub verbosity: Verbosity,
-    pub documents: Documents,
+    /// Install this binary even if the host has a newer version
+    #[arg(long)]
+    force: bool,
+    /// Wait up to this many seconds for the node to reach its peers again
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    wait: u32,
+    /// Succeed without reaching the peers, for example if they were shut down in the meantime
+    #[arg(long)]
+    no_peer_check: bool,
+    #[command(flatten)]
+    verbosity: Verbosity,
 }
 
 /// How a successful upgrade ended.
@@ -50,7 +62,7 @@ pub enum Outcome {
 }
 
 impl Upgrade {
-    pub async fn run(self, settings: &Settings) -> Result<Outcome> {
+    pub async fn run(self, settings: &Settings, documents: Documents) -> Result<Outcome> {
         let config = settings.load_optional()?;
         let facts = survey(&config).await?;
         let plan = plan(&facts, self.force)
@@ -60,7 +72,10 @@ impl Upgrade {
                 restart_outdated_driver()?;
                 Ok(Outcome::Unchanged)
             }
-            Plan::Install(installation) => self.install(installation, settings, &config).await,
+            Plan::Install(installation) => {
+                self.install(installation, settings, &config, documents)
+                    .await
+            }
         }
     }
 
@@ -69,6 +84,7 @@ impl Upgrade {
         plan: Installation,
         settings: &Settings,
         config: &Config,
+        documents: Documents,
     ) -> Result<Outcome> {
         if plan.checks_configuration {
             check_configuration(settings).await?;
@@ -78,7 +94,7 @@ impl Upgrade {
         }
         let installed = &plan.replaces.path;
         let plugins = plan.replaces.new_plugins;
-        install::replace_node(settings, installed, plugins, self.documents, self.verbosity)?;
+        install::replace_node(settings, installed, plugins, documents, self.verbosity)?;
         if installer::has_systemd() {
             systemctl(&["daemon-reload"])?;
         }
@@ -113,7 +129,8 @@ impl Upgrade {
         if self.no_peer_check {
             baseline.peers.clear();
         }
-        let outcome = baseline.wait(config, self.wait).await;
+        let timeout = Duration::from_secs(self.wait.into());
+        let outcome = baseline.wait(config, timeout).await;
         // The driver must match the daemon even if the node has lost its peers.
         restart_outdated_driver()?;
         let status = outcome?;

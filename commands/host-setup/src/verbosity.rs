@@ -1,21 +1,19 @@
 //! How much a command says about its changes.
 
+use clap::Args;
 use cli_common::output::{Result, print};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verbosity {
-    /// One line for each step.
-    Summary,
-    /// One line for each changed file and firewall rule.
-    Verbose,
+/// The option of the commands that summarise their changes.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Verbosity {
+    /// List each changed file and firewall rule
+    #[arg(short, long)]
+    pub(crate) verbose: bool,
 }
 
 impl Verbosity {
     /// Prints a line that only `--verbose` shows.
     pub(crate) fn print(self, line: &str) -> Result<()> {
-        match self {
-            Self::Summary => Ok(()),
-            Self::Verbose => print(line),
-        }
+        if self.verbose { print(line) } else { Ok(()) }
     }
 }

@@ -4,10 +4,10 @@ use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use cli_common::output::{Failure, Result, counted, print, print_error};
 use host_setup::Settings;
-use host_setup::config::{self, Edit, effective, validate};
+use host_setup::config::{self, ChangeOptions, Edit, change, effective, validate};
 use itertools::Itertools;
 use node_api::config::{Config, SettingKey};
 
@@ -48,33 +48,13 @@ pub enum ConfigCommand {
     Init,
 }
 
-#[derive(Clone, Copy, Debug, Args)]
-pub struct ChangeOptions {
-    /// Apply the change even if it can disconnect containers, and restart the daemon to apply it
-    #[arg(long)]
-    force: bool,
-    /// Do not open ports in ufw or firewalld
-    #[arg(long)]
-    no_firewall: bool,
-}
-
-impl ChangeOptions {
-    async fn apply(self, edits: Vec<Edit>, settings: &Settings) -> Result {
-        let options = config::ChangeOptions {
-            force: self.force,
-            no_firewall: self.no_firewall,
-        };
-        config::change(edits, options, settings).await
-    }
-}
-
 impl ConfigCommand {
     pub(super) async fn run(self, settings: &Settings) -> Result {
         match self {
-            Self::Set { pairs, options } => options.apply(assignments(&pairs)?, settings).await,
+            Self::Set { pairs, options } => change(assignments(&pairs)?, options, settings).await,
             Self::Unset { keys, options } => {
                 let removals = keys.iter().map(|key| (SettingKey::new(key), None));
-                options.apply(removals.collect(), settings).await
+                change(removals.collect(), options, settings).await
             }
             Self::Get { key } => get(&SettingKey::new(&key), settings),
             Self::Show => {

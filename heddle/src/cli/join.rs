@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 use cli_common::output::{Result, print_error};
-use host_setup::Settings;
+use host_setup::{Settings, SetupOptions};
 use overlay_daemon::commands::Token;
 
-use super::start_options::StartOptions;
+use super::documents;
 
 /// Maximum bytes to read from stdin: enough for any token and the text around it.
 const MAX_INPUT: u64 = 4096;
@@ -30,14 +30,14 @@ pub struct Join {
     #[arg(env = "HEDDLE_TOKEN", hide_env_values = true, required = true)]
     token: Vec<String>,
     #[command(flatten)]
-    start: StartOptions,
+    start: SetupOptions,
 }
 
 impl Join {
     pub async fn run(self, settings: &Settings) -> Result {
         // The shell splits a token that was pasted with a space or a line break.
         let token = read_token(&self.token.join(" "))?;
-        host_setup::join(&token, settings, &self.start.into()).await?;
+        host_setup::join(&token, settings, &self.start, documents::installed).await?;
         Ok(ExitCode::SUCCESS)
     }
 }

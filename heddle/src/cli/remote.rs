@@ -112,7 +112,7 @@ fn parse(arguments: Vec<String>) -> Cli {
 
 /// Runs the inner command. The future is boxed because this calls `Command::run` recursively.
 async fn run(cli: Cli) -> Result {
-    Box::pin(cli.command.run(&cli.settings.into())).await
+    Box::pin(cli.command.run(&cli.settings)).await
 }
 
 /// Copies the standard input to the daemon's socket, and the responses to the standard output,

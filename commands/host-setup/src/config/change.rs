@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::ExitCode;
 
+use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::api;
 use itertools::Itertools;
@@ -21,17 +22,19 @@ use super::file::check_not_kubernetes;
 use super::reload::RunningDaemon;
 use super::{advice, effects};
 use crate::firewall;
-use crate::settings::Settings;
-use crate::systemd::UNIT_CONFIG;
+use crate::settings::{Settings, UNIT_CONFIG};
 
 /// A setting with its new value as entered; `None` removes the setting.
 pub type Edit = (SettingKey, Option<String>);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Args)]
 pub struct ChangeOptions {
-    /// Apply the change even if it can disconnect containers.
-    pub force: bool,
-    pub no_firewall: bool,
+    /// Apply the change even if it can disconnect containers, and restart the daemon to apply it
+    #[arg(long)]
+    force: bool,
+    /// Do not open ports in ufw or firewalld
+    #[arg(long)]
+    no_firewall: bool,
 }
 
 /// Edits the configuration file, and applies it to this host.

@@ -10,8 +10,7 @@ use node_api::config::{Config, ConfigText, MembershipKind, new_configuration};
 use node_api::state_files;
 use node_host::host_addresses;
 
-use crate::settings::Settings;
-use crate::systemd::UNIT_CONFIG;
+use crate::settings::{Settings, UNIT_CONFIG};
 
 /// Loads the effective configuration, even if the host isn't in a cluster yet.
 pub fn effective(settings: &Settings) -> Result<Config> {

@@ -50,7 +50,7 @@ pub fn advice(endpoints: &[IpAddr], verbosity: Verbosity) -> Option<String> {
         Some(cloud) => format!(
             "warning: {fact}\n  This is a cloud server ({cloud}), so only its own network can join.\n{remedy}"
         ),
-        None if verbosity == Verbosity::Verbose => format!("note: {fact}\n{remedy}"),
+        None if verbosity.verbose => format!("note: {fact}\n{remedy}"),
         None => format!("note: {fact} (see --verbose)"),
     })
 }

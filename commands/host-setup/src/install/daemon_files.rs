@@ -7,7 +7,8 @@ use cli_common::output::{Failure, Result};
 use installer::NewFile;
 use node_api::config::new_configuration;
 
-use crate::systemd::{UNIT_CONFIG, UNIT_DIRECTORY};
+use crate::settings::UNIT_CONFIG;
+use crate::systemd::UNIT_DIRECTORY;
 
 const UNITS: [(&str, &str); 2] = [
     (

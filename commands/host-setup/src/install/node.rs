@@ -8,7 +8,7 @@ use installer::Options;
 
 use super::daemon_files::{Documents, daemon_files};
 use crate::location::{self, DEFAULT_PREFIX, is_packaged, plugins};
-use crate::systemd::UNIT_CONFIG;
+use crate::settings::UNIT_CONFIG;
 
 /// The options for `init` and `join`. A packaged binary installs only the plugins; any other also
 /// installs the daemon.

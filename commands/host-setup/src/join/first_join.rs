@@ -13,7 +13,6 @@ use super::admission::{accept_name, is_host_name, keep_encryption};
 use crate::draft::{Draft, check_ports_free, set_public_address};
 use crate::launch::Launcher;
 use crate::readiness::Role;
-use crate::settings::Settings;
 use crate::systemd::has_unit;
 use crate::{firewall, service};
 
@@ -25,10 +24,10 @@ const AWAITED_PEERS: usize = 2;
 pub async fn join_as_new(
     token: &Token,
     text: ConfigText,
-    settings: &Settings,
     launcher: &Launcher<'_>,
     attempt: Option<&Config>,
 ) -> Result<bool> {
+    let settings = launcher.settings;
     let is_host_name = is_host_name(&text, settings);
     let has_suffix = text.has_generated_name();
     let mut draft = Draft::new(text, settings, launcher.options)?;
@@ -90,7 +89,7 @@ pub async fn join_as_new(
         print(remark)?;
     }
     let role = Role::Joining(admission.nodes.min(AWAITED_PEERS));
-    launcher.run(settings, Some(&text), role).await?;
+    launcher.run(Some(&text), role).await?;
     Ok(true)
 }
 

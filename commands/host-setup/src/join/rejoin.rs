@@ -35,12 +35,8 @@ const OWN_SETTINGS: [&str; 5] = [
 
 /// Starts the daemon. Only if the node doesn't work does this contact the issuer and adopt its
 /// settings.
-pub async fn run(
-    token: &Token,
-    text: ConfigText,
-    settings: &Settings,
-    launcher: &Launcher<'_>,
-) -> Result<()> {
+pub async fn run(token: &Token, text: ConfigText, launcher: &Launcher<'_>) -> Result<()> {
+    let settings = launcher.settings;
     let config = settings.load()?;
     if config.membership != MembershipKind::Gossip {
         return Err(other_cluster(settings));
@@ -58,7 +54,6 @@ pub async fn run(
     };
     let mut repair = Repair {
         token,
-        settings,
         launcher,
         config: &config,
         has_gossip_key,
@@ -68,7 +63,7 @@ pub async fn run(
         return repair.run(text).await.map(drop);
     }
     // Don't wait for a peer, because this may be the only node.
-    let first = launcher.run(settings, None, Role::Joining(0)).await;
+    let first = launcher.run(None, Role::Joining(0)).await;
     if first
         .as_ref()
         .is_ok_and(|status| status.as_ref().is_none_or(works))
@@ -120,7 +115,6 @@ fn decline_differences(values: &mut Table) {
 
 struct Repair<'a> {
     token: &'a Token,
-    settings: &'a Settings,
     launcher: &'a Launcher<'a>,
     config: &'a Config,
     has_gossip_key: bool,
@@ -133,15 +127,15 @@ impl Repair<'_> {
     async fn run(&self, mut text: ConfigText) -> Result<bool> {
         let Self {
             token,
-            settings,
             launcher,
             config,
             has_gossip_key,
             keeps_settings,
         } = *self;
+        let settings = launcher.settings;
         let state = installation_state(config);
         if state == InstallationState::Joining {
-            return join_as_new(token, text, settings, launcher, Some(config)).await;
+            return join_as_new(token, text, launcher, Some(config)).await;
         }
         let host = Introduction {
             node_name: config.node_name.clone(),
@@ -194,9 +188,7 @@ impl Repair<'_> {
             end_installation(config)?;
         }
         // The issuer has just answered, so there is at least one peer to wait for.
-        launcher
-            .run(settings, Some(&text), Role::Joining(1))
-            .await?;
+        launcher.run(Some(&text), Role::Joining(1)).await?;
         Ok(true)
     }
 
