@@ -95,33 +95,21 @@ enum Command {
     /// otherwise 1
     Status(options::Status),
     /// List the nodes that this node knows, with their state and subnets
-    Nodes {
-        #[command(flatten)]
-        format: Format,
-    },
+    Nodes(Format),
     /// Run status, check, flows or report across all nodes
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// List the containers and pods on this node, with their addresses
     #[command(aliases = ["ps", "containers"])]
-    Pods {
-        #[command(flatten)]
-        format: Format,
-    },
+    Pods(Format),
     /// List the DNS names of the containers on all nodes, or add or remove a name
     Names(names::Names),
     /// List the networks on all nodes, with their containers
     Networks(Format),
     /// Show the path to each peer; exits with 0 if all are established, otherwise 1
-    Peers {
-        #[command(flatten)]
-        format: Format,
-    },
+    Peers(Format),
     /// Show the BGP sessions; exits with 0 if all are established, otherwise 1
-    Bgp {
-        #[command(flatten)]
-        format: Format,
-    },
+    Bgp(Format),
     /// List the Services that this node implements, or the frontends and endpoints of one Service
     Services {
         /// Show only the Services in this namespace, or a single Service
@@ -211,26 +199,17 @@ enum Command {
     /// Describe this host for provisioning tools; needs no daemon, and prints no secrets
     Facts(Format),
     /// Show the versions of this binary and of the running daemon
-    Version {
-        #[command(flatten)]
-        format: Format,
-    },
+    Version(Format),
 }
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
     /// Show each node's state and the peers that it cannot reach; exits with 0 if there is no
     /// problem
-    Status {
-        #[command(flatten)]
-        format: Format,
-    },
+    Status(Format),
     /// Check that every node reaches every other node over IPv4 and IPv6; exits with 0 if there is
     /// no problem
-    Check {
-        #[command(flatten)]
-        format: Format,
-    },
+    Check(Format),
     /// Show the flows of all nodes, counting each connection once; exits with 1 if a node did not
     /// report
     Flows(options::Flows),
@@ -279,7 +258,7 @@ impl Command {
             Self::Doctor(_)
                 | Self::Trace(_)
                 | Self::Check(_)
-                | Self::Pods { .. }
+                | Self::Pods(_)
                 | Self::Gc { .. }
                 | Self::Report { .. }
                 | Self::Cleanup { .. }
@@ -306,15 +285,15 @@ impl Command {
             }
             Self::Controller(controller) => controller.run(&settings.load()?).await,
             Self::Status(options) => status::run(&settings.load_optional()?, options).await,
-            Self::Nodes { format } => {
+            Self::Nodes(format) => {
                 peers::nodes(&api::status(&settings.load_optional()?).await?, format)
             }
             Self::Cluster(command) => command.run(settings).await,
-            Self::Pods { format } => pods::run(&settings.load_optional()?, format),
-            Self::Peers { format } => {
+            Self::Pods(format) => pods::run(&settings.load_optional()?, format),
+            Self::Peers(format) => {
                 peers::peers(&api::status(&settings.load_optional()?).await?, format)
             }
-            Self::Bgp { format } => bgp::run(&settings.load_optional()?, format).await,
+            Self::Bgp(format) => bgp::run(&settings.load_optional()?, format).await,
             Self::Services { scope, format } => {
                 services::run(&settings.load_optional()?, scope, format).await
             }
@@ -352,7 +331,7 @@ impl Command {
             Self::Cnitool(cnitool) => cnitool.run(),
             Self::Completion { shell } => print_completion(shell),
             Self::Man { directory } => write_manual_pages(&directory),
-            Self::Version { format } => version::run(&settings.load_optional()?, format).await,
+            Self::Version(format) => version::run(&settings.load_optional()?, format).await,
             Self::Config(command) => command.run(settings).await,
         }
     }
@@ -361,8 +340,8 @@ impl Command {
 impl ClusterCommand {
     async fn run(self, settings: &Settings) -> Result {
         match self {
-            Self::Status { format } => cluster::status(&settings.load_optional()?, format).await,
-            Self::Check { format } => cluster::check(&settings.load_optional()?, format).await,
+            Self::Status(format) => cluster::status(&settings.load_optional()?, format).await,
+            Self::Check(format) => cluster::check(&settings.load_optional()?, format).await,
             Self::Flows(flows) => {
                 flows::run(flows, &settings.load_optional()?, "/cluster/flows").await
             }

@@ -2,14 +2,13 @@
 
 use std::net::SocketAddr;
 
-use cli_common::output::{Failure, Format, Result, exit_code, round_trip, wrapped_line};
+use cli_common::output::{Format, Result, exit_code, round_trip, wrapped_line};
+use diagnosis::api;
 use diagnosis::check::{self, Connection};
-use diagnosis::client;
 use node_api::config::Config;
 
 pub async fn run(config: &Config, targets: &[SocketAddr], format: Format) -> Result {
-    let status = client::get(&config.run_dir, "/status").await;
-    let status = status.map_err(Failure::unavailable)?;
+    let status = api::status(config).await?;
     let connections = check::check(config, &status, targets)?;
     format.print(&connections[..], text)?;
     let have_all_responded = connections

@@ -3,14 +3,14 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Format, Result, table, wrapped_line};
-use diagnosis::{client, services};
+use diagnosis::{api, services};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::escape;
 use node_api::status::{
     EgressAddress, EgressService, EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend,
-    ListedPort, ListedProblem, ListedService, Status,
+    ListedPort, ListedProblem, ListedService,
 };
 
 use super::suggestions::LIST_VERBS;
@@ -59,10 +59,7 @@ async fn egress_services(config: &Config, scope: Option<&str>) -> Result<Vec<Egr
     if !config.has_egress() {
         return Ok(Vec::new());
     }
-    let status: Status = client::get(&config.run_dir, "/status")
-        .await
-        .map_err(Failure::unavailable)?;
-    let mut services = status.egress;
+    let mut services = api::status(config).await?.egress;
     if let Some(scope) = scope.filter(|scope| !LIST_VERBS.contains(scope)) {
         let namespace = format!("{scope}/");
         services.retain(|service| service.name == scope || service.name.starts_with(&namespace));

@@ -22,10 +22,7 @@ pub enum TokenCommand {
     Create(TokenLimits),
     /// List this node's valid tokens, without their secrets
     #[command(alias = "ls")]
-    List {
-        #[command(flatten)]
-        format: Format,
-    },
+    List(Format),
     /// Revoke one of this node's tokens; nodes that joined with it stay in the cluster
     Revoke {
         /// The token's ID from `heddle token list`, or the token itself
@@ -53,7 +50,7 @@ impl TokenCommand {
             Self::Create(limits) => {
                 print(&host_setup::token::create(config, limits.ttl, limits.uses).await?)?
             }
-            Self::List { format } => {
+            Self::List(format) => {
                 let tokens: Vec<ListedToken> = api::call(config, Method::GET, "/tokens").await?;
                 format.print(tokens.as_slice(), list_text)?;
             }
