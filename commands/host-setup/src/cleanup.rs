@@ -60,6 +60,16 @@ pub(crate) async fn check_daemon_stopped(config: &Config) -> Result<()> {
     Ok(())
 }
 
+/// Refuses `command` if containers still use the daemon's network.
+pub(crate) fn check_no_containers(config: &Config, command: &str) -> Result<()> {
+    check_cleanup(config).map_err(|problem| {
+        let problem = problem.with_remedy(
+            "remove the containers that `heddle pods` lists, then run this command again",
+        );
+        Failure::new(format!("cannot {command}: {problem}"))
+    })
+}
+
 /// Removes everything that the daemon created, and our rules in the host's firewall. Returns what
 /// was removed or restored.
 pub(crate) fn clean_node(config: &Config) -> Result<CleanupReport> {

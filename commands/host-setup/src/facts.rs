@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use cli_common::output::{Failure, Result};
+use cli_common::output::Result;
 use diagnosis::api;
 use diagnosis::client;
 use itertools::Itertools;
 use netlink::Handle;
-use node_api::config::{Config, ConfigText, MembershipKind, PublicAddress};
+use node_api::config::{Config, MembershipKind, PublicAddress};
 use node_api::state_files::UPGRADE;
 use overlay_daemon::{commands, inspect};
 use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
@@ -18,7 +18,7 @@ use crate::upgrade::reached_peers;
 use crate::{VERSION, draft, location, old_release, process, ranges};
 
 pub async fn gather(settings: &Settings) -> Result<Facts> {
-    let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+    let text = settings.read_text()?;
     let is_configured = text.names_cluster();
     let config = if is_configured {
         settings.load()?

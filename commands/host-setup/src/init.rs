@@ -63,7 +63,7 @@ pub struct Init {
 impl Init {
     pub async fn run(self, settings: &Settings, documents: Documents) -> Result {
         let launcher = Launcher::new(&self.start, settings, documents).await?;
-        let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        let text = settings.read_text()?;
         // If the file names a cluster, this host is a node already, and the command keeps the file.
         let new_text = if text.names_cluster() {
             let differing_option = self.differing_option(&settings.load()?);

@@ -11,8 +11,7 @@ mod admission;
 mod first_join;
 mod rejoin;
 
-use cli_common::output::{Failure, Result};
-use node_api::config::ConfigText;
+use cli_common::output::Result;
 use overlay_daemon::commands::Token;
 
 use self::first_join::join_as_new;
@@ -28,7 +27,7 @@ pub async fn join(
     documents: Documents,
 ) -> Result<()> {
     let launcher = Launcher::new(options, settings, documents).await?;
-    let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+    let text = settings.read_text()?;
     if text.names_cluster() {
         rejoin::run(token, text, &launcher).await
     } else {

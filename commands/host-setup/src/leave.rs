@@ -7,11 +7,10 @@ use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::api;
 use hyper::Method;
-use node_api::config::{Config, ConfigText, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 use node_api::host::identity::StoredIdentity;
 use node_api::socket::electors::ChangeState;
 use node_api::status::PeerState;
-use overlay_daemon::commands::check_cleanup;
 use tokio::time::sleep;
 
 use crate::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS};
@@ -43,7 +42,7 @@ pub struct Leave {
 
 impl Leave {
     pub async fn run(self, settings: &Settings) -> Result {
-        let mut text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        let mut text = settings.read_text()?;
         let config = settings.load_optional()?;
         if !text.names_cluster() && StoredIdentity::load(&config.state_dir).is_none() {
             print("this host is not in a cluster")?;
@@ -96,12 +95,7 @@ fn check_can_leave(config: &Config) -> Result<()> {
             "cannot leave: \"membership\" is not \"gossip\": stop the daemon, and run `heddle cleanup`",
         ));
     }
-    check_cleanup(config).map_err(|problem| {
-        let problem = problem.with_remedy(
-            "remove the containers that `heddle pods` lists, then run this command again",
-        );
-        Failure::new(format!("cannot leave: {problem}"))
-    })
+    cleanup::check_no_containers(config, "leave")
 }
 
 /// Has the daemon tell its peers that this node is leaving, after trying to hand over its elector

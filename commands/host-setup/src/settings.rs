@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use cli_common::output::{Failure, Result};
-use node_api::config::Config;
+use node_api::config::{Config, ConfigText};
 use node_host::host_addresses;
 use serde::Serialize;
 
@@ -35,6 +35,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Reads the configuration file for editing, without the overrides.
+    pub(crate) fn read_text(&self) -> Result<ConfigText> {
+        ConfigText::read(&self.config).map_err(Failure::configuration)
+    }
+
     /// Reads the configuration file and applies the command-line overrides.
     pub fn load(&self) -> Result<Config> {
         Config::load(&self.config, self, host_addresses).map_err(Failure::configuration)

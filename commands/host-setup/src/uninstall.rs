@@ -12,7 +12,6 @@ use cni::files;
 use diagnosis::api;
 use installer::{Notice, Options};
 use node_api::config::{Config, ConfigText, MembershipKind};
-use overlay_daemon::commands::check_cleanup;
 
 use crate::draft::is_written_by_setup;
 use crate::leave::Leave;
@@ -47,7 +46,7 @@ impl Uninstall {
         } else {
             settings.load()?
         };
-        let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        let text = settings.read_text()?;
         let daemon = process::host_daemon(&config).await?;
         let binary = location::installed_binary();
         let is_node = text.names_cluster();
@@ -166,12 +165,7 @@ async fn check_no_peers(config: &Config, settings: &Settings) -> Result<()> {
 /// Fails if containers still use the daemon's network or the standalone plugins, because only the
 /// plugins can detach them.
 fn check_removal(config: &Config, options: &Options) -> Result<bool> {
-    check_cleanup(config).map_err(|problem| {
-        let problem = problem.with_remedy(
-            "remove the containers that `heddle pods` lists, then run this command again",
-        );
-        Failure::new(format!("cannot uninstall: {problem}"))
-    })?;
+    cleanup::check_no_containers(config, "uninstall")?;
     let dry_run = Options {
         dry_run: true,
         ..options.clone()

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
-use node_api::config::{Config, ConfigText};
+use node_api::config::Config;
 use node_api::status::Status;
 
 use self::baseline::Baseline;
@@ -148,7 +148,7 @@ impl Upgrade {
 
 /// Runs the checks of `heddle config check`, unless the host isn't in a cluster.
 async fn check_configuration(settings: &Settings) -> Result<()> {
-    let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+    let text = settings.read_text()?;
     if !text.names_cluster() {
         return Ok(());
     }

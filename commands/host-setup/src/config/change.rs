@@ -50,7 +50,7 @@ struct Change {
 impl Change {
     async fn apply(&self, settings: &Settings) -> Result {
         let _lock = lock(&settings.config)?;
-        let old_text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+        let old_text = settings.read_text()?;
         if !self.options.force {
             check_not_kubernetes(settings, &old_text)?;
         }

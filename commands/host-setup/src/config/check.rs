@@ -39,21 +39,12 @@ pub fn check_files(config: &Config) -> Result<Vec<Problem>> {
 }
 
 /// Why the daemon using this file would refuse to reload it. `None` if it wouldn't refuse, or if no
-/// daemon uses the file.
+/// daemon uses the file. Also tries the default `run_dir`, where the daemon still listens if
+/// `run_dir` itself is the setting that changed.
 pub async fn reload_refusal(
     config: &Config,
     path: &Path,
 ) -> std::result::Result<Option<String>, client::Error> {
-    let verdict = reload_verdict(config, path).await?;
-    Ok(verdict.and_then(|verdict| verdict.refusal))
-}
-
-/// Returns `None` if no daemon uses the file. Also tries the default `run_dir`, where the daemon
-/// still listens if `run_dir` itself is the setting that changed.
-async fn reload_verdict(
-    config: &Config,
-    path: &Path,
-) -> std::result::Result<Option<ReloadVerdict>, client::Error> {
     for run_dir in [&config.run_dir, &Config::default().run_dir] {
         let body = match client::request(run_dir, Method::POST, CHECK_RELOAD).await {
             Ok((status, body)) if status.is_success() => body,
@@ -63,7 +54,7 @@ async fn reload_verdict(
         };
         let verdict: ReloadVerdict = client::decode(run_dir, &body).await?;
         if is_daemons_file(path, &verdict) {
-            return Ok(Some(verdict));
+            return Ok(verdict.refusal);
         }
     }
     Ok(None)

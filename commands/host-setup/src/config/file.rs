@@ -14,7 +14,7 @@ use crate::settings::{Settings, UNIT_CONFIG};
 
 /// Loads the effective configuration, even if the host isn't in a cluster yet.
 pub fn effective(settings: &Settings) -> Result<Config> {
-    let text = ConfigText::read(&settings.config).map_err(Failure::configuration)?;
+    let text = settings.read_text()?;
     if text.names_cluster() {
         return settings.load();
     }
