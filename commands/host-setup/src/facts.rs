@@ -102,5 +102,5 @@ async fn daemon(config: &Config) -> Option<Daemon> {
 }
 
 fn sha256(path: &Path) -> Option<String> {
-    fs::read(path).ok().map(|bytes| provision::sha256(&bytes))
+    fs::read(path).ok().map(|bytes| installer::digest(&bytes))
 }

@@ -10,10 +10,10 @@ use super::manifest::{Manifest, ManifestEntry};
 use super::notice::{Notice, Report};
 use super::options::Options;
 use super::plan::{Content, Step, changes, plan, unlisted};
-use super::program;
 use super::remove;
 use super::runtimes::Directories;
 use super::signals::BlockedSignals;
+use super::version::version_of;
 
 /// What an installation changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,8 +72,12 @@ fn program_path<'a>(files: &'a [(PathBuf, Content)]) -> Option<&'a Path> {
     Some(path)
 }
 
+/// Fails if the installed binary does not run, e.g. because its file system is mounted `noexec`.
 fn verify_program(files: &[(PathBuf, Content)]) -> Result<()> {
-    program_path(files).map_or(Ok(()), program::verify)
+    if let Some(program) = program_path(files) {
+        version_of(program)?;
+    }
+    Ok(())
 }
 
 /// Whether installing would leave both the files and the manifest unchanged.

@@ -62,7 +62,15 @@ pub fn has_content(path: &Path, bytes: &[u8]) -> bool {
     fs::read(path).is_ok_and(|content| content == bytes)
 }
 
-/// The SHA-256 in hex.
+/// The content of a file; empty if the file does not exist.
+pub fn read_text(file: &Path) -> Result<String> {
+    match cni::files::read_text(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        text => text.map_err(Error::file("read", file)),
+    }
+}
+
+/// The SHA-256 in hex, as `sha256sum` prints it.
 pub fn digest(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }

@@ -58,6 +58,7 @@ use apply::Outcome;
 pub use drivers::{Podman, has_docker, has_docker_driver, has_systemd};
 pub use error::Error;
 use error::Result;
+pub use files::digest;
 use manifest::Manifest;
 pub use notice::{Action, Change, Files, Notice, Report};
 pub use options::{NewFile, Options};

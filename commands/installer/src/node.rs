@@ -71,9 +71,9 @@ pub fn restore(dry_run: bool, report: Report) -> Result<bool> {
     }
     // The containers on another program's bridge also need forwarding.
     if other_bridges.is_empty() {
-        for key in enabled_sysctls()? {
+        for key in files::read_text(ENABLED_SYSCTLS.as_ref())?.lines() {
             if !dry_run {
-                sysctl::ensure(&key, "0")?;
+                sysctl::ensure(key, "0")?;
             }
             objects.push(format!("the setting {key} = 1"));
         }
@@ -121,15 +121,6 @@ fn remove_state_dirs(dry_run: bool) -> Result<Vec<String>> {
         files::remove_empty_dirs(SHARED_DIRS.map(PathBuf::from));
     }
     Ok(removed)
-}
-
-/// The keys of the sysctls that the plugins have switched on.
-fn enabled_sysctls() -> Result<Vec<String>> {
-    match cni::files::read_text(ENABLED_SYSCTLS.as_ref()) {
-        Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(Error::file("read", Path::new(ENABLED_SYSCTLS))(error)),
-    }
 }
 
 /// Whether the directory contains a lease, i.e. a file named after an IP address.

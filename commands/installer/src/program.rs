@@ -43,20 +43,6 @@ impl Program {
     }
 }
 
-/// Checks that an installed binary runs.
-///
-/// # Errors
-/// Fails if it doesn't, e.g. because its file system is mounted with `noexec`.
-pub fn verify(path: &Path) -> Result<(), Error> {
-    match run(path, "--version") {
-        Ok(_version) => Ok(()),
-        Err(source) => Err(Error::NotExecutable {
-            path: path.to_owned(),
-            source,
-        }),
-    }
-}
-
 /// A symlink to the binary in the same directory.
 pub fn link() -> Fingerprint {
     Fingerprint::Link(NAME.to_owned())

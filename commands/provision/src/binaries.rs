@@ -4,7 +4,6 @@ use std::path::Path;
 use std::{fmt, fs};
 
 use cli_common::output::{Failure, Result};
-use sha2::{Digest, Sha256};
 
 /// The ELF machine numbers, with the names that `uname -m` prints.
 const ARCHITECTURES: [(u16, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
@@ -57,7 +56,7 @@ impl Binary {
         Ok(Self {
             architecture: architecture(&bytes)
                 .ok_or_else(|| invalid(&"it is not a binary for x86_64 or aarch64"))?,
-            sha256: sha256(&bytes),
+            sha256: installer::digest(&bytes),
             bytes,
         })
     }
@@ -67,11 +66,6 @@ fn architecture(file: &[u8]) -> Option<&'static str> {
     let machine = u16::from_le_bytes(*file.get(ELF_MACHINE_OFFSET..)?.first_chunk()?);
     let (_, name) = ARCHITECTURES.iter().find(|(known, _)| *known == machine)?;
     file.starts_with(ELF_MAGIC).then_some(*name)
-}
-
-/// The hash as `sha256sum` prints it.
-pub fn sha256(bytes: &[u8]) -> String {
-    hex::encode(Sha256::digest(bytes))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ mod shell;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-pub use binaries::{Binaries, sha256};
+pub use binaries::Binaries;
 use clap::Args;
 use destination::Destination;
 pub use facts::Facts;

@@ -1,12 +1,12 @@
 //! The CNI directories in the configurations of containerd, CRI-O and Nomad.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
 use crate::error::{Error, Result};
+use crate::files::read_text;
 
 /// The directories that a runtime's configuration contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,14 +140,6 @@ fn nomad_value<'a>(mut text: &'a str, key: &str) -> Option<&'a str> {
         }
         previous_token = token;
         text = rest;
-    }
-}
-
-/// The content of a file; empty if the file does not exist.
-fn read_text(file: &Path) -> Result<String> {
-    match cni::files::read_text(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        text => text.map_err(Error::file("read", file)),
     }
 }
 
