@@ -36,7 +36,7 @@ fn invocation<'a>(call: &'a Call, plugin_type: &'a str, command: Command) -> Inv
         command,
         attachment: &call.attachment,
         netns: call.netns.as_deref(),
-        args: call.args.raw(),
+        args: call.args.raw().to_owned(),
         path: &call.path,
         conf: call.conf.raw(),
     }

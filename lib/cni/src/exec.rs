@@ -31,7 +31,7 @@ pub(crate) struct Invocation<'a> {
     pub(crate) command: Command,
     pub(crate) attachment: &'a Attachment,
     pub(crate) netns: Option<&'a Path>,
-    pub(crate) args: &'a str,
+    pub(crate) args: String,
     pub(crate) path: &'a [PathBuf],
     pub(crate) conf: &'a Value,
 }
@@ -160,7 +160,7 @@ impl Invocation<'_> {
             .env("CNI_CONTAINERID", &self.attachment.container_id)
             .env("CNI_NETNS", self.netns.unwrap_or(Path::new("")))
             .env("CNI_IFNAME", &self.attachment.ifname)
-            .env("CNI_ARGS", self.args)
+            .env("CNI_ARGS", &self.args)
             .env("CNI_PATH", path)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

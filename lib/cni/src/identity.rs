@@ -132,11 +132,6 @@ pub fn same_container(label: &str, other: &str) -> bool {
     keys.is_some_and(|(one, two)| one.hashed_container == two.hashed_container)
 }
 
-/// Whether two labels have the same [`AttachmentKey`].
-pub fn same_attachment(label: &str, other: &str) -> bool {
-    AttachmentKey::of(label).is_some_and(|key| Some(key) == AttachmentKey::of(other))
-}
-
 /// The short form of a network or a container id in a [`label`].
 fn hashed(part: &str) -> String {
     format!("#{}", digest(part, 16))
@@ -225,8 +220,12 @@ mod tests {
         for (one, two) in [(&short, &hashed), (&hashed, &short), (&hashed, &hashed)] {
             assert!(same_container(one, two), "{one} {two}");
         }
-        assert!(same_attachment(&short, &hashed));
-        assert!(!same_attachment(&short, &short.replace("eth0", "eth1")));
+        let key = AttachmentKey::of(&short).unwrap();
+        assert_eq!(AttachmentKey::of(&hashed).unwrap(), key);
+        assert_ne!(
+            AttachmentKey::of(&short.replace("eth0", "eth1")).unwrap(),
+            key
+        );
         assert!(!same_container(&short, &of("n", "c")));
         assert!(!same_container(
             &hashed,

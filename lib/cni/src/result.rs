@@ -20,19 +20,25 @@ pub struct AddResult {
     pub dns: Dns,
 }
 
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq)]
+#[serde(rename_all = "camelCase", default)]
 pub struct Interface {
     /// The name in its network namespace.
     pub name: String,
     /// The hardware address, if the interface has one.
+    #[serde(deserialize_with = "decode::non_zero")]
     pub mac: Option<String>,
     /// The MTU in bytes (1.1.0).
+    #[serde(deserialize_with = "decode::non_zero")]
     pub mtu: Option<u32>,
     /// The value of `CNI_NETNS`; `None` for a host interface.
+    #[serde(deserialize_with = "decode::non_zero")]
     pub sandbox: Option<String>,
     /// The socket path of a userspace interface (1.1.0).
+    #[serde(deserialize_with = "decode::non_zero")]
     pub socket_path: Option<String>,
     /// The PCI address of the device (1.1.0), e.g. `0000:00:1f.6`.
+    #[serde(rename = "pciID", deserialize_with = "decode::non_zero")]
     pub pci_id: Option<String>,
 }
 
@@ -49,10 +55,11 @@ pub struct IpConfig {
 
 /// A route in the container. `Some(0)` is a real value; only `None` means unset.
 #[derive(Clone, Debug, Deserialize, PartialEq)]
-#[serde(from = "decode::WireRoute")]
 pub struct Route {
+    #[serde(deserialize_with = "decode::cidr")]
     pub dst: IpNetwork,
     /// The next hop.
+    #[serde(default, deserialize_with = "decode::address")]
     pub gw: Option<IpAddr>,
     /// The path MTU in bytes.
     pub mtu: Option<u32>,
@@ -82,10 +89,11 @@ impl Route {
 
 /// DNS settings, as in resolv.conf(5).
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
-#[serde(from = "decode::WireDns")]
+#[serde(default)]
 pub struct Dns {
     /// Addresses of name servers, in order of priority.
     pub nameservers: Vec<String>,
+    #[serde(deserialize_with = "decode::non_zero")]
     pub domain: Option<String>,
     pub search: Vec<String>,
     /// Resolver options, e.g. `ndots:5`.

@@ -22,8 +22,6 @@ use crate::{AddResult, Attachment, Call, CniArgs, Code, Command, Error, Result, 
 
 /// libcni's default for [`Runtime::cache_dir`].
 pub const CACHE_DIR: &str = "/var/lib/cni";
-/// The value of `CNI_ARGS` for GC and STATUS, which are not about one attachment.
-const NO_ARGS: &str = "";
 
 /// Executes plugin chains and caches their results.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +58,7 @@ impl Runtime {
         for plugin in &list.plugins {
             let conf = plugin.for_attachment(list, result.as_ref(), rt)?;
             let added = self
-                .invocation(plugin, Command::Add, rt, &conf, &args(rt))
+                .invocation(plugin, Command::Add, rt, &conf)
                 .add(list.version)
                 .map_err(|e| failed(plugin, "add", &e))?;
             result = Some(added);
@@ -96,8 +94,7 @@ impl Runtime {
         };
         for plugin in list.plugins.iter().filter(declares) {
             let conf = plugin.for_attachment(list, result.as_ref(), rt)?;
-            self.invocation(plugin, command, rt, &conf, &args(rt))
-                .run()?;
+            self.invocation(plugin, command, rt, &conf).run()?;
         }
         Ok(())
     }
@@ -132,8 +129,7 @@ impl Runtime {
         let result = self.cached_result(list, rt)?;
         for plugin in &list.plugins {
             let conf = plugin.for_attachment(list, result.as_ref(), rt)?;
-            self.invocation(plugin, Command::Check, rt, &conf, &args(rt))
-                .run()?;
+            self.invocation(plugin, Command::Check, rt, &conf).run()?;
         }
         Ok(())
     }
@@ -152,7 +148,7 @@ impl Runtime {
         };
         for plugin in list.plugins.iter().rev() {
             let conf = plugin.for_attachment(list, result.as_ref(), rt)?;
-            self.invocation(plugin, Command::Del, rt, &conf, &args(rt))
+            self.invocation(plugin, Command::Del, rt, &conf)
                 .run()
                 .map_err(|e| failed(plugin, "delete", &e))?;
         }
@@ -211,7 +207,7 @@ impl Runtime {
         for plugin in &list.plugins {
             let conf = plugin.for_gc(list, valid);
             let outcome = self
-                .invocation(plugin, Command::Gc, &no_attachment, &conf, NO_ARGS)
+                .invocation(plugin, Command::Gc, &no_attachment, &conf)
                 .run();
             if let Err(error) = outcome {
                 let message = format!("failed to GC plugin {}: {error}", plugin.plugin_type);
@@ -232,8 +228,7 @@ impl Runtime {
         for plugin in &list.plugins {
             let conf = plugin.for_network(list);
             let rt = RuntimeConf::default();
-            self.invocation(plugin, Command::Status, &rt, &conf, NO_ARGS)
-                .run()?;
+            self.invocation(plugin, Command::Status, &rt, &conf).run()?;
         }
         Ok(())
     }
@@ -288,14 +283,13 @@ impl Runtime {
         command: Command,
         rt: &'a RuntimeConf,
         conf: &'a Value,
-        args: &'a str,
     ) -> Invocation<'a> {
         Invocation {
             plugin_type: &plugin.plugin_type,
             command,
             attachment: &rt.attachment,
             netns: rt.netns.as_deref(),
-            args,
+            args: args(rt),
             path: &self.path,
             conf,
         }

@@ -205,11 +205,7 @@ fn without_gained_keys(call: &Call) -> Call {
 /// The reply to VERSION, on one line as in the reference. `cniVersion` echoes the request
 /// (specification, section 2, "VERSION"), or the newest version if the request has none.
 fn version_reply(plugin: &dyn Plugin, version: Option<Version>) -> Reply {
-    let versions: Vec<_> = plugin
-        .versions()
-        .iter()
-        .map(|version| version.as_str())
-        .collect();
+    let versions = version_names(plugin);
     let doc = json!({
         "cniVersion": version.unwrap_or(Version::LATEST).as_str(),
         "supportedVersions": versions,
@@ -227,11 +223,7 @@ fn about_reply(plugin: &dyn Plugin) -> Reply {
     /// The release of the reference plugins whose configuration keys we support. nerdctl and Nomad
     /// use it to decide which features are available.
     const VERSION: &str = "v1.10.0+heddle";
-    let versions: Vec<_> = plugin
-        .versions()
-        .iter()
-        .map(|version| version.as_str())
-        .collect();
+    let versions = version_names(plugin);
     Reply {
         stderr: format!(
             "{} {VERSION}\nCNI protocol versions supported: {}\n",
@@ -241,6 +233,11 @@ fn about_reply(plugin: &dyn Plugin) -> Reply {
         success: true,
         ..Reply::default()
     }
+}
+
+fn version_names(plugin: &dyn Plugin) -> Vec<&'static str> {
+    let versions = plugin.versions().iter();
+    versions.map(|version| version.as_str()).collect()
 }
 
 impl Reply {

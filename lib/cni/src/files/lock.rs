@@ -10,7 +10,7 @@
 
 use std::fs::{File, TryLockError};
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::mpsc::{self, Receiver};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
@@ -88,36 +88,30 @@ fn poll(file: &File, mode: LockMode, timeout: Duration) -> io::Result<bool> {
 /// If the caller gives up and closes its file, the lock is released when the thread exits.
 struct Waiter {
     thread: Option<JoinHandle<()>>,
-    handover: Arc<Handover>,
-}
-
-#[derive(Default)]
-struct Handover {
-    outcome: Mutex<Option<io::Result<()>>>,
-    finished: Condvar,
+    outcome: Receiver<io::Result<()>>,
 }
 
 impl Waiter {
     fn start(file: &File, mode: LockMode) -> io::Result<Self> {
         let duplicate = file.try_clone()?;
-        let handover = Arc::new(Handover::default());
-        let of_thread = Arc::clone(&handover);
+        let (sender, receiver) = mpsc::sync_channel(1);
         let thread = spawn_thread("flock", move || {
             let outcome = match mode {
                 LockMode::Shared => duplicate.lock_shared(),
                 LockMode::Exclusive => duplicate.lock(),
             };
-            of_thread.put(outcome);
+            // Sending fails only if the caller has given up.
+            let _ = sender.send(outcome);
         })?;
         Ok(Self {
             thread: Some(thread),
-            handover,
+            outcome: receiver,
         })
     }
 
     /// Returns whether the thread got the lock within `timeout`.
     fn wait(&mut self, timeout: Duration) -> io::Result<bool> {
-        let Some(outcome) = self.handover.take_within(timeout) else {
+        let Ok(outcome) = self.outcome.recv_timeout(timeout) else {
             return Ok(false);
         };
         // Join the thread: SELinux only lets the `tap` plugin change its label in a single-threaded
@@ -127,22 +121,6 @@ impl Waiter {
             let _ = thread.join();
         }
         outcome.map(|()| true)
-    }
-}
-
-impl Handover {
-    fn put(&self, outcome: io::Result<()>) {
-        *self.outcome.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome);
-        self.finished.notify_one();
-    }
-
-    fn take_within(&self, timeout: Duration) -> Option<io::Result<()>> {
-        let outcome = self.outcome.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut outcome, _) = self
-            .finished
-            .wait_timeout_while(outcome, timeout, |outcome| outcome.is_none())
-            .unwrap_or_else(PoisonError::into_inner);
-        outcome.take()
     }
 }
 

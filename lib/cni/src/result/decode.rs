@@ -1,8 +1,7 @@
 //! Deserializes results of all versions: `prevResult`, the output of a delegate, and cached
 //! results.
 //!
-//! The JSON is first read into the `Wire…` types, which mirror Go's keys and zero values, and then
-//! converted to an [`AddResult`].
+//! The JSON is first read into the layout of its version, and then converted to an [`AddResult`].
 
 use std::net::IpAddr;
 
@@ -51,34 +50,33 @@ struct FamilyResult {
     ip4: Option<WireFamily>,
     ip6: Option<WireFamily>,
     #[serde(default)]
-    dns: WireDns,
+    dns: Dns,
 }
 
 /// The value of `ip4` or `ip6`.
 #[derive(Deserialize)]
 struct WireFamily {
-    ip: Cidr,
+    #[serde(deserialize_with = "cidr")]
+    ip: IpNetwork,
+    #[serde(default, deserialize_with = "address")]
+    gateway: Option<IpAddr>,
     #[serde(default)]
-    gateway: Address,
-    #[serde(default)]
-    routes: Vec<WireRoute>,
+    routes: Vec<Route>,
 }
 
 impl FamilyResult {
     fn into_result(self) -> AddResult {
         let mut result = AddResult {
-            dns: self.dns.into(),
+            dns: self.dns,
             ..AddResult::default()
         };
         for family in [self.ip4, self.ip6].into_iter().flatten() {
             result.ips.push(IpConfig {
                 interface: None,
-                address: family.ip.0,
-                gateway: family.gateway.0,
+                address: family.ip,
+                gateway: family.gateway,
             });
-            result
-                .routes
-                .extend(family.routes.into_iter().map(Route::from));
+            result.routes.extend(family.routes);
         }
         result
     }
@@ -88,15 +86,15 @@ impl FamilyResult {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ListResult {
-    interfaces: Vec<WireInterface>,
+    interfaces: Vec<Interface>,
     ips: Vec<WireIp>,
-    routes: Vec<WireRoute>,
-    dns: WireDns,
+    routes: Vec<Route>,
+    dns: Dns,
 }
 
 impl ListResult {
     fn into_result(self) -> AddResult {
-        let interfaces: Vec<_> = self.interfaces.into_iter().map(Interface::from).collect();
+        let interfaces = self.interfaces;
         // Some plugins return an out-of-range index. Such an address can only belong to the
         // container's interface.
         let container = interfaces
@@ -117,42 +115,12 @@ impl ListResult {
                 .into_iter()
                 .map(|ip| IpConfig {
                     interface: ip.index().and_then(valid_index),
-                    address: ip.address.0,
-                    gateway: ip.gateway.0,
+                    address: ip.address,
+                    gateway: ip.gateway,
                 })
                 .collect(),
-            routes: self.routes.into_iter().map(Route::from).collect(),
-            dns: self.dns.into(),
-        }
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct WireInterface {
-    #[serde(default)]
-    name: String,
-    #[serde(default)]
-    mac: String,
-    #[serde(default)]
-    mtu: u32,
-    #[serde(default)]
-    sandbox: String,
-    #[serde(default)]
-    socket_path: String,
-    #[serde(default, rename = "pciID")]
-    pci_id: String,
-}
-
-impl From<WireInterface> for Interface {
-    fn from(wire: WireInterface) -> Self {
-        Interface {
-            name: wire.name,
-            mac: non_empty(wire.mac),
-            mtu: (wire.mtu != 0).then_some(wire.mtu),
-            sandbox: non_empty(wire.sandbox),
-            socket_path: non_empty(wire.socket_path),
-            pci_id: non_empty(wire.pci_id),
+            routes: self.routes,
+            dns: self.dns,
         }
     }
 }
@@ -160,9 +128,10 @@ impl From<WireInterface> for Interface {
 #[derive(Deserialize)]
 struct WireIp {
     interface: Option<i64>,
-    address: Cidr,
-    #[serde(default)]
-    gateway: Address,
+    #[serde(deserialize_with = "cidr")]
+    address: IpNetwork,
+    #[serde(default, deserialize_with = "address")]
+    gateway: Option<IpAddr>,
 }
 
 impl WireIp {
@@ -172,80 +141,30 @@ impl WireIp {
     }
 }
 
-#[derive(Debug, Deserialize)]
-pub struct WireRoute {
-    dst: Cidr,
-    #[serde(default)]
-    gw: Address,
-    mtu: Option<u32>,
-    advmss: Option<u32>,
-    priority: Option<u32>,
-    table: Option<u32>,
-    scope: Option<u8>,
-}
-
-impl From<WireRoute> for Route {
-    fn from(wire: WireRoute) -> Self {
-        Route {
-            dst: wire.dst.0,
-            gw: wire.gw.0,
-            mtu: wire.mtu,
-            advmss: wire.advmss,
-            priority: wire.priority,
-            table: wire.table,
-            scope: wire.scope,
-        }
-    }
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct WireDns {
-    nameservers: Vec<String>,
-    domain: String,
-    search: Vec<String>,
-    options: Vec<String>,
-}
-
-impl From<WireDns> for Dns {
-    fn from(wire: WireDns) -> Self {
-        Dns {
-            nameservers: wire.nameservers,
-            domain: non_empty(wire.domain),
-            search: wire.search,
-            options: wire.options,
-        }
-    }
-}
-
-fn non_empty(text: String) -> Option<String> {
-    Some(text).filter(|text| !text.is_empty())
+/// A value for which Go's zero value, such as the empty string, means absent.
+pub fn non_zero<'de, D, T>(deserializer: D) -> std::result::Result<Option<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de> + Default + PartialEq,
+{
+    let value = T::deserialize(deserializer)?;
+    Ok((value != T::default()).then_some(value))
 }
 
 /// An address with a prefix length, parsed as strictly as Go parses it.
-#[derive(Debug)]
-struct Cidr(IpNetwork);
-
-impl<'de> Deserialize<'de> for Cidr {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        parse_cidr(&text).map(Cidr).map_err(D::Error::custom)
-    }
+pub fn cidr<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<IpNetwork, D::Error> {
+    parse_cidr(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
 /// An address; Go may serialize an absent one as the empty string.
-#[derive(Debug, Default)]
-struct Address(Option<IpAddr>);
-
-impl<'de> Deserialize<'de> for Address {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
-        let text = String::deserialize(deserializer)?;
-        if text.is_empty() {
-            return Ok(Address(None));
-        }
-        let address = text
-            .parse()
-            .map_err(|_| D::Error::custom(format!("invalid IP address: {text}")))?;
-        Ok(Address(Some(address)))
-    }
+pub fn address<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<IpAddr>, D::Error> {
+    let Some(text) = non_zero::<D, String>(deserializer)? else {
+        return Ok(None);
+    };
+    let invalid = |_| D::Error::custom(format!("invalid IP address: {text}"));
+    text.parse().map(Some).map_err(invalid)
 }
