@@ -1,6 +1,11 @@
-//! Addresses requested by the user (`args`) or by the runtime (`runtimeConfig`).
+//! The configuration that both plugins read: the `ipam` key, and the addresses requested by the
+//! user (`args`) or by the runtime (`runtimeConfig`).
 
+use std::net::IpAddr;
+
+use cni::{Call, Error, Result};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 /// The keys `args` and `runtimeConfig` of the network configuration.
 #[derive(Debug, Default, Deserialize)]
@@ -44,3 +49,20 @@ pub struct RawRange {
 /// The `CNI_ARGS` keys that the IPAM plugins accept. They ignore `MAC`, which is meant for the
 /// calling plugin.
 pub const KNOWN_ARGS: &[&str] = &["IP", "GATEWAY", "MAC"];
+
+/// The plugin's own settings, from the `ipam` key.
+pub fn parse_ipam<T: DeserializeOwned>(call: &Call) -> Result<T> {
+    let ipam: Option<T> = call.conf.parse_key(&["ipam"])?;
+    ipam.ok_or_else(|| Error::invalid_config("IPAM config missing 'ipam' key"))
+}
+
+/// The address in the value of `key`; `None` if the value is empty.
+pub fn parse_optional(key: &str, text: &str) -> Result<Option<IpAddr>> {
+    match text {
+        "" => Ok(None),
+        text => text
+            .parse()
+            .map(Some)
+            .map_err(|_| Error::invalid_value(key, text, "expected an IP address")),
+    }
+}

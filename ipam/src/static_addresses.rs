@@ -8,16 +8,10 @@ use cni::{
 use ipnetwork::IpNetwork;
 use serde::Deserialize;
 
-use crate::requests::{KNOWN_ARGS, Requests};
+use crate::requests::{KNOWN_ARGS, Requests, parse_ipam, parse_optional};
 
 #[derive(Debug)]
 pub struct Static;
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Raw {
-    ipam: Option<RawIpam>,
-}
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -87,10 +81,7 @@ fn format_gateway(gateway: Option<IpAddr>) -> String {
 /// Builds the result. Its addresses come from the first non-empty source: `runtimeConfig.ips`,
 /// `args.cni.ips`, or `ipam.addresses` combined with `CNI_ARGS`.
 fn configured_result(call: &Call) -> Result<AddResult> {
-    let raw: Raw = call.conf.parse()?;
-    let ipam = raw
-        .ipam
-        .ok_or_else(|| Error::invalid_config("IPAM config missing 'ipam' key"))?;
+    let ipam: RawIpam = parse_ipam(call)?;
     let requests: Requests = call.conf.parse()?;
     let is_overridden =
         !requests.args.cni.ips.is_empty() || !requests.runtime_config.ips.is_empty();
@@ -101,7 +92,7 @@ fn configured_result(call: &Call) -> Result<AddResult> {
             ips.push(IpConfig {
                 interface: None,
                 address: parse_address("ipam.addresses", &raw.address)?,
-                gateway: parse_gateway(&raw.gateway)?,
+                gateway: parse_optional("ipam.addresses.gateway", &raw.gateway)?,
             });
         }
     }
@@ -189,13 +180,4 @@ fn parse_address(key: &str, text: &str) -> Result<IpNetwork> {
             "{key}: the 'address' field is expected to be in CIDR notation, got: '{text}'; use for example \"10.0.0.5/24\""
         ))
     })
-}
-
-fn parse_gateway(text: &str) -> Result<Option<IpAddr>> {
-    match text {
-        "" => Ok(None),
-        text => text.parse().map(Some).map_err(|_| {
-            Error::invalid_value("ipam.addresses.gateway", text, "expected an IP address")
-        }),
-    }
 }

@@ -10,7 +10,7 @@ use nix::unistd::{AccessFlags, access};
 use serde::Deserialize;
 
 use super::range::{Range, RangeSet};
-use crate::requests::{KNOWN_ARGS, RawRange, Requests};
+use crate::requests::{KNOWN_ARGS, RawRange, Requests, parse_ipam};
 
 /// The default `dataDir`, same as the reference plugin's.
 const DEFAULT_DATA_DIR: &str = "/var/lib/cni/networks";
@@ -39,12 +39,6 @@ pub struct Conf {
     pub requested: Vec<IpAddr>,
     pub routes: Vec<Route>,
     pub dns: Dns,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Raw {
-    ipam: Option<RawIpam>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -152,10 +146,7 @@ impl Conf {
     /// Parses and validates the configuration. Fails with code 7 if it is invalid, or with code 4
     /// if `CNI_ARGS` is invalid.
     pub fn new(call: &Call) -> Result<Self> {
-        let raw: Raw = call.conf.parse()?;
-        let ipam = raw
-            .ipam
-            .ok_or_else(|| Error::invalid_config("IPAM config missing 'ipam' key"))?;
+        let ipam: RawIpam = parse_ipam(call)?;
         let requests: Requests = call.conf.parse()?;
         let dns = match ipam.resolv_conf.as_str() {
             "" => Dns::default(),

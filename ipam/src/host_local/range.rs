@@ -3,10 +3,11 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use base::IpFamily;
 use cni::{Error, Result, parse_cidr};
 use ipnetwork::IpNetwork;
 
-use crate::requests::RawRange;
+use crate::requests::{RawRange, parse_optional};
 
 /// The addresses from `start` to `end` of a subnet, except for the gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,9 +27,8 @@ impl Range {
     /// the range is invalid.
     pub fn new(raw: &RawRange) -> Result<Self> {
         let subnet = parse_subnet(&raw.subnet)?;
-        let host_bits = number_of_bits(subnet) - subnet.prefix();
         let first = number(subnet.network());
-        let last = first | mask(host_bits);
+        let last = number(subnet.broadcast());
         // IPv4: exclude the broadcast address.
         let default_end = if subnet.is_ipv4() { last - 1 } else { last };
         let address_in_subnet = |key: &str, text: &str| -> Result<Option<IpAddr>> {
@@ -204,7 +204,7 @@ fn parse_subnet(text: &str) -> Result<IpNetwork> {
     let subnet = parse_cidr(text).map_err(|_| {
         Error::invalid_value("subnet", text, "expected a subnet such as 10.1.0.0/16")
     })?;
-    let max_prefix = number_of_bits(subnet) - 2;
+    let max_prefix = IpFamily::of(subnet.ip()).bits() - 2;
     if subnet.prefix() > max_prefix {
         return Err(Error::invalid_config(format!(
             "Network {subnet} too small to allocate from: use a prefix length of at most {max_prefix}"
@@ -240,26 +240,6 @@ fn overlap_error(a: &Range, b: &Range) -> Error {
         "ranges {}-{} and {}-{} overlap: remove the common addresses from one of them",
         a.start, a.end, b.start, b.end
     ))
-}
-
-/// Parses an optional address. An empty string means that the key is absent.
-fn parse_optional(key: &str, text: &str) -> Result<Option<IpAddr>> {
-    match text {
-        "" => Ok(None),
-        text => text
-            .parse()
-            .map(Some)
-            .map_err(|_| Error::invalid_value(key, text, "expected an IP address")),
-    }
-}
-
-fn number_of_bits(subnet: IpNetwork) -> u8 {
-    if subnet.is_ipv4() { 32 } else { 128 }
-}
-
-/// A mask with the lowest `bits` bits set.
-fn mask(bits: u8) -> u128 {
-    u128::MAX.checked_shr(128 - u32::from(bits)).unwrap_or(0)
 }
 
 /// An address as an integer, for arithmetic.
