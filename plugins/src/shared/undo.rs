@@ -1,7 +1,5 @@
 //! Reverts the completed steps of an ADD when a later step fails.
 
-use std::fmt;
-
 use cni::{Error, Result};
 
 use crate::shared::error::append_details;
@@ -38,13 +36,5 @@ impl<'a> Undo<'a> {
             }
         }
         cause
-    }
-}
-
-impl fmt::Debug for Undo<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list()
-            .entries(self.steps.iter().map(|(what, _)| what))
-            .finish()
     }
 }

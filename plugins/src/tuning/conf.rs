@@ -31,8 +31,8 @@ pub struct LinkConf {
     pub mac: Option<Mac>,
     /// MTU of both ends of a veth pair, in bytes.
     pub mtu: Option<u32>,
-    /// Whether to enable promiscuous mode; it is never disabled.
-    pub promisc: bool,
+    /// The configuration can only enable promiscuous mode: `false` is read as `None`.
+    pub promisc: Option<bool>,
     /// Whether to receive all multicast packets.
     pub all_multicast: Option<bool>,
     /// Length of the transmit queue, in packets.
@@ -83,7 +83,7 @@ impl TuningConf {
             link: LinkConf {
                 mac,
                 mtu: args.mtu.or(keys.mtu).filter(|mtu| *mtu != 0),
-                promisc: args.promisc.or(keys.promisc).unwrap_or_default(),
+                promisc: args.promisc.or(keys.promisc).filter(|on| *on),
                 all_multicast: args.allmulti.or(keys.allmulti),
                 tx_queue_length: args.tx_q_len.or(keys.tx_q_len),
             },

@@ -30,7 +30,7 @@ pub fn save(
     if backup.mac.is_none() && conf.mac.is_some() && conf.mac != current.mac {
         backup.mac = current.mac.map(|mac| mac.to_string());
     }
-    if conf.promisc && !current.promiscuous {
+    if conf.promisc.is_some() && !current.promiscuous {
         backup.promisc.get_or_insert(false);
     }
     if conf
@@ -81,14 +81,7 @@ pub fn apply(netns: &Netns, ifname: &str, conf: &LinkConf) -> Result<()> {
             set_host_mtu(&mut host, &link, mtu)?;
         }
     }
-    let changes = Changes {
-        mac: conf.mac,
-        mtu: conf.mtu,
-        promisc: conf.promisc.then_some(true),
-        all_multicast: conf.all_multicast,
-        tx_queue_length: conf.tx_queue_length,
-    };
-    pod.execute(changes.requests(index)).map_err(kernel)
+    pod.execute(conf.requests(index)).map_err(kernel)
 }
 
 /// Restores the saved values. It is not an error if the interface no longer exists.
@@ -105,7 +98,7 @@ pub fn restore(netns: &Netns, ifname: &str, saved: &Backup) -> Result<()> {
             )
         })
     };
-    let changes = Changes {
+    let changes = LinkConf {
         mac: saved.mac.as_ref().map(parse).transpose()?,
         mtu: saved.mtu,
         promisc: saved.promisc,
@@ -116,16 +109,8 @@ pub fn restore(netns: &Netns, ifname: &str, saved: &Backup) -> Result<()> {
         .map_err(kernel)
 }
 
-/// The settings to change. `None` leaves a setting as it is.
-struct Changes {
-    mac: Option<Mac>,
-    mtu: Option<u32>,
-    promisc: Option<bool>,
-    all_multicast: Option<bool>,
-    tx_queue_length: Option<u32>,
-}
-
-impl Changes {
+impl LinkConf {
+    /// The requests that apply these settings. `None` leaves a setting as it is.
     fn requests(&self, index: u32) -> Vec<Request> {
         [
             self.mtu.map(|mtu| link::set_mtu(index, mtu)),
@@ -199,7 +184,7 @@ pub fn check(netns: &Netns, ifname: &str, conf: &LinkConf) -> Result<()> {
     compare(
         "promiscuous mode",
         switch(current.promiscuous),
-        conf.promisc.then(|| switch(true)),
+        conf.promisc.map(switch),
     )?;
     compare(
         "allmulticast mode",
