@@ -2,7 +2,7 @@
 
 use cni::{AddResult, Call, Plugin, Result, identity};
 use netlink::Mac;
-use netlink::link::{Dummy as DummyLink, NewLink};
+use netlink::link::NewLink;
 
 use crate::shared::interface::check::{Expected, compare, previous};
 use crate::shared::ipam;
@@ -31,11 +31,7 @@ impl Plugin for Dummy {
     fn check(&self, call: &Call) -> Result<()> {
         ipam::require(call)?;
         ipam::check(call)?;
-        let expected = Expected {
-            kind: Some(KIND),
-            up: true,
-        };
-        compare(call, previous(call)?, expected).map(drop)
+        compare(call, previous(call)?, Expected::up(KIND)).map(drop)
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
@@ -56,7 +52,7 @@ fn add<'a>(call: &'a Call, undo: &mut Undo<'a>) -> Result<AddResult> {
         mac: Some(Mac::from(identity::mac(&call.attachment, "container"))),
         ..NewLink::default()
     };
-    let request = |link: NewLink<'_>| DummyLink { link }.request();
+    let request = |link: NewLink<'_>| link.dummy();
     builder.create_link(LinkNetns::Pod, settings, KIND, request, undo)?;
     let result = builder.allocate(undo)?;
     builder.configure(result, None)

@@ -1,7 +1,7 @@
 //! `ipvlan`: connects the pod to the parent link's network, sharing the parent's MAC.
 
 use cni::{AddResult, Call, Error, Plugin, Result};
-use netlink::link::{Ipvlan as IpvlanLink, IpvlanMode, NewLink};
+use netlink::link::{IpVlanMode, NewLink};
 
 use crate::shared::child_link::{ChildLink, ChildLinkConf, ChildMac};
 use crate::shared::interface::check::check_failed;
@@ -13,10 +13,10 @@ pub struct Ipvlan;
 const KIND: &str = "ipvlan";
 
 /// The values of `mode`; the first is the default.
-const MODES: [(&str, IpvlanMode); 3] = [
-    ("l2", IpvlanMode::L2),
-    ("l3", IpvlanMode::L3),
-    ("l3s", IpvlanMode::L3s),
+const MODES: [(&str, IpVlanMode); 3] = [
+    ("l2", IpVlanMode::L2),
+    ("l3", IpVlanMode::L3),
+    ("l3s", IpVlanMode::L3S),
 ];
 
 impl Plugin for Ipvlan {
@@ -42,7 +42,7 @@ impl Plugin for Ipvlan {
         let link = ChildLink {
             kind: KIND,
             mac: ChildMac::Inherited,
-            request: |link: NewLink<'_>| IpvlanLink { link, mode }.request(),
+            request: |link: NewLink<'_>| link.ipvlan(mode),
         };
         undo::on_failure(|undo| conf.add(call, addresses, link, undo))
     }
@@ -74,7 +74,7 @@ impl Plugin for Ipvlan {
 }
 
 /// Parses `mode` and returns its entry in `MODES`. A missing or empty key selects the first entry.
-fn parse_mode(call: &Call) -> Result<(&'static str, IpvlanMode)> {
+fn parse_mode(call: &Call) -> Result<(&'static str, IpVlanMode)> {
     let mode: String = call.conf.parse_key(&["mode"])?;
     MODES
         .iter()

@@ -2,7 +2,7 @@
 
 use cni::{AddResult, Call, Error, Plugin, Result};
 use netlink::Mac;
-use netlink::link::{Macvlan as MacvlanLink, MacvlanMode, NewLink};
+use netlink::link::{MacVlanMode, NewLink};
 use serde::Deserialize;
 
 use crate::shared::child_link::{ChildLink, ChildLinkConf, ChildMac};
@@ -16,17 +16,17 @@ pub struct Macvlan;
 const KIND: &str = "macvlan";
 
 /// The values of `mode`; the first is the default.
-const MODES: [(&str, MacvlanMode); 4] = [
-    ("bridge", MacvlanMode::Bridge),
-    ("private", MacvlanMode::Private),
-    ("vepa", MacvlanMode::Vepa),
-    ("passthru", MacvlanMode::Passthru),
+const MODES: [(&str, MacVlanMode); 4] = [
+    ("bridge", MacVlanMode::Bridge),
+    ("private", MacVlanMode::Private),
+    ("vepa", MacVlanMode::Vepa),
+    ("passthru", MacVlanMode::Passthrough),
 ];
 
 /// The validated macvlan-specific keys.
 struct MacvlanConf {
     /// The entry in `MODES` selected by `mode`.
-    mode: (&'static str, MacvlanMode),
+    mode: (&'static str, MacVlanMode),
     mac: Option<Mac>,
     /// Length of the broadcast queue, in packets; `None` for the kernel's default.
     broadcast_queue: Option<u32>,
@@ -77,20 +77,13 @@ impl Plugin for Macvlan {
         let mac = match macvlan.mac {
             Some(mac) => ChildMac::Configured(mac),
             // In passthru mode, setting a MAC would change the parent link's MAC, even beyond DEL.
-            None if mode == MacvlanMode::Passthru => ChildMac::Inherited,
+            None if mode == MacVlanMode::Passthrough => ChildMac::Inherited,
             None => ChildMac::Derived,
         };
         let link = ChildLink {
             kind: KIND,
             mac,
-            request: |link: NewLink<'_>| {
-                MacvlanLink {
-                    link,
-                    mode,
-                    broadcast_queue: macvlan.broadcast_queue,
-                }
-                .request()
-            },
+            request: |link: NewLink<'_>| link.macvlan(mode, macvlan.broadcast_queue),
         };
         undo::on_failure(|undo| conf.add(call, None, link, undo))
     }

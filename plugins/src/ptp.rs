@@ -59,11 +59,7 @@ impl Plugin for Ptp {
             ..AddResult::default()
         };
         host::check(&mut host, &host_end, &own)?;
-        let expected = Expected {
-            kind: Some("veth"),
-            up: true,
-        };
-        let (mut pod, eth) = compare(call, result, expected)?;
+        let (mut pod, eth) = compare(call, result, Expected::up("veth"))?;
         // Compare the two ends only if an MTU is configured, because the reference `tuning` plugin
         // changes just the pod's end.
         if conf.mtu.is_some() && creator == Creator::Heddle {

@@ -87,11 +87,7 @@ impl Plugin for Tap {
     fn check(&self, call: &Call) -> Result<()> {
         TapConf::from_call(call)?;
         ipam::check(call)?;
-        let expected = Expected {
-            kind: Some(KIND),
-            up: true,
-        };
-        compare(call, previous(call)?, expected).map(drop)
+        compare(call, previous(call)?, Expected::up(KIND)).map(drop)
     }
 
     fn gc(&self, call: &Call) -> Result<()> {

@@ -1,7 +1,7 @@
 //! `vlan`: connects the pod to one VLAN (IEEE 802.1Q) of the parent link.
 
 use cni::{AddResult, Call, Error, Plugin, Result};
-use netlink::link::{NewLink, Vlan as Request};
+use netlink::link::NewLink;
 use serde::Deserialize;
 
 use crate::shared::child_link::{ChildLink, ChildLinkConf, ChildMac};
@@ -29,7 +29,7 @@ impl Plugin for Vlan {
         let link = ChildLink {
             kind: KIND,
             mac: ChildMac::Inherited,
-            request: |link: NewLink<'_>| Request { link, id }.request(),
+            request: |link: NewLink<'_>| link.vlan(id),
         };
         undo::on_failure(|undo| conf.add(call, None, link, undo))
     }

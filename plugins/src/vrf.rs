@@ -4,7 +4,7 @@
 mod member;
 
 use cni::{AddResult, Call, Code, Error, Plugin, Result};
-use netlink::link::{self, NewLink, Vrf as NewVrf};
+use netlink::link::{self, NewLink};
 use netlink::netns::Netns;
 use netlink::{Handle, Link, RouteFilter};
 use serde::Deserialize;
@@ -187,15 +187,12 @@ fn find_or_create<'a>(
         Some(table) => table,
         None => free_table(pod)?,
     };
-    let new = NewVrf {
-        link: NewLink {
-            name: &conf.name,
-            ..NewLink::default()
-        },
-        table,
+    let new = NewLink {
+        name: &conf.name,
+        ..NewLink::default()
     };
     let created = pod.execute(vec![
-        new.request(),
+        new.vrf(table),
         link::set_alias_by_name(&conf.name, ALIAS),
     ]);
     if matches!(&created, Err(error) if error.is_unknown_link_kind()) {

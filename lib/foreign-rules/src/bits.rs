@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use netlink::raw::octets;
+
 /// The result of a condition, across all packets in one direction of a connection.
 ///
 /// The variant order matters: the AND of two conditions is the maximum of their results.
@@ -89,10 +91,7 @@ pub(super) fn known(bytes: &[u8]) -> Vec<Byte> {
 }
 
 pub(super) fn known_address(address: IpAddr) -> Vec<Byte> {
-    match address {
-        IpAddr::V4(address) => known(&address.octets()),
-        IpAddr::V6(address) => known(&address.octets()),
-    }
+    known(&octets(address))
 }
 
 /// The result of a condition on these bytes that we can't evaluate.

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use netlink::netfilter::{NFPROTO_IPV6, XT_CONNTRACK_STATE};
-use netlink::raw::{ip, text};
+use netlink::raw::{ip, text, u32_at};
 
 use super::bits::Truth;
 use super::steps::{Field, Header, SCRATCH, SetId, Step, Verdict, compare_masked, has_any_bit};
@@ -335,9 +335,4 @@ fn port_range_at(info: &[u8], offset: usize) -> Option<RangeInclusive<u16>> {
 /// Reads a `u16` in host byte order at `offset`; `None` if the structure is too short.
 pub(super) fn u16_at(structure: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_ne_bytes(*structure.get(offset..)?.first_chunk()?))
-}
-
-/// Like [`u16_at`], but reads a `u32`.
-pub(super) fn u32_at(structure: &[u8], offset: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(*structure.get(offset..)?.first_chunk()?))
 }

@@ -19,14 +19,14 @@ use std::sync::Arc;
 
 use netlink::netfilter::{NFPROTO_IPV4, NFPROTO_IPV6};
 use netlink::nft::IpFamily;
-use netlink::raw::text;
+use netlink::raw::{text, u32_at};
 use netlink::{Error, Result};
 use nix::errno::Errno;
 use nix::libc::{IPPROTO_IP, IPPROTO_IPV6};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType};
 
 use self::socket::{get_option, knows_option};
-use super::extension::{self, u16_at, u32_at};
+use super::extension::{self, u16_at};
 use super::first_packet::FirstPacket;
 use super::nat::NatRule;
 use super::packet_flow::BaseChain;

@@ -7,8 +7,11 @@ use std::net::Ipv4Addr;
 
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
-use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
+use nix::libc::{
+    IFA_ADDRESS, IFA_F_DADFAILED, IFA_F_DEPRECATED, IFA_F_OPTIMISTIC, IFA_F_PERMANENT,
+    IFA_F_TENTATIVE, IFA_FLAGS, IFA_LOCAL, RTM_DELADDR, RTM_GETADDR, RTM_NEWADDR,
+};
 
 pub use self::leased::LeasedAddress;
 pub(crate) use self::preference::prefer_ipv4;
@@ -17,25 +20,12 @@ use crate::error::Result;
 use crate::request::{Request, emit};
 use crate::socket::Socket;
 
-const RTM_NEWADDR: u16 = 20;
-const RTM_DELADDR: u16 = 21;
-const RTM_GETADDR: u16 = 22;
-
 const ABOUT: &str = "an address";
 /// Length of `struct ifaddrmsg`.
 const HEADER_LENGTH: usize = 8;
 
-// include/uapi/linux/if_addr.h
-const IFA_ADDRESS: u16 = 1;
-const IFA_LOCAL: u16 = 2;
-const IFA_FLAGS: u16 = 8;
 /// `IFA_F_SECONDARY` for IPv4, `IFA_F_TEMPORARY` for IPv6.
 const IFA_F_SECONDARY: u32 = 0x01;
-const IFA_F_OPTIMISTIC: u32 = 0x04;
-const IFA_F_DADFAILED: u32 = 0x08;
-const IFA_F_DEPRECATED: u32 = 0x20;
-const IFA_F_TENTATIVE: u32 = 0x40;
-const IFA_F_PERMANENT: u32 = 0x80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address {
@@ -114,10 +104,7 @@ fn message(index: u32, network: IpNetwork) -> AddressMessage {
     let mut message = AddressMessage::default();
     message.header.index = index;
     message.header.prefix_len = network.prefix();
-    message.header.family = match network {
-        IpNetwork::V4(_) => AddressFamily::Inet,
-        IpNetwork::V6(_) => AddressFamily::Inet6,
-    };
+    message.header.family = network.ip().into();
     // As with `ip address`, a loopback address gets the scope `host`.
     if network.ip().is_loopback() {
         message.header.scope = AddressScope::Host;

@@ -26,7 +26,7 @@ pub(crate) fn encode_nested(kind: u16, attributes: Vec<u8>) -> Vec<u8> {
 }
 
 /// An address in network byte order.
-pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
+pub fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),
         IpAddr::V6(v6) => v6.octets().to_vec(),
@@ -105,7 +105,7 @@ pub(crate) fn skip(bytes: &[u8], length: usize) -> &[u8] {
 }
 
 /// Reads a `u32` in host byte order at `offset`; `None` if the structure is too short.
-pub(crate) fn u32_at(structure: &[u8], offset: usize) -> Option<u32> {
+pub fn u32_at(structure: &[u8], offset: usize) -> Option<u32> {
     let bytes = structure.get(offset..)?.first_chunk()?;
     Some(u32::from_ne_bytes(*bytes))
 }

@@ -8,10 +8,10 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
+use nix::libc::{RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH};
 
 use crate::attributes;
 use crate::error::{Error, Result};
-use crate::neighbour::{RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH};
 use crate::request::{Request, emit};
 use crate::socket::Socket;
 
@@ -55,13 +55,9 @@ impl FdbEntry {
         message.header.flags = NeighbourFlags::Own;
         message.header.state = NeighbourState::Permanent;
         // The destination can be IPv4 or IPv6, even though the message's family is AF_BRIDGE.
-        let dst = match self.dst {
-            IpAddr::V4(v4) => NeighbourAddress::Inet(v4),
-            IpAddr::V6(v6) => NeighbourAddress::Inet6(v6),
-        };
         message.attributes = vec![
             NeighbourAttribute::LinkLayerAddress(self.mac.bytes().to_vec()),
-            NeighbourAttribute::Destination(dst),
+            NeighbourAttribute::Destination(self.dst.into()),
         ];
         let port = self.port.map(NeighbourAttribute::Port);
         message.attributes.extend(port);

@@ -1,13 +1,9 @@
-//! Link properties, and changes that apply to any kind of link. Each kind that we can create has
-//! its own file in `link/`.
+//! Link properties, and changes that apply to any kind of link. [`NewLink`] creates the simple
+//! kinds; each other kind has its own file in `link/`.
 
 mod bridge;
 mod change;
 pub(crate) mod counters;
-mod dummy;
-mod ifb;
-mod ipvlan;
-mod macvlan;
 pub(crate) mod mdb;
 pub(crate) mod message;
 mod moving;
@@ -18,10 +14,10 @@ pub(crate) mod query;
 pub(crate) mod read;
 pub(crate) mod settings;
 mod veth;
-mod vlan;
-mod vrf;
 mod vxlan;
 mod wireguard;
+
+pub use netlink_packet_route::link::{IpVlanMode, MacVlanMode};
 
 pub use self::bridge::{
     Bridge, BridgeInfo, QueryIntervals, set_multicast_querier, set_multicast_router,
@@ -29,13 +25,9 @@ pub use self::bridge::{
 };
 pub use self::change::{
     delete, disable_address_generation, enable_arp_notify, set_alias, set_alias_by_name, set_down,
-    set_mac, set_mtu, set_promisc, set_up, set_up_by_name,
+    set_mac, set_master, set_mtu, set_promisc, set_up, set_up_by_name,
 };
 pub use self::counters::Counters;
-pub use self::dummy::Dummy;
-pub use self::ifb::Ifb;
-pub use self::ipvlan::{Ipvlan, IpvlanMode};
-pub use self::macvlan::{Macvlan, MacvlanMode};
 pub use self::mdb::MdbEntry;
 pub use self::moving::{
     add_alternative_name, delete_alternative_name, move_to_index, move_to_netns, rename,
@@ -46,7 +38,5 @@ pub use self::port_vlan::PortVlan;
 pub use self::read::Link;
 pub use self::settings::{LinkSettings, set_all_multicast, set_tx_queue_length};
 pub use self::veth::Veth;
-pub use self::vlan::Vlan;
-pub use self::vrf::{Vrf, set_master};
 pub use self::vxlan::{Vxlan, VxlanInfo};
 pub use self::wireguard::Wireguard;

@@ -5,40 +5,21 @@
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink_packet_core::NLM_F_REPLACE;
+use nix::libc::{
+    RTM_DELLINK, RTM_DELMDB, RTM_DELQDISC, RTM_DELRULE, RTM_GETADDR, RTM_GETNEIGH, RTM_GETROUTE,
+    RTM_NEWADDR, RTM_NEWLINK, RTM_NEWMDB, RTM_NEWNEIGH, RTM_NEWNETCONF, RTM_NEWQDISC, RTM_NEWROUTE,
+    RTM_NEWRULE, RTM_SETLINK, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_NETCONF, RTNLGRP_IPV4_ROUTE,
+    RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV6_NETCONF, RTNLGRP_IPV6_ROUTE,
+    RTNLGRP_IPV6_RULE, RTNLGRP_LINK, RTNLGRP_MDB, RTNLGRP_NEIGH, RTNLGRP_NEXTHOP, RTNLGRP_TC,
+};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::attributes::{number, try_each_attribute, u32_at};
 use crate::error::{Error, Result};
-use crate::link::mdb::{RTM_DELMDB, RTM_NEWMDB};
-use crate::link::message::{RTM_DELLINK, RTM_NEWLINK, RTM_SETLINK};
 use crate::route::read::output_link;
 use crate::socket::{Incoming, Received, Socket};
 
-// Multicast groups and message types, include/uapi/linux/rtnetlink.h.
-const RTNLGRP_LINK: u32 = 1;
-const RTNLGRP_NEIGH: u32 = 3;
-const RTNLGRP_TC: u32 = 4;
-const RTNLGRP_IPV4_IFADDR: u32 = 5;
-const RTNLGRP_IPV4_ROUTE: u32 = 7;
-const RTNLGRP_IPV4_RULE: u32 = 8;
-const RTNLGRP_IPV6_IFADDR: u32 = 9;
-const RTNLGRP_IPV6_ROUTE: u32 = 11;
-const RTNLGRP_IPV6_RULE: u32 = 19;
-const RTNLGRP_IPV4_NETCONF: u32 = 24;
-const RTNLGRP_IPV6_NETCONF: u32 = 25;
-const RTNLGRP_MDB: u32 = 26;
-const RTNLGRP_NEXTHOP: u32 = 32;
-const RTM_NEWADDR: u16 = 20;
-const RTM_GETADDR: u16 = 22;
-const RTM_NEWROUTE: u16 = 24;
-const RTM_GETROUTE: u16 = 26;
-const RTM_NEWNEIGH: u16 = 28;
-const RTM_GETNEIGH: u16 = 30;
-const RTM_NEWRULE: u16 = 32;
-const RTM_DELRULE: u16 = 33;
-const RTM_NEWQDISC: u16 = 36;
-const RTM_DELQDISC: u16 = 37;
-const RTM_NEWNETCONF: u16 = 80;
+// Message types, include/uapi/linux/rtnetlink.h.
 const RTM_NEWNEXTHOP: u16 = 104;
 const RTM_GETNEXTHOP: u16 = 106;
 

@@ -4,15 +4,14 @@
 //! On such a host, the fast path doesn't take its shortcut around the VXLAN device.
 
 use netlink_packet_core::NlasIterator;
+use nix::libc::{RTA_MULTIPATH, RTM_GETROUTE};
 
 use crate::attributes::encode_attribute;
 use crate::error::Result;
 use crate::socket::Socket;
 
-// include/uapi/linux/{rtnetlink,nexthop}.h
-const RTM_GETROUTE: u16 = 26;
+// include/uapi/linux/rtnetlink.h
 const RTM_GETNEXTHOP: u16 = 106;
-const RTA_MULTIPATH: u16 = 9;
 /// Restricts a dump of nexthops to groups.
 const NHA_GROUPS: u16 = 9;
 const AF_INET: u8 = 2;

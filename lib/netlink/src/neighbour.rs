@@ -7,21 +7,17 @@ use std::net::IpAddr;
 
 use base::Mac;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE, Parseable};
-use netlink_packet_route::AddressFamily;
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
 use netlink_packet_route::route::RouteProtocol;
+use nix::libc::{RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH};
 
 pub use self::solicitation::{Reachability, Solicitation};
 use crate::attributes;
 use crate::error::{Error, Result};
 use crate::request::{Request, emit};
 use crate::socket::Socket;
-
-pub(crate) const RTM_NEWNEIGH: u16 = 28;
-pub(crate) const RTM_DELNEIGH: u16 = 29;
-pub(crate) const RTM_GETNEIGH: u16 = 30;
 
 /// A permanent neighbour, existing or new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -45,27 +41,15 @@ impl Neighbour {
             let protocol = NeighbourAttribute::Protocol(RouteProtocol::from(protocol));
             message.attributes.push(protocol);
         }
-        self.request(
-            RTM_NEWNEIGH,
-            NLM_F_CREATE | NLM_F_REPLACE,
-            &message,
-            "replace",
-        )
+        let flags = NLM_F_CREATE | NLM_F_REPLACE;
+        let object = object(self.dev, self.ip);
+        Request::new(RTM_NEWNEIGH, flags, &message, "replace", object)
     }
 
     /// Deletes the neighbour. Equivalent to `ip neighbour delete IP dev NAME`.
     pub fn delete(&self) -> Request {
-        self.request(RTM_DELNEIGH, 0, &self.message(), "delete")
-    }
-
-    fn request(
-        &self,
-        kind: u16,
-        flags: u16,
-        message: &NeighbourMessage,
-        verb: &'static str,
-    ) -> Request {
-        Request::new(kind, flags, message, verb, object(self.dev, self.ip))
+        let object = object(self.dev, self.ip);
+        Request::new(RTM_DELNEIGH, 0, &self.message(), "delete", object)
     }
 
     fn message(&self) -> NeighbourMessage {
@@ -81,12 +65,8 @@ fn message(dev: u32, ip: IpAddr, state: NeighbourState) -> NeighbourMessage {
     let mut message = NeighbourMessage::default();
     message.header.ifindex = dev;
     message.header.state = state;
-    let (family, address) = match ip {
-        IpAddr::V4(v4) => (AddressFamily::Inet, NeighbourAddress::Inet(v4)),
-        IpAddr::V6(v6) => (AddressFamily::Inet6, NeighbourAddress::Inet6(v6)),
-    };
-    message.header.family = family;
-    message.attributes = vec![NeighbourAttribute::Destination(address)];
+    message.header.family = ip.into();
+    message.attributes = vec![NeighbourAttribute::Destination(ip.into())];
     message
 }
 

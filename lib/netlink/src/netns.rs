@@ -12,6 +12,7 @@ use std::{fs, thread};
 use netlink_packet_core::Parseable;
 use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
 use nix::errno::Errno;
+use nix::libc::RTM_GETNSID;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{FsType, fstatfs};
@@ -21,8 +22,6 @@ pub use self::listing::all;
 use crate::error::{Error, Result};
 use crate::request::emit;
 use crate::socket::Socket;
-
-const RTM_GETNSID: u16 = 90;
 
 /// File system type of namespace files (`NSFS_MAGIC`, include/uapi/linux/magic.h).
 const NSFS_MAGIC: FsType = FsType(0x6e73_6673);

@@ -1,9 +1,9 @@
-//! Low-level access to the socket and to attributes. Only the `foreign-rules` crate uses this, to
-//! decode rules written by other programs.
+//! Low-level access to the socket and to attributes. `foreign-rules` and the plugins use this
+//! to decode rules and notes.
 
 pub use netlink_sys::protocols::NETLINK_NETFILTER;
 
-pub use crate::attributes::{each_attribute, ip, text};
+pub use crate::attributes::{each_attribute, ip, octets, text, u32_at};
 pub use crate::nft::message::{GET_CHAIN, GET_ELEMENT, GET_OBJECT, GET_RULE, body, read_comment};
 pub use crate::request::emit;
 pub use crate::socket::Socket;

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NlasIterator};
 use nix::errno::Errno;
+use nix::libc::{
+    RTM_DELQDISC, RTM_DELTFILTER, RTM_GETQDISC, RTM_GETTFILTER, RTM_NEWQDISC, RTM_NEWTFILTER,
+    TCA_KIND, TCA_OPTIONS,
+};
 
 use crate::attributes::{
     as_array, encode_attribute, encode_nested, find_attribute, find_nested, skip, text, u32_at,
@@ -14,13 +18,6 @@ use crate::attributes::{
 use crate::error::{Error, Result};
 use crate::request::{Bytes, Request};
 use crate::socket::Socket;
-
-const RTM_NEWQDISC: u16 = 36;
-const RTM_DELQDISC: u16 = 37;
-const RTM_GETQDISC: u16 = 38;
-const RTM_NEWTFILTER: u16 = 44;
-const RTM_DELTFILTER: u16 = 45;
-const RTM_GETTFILTER: u16 = 46;
 
 /// `TC_H_ROOT`, `TC_H_INGRESS`.
 const ROOT: u32 = u32::MAX;
@@ -33,8 +30,6 @@ const INGRESS_HANDLE: u32 = 0xffff_0000;
 const BUCKET_HANDLE: u32 = 1 << 16;
 /// Length of `struct tcmsg`.
 const HEADER_LENGTH: usize = 20;
-const TCA_KIND: u16 = 1;
-const TCA_OPTIONS: u16 = 2;
 const TCA_TBF_PARMS: u16 = 1;
 const TCA_TBF_RATE64: u16 = 4;
 const TCA_TBF_BURST: u16 = 6;

@@ -1,7 +1,7 @@
 //! A pod's token bucket filters, and the `ifb` device that shapes its outgoing traffic.
 
 use cni::{Call, Error, Result, identity};
-use netlink::link::{self, Ifb};
+use netlink::link::{self, NewLink};
 use netlink::tc::{self, Filter, TokenBucket};
 use netlink::{Handle, Link};
 
@@ -122,8 +122,14 @@ fn conflict(link: &Link) -> Error {
 /// Creates the `ifb` device, still down, and keeps the kernel from giving it an IPv6 link-local
 /// address.
 fn create_ifb(host: &mut Handle, name: &str, mtu: u32) -> Result<Link> {
-    let ifb = Ifb { name, mtu };
-    let created = host.execute(vec![ifb.request(), link::disable_address_generation(name)]);
+    // It starts out down, because adding a queueing discipline to a link that is up costs an RCU
+    // grace period.
+    let new = NewLink {
+        name,
+        mtu: Some(mtu),
+        ..NewLink::default()
+    };
+    let created = host.execute(vec![new.ifb(), link::disable_address_generation(name)]);
     // On a host without IPv6, only the second request fails, and we don't need it there.
     if let Err(error) = created
         && !error.is_ipv6_disabled()

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use base::IpFamily;
 use cni::{Call, Result, identity};
 
-pub use self::listing::{ListedRule, Listing, octets};
+pub use self::listing::{ListedRule, Listing};
 use self::program::Legacy;
 use super::conf::{DEFAULT_ADMIN_CHAIN, FirewallConf};
 use super::forward::FORWARD;

@@ -10,10 +10,11 @@ use std::net::IpAddr;
 use base::IpFamily;
 use cni::{Call, Result};
 use netlink::nft::{Handle, RuleHandle};
+use netlink::raw::octets;
 
 use super::conf::{FirewallConf, IngressPolicy};
 use super::forward::{FORWARD, by_table};
-use super::legacy::{self, ListedRule, octets};
+use super::legacy::{self, ListedRule};
 use crate::shared::error::{Failures, kernel};
 use crate::shared::reference;
 

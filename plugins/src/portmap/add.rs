@@ -145,7 +145,7 @@ fn fill(
         add_masquerade_chain(transaction, bit);
     }
     for policy in &plan.policies {
-        add_chain(transaction, &policy.chain, policy.rules.clone());
+        transaction.add_chain_with_rules(&policy.chain, None, policy.rules.clone());
     }
     if let Some(link) = localhost_link {
         localhost::guard(nft, link, transaction)?;
@@ -179,15 +179,8 @@ fn has_shared_chain(
 /// Adds the chain for a mark bit, and the jump to it.
 pub fn add_masquerade_chain(transaction: &mut Transaction, bit: u8) {
     let name = table::masquerade_chain(bit);
-    add_chain(transaction, &name, table::masquerade_rules(bit));
+    transaction.add_chain_with_rules(&name, None, table::masquerade_rules(bit));
     transaction.add_rule(MASQUERADE, Expr::jump(&name), None);
-}
-
-fn add_chain(transaction: &mut Transaction, name: &str, rules: Vec<Expr>) {
-    transaction.add_regular_chain(name);
-    for rule in rules {
-        transaction.add_rule(name, rule, None);
-    }
 }
 
 /// The elements for these plan entries, grouped by set.

@@ -128,10 +128,7 @@ pub fn create(transaction: &mut Transaction) {
         (EARLY_PREROUTING, Hook::DNAT_PREROUTING, incoming),
         (OUTPUT, Hook::DNAT_OUTPUT, outgoing),
     ] {
-        transaction.add_base_chain(name, hook.shifted(-1));
-        for rule in exceptions {
-            transaction.add_rule(name, rule, None);
-        }
+        transaction.add_chain_with_rules(name, Some(hook.shifted(-1)), exceptions);
         for maps in &PORT_MAPS {
             let is_early = Expr::service_key_in_set(maps.service, maps.early);
             transaction.add_rule(name, is_early.then(table::local_packets()), None);

@@ -17,7 +17,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use base::IpFamily;
-use netlink::nft::{Chain, ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Transaction, Type};
+use netlink::nft::{ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Transaction, Type};
 
 use super::conf::DEFAULT_MARK_BIT;
 use crate::shared::shared_table::TablePart;
@@ -196,10 +196,7 @@ pub fn create(transaction: &mut Transaction) {
     transaction.add_set(LOCALNET_LINKS, Type::InterfaceName);
     add_ipvs_sets(transaction);
     for (name, hook, rules) in fixed_chains() {
-        transaction.add_chain(&Chain { name, hook });
-        for rule in rules {
-            transaction.add_rule(name, rule, None);
-        }
+        transaction.add_chain_with_rules(name, hook, rules);
     }
 }
 

@@ -136,11 +136,7 @@ impl ChildLinkConf {
     /// Code 999 for the first difference.
     pub fn check(&self, call: &Call, kind: &str) -> Result<Link> {
         ipam::check(call)?;
-        let expected = Expected {
-            kind: Some(kind),
-            up: true,
-        };
-        let (mut pod, eth) = compare(call, previous(call)?, expected)?;
+        let (mut pod, eth) = compare(call, previous(call)?, Expected::up(kind))?;
         // Without `master`, the parent was whichever link had the default route during ADD. That
         // may have changed since, so we can't check it.
         if self.parent.is_some() {

@@ -88,10 +88,7 @@ impl Contents {
     /// Adds a regular chain with these rules, unless it has already been defined.
     pub fn define_chain(&mut self, name: &str, rules: &[Expr]) {
         self.define(name, |transaction| {
-            transaction.add_regular_chain(name);
-            for rule in rules {
-                transaction.add_rule(name, rule.clone(), None);
-            }
+            transaction.add_chain_with_rules(name, None, rules.to_vec());
         });
     }
 

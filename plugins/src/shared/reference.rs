@@ -2,10 +2,9 @@
 //! (github.com/containernetworking/plugins) attached. The plugin-specific parts are in each
 //! plugin's `reference.rs`.
 
-use std::net::IpAddr;
-
 use cni::{Attachment, Call, Result};
 use netlink::nft::{Family, Handle, RuleHandle, Table};
+use netlink::raw::octets;
 use sha2::{Digest, Sha512};
 
 use crate::shared::error::kernel;
@@ -52,14 +51,6 @@ pub fn sha512_hex(text: &str, digits: usize) -> String {
 pub fn pod_addresses(call: &Call) -> Vec<Vec<u8>> {
     let ips = call.conf.prev_result.iter().flat_map(|result| &result.ips);
     ips.map(|ip| octets(ip.address.ip())).collect()
-}
-
-/// An address as the raw bytes found in nftables rules.
-pub fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(v4) => v4.octets().to_vec(),
-        IpAddr::V6(v6) => v6.octets().to_vec(),
-    }
 }
 
 /// Deletes the rules in `chains` for which `is_stale` is true. The reference plugins create these

@@ -220,10 +220,7 @@ impl VerdictMaps {
             self.create(transaction);
         }
         for JumpEntry { chain, rules, .. } in missing {
-            transaction.add_regular_chain(chain);
-            for rule in rules {
-                transaction.add_rule(chain, rule.clone(), None);
-            }
+            transaction.add_chain_with_rules(chain, None, rules.clone());
         }
         Ok(())
     }

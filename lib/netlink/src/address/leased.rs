@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use nix::libc::{RTM_GETADDR, RTM_NEWADDR};
 
-use super::{ABOUT, HEADER_LENGTH, RTM_GETADDR, RTM_NEWADDR, delete, message, object, parse};
+use super::{ABOUT, HEADER_LENGTH, delete, message, object, parse};
 use crate::attributes::{number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};

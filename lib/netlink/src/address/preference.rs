@@ -9,8 +9,9 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLM_F_REPLACE;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use nix::libc::{IFA_F_DEPRECATED, RTM_GETADDR, RTM_NEWADDR};
 
-use super::{IFA_F_DEPRECATED, RTM_GETADDR, RTM_NEWADDR, message, object, parse_with_flags};
+use super::{message, object, parse_with_flags};
 use crate::error::Result;
 use crate::netns::Netns;
 use crate::request::{Request, emit};

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use netlink_packet_route::link::{
     BridgeMulticastRouterType, BridgeStpState, InfoBridge, InfoData, InfoKind, LinkAttribute,
-    LinkMessage,
 };
+use nix::libc::RTM_NEWLINK;
 
-use super::message::{RTM_NEWLINK, by_index, create, info};
+use super::message::{by_index, by_name, create, info};
 use crate::request::Request;
 
 /// A bridge to create. It starts out down.
@@ -45,10 +45,7 @@ pub struct QueryIntervals {
 impl Bridge<'_> {
     /// Equivalent to `ip link add NAME mtu M type bridge [vlan_filtering 1]`.
     pub fn request(&self) -> Request {
-        let mut message = LinkMessage::default();
-        message
-            .attributes
-            .push(LinkAttribute::IfName(self.name.to_owned()));
+        let mut message = by_name(self.name);
         message.attributes.extend(self.mtu.map(LinkAttribute::Mtu));
         let data = self
             .vlan_filtering

@@ -3,10 +3,9 @@
 use base::Mac;
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
 use netlink_packet_route::link::{LinkAttribute, LinkFlags};
+use nix::libc::{IFLA_AF_SPEC, RTM_DELLINK, RTM_SETLINK};
 
-use super::message::{
-    IFLA_AF_SPEC, RTM_DELLINK, RTM_SETLINK, alias_attribute, by_index, by_name, set, set_flags,
-};
+use super::message::{alias_attribute, by_index, by_name, set, set_flag};
 use crate::attributes::{encode_attribute, encode_nested};
 use crate::request::Request;
 
@@ -22,7 +21,7 @@ const DEVCONF_ARP_NOTIFY: u16 = 22;
 
 /// Brings a link up. Equivalent to `ip link set dev NAME up`.
 pub fn set_up(index: u32) -> Request {
-    set_flags(index, LinkFlags::Up, LinkFlags::Up, "set up")
+    set_flag(index, LinkFlags::Up, true, "set up")
 }
 
 /// Like [`set_up`], but selects the link by name.
@@ -36,22 +35,25 @@ pub fn set_up_by_name(name: &str) -> Request {
 
 /// Takes a link down. Equivalent to `ip link set dev NAME down`.
 pub fn set_down(index: u32) -> Request {
-    set_flags(index, LinkFlags::Up, LinkFlags::empty(), "set down")
+    set_flag(index, LinkFlags::Up, false, "set down")
 }
 
 /// Enables or disables promiscuous mode. Equivalent to `ip link set dev NAME promisc on|off`.
 pub fn set_promisc(index: u32, on: bool) -> Request {
-    let flags = if on {
-        LinkFlags::Promisc
-    } else {
-        LinkFlags::empty()
-    };
-    set_flags(index, LinkFlags::Promisc, flags, "set promiscuous mode of")
+    set_flag(index, LinkFlags::Promisc, on, "set promiscuous mode of")
 }
 
 /// Sets the MTU, in bytes. Equivalent to `ip link set dev NAME mtu BYTES`.
 pub fn set_mtu(index: u32, mtu: u32) -> Request {
     set(index, LinkAttribute::Mtu(mtu), "set the MTU of")
+}
+
+/// Adds a link to a VRF or bridge, or removes it. Equivalent to
+/// `ip link set dev NAME master MASTER` or `ip link set dev NAME nomaster`.
+pub fn set_master(index: u32, master: Option<u32>) -> Request {
+    // The index 0 means no master.
+    let master = LinkAttribute::Controller(master.unwrap_or(0));
+    set(index, master, "set the master of")
 }
 
 /// Sets the MAC. Equivalent to `ip link set dev NAME address MAC`.

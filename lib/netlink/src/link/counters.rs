@@ -1,13 +1,12 @@
 //! Packet and byte counters of a link.
 
-use super::message::{RTM_GETLINK, by_index};
+use nix::libc::{IFLA_STATS64, RTM_GETLINK};
+
+use super::message::by_index;
 use super::read::LinkReply;
 use crate::error::Result;
 use crate::request::emit;
 use crate::socket::Socket;
-
-// include/uapi/linux/if_link.h
-const IFLA_STATS64: u16 = 23;
 
 /// Counters since the link was created (the first fields of `struct rtnl_link_stats64`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use base::IpFamily;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use nix::libc::{RTM_DELMDB, RTM_GETMDB, RTM_NEWMDB};
 
 use crate::attributes::{
     as_array, encode_attribute, encode_nested, ip, number, octets, split_header, try_each_attribute,
@@ -14,10 +15,6 @@ use crate::request::{Bytes, Request};
 use crate::socket::Socket;
 
 const ABOUT: &str = "an MDB entry";
-// include/uapi/linux/rtnetlink.h
-pub(crate) const RTM_NEWMDB: u16 = 84;
-pub(crate) const RTM_DELMDB: u16 = 85;
-const RTM_GETMDB: u16 = 86;
 const AF_BRIDGE: u8 = 7;
 // include/uapi/linux/if_bridge.h
 /// Length of `struct br_port_msg`.

@@ -4,19 +4,9 @@ use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::link::{
     InfoData, InfoKind, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage,
 };
+use nix::libc::{IFLA_IFALIAS, RTM_NEWLINK, RTM_SETLINK};
 
 use crate::request::Request;
-
-/// Message types, include/uapi/linux/rtnetlink.h.
-pub(crate) const RTM_NEWLINK: u16 = 16;
-pub(crate) const RTM_DELLINK: u16 = 17;
-pub(crate) const RTM_GETLINK: u16 = 18;
-pub(crate) const RTM_SETLINK: u16 = 19;
-
-// include/uapi/linux/if_link.h
-pub(super) const IFLA_IFALIAS: u16 = 20;
-pub(super) const IFLA_AF_SPEC: u16 = 26;
-pub(super) const IFLA_ALT_IFNAME: u16 = 53;
 
 /// Builds a request that creates a link and fails if the name is taken. `object` names the link in
 /// errors.
@@ -32,17 +22,11 @@ pub(super) fn set(index: u32, attribute: LinkAttribute, verb: &'static str) -> R
     Request::new(RTM_SETLINK, 0, &message, verb, format!("link {index}"))
 }
 
-/// Builds a request that sets the flags selected by `mask` to their values in `flags`. `verb`
-/// completes "cannot …" in errors.
-pub(super) fn set_flags(
-    index: u32,
-    mask: LinkFlags,
-    flags: LinkFlags,
-    verb: &'static str,
-) -> Request {
+/// Builds a request that sets or clears a flag. `verb` completes "cannot …" in errors.
+pub(super) fn set_flag(index: u32, flag: LinkFlags, on: bool, verb: &'static str) -> Request {
     let mut message = by_index(index);
-    message.header.flags = flags;
-    message.header.change_mask = mask;
+    message.header.flags.set(flag, on);
+    message.header.change_mask = flag;
     Request::new(RTM_SETLINK, 0, &message, verb, format!("link {index}"))
 }
 

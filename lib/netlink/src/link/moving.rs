@@ -3,8 +3,9 @@
 use std::os::fd::{AsFd, AsRawFd};
 
 use netlink_packet_route::link::{LinkAttribute, Prop};
+use nix::libc::RTM_SETLINK;
 
-use super::message::{RTM_SETLINK, alias_attribute, by_index, set};
+use super::message::{alias_attribute, by_index, set};
 use crate::netns::Netns;
 use crate::request::Request;
 

@@ -1,11 +1,14 @@
-//! Properties shared by several kinds of new links.
+//! Creates the kinds of links that have few settings of their own.
 
 use std::os::fd::{AsFd, AsRawFd};
 
 use base::Mac;
-use netlink_packet_route::link::{InfoData, InfoKind, LinkAttribute, LinkMessage};
+use netlink_packet_route::link::{
+    InfoData, InfoIpVlan, InfoKind, InfoMacVlan, InfoVlan, InfoVrf, IpVlanMode, LinkAttribute,
+    MacVlanMode,
+};
 
-use super::message::{create, info};
+use super::message::{by_name, create, info};
 use crate::netns::Netns;
 use crate::request::Request;
 
@@ -25,12 +28,52 @@ pub struct NewLink<'a> {
 }
 
 impl NewLink<'_> {
+    /// Equivalent to `ip link add NAME netns NS address MAC type dummy`.
+    pub fn dummy(&self) -> Request {
+        self.request("dummy", InfoKind::Dummy, None)
+    }
+
+    /// Equivalent to `ip link add NAME mtu BYTES type ifb`: a link to which packets are redirected
+    /// only to be queued.
+    pub fn ifb(&self) -> Request {
+        self.request("ifb", InfoKind::Ifb, None)
+    }
+
+    /// Equivalent to `ip link add link BELOW name NAME netns NS mtu BYTES type ipvlan mode MODE`.
+    /// The link inherits its parent's MAC.
+    pub fn ipvlan(&self, mode: IpVlanMode) -> Request {
+        let data = InfoData::IpVlan(vec![InfoIpVlan::Mode(mode)]);
+        self.request("ipvlan", InfoKind::IpVlan, Some(data))
+    }
+
+    /// Equivalent to `ip link add link BELOW name NAME netns NS address MAC mtu BYTES type macvlan
+    /// mode MODE bcqueuelen N`. `broadcast_queue` is in packets (Linux 5.11); `None` for the
+    /// kernel's default, 1000.
+    pub fn macvlan(&self, mode: MacVlanMode, broadcast_queue: Option<u32>) -> Request {
+        let mut data = vec![InfoMacVlan::Mode(mode)];
+        data.extend(broadcast_queue.map(InfoMacVlan::BcQueueLen));
+        self.request("macvlan", InfoKind::MacVlan, Some(InfoData::MacVlan(data)))
+    }
+
+    /// Equivalent to `ip link add link BELOW name NAME netns NS mtu BYTES type vlan id ID`, with an
+    /// id of 0–4094. The link inherits its parent's MAC. For the VLANs of a bridge port see
+    /// [`super::PortVlan`].
+    pub fn vlan(&self, id: u16) -> Request {
+        let data = InfoData::Vlan(vec![InfoVlan::Id(id)]);
+        self.request("vlan", InfoKind::Vlan, Some(data))
+    }
+
+    /// Equivalent to `ip link add NAME type vrf table TABLE`.
+    pub fn vrf(&self, table: u32) -> Request {
+        let data = InfoData::Vrf(vec![InfoVrf::TableId(table)]);
+        self.request("vrf", InfoKind::Vrf, Some(data))
+    }
+
     /// The request that creates the link. `noun` names its kind in errors. The request contains the
     /// file descriptor of `netns`, which must stay open until the request is executed.
-    pub(super) fn request(&self, noun: &str, kind: InfoKind, data: Option<InfoData>) -> Request {
-        let mut message = LinkMessage::default();
+    fn request(&self, noun: &str, kind: InfoKind, data: Option<InfoData>) -> Request {
+        let mut message = by_name(self.name);
         let attributes = &mut message.attributes;
-        attributes.push(LinkAttribute::IfName(self.name.to_owned()));
         attributes.extend(self.lower.map(LinkAttribute::Link));
         attributes.extend(
             self.netns
@@ -52,7 +95,7 @@ impl NewLink<'_> {
 mod tests {
     use crate::Request;
     use crate::attributes::{find_attribute, text};
-    use crate::link::{Dummy, Ipvlan, IpvlanMode, Macvlan, MacvlanMode, NewLink, Vlan, Vrf};
+    use crate::link::{IpVlanMode, MacVlanMode, NewLink};
 
     const IFLA_LINK: u16 = 5;
     const IFLA_LINKINFO: u16 = 18;
@@ -84,58 +127,29 @@ mod tests {
             ..NewLink::default()
         };
         let below = vec![3, 0, 0, 0];
-        let macvlan = |mode, broadcast_queue| {
-            Macvlan {
-                link: on(3),
-                mode,
-                broadcast_queue,
-            }
-            .request()
-        };
+        let macvlan = |mode, broadcast_queue| on(3).macvlan(mode, broadcast_queue);
         for (request, kind, data, below) in [
             (
-                macvlan(MacvlanMode::Private, None),
+                macvlan(MacVlanMode::Private, None),
                 "macvlan",
                 "0800010001000000",
                 &below,
             ),
             (
-                macvlan(MacvlanMode::Passthru, Some(2000)),
+                macvlan(MacVlanMode::Passthrough, Some(2000)),
                 "macvlan",
                 "0800010008000000 08000700d0070000",
                 &below,
             ),
             (
-                Ipvlan {
-                    link: on(3),
-                    mode: IpvlanMode::L3s,
-                }
-                .request(),
+                on(3).ipvlan(IpVlanMode::L3S),
                 "ipvlan",
                 "0600010002000000",
                 &below,
             ),
-            (
-                Vlan {
-                    link: on(3),
-                    id: 100,
-                }
-                .request(),
-                "vlan",
-                "0600010064000000",
-                &below,
-            ),
-            (
-                Vrf {
-                    link: alone,
-                    table: 1000,
-                }
-                .request(),
-                "vrf",
-                "08000100e8030000",
-                &Vec::new(),
-            ),
-            (Dummy { link: alone }.request(), "dummy", "", &Vec::new()),
+            (on(3).vlan(100), "vlan", "0600010064000000", &below),
+            (alone.vrf(1000), "vrf", "08000100e8030000", &Vec::new()),
+            (alone.dummy(), "dummy", "", &Vec::new()),
         ] {
             let (found, bytes, on) = read(&request);
             assert_eq!(found, kind);

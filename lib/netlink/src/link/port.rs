@@ -4,8 +4,9 @@ use netlink_packet_route::link::{
     BridgeMulticastRouterType, BridgePortState, InfoBridgePort, InfoPortData, InfoPortKind,
     LinkAttribute, LinkInfo,
 };
+use nix::libc::RTM_NEWLINK;
 
-use super::message::{RTM_NEWLINK, alias_attribute, by_name};
+use super::message::{alias_attribute, by_name};
 use crate::request::Request;
 
 const MULTICAST_ONLY: [InfoBridgePort; 6] = [

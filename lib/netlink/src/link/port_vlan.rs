@@ -7,8 +7,9 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::link::{
     AfSpecBridge, BridgeVlanInfo, BridgeVlanInfoFlags, LinkAttribute, LinkExtentMask, LinkMessage,
 };
+use nix::libc::{IFLA_AF_SPEC, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK};
 
-use super::message::{IFLA_AF_SPEC, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK, by_index};
+use super::message::by_index;
 use super::read::{ABOUT, LinkReply};
 use crate::attributes::parse_nested;
 use crate::error::Result;

@@ -2,10 +2,9 @@
 
 use netlink_packet_core::DefaultNla;
 use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkMessage};
+use nix::libc::{IFLA_ALT_IFNAME, IFLA_TARGET_NETNSID, RTM_GETLINK};
 
-use super::message::{
-    IFLA_ALT_IFNAME, RTM_GETLINK, by_index, by_name, create, info, without_statistics,
-};
+use super::message::{by_index, by_name, create, info, without_statistics};
 use super::read::{self, Link};
 use crate::error::{Error, Result};
 use crate::request::emit;
@@ -15,8 +14,6 @@ use crate::socket::Socket;
 const NAME_MAX: usize = 15;
 /// Maximum length of an alternative name (`ALTIFNAMSIZ` without the terminating zero).
 const ALTERNATIVE_NAME_MAX: usize = 127;
-/// include/uapi/linux/if_link.h
-const IFLA_TARGET_NETNSID: u16 = 46;
 
 /// The link with this name or alternative name. The kernel matches both, but rejects a name that is
 /// too long for the attribute that carries it.

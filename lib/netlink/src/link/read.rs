@@ -3,16 +3,18 @@
 
 use base::Mac;
 use netlink_packet_route::link::{
-    InfoBridge, InfoBridgePort, InfoIpVlan, InfoMacVlan, InfoVlan, InfoVrf, InfoVxlan,
+    InfoBridge, InfoBridgePort, InfoIpVlan, InfoMacVlan, InfoVlan, InfoVrf, InfoVxlan, IpVlanMode,
+    MacVlanMode,
+};
+use nix::libc::{
+    IFLA_ADDRESS, IFLA_ALT_IFNAME, IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND,
+    IFLA_INFO_SLAVE_DATA, IFLA_INFO_SLAVE_KIND, IFLA_LINK, IFLA_LINK_NETNSID, IFLA_LINKINFO,
+    IFLA_MASTER, IFLA_MTU, IFLA_OPERSTATE, IFLA_PROMISCUITY, IFLA_PROP_LIST, IFLA_XDP,
 };
 
 use super::bridge::BridgeInfo;
-use super::ipvlan::IpvlanMode;
-use super::macvlan::MacvlanMode;
-use super::message::{IFLA_ALT_IFNAME, IFLA_IFALIAS};
 use super::port::PortInfo;
 use super::vxlan::VxlanInfo;
-use super::{vlan, vrf};
 use crate::attributes::{mac, number, parse_nested, split_header, text, try_each_attribute};
 use crate::error::Result;
 
@@ -26,24 +28,8 @@ const IFF_LOWER_UP: u32 = 1 << 16;
 const IF_OPER_UP: u8 = 6;
 
 // include/uapi/linux/if_link.h
-pub(super) const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
-pub(super) const IFLA_MTU: u16 = 4;
-const IFLA_LINK: u16 = 5;
-const IFLA_MASTER: u16 = 10;
-pub(super) const IFLA_TXQLEN: u16 = 13;
-const IFLA_OPERSTATE: u16 = 16;
-const IFLA_LINKINFO: u16 = 18;
-const IFLA_PROMISCUITY: u16 = 30;
-const IFLA_LINK_NETNSID: u16 = 37;
-const IFLA_XDP: u16 = 43;
-const IFLA_PROP_LIST: u16 = 52;
 const IFLA_XDP_ATTACHED: u16 = 2;
 const XDP_ATTACHED_NONE: u8 = 0;
-const IFLA_INFO_KIND: u16 = 1;
-const IFLA_INFO_DATA: u16 = 2;
-const IFLA_INFO_SLAVE_KIND: u16 = 4;
-const IFLA_INFO_SLAVE_DATA: u16 = 5;
 
 /// An existing link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,8 +58,8 @@ pub struct Link {
     pub bridge: Option<BridgeInfo>,
     pub port: Option<PortInfo>,
     pub vxlan: Option<VxlanInfo>,
-    pub macvlan: Option<MacvlanMode>,
-    pub ipvlan: Option<IpvlanMode>,
+    pub macvlan: Option<MacVlanMode>,
+    pub ipvlan: Option<IpVlanMode>,
     /// VLAN id of a VLAN link.
     pub vlan: Option<u16>,
     /// Routing table of a VRF.
@@ -173,15 +159,33 @@ fn read_link_info(link: &mut Link, nested: &[u8]) -> Result<()> {
                     link.vxlan = Some(VxlanInfo::read(&settings));
                 }
                 Some("macvlan") => {
-                    let settings = parse_nested::<InfoMacVlan>(ABOUT, value)?;
-                    link.macvlan = MacvlanMode::read(&settings);
+                    for setting in parse_nested(ABOUT, value)? {
+                        if let InfoMacVlan::Mode(mode) = setting {
+                            link.macvlan = Some(mode);
+                        }
+                    }
                 }
                 Some("ipvlan") => {
-                    let settings = parse_nested::<InfoIpVlan>(ABOUT, value)?;
-                    link.ipvlan = IpvlanMode::read(&settings);
+                    for setting in parse_nested(ABOUT, value)? {
+                        if let InfoIpVlan::Mode(mode) = setting {
+                            link.ipvlan = Some(mode);
+                        }
+                    }
                 }
-                Some("vlan") => link.vlan = vlan::read(&parse_nested::<InfoVlan>(ABOUT, value)?),
-                Some("vrf") => link.vrf = vrf::read(&parse_nested::<InfoVrf>(ABOUT, value)?),
+                Some("vlan") => {
+                    for setting in parse_nested(ABOUT, value)? {
+                        if let InfoVlan::Id(id) = setting {
+                            link.vlan = Some(id);
+                        }
+                    }
+                }
+                Some("vrf") => {
+                    for setting in parse_nested(ABOUT, value)? {
+                        if let InfoVrf::TableId(table) = setting {
+                            link.vrf = Some(table);
+                        }
+                    }
+                }
                 _ => {}
             },
             IFLA_INFO_SLAVE_KIND => master_kind = text(value),

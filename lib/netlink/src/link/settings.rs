@@ -2,8 +2,9 @@
 
 use base::Mac;
 use netlink_packet_route::link::{LinkAttribute, LinkFlags};
+use nix::libc::{IFLA_ADDRESS, IFLA_MTU, IFLA_TXQLEN, RTM_GETLINK};
 
-use super::message::{RTM_GETLINK, by_name, set, set_flags, without_statistics};
+use super::message::{by_name, set, set_flag, without_statistics};
 use super::read;
 use crate::attributes;
 use crate::error::Result;
@@ -27,17 +28,7 @@ pub struct LinkSettings {
 /// Enables or disables the reception of all multicast frames. Equivalent to
 /// `ip link set dev NAME allmulticast on|off`.
 pub fn set_all_multicast(index: u32, on: bool) -> Request {
-    let flags = if on {
-        LinkFlags::Allmulti
-    } else {
-        LinkFlags::empty()
-    };
-    set_flags(
-        index,
-        LinkFlags::Allmulti,
-        flags,
-        "set allmulticast mode of",
-    )
+    set_flag(index, LinkFlags::Allmulti, on, "set allmulticast mode of")
 }
 
 /// Sets the length of the transmit queue. Equivalent to `ip link set dev NAME txqueuelen PACKETS`.
@@ -70,9 +61,9 @@ pub(crate) fn parse(payload: &[u8]) -> Result<LinkSettings> {
     };
     message.try_each_attribute(|kind, value| {
         match kind {
-            read::IFLA_ADDRESS => settings.mac = attributes::mac(value),
-            read::IFLA_MTU => settings.mtu = attributes::number(value),
-            read::IFLA_TXQLEN => settings.tx_queue_length = attributes::number(value),
+            IFLA_ADDRESS => settings.mac = attributes::mac(value),
+            IFLA_MTU => settings.mtu = attributes::number(value),
+            IFLA_TXQLEN => settings.tx_queue_length = attributes::number(value),
             _ => {}
         }
         Ok(())

@@ -21,7 +21,7 @@ pub struct Vxlan<'a> {
 }
 
 /// The properties of a VXLAN device that cannot be changed after its creation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VxlanInfo {
     /// VXLAN network identifier, 24 bits.
     pub vni: u32,
@@ -61,12 +61,7 @@ impl Vxlan<'_> {
 
 impl VxlanInfo {
     pub(super) fn read(settings: &[InfoVxlan]) -> Self {
-        let mut properties = Self {
-            vni: 0,
-            local: None,
-            port: 0,
-            learning: false,
-        };
+        let mut properties = Self::default();
         for setting in settings {
             match setting {
                 InfoVxlan::Id(vni) => properties.vni = *vni,

@@ -4,8 +4,9 @@ use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourState};
+use nix::libc::{RTM_DELNEIGH, RTM_NEWNEIGH};
 
-use super::{RTM_DELNEIGH, RTM_NEWNEIGH, get, message, object};
+use super::{get, message, object};
 use crate::error::Result;
 use crate::request::Request;
 use crate::socket::Socket;

@@ -1,6 +1,9 @@
 //! Chains: base chain hooks, encoding new chains, and querying existing ones.
 
 use netlink_packet_core::Parseable;
+use netlink_packet_netfilter::nftables::InetHookNumber::{
+    Forward, LocalIn, LocalOut, PostRouting, PreRouting,
+};
 use netlink_packet_netfilter::nftables::{
     self, ChainAttribute, ChainMessage, HookNumber, InetHookNumber,
 };
@@ -43,107 +46,54 @@ pub struct ChainInfo {
 
 impl Hook {
     /// `type nat hook postrouting priority srcnat`.
-    pub const SNAT_POSTROUTING: Self = Self {
-        number: InetHookNumber::PostRouting,
-        priority: 100,
-        kind: "nat",
-    };
+    pub const SNAT_POSTROUTING: Self = Self::new("nat", PostRouting, 100);
     /// `type nat hook postrouting priority srcnat - 1`: before other programs' source NAT.
-    pub const EARLY_SNAT_POSTROUTING: Self = Self {
-        number: InetHookNumber::PostRouting,
-        priority: 99,
-        kind: "nat",
-    };
+    pub const EARLY_SNAT_POSTROUTING: Self = Self::new("nat", PostRouting, 99);
     /// `type nat hook postrouting priority srcnat + 20`: after the source NAT of iptables and of
     /// firewalld (`srcnat + 10`). The first chain that translates a connection decides, so the
     /// administrator's rules win.
     pub const LATE_SNAT_POSTROUTING: Self = Self::SNAT_POSTROUTING.shifted(20);
     /// `type filter hook postrouting priority 300`: after NAT.
-    pub const LAST_POSTROUTING: Self = Self {
-        number: InetHookNumber::PostRouting,
-        priority: 300,
-        kind: "filter",
-    };
+    pub const LAST_POSTROUTING: Self = Self::new("filter", PostRouting, 300);
     /// `type nat hook postrouting priority -199`: sees the first packet of every connection. The
     /// kernel skips the remaining NAT chains once one has translated the packet, and accepts no
     /// lower priority.
-    pub const FIRST_SNAT_POSTROUTING: Self = Self {
-        priority: -199,
-        ..Self::SNAT_POSTROUTING
-    };
+    pub const FIRST_SNAT_POSTROUTING: Self = Self::new("nat", PostRouting, -199);
     /// `type nat hook input priority -199`: sees the first packet of every connection to this host.
-    pub const FIRST_SNAT_INPUT: Self = Self {
-        number: InetHookNumber::LocalIn,
-        priority: -199,
-        kind: "nat",
-    };
+    pub const FIRST_SNAT_INPUT: Self = Self::new("nat", LocalIn, -199);
     /// `type nat hook prerouting priority dstnat`.
-    pub const DNAT_PREROUTING: Self = Self {
-        number: InetHookNumber::PreRouting,
-        priority: -100,
-        kind: "nat",
-    };
+    pub const DNAT_PREROUTING: Self = Self::new("nat", PreRouting, -100);
     /// `type nat hook output priority -100`, which is `dstnat`: for packets from the host itself.
-    pub const DNAT_OUTPUT: Self = Self {
-        number: InetHookNumber::LocalOut,
-        priority: -100,
-        kind: "nat",
-    };
+    pub const DNAT_OUTPUT: Self = Self::new("nat", LocalOut, -100);
     /// `type filter hook forward priority filter`.
-    pub const FORWARD: Self = Self {
-        number: InetHookNumber::Forward,
-        priority: 0,
-        kind: "filter",
-    };
+    pub const FORWARD: Self = Self::new("filter", Forward, 0);
     /// `type filter hook input priority 110`: after IPVS, which takes the packets to its virtual
     /// servers at priority 99 (`ip_vs_ops4` in net/netfilter/ipvs/ip_vs_core.c).
-    pub const LATE_INPUT: Self = Self {
-        number: InetHookNumber::LocalIn,
-        priority: 110,
-        kind: "filter",
-    };
+    pub const LATE_INPUT: Self = Self::new("filter", LocalIn, 110);
     /// `type filter hook output priority filter`.
-    pub const OUTPUT: Self = Self {
-        number: InetHookNumber::LocalOut,
-        priority: 0,
-        kind: "filter",
-    };
+    pub const OUTPUT: Self = Self::new("filter", LocalOut, 0);
     /// `type filter hook prerouting priority raw`: before connection tracking.
-    pub const RAW_PREROUTING: Self = Self {
-        number: InetHookNumber::PreRouting,
-        priority: -300,
-        kind: "filter",
-    };
+    pub const RAW_PREROUTING: Self = Self::new("filter", PreRouting, -300);
     /// `type filter hook prerouting priority raw - 1`: before the chains with
     /// [`Self::RAW_PREROUTING`].
-    pub const EARLY_RAW_PREROUTING: Self = Self {
-        priority: -301,
-        ..Self::RAW_PREROUTING
-    };
+    pub const EARLY_RAW_PREROUTING: Self = Self::new("filter", PreRouting, -301);
     /// `type filter hook output priority raw`: before connection tracking.
-    pub const RAW_OUTPUT: Self = Self {
-        number: InetHookNumber::LocalOut,
-        priority: -300,
-        kind: "filter",
-    };
+    pub const RAW_OUTPUT: Self = Self::new("filter", LocalOut, -300);
     /// `type route hook output priority raw - 10`: a changed packet is routed again, before
     /// conntrack sees it.
-    pub const RAW_REROUTE: Self = Self {
-        priority: -310,
-        kind: "route",
-        ..Self::RAW_OUTPUT
-    };
+    pub const RAW_REROUTE: Self = Self::new("route", LocalOut, -310);
     /// `type filter hook prerouting priority mangle`: after conntrack, and before destination NAT.
-    pub const MANGLE_PREROUTING: Self = Self {
-        priority: -150,
-        ..Self::RAW_PREROUTING
-    };
+    pub const MANGLE_PREROUTING: Self = Self::new("filter", PreRouting, -150);
     /// `type filter hook prerouting priority dstnat` of a bridge: before all other chains.
-    pub const BRIDGE_PREROUTING: Self = Self {
-        number: InetHookNumber::PreRouting,
-        priority: -300,
-        kind: "filter",
-    };
+    pub const BRIDGE_PREROUTING: Self = Self::new("filter", PreRouting, -300);
+
+    const fn new(kind: &'static str, number: InetHookNumber, priority: i32) -> Self {
+        Self {
+            number,
+            priority,
+            kind,
+        }
+    }
 
     /// The same hook with `offset` added to its priority. A positive offset runs later.
     #[must_use]

@@ -41,7 +41,7 @@ use crate::netfilter::{
     NF_ACCEPT, NF_DROP, NFPROTO_IPV4, NFPROTO_IPV6, NFT_PAYLOAD_LL_HEADER,
     NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, NFTA_EXPR_DATA,
     NFTA_EXPR_NAME, NFTA_FIB_DREG, NFTA_FIB_F_IIF, NFTA_FIB_F_SADDR, NFTA_FIB_FLAGS,
-    NFTA_LIST_ELEM,
+    NFTA_LIST_ELEM, NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_TYPE,
 };
 use crate::request::emit;
 
@@ -507,10 +507,13 @@ fn compare(value: Vec<u8>) -> Step {
 
 /// Matches if the loaded value begins with `value`, or with [`Op::NotEqual`] if it does not.
 fn compare_with(value: Vec<u8>, op: Op) -> Step {
-    let operator = match op {
-        Op::Equal => Operator::Equal,
-        Op::NotEqual => Operator::NotEqual,
-    };
+    match op {
+        Op::Equal => comparison(Operator::Equal, value),
+        Op::NotEqual => comparison(Operator::NotEqual, value),
+    }
+}
+
+fn comparison(operator: Operator, value: Vec<u8>) -> Step {
     Expressions::Cmp(vec![
         Cmp::SourceRegister(Register::Reg1),
         Cmp::Op(operator),
@@ -558,6 +561,17 @@ fn encode_step(name: &str, fields: &[(u16, u32)]) -> Step {
         .flat_map(|(kind, value)| attribute(*kind, &value.to_be_bytes()))
         .collect();
     Step::new(name, data)
+}
+
+/// NAT to the address in the first register. `ports` are the attributes that name the registers
+/// with the ports.
+fn nat(kind: u32, family: IpFamily, ports: &[(u16, u32)]) -> Step {
+    let address = [
+        (NFTA_NAT_TYPE, kind),
+        (NFTA_NAT_FAMILY, nfproto(family).into()),
+        (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
+    ];
+    encode_step("nat", &[&address[..], ports].concat())
 }
 
 /// A verdict that names no chain.

@@ -146,65 +146,52 @@ impl Type {
         family.choose(Self::Ipv4Address, Self::Ipv6Address)
     }
 
-    /// The number by which the `nft` program knows the type. The kernel only stores it, so that
-    /// `nft` can list the set.
-    fn number(self) -> u32 {
-        const INTEGER: u32 = 4;
-        const IPV4: u32 = 7;
-        const IPV6: u32 = 8;
-        const MAC: u32 = 9;
-        const PROTOCOL: u32 = 12;
-        const PORT: u32 = 13;
-        const MARK: u32 = 19;
-        const INTERFACE: u32 = 41;
+    fn parts(self) -> &'static [Part] {
+        use Part::{Bits128, Interface, Ipv4, Ipv6, Mac, Mark, Port, Protocol};
         match self {
-            Self::Ipv4Address => IPV4,
-            Self::Ipv6Address => IPV6,
-            Self::InterfaceName => INTERFACE,
-            Self::Port => PORT,
-            Self::Number => MARK,
-            Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => INTEGER,
-            Self::Service => const { concatenated(&[PROTOCOL, PORT]) },
-            Self::Ipv4Service => const { concatenated(&[IPV4, PROTOCOL, PORT]) },
-            Self::Ipv6Service => const { concatenated(&[IPV6, PROTOCOL, PORT]) },
-            Self::ServiceInterface => const { concatenated(&[PROTOCOL, PORT, INTERFACE]) },
-            Self::Ipv4ServiceInterface => {
-                const { concatenated(&[IPV4, PROTOCOL, PORT, INTERFACE]) }
-            }
-            Self::Ipv6ServiceInterface => {
-                const { concatenated(&[IPV6, PROTOCOL, PORT, INTERFACE]) }
-            }
-            Self::InterfaceMac => const { concatenated(&[INTERFACE, MAC]) },
-            Self::InterfaceMacIpv4 => const { concatenated(&[INTERFACE, MAC, IPV4]) },
-            Self::InterfaceMacIpv6 => const { concatenated(&[INTERFACE, MAC, IPV6]) },
-            Self::InterfaceMacTarget => const { concatenated(&[INTERFACE, MAC, INTEGER]) },
-            Self::Ipv4AddressPort => const { concatenated(&[IPV4, PORT]) },
-            Self::Ipv4AddressPorts => const { concatenated(&[IPV4, PORT, PORT]) },
-            Self::Ipv4Flow => const { concatenated(&[IPV4, PORT, PORT, IPV4]) },
-            Self::Ipv4Pair => const { concatenated(&[IPV4, IPV4]) },
-            Self::Ipv4PairNumbered => const { concatenated(&[IPV4, IPV4, MARK, MARK]) },
-            Self::Ipv4Numbered => const { concatenated(&[IPV4, MARK]) },
-            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot => {
-                const { concatenated(&[IPV4, PROTOCOL, PORT, MARK]) }
-            }
-            Self::Ipv4ServiceClient => const { concatenated(&[IPV4, PROTOCOL, PORT, IPV4]) },
-            Self::Ipv4ServiceClientNumbered => {
-                const { concatenated(&[IPV4, PROTOCOL, PORT, IPV4, MARK]) }
-            }
-            Self::Ipv6AddressPort => const { concatenated(&[IPV6, PORT]) },
-            Self::Ipv6AddressPorts => const { concatenated(&[IPV6, PORT, PORT]) },
-            Self::Ipv6Flow => const { concatenated(&[IPV6, PORT, PORT, IPV6]) },
-            Self::Ipv6Pair => const { concatenated(&[IPV6, IPV6]) },
-            Self::Ipv6PairNumbered => const { concatenated(&[IPV6, IPV6, MARK, MARK]) },
-            Self::Ipv6Numbered => const { concatenated(&[IPV6, MARK]) },
-            Self::Ipv6ServiceNumbered | Self::Ipv6ServiceSlot => {
-                const { concatenated(&[IPV6, PROTOCOL, PORT, MARK]) }
-            }
-            Self::Ipv6ServiceClient => const { concatenated(&[IPV6, PROTOCOL, PORT, IPV6]) },
-            Self::Ipv6ServiceClientNumbered => {
-                const { concatenated(&[IPV6, PROTOCOL, PORT, IPV6, MARK]) }
-            }
+            Self::Ipv4Address => &[Ipv4],
+            Self::Ipv6Address => &[Ipv6],
+            Self::InterfaceName => &[Interface],
+            Self::Port => &[Port],
+            Self::Number => &[Mark],
+            Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => &[Bits128],
+            Self::Service => &[Protocol, Port],
+            Self::Ipv4Service => &[Ipv4, Protocol, Port],
+            Self::Ipv6Service => &[Ipv6, Protocol, Port],
+            Self::ServiceInterface => &[Protocol, Port, Interface],
+            Self::Ipv4ServiceInterface => &[Ipv4, Protocol, Port, Interface],
+            Self::Ipv6ServiceInterface => &[Ipv6, Protocol, Port, Interface],
+            Self::InterfaceMac => &[Interface, Mac],
+            Self::InterfaceMacIpv4 => &[Interface, Mac, Ipv4],
+            Self::InterfaceMacIpv6 => &[Interface, Mac, Ipv6],
+            Self::InterfaceMacTarget => &[Interface, Mac, Bits128],
+            Self::Ipv4AddressPort => &[Ipv4, Port],
+            Self::Ipv4AddressPorts => &[Ipv4, Port, Port],
+            Self::Ipv4Flow => &[Ipv4, Port, Port, Ipv4],
+            Self::Ipv4Pair => &[Ipv4, Ipv4],
+            Self::Ipv4PairNumbered => &[Ipv4, Ipv4, Mark, Mark],
+            Self::Ipv4Numbered => &[Ipv4, Mark],
+            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot => &[Ipv4, Protocol, Port, Mark],
+            Self::Ipv4ServiceClient => &[Ipv4, Protocol, Port, Ipv4],
+            Self::Ipv4ServiceClientNumbered => &[Ipv4, Protocol, Port, Ipv4, Mark],
+            Self::Ipv6AddressPort => &[Ipv6, Port],
+            Self::Ipv6AddressPorts => &[Ipv6, Port, Port],
+            Self::Ipv6Flow => &[Ipv6, Port, Port, Ipv6],
+            Self::Ipv6Pair => &[Ipv6, Ipv6],
+            Self::Ipv6PairNumbered => &[Ipv6, Ipv6, Mark, Mark],
+            Self::Ipv6Numbered => &[Ipv6, Mark],
+            Self::Ipv6ServiceNumbered | Self::Ipv6ServiceSlot => &[Ipv6, Protocol, Port, Mark],
+            Self::Ipv6ServiceClient => &[Ipv6, Protocol, Port, Ipv6],
+            Self::Ipv6ServiceClientNumbered => &[Ipv6, Protocol, Port, Ipv6, Mark],
         }
+    }
+
+    /// The number by which the `nft` program knows the type: the numbers of its parts, six bits
+    /// each, with the first part in the highest bits. The kernel only stores it, so that `nft` can
+    /// list the set.
+    fn number(self) -> u32 {
+        let parts = self.parts().iter();
+        parts.fold(0, |number, part| (number << 6) | *part as u32)
     }
 
     /// The user data that tells `nft` the keys' byte order and, for some types, their `typeof`.
@@ -235,40 +222,37 @@ impl Type {
     /// The length of a key in bytes. Each part of a concatenation is padded to a multiple of four
     /// bytes.
     pub(super) fn length(self) -> u32 {
-        match self {
-            Self::Port => 2,
-            Self::Ipv4Address | Self::Number => 4,
-            Self::Ipv6Address | Self::InterfaceName | Self::Ipv4PairNumbered => 16,
-            Self::ExcerptToIpv4 | Self::ExcerptToIpv6 | Self::ExcerptToPort => 16,
-            Self::Service | Self::Ipv4AddressPort | Self::Ipv4Pair | Self::Ipv4Numbered => 8,
-            Self::Ipv4Service | Self::Ipv4AddressPorts => 12,
-            Self::Ipv4Flow => 16,
-            Self::Ipv6AddressPorts => 24,
-            Self::Ipv6Flow => 40,
-            Self::Ipv4ServiceNumbered | Self::Ipv4ServiceSlot | Self::Ipv4ServiceClient => 16,
-            Self::Ipv6AddressPort | Self::Ipv6Numbered | Self::Ipv4ServiceClientNumbered => 20,
-            Self::Ipv6Service | Self::ServiceInterface | Self::InterfaceMac => 24,
-            Self::Ipv4ServiceInterface
-            | Self::InterfaceMacIpv4
-            | Self::Ipv6ServiceNumbered
-            | Self::Ipv6ServiceSlot => 28,
-            Self::Ipv6Pair => 32,
-            Self::Ipv6ServiceInterface
-            | Self::InterfaceMacIpv6
-            | Self::InterfaceMacTarget
-            | Self::Ipv6ServiceClient
-            | Self::Ipv6PairNumbered => 40,
-            Self::Ipv6ServiceClientNumbered => 44,
+        let padded = |part: &Part| part.length().next_multiple_of(4);
+        match self.parts() {
+            [only] => only.length(),
+            parts => parts.iter().map(padded).sum(),
         }
     }
 }
 
-/// The number of a concatenated type: the numbers of its parts, six bits each, with the first part
-/// in the highest bits.
-const fn concatenated(parts: &[u32]) -> u32 {
-    match parts {
-        [] => 0,
-        [earlier @ .., last] => (concatenated(earlier) << 6) | *last,
+/// A part of a [`Type`], with the number by which the `nft` program knows it.
+#[derive(Clone, Copy)]
+enum Part {
+    /// An `integer` of 16 bytes.
+    Bits128 = 4,
+    Ipv4 = 7,
+    Ipv6 = 8,
+    Mac = 9,
+    Protocol = 12,
+    Port = 13,
+    Mark = 19,
+    Interface = 41,
+}
+
+impl Part {
+    fn length(self) -> u32 {
+        match self {
+            Self::Protocol => 1,
+            Self::Port => 2,
+            Self::Ipv4 | Self::Mark => 4,
+            Self::Mac => 6,
+            Self::Bits128 | Self::Ipv6 | Self::Interface => 16,
+        }
     }
 }
 

@@ -137,6 +137,14 @@ impl Transaction {
         self.add_chain_with_comment(chain, None);
     }
 
+    /// Adds a chain, and appends rules without comments to it.
+    pub fn add_chain_with_rules(&mut self, name: &str, hook: Option<Hook>, rules: Vec<Expr>) {
+        self.add_chain(&Chain { name, hook });
+        for rule in rules {
+            self.add_rule(name, rule, None);
+        }
+    }
+
     /// Like [`Self::add_chain`], but with a comment. `iptables` neither shows nor saves the
     /// comment, and kernels before Linux 5.10 ignore it.
     pub fn add_chain_with_comment(&mut self, chain: &Chain, comment: Option<&str>) {

@@ -6,14 +6,17 @@ use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol};
 use nix::errno::Errno;
+use nix::libc::{
+    RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_MULTIPATH, RTA_OIF, RTA_PREFSRC, RTA_PRIORITY,
+    RTA_TABLE, RTM_F_CLONED, RTM_GETROUTE, RTN_LOCAL, RTN_UNICAST,
+};
 
-use super::unicast::{MAIN_TABLE, ResolvedRoute, Route, RouteFilter, family, route_address};
+use super::unicast::{MAIN_TABLE, ResolvedRoute, Route, RouteFilter};
 use crate::attributes::{ip, number, skip, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::emit;
 use crate::socket::Socket;
 
-pub(super) const RTM_GETROUTE: u16 = 26;
 /// The table of local and broadcast addresses, which the kernel maintains (`RT_TABLE_LOCAL`).
 const LOCAL_TABLE: u32 = 255;
 
@@ -29,18 +32,7 @@ const HOP_HEADER_LENGTH: usize = 8;
 const VIA_HEADER_LENGTH: usize = 2;
 
 // include/uapi/linux/rtnetlink.h
-const RTN_UNICAST: u8 = 1;
-const RTN_LOCAL: u8 = 2;
-const RTM_F_CLONED: u32 = 0x200;
 const RTNH_F_ONLINK: u32 = 4;
-pub(super) const RTA_DST: u16 = 1;
-const RTA_OIF: u16 = 4;
-const RTA_GATEWAY: u16 = 5;
-pub(super) const RTA_PRIORITY: u16 = 6;
-const RTA_PREFSRC: u16 = 7;
-const RTA_METRICS: u16 = 8;
-const RTA_MULTIPATH: u16 = 9;
-pub(super) const RTA_TABLE: u16 = 15;
 const RTA_VIA: u16 = 18;
 const RTA_NH_ID: u16 = 30;
 const RTAX_MTU: u16 = 2;
@@ -87,11 +79,11 @@ pub(crate) fn lookup(
     dev: Option<u32>,
 ) -> Result<Option<ResolvedRoute>> {
     let mut message = RouteMessage::default();
-    message.header.address_family = family(destination);
+    message.header.address_family = destination.into();
     message.header.destination_prefix_length = IpFamily::of(destination).bits();
     message
         .attributes
-        .push(RouteAttribute::Destination(route_address(destination)));
+        .push(RouteAttribute::Destination(destination.into()));
     message.attributes.extend(dev.map(RouteAttribute::Oif));
     let object = || format!("route to {destination}");
     match socket.get(RTM_GETROUTE, &emit(&message), object, parse_resolved) {

@@ -5,11 +5,13 @@ use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::route::{
     RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
 };
-
-use super::read::{
-    ABOUT, HEADER_LENGTH, RTA_DST, RTA_PRIORITY, RTA_TABLE, RTM_GETROUTE, unspecified_address,
+use nix::libc::{
+    RTA_DST, RTA_PRIORITY, RTA_TABLE, RTM_DELROUTE, RTM_GETROUTE, RTM_NEWROUTE, RTN_BLACKHOLE,
+    RTN_PROHIBIT, RTN_UNREACHABLE,
 };
-use super::unicast::{MAIN_TABLE, RTM_DELROUTE, RTM_NEWROUTE, family, route_address};
+
+use super::read::{ABOUT, HEADER_LENGTH, unspecified_address};
+use super::unicast::MAIN_TABLE;
 use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
@@ -41,9 +43,6 @@ pub struct RejectRoute {
 impl RejectType {
     /// Converts the type of a route; `None` if that type does not reject packets.
     fn of(route_type: u8) -> Option<Self> {
-        const RTN_BLACKHOLE: u8 = 6;
-        const RTN_UNREACHABLE: u8 = 7;
-        const RTN_PROHIBIT: u8 = 8;
         match route_type {
             RTN_BLACKHOLE => Some(Self::Blackhole),
             RTN_UNREACHABLE => Some(Self::Unreachable),
@@ -83,7 +82,7 @@ impl RejectRoute {
         let network = self.dst.network();
         let mut message = RouteMessage::default();
         message.header = RouteHeader {
-            address_family: family(network),
+            address_family: network.into(),
             destination_prefix_length: self.dst.prefix(),
             protocol: RouteProtocol::from(self.protocol),
             kind: match self.kind {
@@ -96,7 +95,7 @@ impl RejectRoute {
             ..RouteHeader::default()
         };
         message.attributes = vec![
-            RouteAttribute::Destination(route_address(network)),
+            RouteAttribute::Destination(network.into()),
             RouteAttribute::Table(self.table),
             RouteAttribute::Priority(self.priority),
         ];

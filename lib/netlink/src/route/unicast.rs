@@ -4,16 +4,13 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
-use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric,
-    RouteProtocol, RouteScope, RouteType, RouteVia,
+    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
+    RouteType, RouteVia,
 };
+use nix::libc::{RTM_DELROUTE, RTM_NEWROUTE};
 
 use crate::request::Request;
-
-pub(super) const RTM_NEWROUTE: u16 = 24;
-pub(super) const RTM_DELROUTE: u16 = 25;
 
 /// Main routing table (`RT_TABLE_MAIN`), the default.
 pub const MAIN_TABLE: u32 = 254;
@@ -142,7 +139,7 @@ impl Route {
         let network = self.dst.network();
         let mut message = RouteMessage::default();
         message.header = RouteHeader {
-            address_family: family(network),
+            address_family: network.into(),
             destination_prefix_length: self.dst.prefix(),
             protocol: self
                 .protocol
@@ -162,7 +159,7 @@ impl Route {
         }
         let attributes = &mut message.attributes;
         if self.dst.prefix() > 0 {
-            attributes.push(RouteAttribute::Destination(route_address(network)));
+            attributes.push(RouteAttribute::Destination(network.into()));
         }
         attributes.push(RouteAttribute::Table(self.table.unwrap_or(MAIN_TABLE)));
         // The kernel reports a nexthop object's gateway and link along with its id, but a request
@@ -173,7 +170,7 @@ impl Route {
         }
         attributes.extend(self.priority.map(RouteAttribute::Priority));
         if let Some(src) = self.src {
-            attributes.push(RouteAttribute::PrefSource(route_address(src)));
+            attributes.push(RouteAttribute::PrefSource(src.into()));
         }
         attributes.extend(self.nexthop_id.map(RouteAttribute::NhId));
         let mut metrics = Vec::new();
@@ -190,7 +187,7 @@ impl Route {
     fn gateway_attribute(&self) -> Option<RouteAttribute> {
         Some(match self.gw? {
             IpAddr::V6(gw) if self.dst.is_ipv4() => RouteAttribute::Via(RouteVia::Inet6(gw)),
-            gw => RouteAttribute::Gateway(route_address(gw)),
+            gw => RouteAttribute::Gateway(gw.into()),
         })
     }
 
@@ -203,21 +200,6 @@ impl Route {
         } else {
             RouteScope::Universe
         }
-    }
-}
-
-pub(super) fn family(ip: IpAddr) -> AddressFamily {
-    if ip.is_ipv4() {
-        AddressFamily::Inet
-    } else {
-        AddressFamily::Inet6
-    }
-}
-
-pub(super) fn route_address(ip: IpAddr) -> RouteAddress {
-    match ip {
-        IpAddr::V4(v4) => RouteAddress::Inet(v4),
-        IpAddr::V6(v6) => RouteAddress::Inet6(v6),
     }
 }
 

@@ -7,16 +7,13 @@ use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use nix::libc::{RTM_DELRULE, RTM_GETRULE, RTM_NEWRULE};
 
 use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};
 use crate::route::read::unspecified_address;
 use crate::socket::Socket;
-
-const RTM_NEWRULE: u16 = 32;
-const RTM_DELRULE: u16 = 33;
-const RTM_GETRULE: u16 = 34;
 
 const ABOUT: &str = "a rule";
 /// Length of `struct fib_rule_hdr`.

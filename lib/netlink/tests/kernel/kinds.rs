@@ -1,5 +1,5 @@
 //! macvlan and TAP links, moving links, and supported kinds.
-use netlink::link::{self, Macvlan, MacvlanMode, NewLink};
+use netlink::link::{self, MacVlanMode, NewLink};
 use nix::errno::Errno;
 use serde_json::json;
 
@@ -10,23 +10,19 @@ pub fn macvlan_is_created_in_another_namespace() {
     let (mut host, pod) = (handle(), another_netns());
     accept(&mut host, veth("below", "other", &pod).request());
     for mode in [
-        MacvlanMode::Private,
-        MacvlanMode::Vepa,
-        MacvlanMode::Bridge,
-        MacvlanMode::Passthru,
+        MacVlanMode::Private,
+        MacVlanMode::Vepa,
+        MacVlanMode::Bridge,
+        MacVlanMode::Passthrough,
     ] {
-        let wanted = Macvlan {
-            link: NewLink {
-                name: "eth0",
-                netns: Some(&pod),
-                lower: Some(index("below")),
-                mtu: Some(1400),
-                mac: (mode != MacvlanMode::Passthru).then(|| mac(7)),
-            },
-            mode,
-            broadcast_queue: Some(2000),
+        let wanted = NewLink {
+            name: "eth0",
+            netns: Some(&pod),
+            lower: Some(index("below")),
+            mtu: Some(1400),
+            mac: (mode != MacVlanMode::Passthrough).then(|| mac(7)),
         };
-        accept(&mut host, wanted.request());
+        accept(&mut host, wanted.macvlan(mode, Some(2000)));
         let mut inside = netlink::Handle::in_netns(&pod).unwrap();
         let made = inside.link("eth0").unwrap().unwrap();
         assert_eq!(made.kind.as_deref(), Some("macvlan"));
@@ -34,7 +30,7 @@ pub fn macvlan_is_created_in_another_namespace() {
         assert_eq!(made.peer_index, Some(index("below")));
         let shown = pod.run(|| ip_one("link show dev eth0")).unwrap();
         assert_eq!(shown["linkinfo"]["info_data"]["bcqueuelen"], 2000);
-        if mode != MacvlanMode::Passthru {
+        if mode != MacVlanMode::Passthrough {
             assert_eq!(shown["address"], "02:00:00:00:00:07");
         }
         accept(&mut inside, link::delete(made.index));
@@ -44,12 +40,7 @@ pub fn macvlan_is_created_in_another_namespace() {
         netns: Some(&pod),
         ..NewLink::default()
     };
-    let lost = Macvlan {
-        link: lost,
-        mode: MacvlanMode::Bridge,
-        broadcast_queue: None,
-    };
-    let error = refuse(&mut host, lost.request());
+    let error = refuse(&mut host, lost.macvlan(MacVlanMode::Bridge, None));
     assert_refused(&error, Errno::EINVAL, "create macvlan eth0");
 }
 

@@ -1,9 +1,8 @@
 //! Reads the output of `iptables-save`.
 
-use std::net::IpAddr;
-
 use ipnetwork::IpNetwork;
 use netlink::nft::RuleHandle;
+use netlink::raw::octets;
 
 /// The `filter` table, as printed by `iptables-save`.
 #[derive(Debug)]
@@ -79,14 +78,6 @@ impl<'a> ListedRule<'a> {
             rule,
             text,
         })
-    }
-}
-
-/// An address's bytes, in the form used by [`RuleHandle::values`].
-pub fn octets(address: IpAddr) -> Vec<u8> {
-    match address {
-        IpAddr::V4(v4) => v4.octets().to_vec(),
-        IpAddr::V6(v6) => v6.octets().to_vec(),
     }
 }
 

@@ -21,6 +21,16 @@ pub struct Expected<'a> {
     pub up: bool,
 }
 
+impl<'a> Expected<'a> {
+    /// A link of this kind that is up.
+    pub fn up(kind: &'a str) -> Self {
+        Self {
+            kind: Some(kind),
+            up: true,
+        }
+    }
+}
+
 /// The result of ADD.
 ///
 /// # Errors

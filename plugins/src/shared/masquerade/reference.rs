@@ -9,6 +9,7 @@ use base::IpFamily;
 use cni::{Attachment, Call, Result};
 use foreign_rules::LegacyTable;
 use netlink::nft::{Family, Handle, RuleHandle, Table};
+use netlink::raw::octets;
 
 use crate::shared::error::{Failures, kernel};
 use crate::shared::interface::check::check_failed;
@@ -42,7 +43,7 @@ pub fn check(nft: &mut Handle, call: &Call, address: IpAddr) -> Result<()> {
     rules.extend(nft.rule_handles(NFTABLES, NFTABLES_CHAIN).map_err(kernel)?);
     let chain = chain_name(&call.conf.name, &call.attachment);
     let prefix = comment_prefix(&call.conf.name, &call.attachment);
-    let source = reference::octets(address);
+    let source = octets(address);
     let masquerades = |rule: &RuleHandle| {
         let comment = rule.comment.as_deref().unwrap_or_default();
         let is_own = rule.jump.as_ref() == Some(&chain) || comment.starts_with(&prefix);

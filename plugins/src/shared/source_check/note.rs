@@ -9,13 +9,12 @@
 
 use std::net::IpAddr;
 
+use base::IpFamily;
 use netlink::Mac;
 use netlink::nft::Key;
+use netlink::raw::{ip, octets};
 
 use super::{Exemption, PodSources, PortOptions};
-
-const IPV4_LENGTH: u8 = 4;
-const IPV6_LENGTH: u8 = 16;
 
 /// The sources and options of an attachment without an exemption.
 pub struct Note {
@@ -33,16 +32,8 @@ impl Note {
         let mut bytes = vec![u8::from(options.is_quiet), u8::from(options.is_strict)];
         bytes.extend(sources.mac.bytes());
         for address in sources.addresses {
-            match address {
-                IpAddr::V4(address) => {
-                    bytes.push(IPV4_LENGTH);
-                    bytes.extend(address.octets());
-                }
-                IpAddr::V6(address) => {
-                    bytes.push(IPV6_LENGTH);
-                    bytes.extend(address.octets());
-                }
-            }
+            bytes.push(IpFamily::of(*address).bits() / 8);
+            bytes.extend(octets(*address));
         }
         Some(bytes)
     }
@@ -55,19 +46,9 @@ impl Note {
         let (mac, mut rest) = rest.split_first_chunk::<6>()?;
         let mut addresses = Vec::new();
         while let [length, behind @ ..] = rest {
-            match *length {
-                IPV4_LENGTH => {
-                    let (octets, next) = behind.split_first_chunk::<4>()?;
-                    addresses.push(IpAddr::from(*octets));
-                    rest = next;
-                }
-                IPV6_LENGTH => {
-                    let (octets, next) = behind.split_first_chunk::<16>()?;
-                    addresses.push(IpAddr::from(*octets));
-                    rest = next;
-                }
-                _ => return None,
-            }
+            let (address, next) = behind.split_at_checked(usize::from(*length))?;
+            addresses.push(ip(address)?);
+            rest = next;
         }
         Some(Self {
             options: PortOptions {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 use netlink::nft::FrameSource::{ArpFrame, ArpSender, Ipv4, Ipv6, NeighbourAdvertisement};
-use netlink::nft::{Chain, DynamicSet, Expr, FrameSource, Handle, Hook, Op, Transaction, Type};
+use netlink::nft::{DynamicSet, Expr, FrameSource, Handle, Hook, Op, Transaction, Type};
 
 use crate::shared::shared_table::{BRIDGE_TABLE as TABLE, TablePart};
 
@@ -160,10 +160,7 @@ pub fn create(transaction: &mut Transaction) {
             base_rules().into(),
         ),
     ] {
-        transaction.add_chain(&Chain { name, hook });
-        for rule in rules {
-            transaction.add_rule(name, rule, None);
-        }
+        transaction.add_chain_with_rules(name, hook, rules);
     }
 }
 

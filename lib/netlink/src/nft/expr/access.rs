@@ -3,13 +3,12 @@
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLA_F_NESTED;
-use netlink_packet_netfilter::nftables::{
-    Cmp, DataAttribute, Expressions, Lookup, MetaKey, Operator, Register,
-};
+use netlink_packet_netfilter::nftables::{Expressions, Lookup, MetaKey, Operator, Register};
 
 use super::{
     AddressField, Expr, ICMPV6, Op, ServiceKey, Step, TCP, address_length, attribute, compare,
-    encode_step, is_in_set, load_destination_port, load_meta, load_payload, load_payload_into,
+    comparison, encode_step, is_in_set, load_destination_port, load_meta, load_payload,
+    load_payload_into,
 };
 use crate::netfilter::{
     IP_CT_DIR_REPLY, NFT_CT_DIRECTION, NFT_LOOKUP_F_INV, NFT_PAYLOAD_NETWORK_HEADER,
@@ -103,9 +102,7 @@ impl Expr {
             family,
             by_address: true,
         };
-        Self::of_family(family)
-            .then(Self(key.load()))
-            .then(Self(vec![is_in_set(set)]))
+        Self::service_key_in_set(key, set)
     }
 
     /// `meta l4proto PROTOCOL th dport FIRST-LAST`. The full port range skips the port comparison,
@@ -115,8 +112,9 @@ impl Expr {
         let has_all_ports = first == 0 && last == u16::MAX;
         if !has_all_ports {
             steps.push(load_destination_port());
-            steps.push(compare_port(Operator::GreatherThanEqual, first));
-            steps.push(compare_port(Operator::LessThanEqual, last));
+            let [first, last] = [first, last].map(|port| port.to_be_bytes().to_vec());
+            steps.push(comparison(Operator::GreatherThanEqual, first));
+            steps.push(comparison(Operator::LessThanEqual, last));
         }
         Self(steps)
     }
@@ -195,13 +193,4 @@ impl Expr {
     pub fn counted(self) -> Self {
         self.then(Self(vec![Step::new("counter", Vec::new())]))
     }
-}
-
-fn compare_port(operator: Operator, port: u16) -> Step {
-    Expressions::Cmp(vec![
-        Cmp::SourceRegister(Register::Reg1),
-        Cmp::Op(operator),
-        Cmp::Data(DataAttribute::Value(port.to_be_bytes().to_vec())),
-    ])
-    .into()
 }

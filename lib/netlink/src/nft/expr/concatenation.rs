@@ -11,14 +11,13 @@ use super::rewrite::{IPV4_SOURCE, IPV6_SOURCE, load_original, load_reply};
 use super::{
     AddressField, DESTINATION_PORT_OFFSET, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_CT_PROTO_DST,
     NFT_DYNSET_OP_UPDATE, NFTA_DYNSET_OP, NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, PORT_LENGTH,
-    SOURCE_PORT_OFFSET, Step, address_length, attribute, encode_step, is_in_set, look_up, octets,
-    text_attribute,
+    SOURCE_PORT_OFFSET, Step, address_length, attribute, encode_step, is_in_set, load_payload_into,
+    look_up, octets, text_attribute,
 };
 use crate::netfilter::{
     NFT_NG_RANDOM, NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1,
     NFT_REG32_00, NFTA_BITWISE_DREG, NFTA_BITWISE_MASK, NFTA_BITWISE_SREG, NFTA_BITWISE_XOR,
-    NFTA_DATA_VALUE, NFTA_META_DREG, NFTA_META_KEY, NFTA_PAYLOAD_BASE, NFTA_PAYLOAD_DREG,
-    NFTA_PAYLOAD_LEN, NFTA_PAYLOAD_OFFSET,
+    NFTA_DATA_VALUE, NFTA_META_DREG, NFTA_META_KEY,
 };
 
 /// The length of [`KeyPart::Excerpt`] in bytes.
@@ -205,8 +204,10 @@ impl Concatenation {
         const NFT_CT_SRC_IP: u32 = 19;
         const NFT_CT_SRC_IP6: u32 = 21;
         let family = self.family;
+        let register = Register::from(at.register());
         let load_address = |field: AddressField| {
-            at.load_payload(
+            load_payload_into(
+                register,
                 NFT_PAYLOAD_NETWORK_HEADER,
                 field.offset(family),
                 address_length(family),
@@ -218,19 +219,26 @@ impl Concatenation {
             KeyPart::Source | KeyPart::MaskedSource(_) => load_address(AddressField::Source),
             KeyPart::Destination => load_address(AddressField::Destination),
             KeyPart::Protocol => at.load_meta(MetaKey::L4Proto),
-            KeyPart::Port => at.load_payload(
+            KeyPart::Port => load_payload_into(
+                register,
                 NFT_PAYLOAD_TRANSPORT_HEADER,
                 DESTINATION_PORT_OFFSET,
                 PORT_LENGTH,
             ),
-            KeyPart::SourcePort => at.load_payload(
+            KeyPart::SourcePort => load_payload_into(
+                register,
                 NFT_PAYLOAD_TRANSPORT_HEADER,
                 SOURCE_PORT_OFFSET,
                 PORT_LENGTH,
             ),
             KeyPart::Excerpt => {
                 let offset = KeyPart::excerpt_offset(family);
-                at.load_payload(NFT_PAYLOAD_NETWORK_HEADER, offset.into(), EXCERPT_LENGTH)
+                load_payload_into(
+                    register,
+                    NFT_PAYLOAD_NETWORK_HEADER,
+                    offset.into(),
+                    EXCERPT_LENGTH,
+                )
             }
             KeyPart::OriginalSource => load_original(ct_source, at.register()),
             KeyPart::OriginalDestination => load_original(ct_destination, at.register()),
@@ -254,17 +262,6 @@ impl Position {
         } else {
             NFT_REG32_00 + self.0
         }
-    }
-
-    /// Loads `length` bytes from `offset` in the header `base`.
-    fn load_payload(self, base: u32, offset: u32, length: u32) -> Step {
-        let fields = [
-            (NFTA_PAYLOAD_DREG, self.register()),
-            (NFTA_PAYLOAD_BASE, base),
-            (NFTA_PAYLOAD_OFFSET, offset),
-            (NFTA_PAYLOAD_LEN, length),
-        ];
-        encode_step("payload", &fields)
     }
 
     fn load_meta(self, key: MetaKey) -> Step {

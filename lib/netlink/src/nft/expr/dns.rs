@@ -15,13 +15,12 @@ use netlink_packet_netfilter::nftables::Register;
 
 use super::rewrite::{HeaderField, IPV4_DESTINATION, IPV4_SOURCE, UDP_DESTINATION, UDP_SOURCE};
 use super::{
-    Expr, NFT_NAT_SNAT, NFTA_CT_DIRECTION, NFTA_NAT_FAMILY, ORIGINAL_DIRECTION, Step,
-    UDP_HEADER_LENGTH, attribute, compare, encode_step, load_constant, load_destination_port,
-    load_payload, mask, nfproto, octets, set_bits,
+    Expr, NFT_NAT_SNAT, NFTA_CT_DIRECTION, ORIGINAL_DIRECTION, Step, UDP_HEADER_LENGTH, attribute,
+    compare, load_constant, load_destination_port, load_payload, mask, nat, octets, set_bits,
 };
 use crate::netfilter::{
     NFT_NAT_DNAT, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, NFTA_CT_KEY, NFTA_CT_SREG,
-    NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE,
+    NFTA_NAT_REG_PROTO_MIN,
 };
 
 const PORT: u16 = 53;
@@ -140,16 +139,12 @@ impl Expr {
     fn translate(kind: u32, address: IpAddr, port: Option<u16>) -> Self {
         let family = IpFamily::of(address);
         let mut steps = vec![load_constant(Register::Reg1, octets(address))];
-        let mut fields = vec![
-            (NFTA_NAT_TYPE, kind),
-            (NFTA_NAT_FAMILY, nfproto(family).into()),
-            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
-        ];
+        let mut ports = Vec::new();
         if let Some(port) = port {
             steps.push(load_constant(Register::Reg2, port.to_be_bytes().into()));
-            fields.push((NFTA_NAT_REG_PROTO_MIN, Register::Reg2.into()));
+            ports.push((NFTA_NAT_REG_PROTO_MIN, Register::Reg2.into()));
         }
-        steps.push(encode_step("nat", &fields));
+        steps.push(nat(kind, family, &ports));
         Self::of_family(family).then(Self(steps))
     }
 }

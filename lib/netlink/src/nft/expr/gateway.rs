@@ -9,10 +9,10 @@ use netlink_packet_netfilter::nftables::Register;
 
 use super::rewrite::load_reply;
 use super::{
-    AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, NFTA_NAT_FAMILY, Op, compare,
-    compare_with, encode_step, load_constant, mask, nfproto, octets,
+    AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, Op, compare, compare_with,
+    encode_step, load_constant, mask, nat, octets,
 };
-use crate::netfilter::{NFT_REG_1, NFTA_NAT_REG_ADDR_MIN, NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE};
+use crate::netfilter::{NFT_REG_1, NFTA_NAT_REG_PROTO_MIN};
 
 impl Expr {
     /// `rt ip nexthop ADDRESS`, or `rt ip6 nexthop`: matches routed packets by their gateway, or by
@@ -56,14 +56,9 @@ impl Expr {
     /// `snat ip to ip saddr`, or the same for IPv6: keeps all later NAT chains from translating
     /// the connection. The kernel still changes the source port if it clashes.
     pub fn keep_source(family: IpFamily) -> Self {
-        let fields = [
-            (NFTA_NAT_TYPE, NFT_NAT_SNAT),
-            (NFTA_NAT_FAMILY, nfproto(family).into()),
-            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
-        ];
         Self::of_family(family).then(Self(vec![
             AddressField::Source.load(family),
-            encode_step("nat", &fields),
+            nat(NFT_NAT_SNAT, family, &[]),
         ]))
     }
 
@@ -71,10 +66,7 @@ impl Expr {
     pub fn snat_to_ports(address: IpAddr, ports: &RangeInclusive<u16>) -> Self {
         const NFTA_NAT_REG_PROTO_MAX: u16 = 6;
         let family = IpFamily::of(address);
-        let fields = [
-            (NFTA_NAT_TYPE, NFT_NAT_SNAT),
-            (NFTA_NAT_FAMILY, nfproto(family).into()),
-            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
+        let registers = [
             (NFTA_NAT_REG_PROTO_MIN, Register::Reg2.into()),
             (NFTA_NAT_REG_PROTO_MAX, Register::Reg3.into()),
         ];
@@ -82,7 +74,7 @@ impl Expr {
             load_constant(Register::Reg1, octets(address)),
             load_constant(Register::Reg2, ports.start().to_be_bytes().into()),
             load_constant(Register::Reg3, ports.end().to_be_bytes().into()),
-            encode_step("nat", &fields),
+            nat(NFT_NAT_SNAT, family, &registers),
         ]))
     }
 }

@@ -5,13 +5,11 @@ use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    AddressField, DESTINATION_PORT_OFFSET, Expr, NFTA_FIB_F_DADDR, NFTA_NAT_FAMILY, Op,
-    PORT_LENGTH, RTN_LOCAL, Step, compare, encode_step, is_in_set, load_meta, load_meta_into,
-    load_payload_into, look_up, nfproto,
+    AddressField, DESTINATION_PORT_OFFSET, Expr, NFTA_FIB_F_DADDR, Op, PORT_LENGTH, RTN_LOCAL,
+    Step, compare, is_in_set, load_meta, load_meta_into, load_payload_into, look_up, nat,
 };
 use crate::netfilter::{
-    NFT_NAT_DNAT, NFT_PAYLOAD_TRANSPORT_HEADER, NFTA_FIB_F_IIF, NFTA_NAT_REG_ADDR_MIN,
-    NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_TYPE,
+    NFT_NAT_DNAT, NFT_PAYLOAD_TRANSPORT_HEADER, NFTA_FIB_F_IIF, NFTA_NAT_REG_PROTO_MIN,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,30 +75,20 @@ impl Expr {
     pub(super) fn dnat_by_map(family: IpFamily, map: &str) -> Self {
         // The lookup writes the address to the first registers, followed by the port.
         let port_register = family.choose(Register::Reg32_01, Register::Reg2);
-        let fields = [
-            (NFTA_NAT_TYPE, NFT_NAT_DNAT),
-            (NFTA_NAT_FAMILY, nfproto(family).into()),
-            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
-            (NFTA_NAT_REG_PROTO_MIN, port_register.into()),
-        ];
+        let port = [(NFTA_NAT_REG_PROTO_MIN, port_register.into())];
         Self(vec![
             look_up(map, Register::Reg1),
-            encode_step("nat", &fields),
+            nat(NFT_NAT_DNAT, family, &port),
         ])
     }
 
     /// `dnat ip to ip daddr map @MAP`, for an address-to-address map. The port is unchanged.
     pub fn address_dnat(family: IpFamily, map: &str) -> Self {
         let destination = AddressField::Destination.load(family);
-        let fields = [
-            (NFTA_NAT_TYPE, NFT_NAT_DNAT),
-            (NFTA_NAT_FAMILY, nfproto(family).into()),
-            (NFTA_NAT_REG_ADDR_MIN, Register::Reg1.into()),
-        ];
         Self::of_family(family).then(Self(vec![
             destination,
             look_up(map, Register::Reg1),
-            encode_step("nat", &fields),
+            nat(NFT_NAT_DNAT, family, &[]),
         ]))
     }
 }
