@@ -130,20 +130,21 @@ fn change_entries(
     }
 }
 
-/// Adds or deletes the `addresses` that belong to `family`, which is the set's family.
+/// Adds or deletes each address in the set of its family, which `set` names.
 pub fn change_addresses(
     transaction: &mut Transaction,
     operation: Operation,
-    family: IpFamily,
-    set: &str,
+    set: fn(IpFamily) -> &'static str,
     addresses: &BTreeSet<IpAddr>,
 ) {
-    let elements: Vec<Element> = addresses
-        .iter()
-        .filter(|address| IpFamily::of(**address) == family)
-        .map(|address| Key::from(*address).into())
-        .collect();
-    change(transaction, operation, set, &elements);
+    for family in IpFamily::ALL {
+        let elements: Vec<Element> = addresses
+            .iter()
+            .filter(|address| IpFamily::of(**address) == family)
+            .map(|address| Key::from(*address).into())
+            .collect();
+        change(transaction, operation, set(family), &elements);
+    }
 }
 
 pub fn change(
@@ -180,17 +181,11 @@ fn add_set(transaction: &mut Transaction, name: &SetName, elements: &Elements) {
 }
 
 fn numbered_address_type(family: IpFamily) -> Type {
-    match family {
-        IpFamily::Ipv4 => Type::Ipv4Numbered,
-        IpFamily::Ipv6 => Type::Ipv6Numbered,
-    }
+    family.choose(Type::Ipv4Numbered, Type::Ipv6Numbered)
 }
 
 fn numbered_service_type(family: IpFamily) -> Type {
-    match family {
-        IpFamily::Ipv4 => Type::Ipv4ServiceNumbered,
-        IpFamily::Ipv6 => Type::Ipv6ServiceNumbered,
-    }
+    family.choose(Type::Ipv4ServiceNumbered, Type::Ipv6ServiceNumbered)
 }
 
 /// The elements of an address or service set. Returns nothing for a network set, which is filled by

@@ -8,7 +8,6 @@
 //! therefore also blocks queries that `inet heddle_dns` has not redirected, which another name
 //! server would otherwise resolve.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use base::Protocol;
@@ -20,7 +19,7 @@ use node_host::resolver_files::DNS_PORT;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK, is_network_rule};
 use policy::{Changes, RuleSet};
 
-use crate::enforcement::compiled::{self, DENY, Operation};
+use crate::enforcement::compiled::{self, DENY, Operation, change_addresses};
 use crate::nft::log_limit;
 
 const PREROUTING: &str = "prerouting";
@@ -76,7 +75,7 @@ pub(super) fn fill(
     for family in IpFamily::ALL {
         transaction.add_set(member_set(family), Type::address(family));
     }
-    change_members(transaction, Operation::Add, &rules.known);
+    change_addresses(transaction, Operation::Add, member_set, &rules.known);
 
     // Evaluate every packet in the original direction, so that a rule change also ends existing
     // connections.
@@ -135,30 +134,23 @@ fn add_deny_rules(transaction: &mut Transaction, node: &FixedRuleInputs, log_gro
 /// Adds the operations for `changes` to the transaction. `rules` is the new rule set.
 pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &RuleSet) {
     compiled::update(transaction, changes, rules, is_network_rule);
-    change_members(transaction, Operation::Delete, &changes.removed_known);
-    change_members(transaction, Operation::Add, &changes.added_known);
+    change_addresses(
+        transaction,
+        Operation::Delete,
+        member_set,
+        &changes.removed_known,
+    );
+    change_addresses(
+        transaction,
+        Operation::Add,
+        member_set,
+        &changes.added_known,
+    );
 }
 
 /// The name of the set with the addresses of all members.
 fn member_set(family: IpFamily) -> &'static str {
     family.choose("members4", "members6")
-}
-
-/// Adds addresses to the member sets, or deletes them.
-fn change_members(
-    transaction: &mut Transaction,
-    operation: Operation,
-    addresses: &BTreeSet<IpAddr>,
-) {
-    for family in IpFamily::ALL {
-        compiled::change_addresses(
-            transaction,
-            operation,
-            family,
-            member_set(family),
-            addresses,
-        );
-    }
 }
 
 /// Adds the rules for DNS. `prerouting` lets queries to the name server's port 53 through. They are

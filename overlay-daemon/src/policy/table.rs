@@ -8,7 +8,7 @@ use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Transaction, T
 use node_api::names::POLICY_LOG_PREFIX;
 use policy::RuleSet;
 
-use crate::enforcement::compiled::{self, DENY, Operation, REFUSE, change};
+use crate::enforcement::compiled::{self, DENY, Operation, REFUSE, change, change_addresses};
 use crate::enforcement::grants;
 use crate::nft::{destinations, log_limit};
 
@@ -23,31 +23,20 @@ const UNKNOWN: &str = "unknown-pod";
 /// Enough for the packets that a few pods can log within the [`destinations`] timeout.
 const MAX_DESTINATIONS: u32 = 8192;
 
-/// The fixed sets of an address family.
-struct FixedSets {
-    family: IpFamily,
-    /// Addresses of local pods.
-    known: &'static str,
-    /// The local pod addresses that no policy selects.
-    unselected: &'static str,
-    /// Pairs of a local pod's address and itself, for hairpin traffic.
-    own: &'static str,
+/// The set of the addresses of local pods.
+fn known_set(family: IpFamily) -> &'static str {
+    family.choose("known4", "known6")
 }
 
-const FIXED_SETS: [FixedSets; 2] = [
-    FixedSets {
-        family: IpFamily::Ipv4,
-        known: "known4",
-        unselected: "unselected4",
-        own: "own4",
-    },
-    FixedSets {
-        family: IpFamily::Ipv6,
-        known: "known6",
-        unselected: "unselected6",
-        own: "own6",
-    },
-];
+/// The set of the local pod addresses that no policy selects.
+fn unselected_set(family: IpFamily) -> &'static str {
+    family.choose("unselected4", "unselected6")
+}
+
+/// The set of the pairs of a local pod's address and itself, for hairpin traffic.
+fn own_set(family: IpFamily) -> &'static str {
+    family.choose("own4", "own6")
+}
 
 /// What the fixed rules depend on.
 #[derive(Debug)]
@@ -84,10 +73,13 @@ pub(super) fn fill(
     known: &BTreeSet<IpAddr>,
     rules: &RuleSet,
 ) {
-    for sets in &FIXED_SETS {
-        transaction.add_set(sets.known, Type::address(sets.family));
-        transaction.add_set(sets.unselected, Type::address(sets.family));
-        transaction.add_set(sets.own, sets.family.choose(Type::Ipv4Pair, Type::Ipv6Pair));
+    for family in IpFamily::ALL {
+        transaction.add_set(known_set(family), Type::address(family));
+        transaction.add_set(unselected_set(family), Type::address(family));
+        transaction.add_set(
+            own_set(family),
+            family.choose(Type::Ipv4Pair, Type::Ipv6Pair),
+        );
     }
     if network.log_group.is_some() {
         log_limit::add_sets(transaction);
@@ -119,14 +111,14 @@ pub(super) fn change_known<'a>(
     operation: Operation,
     addresses: impl Iterator<Item = &'a IpAddr> + Clone,
 ) {
-    for sets in &FIXED_SETS {
+    for family in IpFamily::ALL {
         let (known, own): (Vec<Element>, Vec<Element>) = addresses
             .clone()
-            .filter(|address| IpFamily::of(**address) == sets.family)
+            .filter(|address| IpFamily::of(**address) == family)
             .map(|address| (Key::from(*address).into(), Key::pair(*address).into()))
             .unzip();
-        change(transaction, operation, sets.known, &known);
-        change(transaction, operation, sets.own, &own);
+        change(transaction, operation, known_set(family), &known);
+        change(transaction, operation, own_set(family), &own);
     }
 }
 
@@ -136,17 +128,8 @@ pub(super) fn change_unselected(
     old: &BTreeSet<IpAddr>,
     new: &BTreeSet<IpAddr>,
 ) {
-    for (operation, addresses) in [(Operation::Delete, old - new), (Operation::Add, new - old)] {
-        for sets in &FIXED_SETS {
-            compiled::change_addresses(
-                transaction,
-                operation,
-                sets.family,
-                sets.unselected,
-                &addresses,
-            );
-        }
-    }
+    change_addresses(transaction, Operation::Delete, unselected_set, &(old - new));
+    change_addresses(transaction, Operation::Add, unselected_set, &(new - old));
 }
 
 /// Prefilters that match the forwarded packets which the [`PODS`] chain might stop. Any other
@@ -155,9 +138,8 @@ fn prefilters(network: &LocalNetwork) -> Vec<Expr> {
     if network.has_stray_pods {
         return vec![Expr::default()];
     }
-    let [ipv4, ipv6] = &FIXED_SETS;
     let of_range = |&cidr: &IpNetwork| {
-        let set = IpFamily::of(cidr.ip()).choose(ipv4, ipv6).unselected;
+        let set = unselected_set(IpFamily::of(cidr.ip()));
         [
             Expr::may_come_from(cidr).then(Expr::source_missing_in_set(cidr, set)),
             Expr::may_go_to(cidr).then(Expr::destination_missing_in_set(cidr, set)),
@@ -183,17 +165,17 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     for packets in prefilters(network) {
         rules.push((FORWARD, packets.then(Expr::goto(PODS))));
     }
-    for sets in &FIXED_SETS {
+    for family in IpFamily::ALL {
         // These rules jump to the egress chain of the source, and to the ingress chain of the
         // destination.
-        let [from, to] = compiled::jumps(sets.family);
-        let from_known = Expr::source_in_set(sets.family, sets.known);
+        let [from, to] = compiled::jumps(family);
+        let from_known = Expr::source_in_set(family, known_set(family));
         let cidrs = network.pod_cidrs.iter();
-        for cidr in cidrs.filter(|cidr| IpFamily::of(cidr.ip()) == sets.family) {
+        for cidr in cidrs.filter(|cidr| IpFamily::of(cidr.ip()) == family) {
             // Pods that have not been admitted.
             let unknown = [
-                Expr::source_missing_in_set(*cidr, sets.known),
-                Expr::destination_missing_in_set(*cidr, sets.known),
+                Expr::source_missing_in_set(*cidr, known_set(family)),
+                Expr::destination_missing_in_set(*cidr, known_set(family)),
             ];
             rules.extend(unknown.map(|rule| (PODS, rule.then(Expr::goto(UNKNOWN)))));
         }
@@ -228,8 +210,8 @@ fn verdict_rules(reset: ServiceReset) -> Vec<(&'static str, Expr)> {
     let mut rules = Vec::new();
     // NetworkPolicies do not apply to a pod that reaches itself through a Service.
     // ClusterNetworkPolicies of the other direction still do.
-    for sets in &FIXED_SETS {
-        let hairpin = Expr::addresses_in_set(sets.family, sets.own);
+    for family in IpFamily::ALL {
+        let hairpin = Expr::addresses_in_set(family, own_set(family));
         rules.push((REFUSE, hairpin.then(Expr::return_from_chain())));
     }
     for chain in [REFUSE, DENY] {

@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-use netlink::nft::{
-    Chain, Concatenation, DynamicSet, Expr, Hook, IpFamily, KeyPart, Op, Transaction, Type,
-};
+use netlink::nft::{Chain, Concatenation, DynamicSet, Expr, Hook, IpFamily, KeyPart, Op, Type};
 use node_api::config::Config;
 use tracing::debug;
 
@@ -94,8 +92,8 @@ impl AnswerTable {
             // A table without pods has no queue rules, so it cannot be patched.
             Some(written) if self.table.is_intact() && !written.is_empty() => {
                 self.table.patch(|transaction| {
-                    change_pods(transaction, Operation::Delete, &(&written - pods));
-                    change_pods(transaction, Operation::Add, &(pods - &written));
+                    change_addresses(transaction, Operation::Delete, pod_set, &(&written - pods));
+                    change_addresses(transaction, Operation::Add, pod_set, &(pods - &written));
                 })?;
             }
             _ => self.replace_with_any_queue(pods)?,
@@ -155,7 +153,7 @@ impl AnswerTable {
             for (chain, rule) in rules {
                 transaction.add_rule(chain, rule, None);
             }
-            change_pods(transaction, Operation::Add, pods);
+            change_addresses(transaction, Operation::Add, pod_set, pods);
         })
     }
 
@@ -220,13 +218,7 @@ impl AnswerTable {
     }
 }
 
-/// Adds or deletes pods in the sets that select whose answers are held.
-fn change_pods(transaction: &mut Transaction, operation: Operation, pods: &BTreeSet<IpAddr>) {
-    for family in IpFamily::ALL {
-        change_addresses(transaction, operation, family, pod_set(family), pods);
-    }
-}
-
+/// The set of the pods whose answers are held.
 fn pod_set(family: IpFamily) -> &'static str {
     family.choose("pods4", "pods6")
 }
