@@ -211,10 +211,10 @@ fn open_event_loop(
         enforcer.clone(),
     ));
     let report = move |connections| on_dump.send(PolicyInput::UdpConnections(connections));
+    let paths = state.shared::<SharedFlowTable>();
     let host = KernelHost {
-        connections: ConnectionEnforcer::start(state.shared::<SharedFlowTable>(), report)
-            .map_err(cannot_start)?
-            .with_names(state.shared()),
+        connections: ConnectionEnforcer::start(paths, state.shared(), report)
+            .map_err(cannot_start)?,
         answers: Answers::new(
             config,
             Arc::clone(&learner),

@@ -4,14 +4,7 @@
 use std::sync::Arc;
 
 use domain_rules::AnswerStore;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// A handle to the answer store. All clones refer to the same answer store.
-#[derive(Clone, Debug, Default)]
-pub struct SharedAnswerStore(Arc<Mutex<AnswerStore>>);
-
-impl SharedAnswerStore {
-    pub fn lock(&self) -> MutexGuard<'_, AnswerStore> {
-        self.0.lock()
-    }
-}
+pub type SharedAnswerStore = Arc<Mutex<AnswerStore>>;

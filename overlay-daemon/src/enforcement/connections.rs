@@ -49,12 +49,14 @@ pub struct ConnectionEnforcer {
 }
 
 impl ConnectionEnforcer {
-    /// Starts the thread. It calls `report` with each dump of the UDP connections.
+    /// Starts the thread. It calls `report` with each dump of the UDP connections. Rules with
+    /// domain names are evaluated with the DNS answers in `answer_store`.
     ///
     /// # Errors
     /// If the socket or the thread cannot be created.
     pub fn start(
         paths: impl Bypass + 'static,
+        answer_store: SharedAnswerStore,
         report: impl Fn(Vec<Connection>) + Send + 'static,
     ) -> std::io::Result<Self> {
         let (requests, receiver) = sync_channel(1);
@@ -65,16 +67,8 @@ impl ConnectionEnforcer {
             conntrack,
             requests,
             ended: BTreeSet::new(),
-            answer_store: SharedAnswerStore::default(),
-        })
-    }
-
-    /// Uses the DNS answers in `answer_store` to evaluate rules with domain names.
-    pub fn with_names(self, answer_store: SharedAnswerStore) -> Self {
-        Self {
             answer_store,
-            ..self
-        }
+        })
     }
 
     /// Must be called after each committed change of the rules; `changes` is `None` if the whole

@@ -62,8 +62,15 @@ async fn respond(
         results.push(add_selectors(&client, kind, path, &mut found).await);
     }
     let mut backends = HashSet::new();
-    results.push(add_backends(&client, &mut backends).await);
-    results.push(add_entrances(&client, &backends, &mut found).await);
+    let ingresses = list(&client, INGRESSES, |namespace, _, spec| {
+        backends.extend(backends_of(namespace, spec));
+    });
+    results.push(ingresses.await);
+    let services = list(&client, ApiService::KIND, |namespace, name, spec| {
+        let of_service = entrances(namespace, name, spec, &backends);
+        found.entrances.extend(of_service);
+    });
+    results.push(services.await);
     results.push(add_api_servers(&client, &mut found).await);
     found.problems = results
         .into_iter()
@@ -90,29 +97,6 @@ async fn add_selectors(
             Ok(selector) => found.selectors.push((namespace.into(), workload, selector)),
             Err(error) => debug!(%error, namespace, name, "ignored the selector of a {kind}"),
         }
-    })
-    .await
-}
-
-async fn add_backends(
-    client: &Client,
-    backends: &mut HashSet<IngressTarget>,
-) -> Result<(), ApiError> {
-    list(client, INGRESSES, |namespace, _, spec| {
-        backends.extend(backends_of(namespace, spec));
-    })
-    .await
-}
-
-async fn add_entrances(
-    client: &Client,
-    backends: &HashSet<IngressTarget>,
-    found: &mut ClusterFacts,
-) -> Result<(), ApiError> {
-    list(client, ApiService::KIND, |namespace, name, spec| {
-        found
-            .entrances
-            .extend(entrances(namespace, name, spec, backends));
     })
     .await
 }

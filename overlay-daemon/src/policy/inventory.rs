@@ -126,7 +126,7 @@ impl Inventory {
             self.compile_pods(&released);
         }
         if let Some(mut peer) = peer {
-            self.shared.share_node(&mut peer);
+            self.shared.nodes.share(&mut peer);
             self.store.peers.insert(uid.clone(), peer);
         } else {
             self.store.peers.remove(&uid);

@@ -1,8 +1,6 @@
 //! Interns the namespaces, labels, ports and node names that many pods have in common. This saves
 //! more than half of the memory for a pod.
 
-use std::sync::Arc;
-
 use node_api::Interner;
 use policy::{Labels, NamedPort, Pod};
 
@@ -11,8 +9,8 @@ pub(super) struct SharedParts {
     namespaces: Interner<str>,
     labels: Interner<Labels>,
     ports: Interner<[NamedPort]>,
-    nodes: Interner<str>,
-    workloads: Interner<::flows::Workload>,
+    pub nodes: Interner<str>,
+    pub workloads: Interner<::flows::Workload>,
 }
 
 impl SharedParts {
@@ -21,13 +19,5 @@ impl SharedParts {
         self.namespaces.share(&mut pod.namespace);
         self.labels.share(&mut pod.labels);
         self.ports.share(&mut pod.ports);
-    }
-
-    pub fn share_node(&mut self, name: &mut Arc<str>) {
-        self.nodes.share(name);
-    }
-
-    pub fn share_workload(&mut self, workload: &mut Arc<::flows::Workload>) {
-        self.workloads.share(workload);
     }
 }

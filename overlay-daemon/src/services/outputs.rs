@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use nix::errno::Errno;
 use node_api::status::Warning;
 use node_api::{Problem, Severity};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use services::{Compiler, HealthCheck};
 
 use super::ABOUT;
@@ -77,11 +77,4 @@ impl BlockedPorts {
 }
 
 /// The compiler. While it is locked, no change reaches the kernel.
-#[derive(Clone, Debug, Default)]
-pub(super) struct SharedCompiler(Arc<Mutex<Compiler>>);
-
-impl SharedCompiler {
-    pub fn lock(&self) -> MutexGuard<'_, Compiler> {
-        self.0.lock()
-    }
-}
+pub(super) type SharedCompiler = Arc<Mutex<Compiler>>;

@@ -126,7 +126,7 @@ impl Inventory {
         is_terminating: bool,
     ) {
         if let Some(mut workload) = workload {
-            self.shared.share_workload(&mut workload);
+            self.shared.workloads.share(&mut workload);
             self.store.workloads.insert(uid.clone(), workload);
         } else {
             self.store.workloads.remove(uid);
