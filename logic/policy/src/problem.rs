@@ -5,18 +5,13 @@ use std::sync::Arc;
 
 /// An invalid part of a policy. The ingress or egress rule that contains it allows nothing; all
 /// other rules still apply.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{policy}: {field}: {reason}")]
 pub struct PolicyProblem {
     pub policy: PolicyName,
     /// The field, such as `spec.ingress[0].ports[1]`.
     pub field: String,
     pub reason: Reason,
-}
-
-impl fmt::Display for PolicyProblem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}: {}", self.policy, self.field, self.reason)
-    }
 }
 
 /// Displayed as `namespace/name` or `ClusterNetworkPolicy/name`.

@@ -55,7 +55,7 @@ pub use element::{Element, Group, MAX_ENDPOINTS, Parameter};
 pub use extract::{Extract, PortUse, Unused};
 pub use model::{
     Endpoint, Environment, Key, PortSpec, Protocol, Service, ServicePort, Slice, TrafficPolicy,
-    namespace_of, within,
+    is_host, namespace_of, within,
 };
 pub use problem::ServiceProblem;
 pub use route::{Frontend, FrontendKind, OtherPorts, Route};

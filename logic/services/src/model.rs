@@ -193,7 +193,7 @@ pub fn within(ranges: &[IpNetwork], address: IpAddr) -> bool {
 }
 
 /// Whether `address` can be another host's unicast address.
-pub(crate) fn is_host(address: IpAddr) -> bool {
+pub fn is_host(address: IpAddr) -> bool {
     let is_special = match address {
         IpAddr::V4(v4) => v4.is_broadcast(),
         IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),

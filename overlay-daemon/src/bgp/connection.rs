@@ -7,10 +7,11 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_util::ticks;
 use bgp::{Failure, Session};
 use socket2::SockRef;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 /// How long to keep the connection open so that the peer can receive our reason for closing the
@@ -79,10 +80,7 @@ pub(super) async fn close(session: &mut Session, stream: TcpStream) {
 
 /// Waits for the session's next timer, or forever if it has none.
 pub(super) async fn wait_for_timer(session: &Session) {
-    match session.next_timer() {
-        Some(timer) => sleep_until(timer.into()).await,
-        None => std::future::pending().await,
-    }
+    ticks::until(session.next_timer().map(Instant::from)).await;
 }
 
 /// The time on tokio's clock, which tests can pause.

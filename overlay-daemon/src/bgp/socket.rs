@@ -1,11 +1,11 @@
 //! BGP socket options: MD5 signatures (RFC 2385), TTL security (RFC 5082) and the source address.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use base::IpFamily;
+use base::{IpFamily, all_addresses};
 use nix::libc;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::setsockopt;
@@ -91,7 +91,8 @@ pub(super) fn source(peer: &BgpPeer, uplink: Option<&str>) -> io::Result<SocketA
     } else {
         0
     };
-    let ip = peer.source_address.unwrap_or(unspecified(family(peer)));
+    let unspecified = all_addresses(family(peer)).ip();
+    let ip = peer.source_address.unwrap_or(unspecified);
     Ok(with_scope(ip, 0, scope))
 }
 
@@ -124,7 +125,7 @@ pub(super) fn listen<'a>(
             set_max_ttl(&socket, family)?;
         }
     }
-    socket.bind(SocketAddr::new(unspecified(family), PORT))?;
+    socket.bind(SocketAddr::new(all_addresses(family).ip(), PORT))?;
     socket.listen(BACKLOG)
 }
 
@@ -157,13 +158,6 @@ pub(super) fn allow_foreign_source(stream: &TcpStream) -> nix::Result<()> {
 
 pub(super) fn family(peer: &BgpPeer) -> IpFamily {
     IpFamily::of(peer.address.ip)
-}
-
-fn unspecified(family: IpFamily) -> IpAddr {
-    match family {
-        IpFamily::Ipv4 => Ipv4Addr::UNSPECIFIED.into(),
-        IpFamily::Ipv6 => Ipv6Addr::UNSPECIFIED.into(),
-    }
 }
 
 fn new_socket(family: IpFamily) -> io::Result<TcpSocket> {

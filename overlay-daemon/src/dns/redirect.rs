@@ -113,17 +113,10 @@ fn redirect_docker(transaction: &mut Transaction, server: SocketAddr) {
 /// redirected there too.
 fn redirect_port(transaction: &mut Transaction, gateway: IpAddr, port: u16) {
     let family = IpFamily::of(gateway);
-    let map = match family {
-        IpFamily::Ipv4 => DataMap {
-            name: "servers-v4",
-            key: Type::Ipv4Service,
-            value: Type::Ipv4AddressPort,
-        },
-        IpFamily::Ipv6 => DataMap {
-            name: "servers-v6",
-            key: Type::Ipv6Service,
-            value: Type::Ipv6AddressPort,
-        },
+    let map = DataMap {
+        name: family.choose("servers-v4", "servers-v6"),
+        key: family.choose(Type::Ipv4Service, Type::Ipv6Service),
+        value: family.choose(Type::Ipv4AddressPort, Type::Ipv6AddressPort),
     };
     transaction.add_map(&map);
     let mut addresses = Vec::new();

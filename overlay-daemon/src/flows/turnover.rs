@@ -5,8 +5,9 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_util::ticks;
 use node_api::{Node, overlay_addresses};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::records::SharedRecords;
 use crate::core::State;
@@ -29,8 +30,7 @@ pub(super) async fn run(state: State) -> Infallible {
         let settled = newcomers.first().map(|(time, _)| *time);
         tokio::select! {
             Ok(()) = membership.changed() => {}
-            () = sleep_until(settled.unwrap_or_else(Instant::now)), if settled.is_some() => {}
-            else => return std::future::pending().await,
+            () = ticks::until(settled) => {}
         }
         let before = known;
         known = membership.borrow().nodes.clone();

@@ -243,9 +243,6 @@ impl ClusterAddresses {
 /// Whether an answer may open this address. Link-local addresses are excluded because they include
 /// cloud metadata services.
 fn is_ordinary(address: IpAddr) -> bool {
-    let is_special = match address {
-        IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
-    };
-    !(is_special || address.is_loopback() || address.is_multicast() || address.is_unspecified())
+    let is_link_local = matches!(address, IpAddr::V4(v4) if v4.is_link_local());
+    services::is_host(address) && !is_link_local
 }
