@@ -196,7 +196,7 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
     n3.heddle(&join(&fresh, "n3")).ok()?;
     let joined = config(n3)?;
     ensure!(
-        joined.ends_with("# Mine.\ngrace_seconds = 77\n"),
+        joined.starts_with("# Mine.\ngrace_seconds = 77\n"),
         "{joined}"
     );
     ensure!(
