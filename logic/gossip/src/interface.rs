@@ -203,23 +203,23 @@ pub enum Input {
     },
     /// The process is about to exit: store the records that are not on disk yet.
     Flush,
-    /// The time returned by [`crate::Gossip::next_tick`] has been reached.
+    /// The time returned by [`crate::Machine::next_tick`] has been reached.
     Tick,
     /// The addresses of the electors changed, because their names resolve to other addresses. No
     /// effect on a list that a command has set.
     SetElectors(Vec<SocketAddr>),
     /// Propose the nodes at these addresses as the next list for the whole cluster. See
-    /// [`crate::Gossip::check_electors`].
+    /// [`crate::Machine::check_electors`].
     ChangeElectors(Vec<SocketAddr>),
     /// Make the nodes at these addresses the electors without the consent of the current electors.
-    /// See [`crate::Gossip::check_forced_electors`].
+    /// See [`crate::Machine::check_forced_electors`].
     ForceElectors(Vec<SocketAddr>),
     /// This node is about to leave: propose an automatic list without it.
     Resign,
     /// The hostname configured as this node's public address resolves to a new address.
     SetPublicAddress(IpAddr),
     /// Replace the encryption keys of all nodes by this one, or finish an interrupted rotation. See
-    /// [`crate::Gossip::check_rotation`].
+    /// [`crate::Machine::check_rotation`].
     RotateKey(Key, AbsentNodes),
     /// The names of the peers that the overlay's probes confirm to be up. Gossip slows down while
     /// this set matches the running peers.
@@ -234,7 +234,7 @@ pub enum Input {
     /// when no other slot is left.
     Forget(String),
     /// Test whether the members that a newcomer would replace still answer. See
-    /// [`crate::Gossip::predecessor`].
+    /// [`crate::Machine::predecessor`].
     Examine(Newcomer),
     /// Let an examined newcomer replace the members that do not answer.
     Admit(Newcomer),
@@ -300,7 +300,7 @@ fn listed(items: &[impl ToString]) -> String {
 }
 
 /// An action for the driver. Actions must be carried out in order, before
-/// [`crate::Gossip::may_assign_addresses`] is evaluated again.
+/// [`crate::Machine::may_assign_addresses`] is evaluated again.
 #[derive(Clone, Debug)]
 pub enum Output {
     Send {
@@ -319,7 +319,7 @@ pub enum Output {
     /// together, only the last state needs to be written, before everything that follows the first
     /// one. [`crate::StateWriter`] implements this.
     Store(Box<PersistentState>),
-    /// The result of [`crate::Gossip::nodes`] or [`crate::Gossip::claim`] may have changed.
+    /// The result of [`crate::Machine::nodes`] or [`crate::Machine::claim`] may have changed.
     Changed,
 }
 

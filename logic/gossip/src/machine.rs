@@ -233,7 +233,7 @@ impl Machine {
         self.finish(now)
     }
 
-    /// See [`crate::Gossip::next_tick`].
+    /// When [`Input::Tick`] is due, by the monotonic clock.
     pub fn next_tick(&self) -> Duration {
         if self.has_left {
             return Duration::MAX;
@@ -251,17 +251,17 @@ impl Machine {
         .fold(Duration::MAX, Duration::min)
     }
 
-    /// See [`crate::Gossip::nodes`].
+    /// All nodes that are not forgotten, including this one, sorted by name.
     pub fn nodes(&self) -> impl Iterator<Item = &Member> {
         self.roster.members()
     }
 
-    /// See [`crate::Gossip::claim`].
+    /// State of this node's claim as of the last input.
     pub fn claim(&self) -> ClaimState {
         self.claim
     }
 
-    /// See [`crate::Gossip::may_assign_addresses`].
+    /// Whether new pods may get addresses of the held slot now.
     pub fn may_assign_addresses(&self, now: Time) -> bool {
         !self.may_be_clone() && self.owner.may_assign_addresses(now.monotonic)
     }
@@ -276,7 +276,8 @@ impl Machine {
         self.outdated.dropped_datagrams()
     }
 
-    /// See [`crate::Gossip::outdated_peers`].
+    /// The sorted names of the nodes whose datagrams were recently dropped because their release is
+    /// too old, and that have been neither upgraded nor forgotten since.
     pub fn outdated_peers(&self, now: Time) -> Vec<&str> {
         self.outdated.names(&self.roster, now)
     }

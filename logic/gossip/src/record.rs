@@ -129,13 +129,13 @@ impl Record {
     /// Hash of name, key and version. Nodes compare it in digests, so its input and their order are
     /// part of the protocol.
     pub fn hash(&self) -> u32 {
-        let mut hash = Fnv::new();
-        hash.write(self.node.name.as_bytes());
-        hash.write(self.key.bytes());
         let (session, version) = self.stamp();
-        hash.write(&session.to_be_bytes());
-        hash.write(&version.to_be_bytes());
-        let hash = hash.finish();
+        let hash = fnv(&[
+            self.node.name.as_bytes(),
+            self.key.bytes(),
+            &session.to_be_bytes(),
+            &version.to_be_bytes(),
+        ]);
         // Folds the upper half into the lower one.
         (hash ^ (hash >> 32)) as u32
     }
@@ -159,34 +159,20 @@ pub struct Identity {
 
 /// Hash of a node name, identical on all nodes.
 pub fn name_hash(name: &str) -> u64 {
-    let mut hash = Fnv::new();
-    hash.write(name.as_bytes());
-    hash.finish()
+    fnv(&[name.as_bytes()])
 }
 
 /// FNV-1a followed by the finalizer of MurmurHash3. Not collision resistant: only members can
 /// choose the input.
-struct Fnv(u64);
-
-impl Fnv {
-    /// Starts with the offset basis of the 64-bit FNV hash.
-    fn new() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
+fn fnv(parts: &[&[u8]]) -> u64 {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0000_0100_0000_01b3;
+    let mut hash = OFFSET_BASIS;
+    for byte in parts.iter().copied().flatten() {
+        hash = (hash ^ u64::from(*byte)).wrapping_mul(PRIME);
     }
-
-    /// Adds bytes as FNV-1a does: XOR, then multiplication by the 64-bit FNV prime.
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
-    }
-
-    /// Mixes the bits with MurmurHash3's `fmix64`, so that each part of the result depends on all
-    /// input.
-    fn finish(self) -> u64 {
-        let mut hash = self.0;
-        hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
-        hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
-        hash ^ (hash >> 33)
-    }
+    // MurmurHash3's `fmix64` makes each part of the result depend on all input.
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    hash ^ (hash >> 33)
 }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use feature_types::members::TRANSIT_BITS;
 pub use feature_types::members::TRANSIT_PREFIX as PREFIX;
-use ipnetwork::{IpNetwork, Ipv6Network};
+use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::signature::PublicKey;
@@ -51,7 +51,7 @@ impl Lane {
 
     /// The addresses of all nodes on the lane.
     pub fn range(self) -> IpNetwork {
-        network(self.bits(), 64)
+        base::with_prefix(Ipv6Addr::from_bits(self.bits()).into(), 64)
     }
 
     /// The lane's addresses without a node id: prefix and lane in the upper 64 bits.
@@ -78,13 +78,5 @@ pub fn is_private(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => v4.is_private() || matches!(v4.octets(), [100, 64..128, ..]),
         IpAddr::V6(v6) => v6.is_unique_local(),
-    }
-}
-
-/// The IPv6 network with this address. `length` must be at most 128.
-const fn network(bits: u128, length: u8) -> IpNetwork {
-    match Ipv6Network::new_checked(Ipv6Addr::from_bits(bits), length) {
-        Some(network) => IpNetwork::V6(network),
-        None => unreachable!(),
     }
 }

@@ -8,18 +8,12 @@ mod members;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Deref;
 use std::time::Duration;
 
-use crate::claim::ClaimState;
-use crate::interface::{
-    AbsentNodes, Electors, Input, Member, NameConflict, Output, PersistentState, Refusal,
-    RotationProgress, Settings, Time,
-};
-use crate::keyring::Keyring;
+use crate::interface::{Input, Output, PersistentState, Settings, Time};
 use crate::machine::Machine;
-use crate::record::Record;
 use crate::seal::{Opened, Rejected, Seal};
-use crate::signature::PrivateKey;
 
 /// How long the sender of a datagram that cannot be opened is remembered.
 const MISMATCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -252,109 +246,6 @@ impl Gossip {
             .map(|(address, (mismatch, _))| (*address, *mismatch))
     }
 
-    /// The address to which this node sends a member's gossip: either the member's gossip address
-    /// or its address in the other family.
-    pub fn dialed_address(&self, member: &Member) -> SocketAddr {
-        self.machine.dialed_address(member)
-    }
-
-    /// The address at which a peer saw this node within the last minute, unless it is one of this
-    /// node's local or public addresses.
-    pub fn seen_at(&self, now: Time) -> Option<IpAddr> {
-        self.machine.seen_at(now)
-    }
-
-    pub fn record(&self) -> &Record {
-        self.machine.record()
-    }
-
-    /// The sorted names of the nodes whose datagrams were recently dropped because their release is
-    /// too old, and that have been neither upgraded nor forgotten since.
-    pub fn outdated_peers(&self, now: Time) -> Vec<&str> {
-        self.machine.outdated_peers(now)
-    }
-
-    /// When [`Input::Tick`] is due, by the monotonic clock.
-    pub fn next_tick(&self) -> Duration {
-        self.machine.next_tick()
-    }
-
-    /// All nodes that are not forgotten, including this one, sorted by name.
-    pub fn nodes(&self) -> impl Iterator<Item = &Member> {
-        self.machine.nodes()
-    }
-
-    /// This node's signing key.
-    pub fn private_key(&self) -> &PrivateKey {
-        self.machine.private_key()
-    }
-
-    /// State of this node's claim as of the last input.
-    pub fn claim(&self) -> ClaimState {
-        self.machine.claim()
-    }
-
-    /// Whether new pods may get addresses of the held slot now.
-    pub fn may_assign_addresses(&self, now: Time) -> bool {
-        self.machine.may_assign_addresses(now)
-    }
-
-    /// Whether another node uses this node's name.
-    pub fn name_conflict(&self) -> Option<NameConflict> {
-        self.machine.name_conflict()
-    }
-
-    /// Whether this node's state came from a process at another address that may still be running.
-    /// If so, the claim must not be used.
-    pub fn may_be_clone(&self) -> bool {
-        self.machine.may_be_clone()
-    }
-
-    /// The active encryption keys.
-    pub fn keyring(&self) -> &Keyring {
-        self.machine.keyring()
-    }
-
-    /// The state of the last [`Input::RotateKey`].
-    pub fn rotation_progress(&self) -> &RotationProgress {
-        self.machine.rotation_progress()
-    }
-
-    /// Checks that all members can take part in an [`Input::RotateKey`].
-    pub fn check_rotation(&self, absent: AbsentNodes) -> Result<(), Refusal> {
-        self.machine.check_rotation(absent)
-    }
-
-    /// Checks that an [`Input::ChangeElectors`] can complete and leaves a working cluster.
-    pub fn check_electors(&self, addresses: &[SocketAddr], now: Time) -> Result<(), Refusal> {
-        self.machine.check_electors(addresses, now)
-    }
-
-    /// Checks that an [`Input::ForceElectors`] leaves a working cluster.
-    pub fn check_forced_electors(&self, addresses: &[SocketAddr]) -> Result<(), Refusal> {
-        self.machine.check_forced_electors(addresses)
-    }
-
-    /// Checks that this node may leave by [`Input::Retire`].
-    pub fn check_retirement(&self, now: Time) -> Result<(), Refusal> {
-        self.machine.check_retirement(now)
-    }
-
-    /// Whether the nodes at these addresses are the current electors.
-    pub fn has_electors(&self, addresses: &[SocketAddr]) -> bool {
-        self.machine.has_electors(addresses)
-    }
-
-    /// The current gossip address of the elector in a seat.
-    pub fn locate(&self, seat: SocketAddr) -> SocketAddr {
-        self.machine.locate(seat)
-    }
-
-    /// The current electors and their availability.
-    pub fn electors(&self, now: Time) -> Electors {
-        self.machine.electors(now)
-    }
-
     pub fn counters(&self) -> Counters {
         Counters {
             version: self.counters.version + self.machine.outdated_datagrams(),
@@ -362,5 +253,15 @@ impl Gossip {
             wrong_sender: self.counters.wrong_sender + self.machine.wrong_sender(),
             ..self.counters
         }
+    }
+}
+
+/// Gives access to the machine's queries. There is no `DerefMut`, so inputs can't bypass the
+/// encryption.
+impl Deref for Gossip {
+    type Target = Machine;
+
+    fn deref(&self) -> &Machine {
+        &self.machine
     }
 }

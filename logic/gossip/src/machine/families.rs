@@ -30,7 +30,8 @@ impl Machine {
         self.prefer_other(address, other)
     }
 
-    /// See [`crate::Gossip::dialed_address`].
+    /// The address to which this node sends a member's gossip: either the member's gossip address
+    /// or its address in the other family.
     pub fn dialed_address(&self, member: &Member) -> SocketAddr {
         if self.avoids(member.address) {
             self.prefer_other(member.address, member.other_address())

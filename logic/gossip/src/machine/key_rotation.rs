@@ -20,12 +20,12 @@ use crate::transit::{Lane, NodeId};
 use crate::wire::{KeyMessage, Message};
 
 impl Machine {
-    /// See [`crate::Gossip::keyring`].
+    /// The active encryption keys.
     pub fn keyring(&self) -> &Keyring {
         &self.keyring
     }
 
-    /// See [`crate::Gossip::rotation_progress`].
+    /// The state of the last [`crate::Input::RotateKey`].
     pub fn rotation_progress(&self) -> &RotationProgress {
         self.coordinator.progress()
     }

@@ -15,12 +15,13 @@ use crate::parts::conflicts::Evidence;
 use crate::wire::Message;
 
 impl Machine {
-    /// See [`crate::Gossip::name_conflict`].
+    /// Whether another node uses this node's name.
     pub fn name_conflict(&self) -> Option<NameConflict> {
         self.conflicts.verdict(&self.swim, &self.owner)
     }
 
-    /// See [`crate::Gossip::may_be_clone`].
+    /// Whether this node's state came from a process at another address that may still be running.
+    /// If so, the claim must not be used.
     pub fn may_be_clone(&self) -> bool {
         self.conflicts.is_on_probation()
     }

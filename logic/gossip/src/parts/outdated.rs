@@ -63,7 +63,7 @@ impl OutdatedPeers {
         self.dropped_datagrams
     }
 
-    /// See [`crate::Gossip::outdated_peers`].
+    /// See [`crate::Machine::outdated_peers`].
     pub fn names(&self, roster: &Roster, now: Time) -> Vec<&str> {
         let is_listed = |name: &str, noted: &OutdatedSession| {
             let is_resolved = roster.known_record(name).is_some_and(|record| {

@@ -1,32 +1,12 @@
-//! The part of [`Gossip`] for members that return, are replaced or were removed.
+//! The part of [`Gossip`] for members that have missed a key rotation.
 
 use std::net::SocketAddr;
 
 use super::Gossip;
-use crate::interface::{Arrival, Newcomer, Output, Predecessor, Time};
+use crate::interface::{Output, Time};
 use crate::seal::Opened;
-use crate::signature::PublicKey;
 
 impl Gossip {
-    /// Whether the node with this key has left the cluster or was removed from it.
-    pub fn is_removed(&self, key: PublicKey) -> bool {
-        self.machine.is_removed(key)
-    }
-
-    /// Whether the named node is a member, or the last node with this name was one.
-    pub fn knows(&self, name: &str) -> bool {
-        self.machine.knows(name)
-    }
-
-    pub fn arrival(&self) -> Arrival {
-        self.machine.arrival()
-    }
-
-    /// The result of [`crate::Input::Examine`]; `None` while an answer is awaited.
-    pub fn predecessor(&self, newcomer: &Newcomer, now: Time) -> Option<Predecessor> {
-        self.machine.predecessor(newcomer, now)
-    }
-
     /// Answers a datagram encrypted with a [former key](crate::keyring::Rotation::former), without
     /// processing it any further. The answer uses the same key, because the sender has no other.
     /// Returns `None` for all other datagrams.
