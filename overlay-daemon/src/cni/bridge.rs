@@ -75,10 +75,10 @@ pub(super) fn delete(
         );
         return Err(Problem::new("conflist", cause).with_remedy(remedy));
     }
-    match handle.execute(vec![link::delete(bridge.index)]) {
-        Err(error) if !error.is_not_found() => Err(error.into()),
-        _ => Ok(()),
-    }
+    Ok(handle.execute_ignoring(
+        vec![link::delete(bridge.index)],
+        netlink::Error::is_not_found,
+    )?)
 }
 
 fn pod_names(handle: &mut Handle, bridge: &Link) -> netlink::Result<Vec<String>> {

@@ -46,10 +46,8 @@ fn delete_bridge(config: &Config) -> Result<bool, Problem> {
     let Some(index) = unused_bridge(config)? else {
         return Ok(false);
     };
-    match Handle::new()?.execute(vec![link::delete(index)]) {
-        Err(error) if !error.is_not_found() => Err(error.into()),
-        _ => Ok(true),
-    }
+    Handle::new()?.execute_ignoring(vec![link::delete(index)], netlink::Error::is_not_found)?;
+    Ok(true)
 }
 
 /// The index of the bridge, if `heddle-bridge` created it. Fails if the bridge still has pods.

@@ -8,6 +8,7 @@ mod tests;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cni::files::{self, Durability};
 use ipnetwork::IpNetwork;
@@ -30,62 +31,19 @@ const TEMPORARY_DIRECTORY: &str = ".heddle";
 
 #[derive(Clone, Debug)]
 pub struct Conflist {
-    directory: PathBuf,
-    path: PathBuf,
-    network: String,
-    bridge: String,
+    config: Arc<Config>,
     status_file: PathBuf,
-    ingress_policy: Option<IngressPolicy>,
-    cluster_cidrs: Vec<IpNetwork>,
-    reserved_addresses: u16,
-    prefer_ipv4: bool,
-    /// The daemon's socket, if it enforces NetworkPolicies.
-    policy_socket: Option<PathBuf>,
-    /// The daemon's socket, if it isolates networks.
-    network_socket: Option<PathBuf>,
-    /// The daemon's ports that `portmap` must not hand out, in the format that it expects.
-    reserved_ports: Vec<String>,
-    has_fast_path: bool,
-    is_fast_path_cautious: bool,
-    has_services: bool,
-    is_on_kubernetes: bool,
-    has_multicast: bool,
-    /// The DNS domain for container names, if the daemon resolves them.
-    names_domain: Option<String>,
-    /// Whether `host-local` stores names beside its leases, for DNS or for flows.
-    stores_names: bool,
-    source_check: bool,
-    /// The setting, if any, that makes the source check mandatory for starting a pod.
-    source_check_required_by: Option<&'static str>,
-    source_exemptions: Vec<SourceExemption>,
+    /// The daemon's socket.
+    socket: PathBuf,
     chained_plugins: Vec<Value>,
 }
 
 impl Conflist {
     pub fn new(config: &Config) -> Self {
         Self {
-            directory: config.cni_conf_dir.clone(),
-            path: config.conflist_path(),
-            network: config.network.clone(),
-            bridge: config.bridge.clone(),
+            config: Arc::new(config.clone()),
             status_file: StatusFile::new(config).path().clone(),
-            ingress_policy: config.ingress_policy,
-            cluster_cidrs: config.cluster_cidrs.clone(),
-            reserved_addresses: config.reserved_addresses,
-            prefer_ipv4: config.prefer_ipv4,
-            policy_socket: config.network_policy.then(|| config.run_dir.join(SOCKET)),
-            network_socket: config.names.then(|| config.run_dir.join(SOCKET)),
-            reserved_ports: reserved_ports(config),
-            has_fast_path: config.fast_path != FastPath::Off,
-            is_fast_path_cautious: fast_path::is_cautious(config),
-            has_services: config.services,
-            is_on_kubernetes: config.membership == MembershipKind::Kubernetes,
-            has_multicast: config.multicast,
-            names_domain: config.names.then(|| config.names_domain.clone()),
-            stores_names: config.names || (config.flow_history && !config.network_policy),
-            source_check: config.source_check,
-            source_check_required_by: config.source_check_required_by(),
-            source_exemptions: config.source_exemptions.clone(),
+            socket: config.run_dir.join(SOCKET),
             chained_plugins: config
                 .chained_plugins
                 .iter()
@@ -96,7 +54,7 @@ impl Conflist {
     }
 
     pub fn path(&self) -> PathBuf {
-        self.path.clone()
+        self.config.conflist_path()
     }
 
     pub fn exists(&self) -> bool {
@@ -140,7 +98,7 @@ impl Conflist {
                 format!("cannot write the conflist: {error}"),
             )
         };
-        fs::create_dir_all(&self.directory).map_err(failed)?;
+        fs::create_dir_all(&self.config.cni_conf_dir).map_err(failed)?;
         self.replace(&content).map_err(failed)?;
         Ok(())
     }
@@ -154,13 +112,20 @@ impl Conflist {
         if old.is_empty() {
             // The conflist may be gone, since `kubeadm reset` advises deleting it. Ask the bridge
             // instead.
-            old = bridge::subnets(&self.bridge)?;
-            if old.iter().any(|cidr| pod_cidrs.contains(cidr)) && bridge::has_pods(&self.bridge)? {
+            old = bridge::subnets(&self.config.bridge)?;
+            if old.iter().any(|cidr| pod_cidrs.contains(cidr))
+                && bridge::has_pods(&self.config.bridge)?
+            {
                 return Ok(());
             }
         }
         if old.iter().any(|old| replaces(pod_cidrs, *old)) {
-            bridge::delete(&self.bridge, &old, pod_cidrs, self.is_on_kubernetes)?;
+            bridge::delete(
+                &self.config.bridge,
+                &old,
+                pod_cidrs,
+                self.is_on_kubernetes(),
+            )?;
         }
         Ok(())
     }
@@ -171,6 +136,10 @@ impl Conflist {
         let mut old = self.cidrs_of(&self.stored());
         old.retain(|old| replaces(pod_cidrs, *old));
         old
+    }
+
+    fn is_on_kubernetes(&self) -> bool {
+        self.config.membership == MembershipKind::Kubernetes
     }
 
     /// The content of the file; `null` if it is missing or unusable.
@@ -185,9 +154,9 @@ impl Conflist {
     /// into the directory. So we write the file in a temporary subdirectory and then move it into
     /// place.
     fn replace(&self, content: &str) -> io::Result<()> {
-        let directory = self.directory.join(TEMPORARY_DIRECTORY);
+        let directory = self.config.cni_conf_dir.join(TEMPORARY_DIRECTORY);
         fs::create_dir_all(&directory)?;
-        let file = directory.join(self.path.file_name().unwrap_or_default());
+        let file = directory.join(self.path().file_name().unwrap_or_default());
         let moved = files::replace(&file, content.as_bytes(), 0o644, Durability::Fsync)
             .and_then(|()| fs::rename(&file, self.path()));
         let removed = fs::remove_dir_all(&directory);
@@ -217,7 +186,7 @@ impl Conflist {
                 ..Capabilities::default()
             },
             snat: true,
-            reserved_ports: &self.reserved_ports,
+            reserved_ports: &reserved_ports(&self.config),
         };
         let bandwidth = Bandwidth {
             capabilities: Capabilities {
@@ -227,10 +196,10 @@ impl Conflist {
         };
         let bridge = self.bridge_plugin(pod_cidrs, mtu, old);
         let mut plugins = vec![json!(bridge), json!(portmap), json!(bandwidth)];
-        if let Some(ingress_policy) = self.ingress_policy {
+        if let Some(ingress_policy) = self.config.ingress_policy {
             let firewall = Firewall {
                 ingress_policy,
-                cluster_cidrs: &self.cluster_cidrs,
+                cluster_cidrs: &self.config.cluster_cidrs,
             };
             plugins.push(json!(firewall));
         }
@@ -239,7 +208,7 @@ impl Conflist {
         let mut conflist = json!({
             "cniVersion": "1.0.0",
             "cniVersions": foreign_plugins::cni_versions(&plugins),
-            "name": self.network,
+            "name": self.config.network,
             "plugins": plugins,
         });
         if !self.chained_plugins.is_empty() {
@@ -250,23 +219,24 @@ impl Conflist {
 
     /// The configuration of `heddle-bridge`, the first plugin of the list.
     fn bridge_plugin(&self, pod_cidrs: &[IpNetwork], mtu: u32, old: &Value) -> Bridge<'_> {
-        let dns = self.names_domain.as_deref().map(|domain| Dns {
+        let config = &self.config;
+        let dns = config.names.then(|| Dns {
             nameservers: pod_cidrs.iter().map(|cidr| gateway(*cidr)).collect(),
-            search: [domain],
+            search: [&config.names_domain],
         });
-        let source_exemptions: &[SourceExemption] = if self.source_check {
-            &self.source_exemptions
+        let source_exemptions: &[SourceExemption] = if config.source_check {
+            &config.source_exemptions
         } else {
             &[]
         };
         // Replies from an endpoint on the same bridge have to pass NAT. `policySocket` implies
         // `subnetViaGateway`.
-        let subnet_via_gateway = self.policy_socket.is_none()
-            && (self.has_services || self.routes_for_kube_proxy(pod_cidrs, old));
+        let subnet_via_gateway = !config.network_policy
+            && (config.services || self.routes_for_kube_proxy(pod_cidrs, old));
         let clsact = self.prepares_for_fast_path(old);
         // No `ipMasq`: the daemon masquerades, because it knows the CIDRs of the cluster.
         Bridge {
-            bridge: &self.bridge,
+            bridge: &config.bridge,
             capabilities: Capabilities {
                 aliases: dns.is_some(),
                 // This tells the plugin of a pod's egress limit, which conflicts with `clsact`.
@@ -277,9 +247,9 @@ impl Conflist {
             is_default_gateway: true,
             hairpin_mode: true,
             mac_from_address: true,
-            multicast_snooping: self.has_multicast,
+            multicast_snooping: config.multicast,
             // Without port isolation, frames between pods of this node bypass netfilter.
-            port_isolation: self.ingress_policy == Some(IngressPolicy::Isolated),
+            port_isolation: config.ingress_policy == Some(IngressPolicy::Isolated),
             mtu,
             status_file: &self.status_file,
             ipam: self.ipam(pod_cidrs),
@@ -288,13 +258,14 @@ impl Conflist {
             clsact,
             search_namespace: dns.is_some(),
             dns,
-            source_check: self.source_check,
-            source_check_optional: self.source_check && self.source_check_required_by.is_none(),
+            source_check: config.source_check,
+            source_check_optional: config.source_check
+                && config.source_check_required_by().is_none(),
             source_exemptions,
-            network_socket: self.network_socket.as_deref(),
-            policy_socket: self.policy_socket.as_deref(),
+            network_socket: config.names.then_some(&self.socket),
+            policy_socket: config.network_policy.then_some(&self.socket),
             subnet_via_gateway,
-            prefer_ipv4: self.prefer_ipv4,
+            prefer_ipv4: config.prefer_ipv4,
         }
     }
 
@@ -303,7 +274,8 @@ impl Conflist {
     fn prepares_for_fast_path(&self, old: &Value) -> bool {
         let appended = foreign_plugins::of(old, &self.chained_plugins);
         let mut further = self.chained_plugins.iter().chain(&appended);
-        self.has_fast_path && (!self.is_fast_path_cautious || further.all(foreign_plugins::is_ours))
+        self.config.fast_path != FastPath::Off
+            && (!fast_path::is_cautious(&self.config) || further.all(foreign_plugins::is_ours))
     }
 
     /// Whether pods send all packets to the gateway, because kube-proxy's rules see no bridged
@@ -315,33 +287,36 @@ impl Conflist {
         let is_filtered = |cidr: &IpNetwork| {
             sysctl::get(bridge_netfilter(cidr.ip())).is_ok_and(|value| value == "1")
         };
-        if !self.is_on_kubernetes || pod_cidrs.iter().all(is_filtered) {
+        if !self.is_on_kubernetes() || pod_cidrs.iter().all(is_filtered) {
             return false;
         }
         OwnConflist::of(old).routes_via_gateway()
-            || matches!(bridge::has_pods(&self.bridge), Ok(false))
+            || matches!(bridge::has_pods(&self.config.bridge), Ok(false))
     }
 
     /// The configuration of `heddle-host-local`, which assigns the addresses of these pod CIDRs.
     fn ipam(&self, pod_cidrs: &[IpNetwork]) -> HostLocal {
+        let config = &self.config;
         // Pods get a route to each cluster CIDR that is larger than their own subnet, because
         // another interface of the pod may get its default route, for example from Multus or a VPN
         // client.
         let needs_route =
             |range: &&IpNetwork| same_family(pod_cidrs, **range).is_some_and(|own| own != **range);
-        let routed = self.cluster_cidrs.iter().filter(needs_route);
+        let routed = config.cluster_cidrs.iter().filter(needs_route);
         HostLocal {
             ranges: pod_cidrs.iter().map(|&subnet| [Range { subnet }]).collect(),
             routes: routed.map(|&dst| Route { dst }).collect(),
-            reserved_addresses: (self.reserved_addresses > 0).then_some(self.reserved_addresses),
-            store_names: self.stores_names,
+            reserved_addresses: (config.reserved_addresses > 0)
+                .then_some(config.reserved_addresses),
+            // DNS and flows both need the names beside the leases.
+            store_names: config.names || (config.flow_history && !config.network_policy),
         }
     }
 
     /// Returns the conflist's pod CIDRs if the daemon wrote it, and an empty list otherwise.
     fn cidrs_of(&self, conflist: &Value) -> Vec<IpNetwork> {
         let conflist = OwnConflist::of(conflist);
-        let is_own = conflist.name.as_ref() == Some(&self.network)
+        let is_own = conflist.name.as_ref() == Some(&self.config.network)
             && conflist.bridge.kind == "heddle-bridge";
         if is_own {
             conflist.pod_cidrs()
