@@ -8,33 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use nix::libc::{self, in_addr, in_pktinfo, in6_addr, in6_pktinfo};
-use nix::sys::socket::sockopt::SetStruct;
-use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg, setsockopt};
+use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg};
+use rustix::net::sockopt::{
+    Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, set_ip_mtu_discover, set_ipv6_mtu_discover,
+};
 use tokio::io::{Interest, ReadBuf};
 use tokio::net::UdpSocket;
 use tracing::{debug, warn};
 
 use crate::system::sockets::bind_udp_v6;
-
-#[derive(Clone, Copy, Debug)]
-struct MtuDiscoveryV4;
-nix::setsockopt_impl!(
-    MtuDiscoveryV4,
-    libc::IPPROTO_IP,
-    libc::IP_MTU_DISCOVER,
-    i32,
-    SetStruct<i32>
-);
-
-#[derive(Clone, Copy, Debug)]
-struct MtuDiscoveryV6;
-nix::setsockopt_impl!(
-    MtuDiscoveryV6,
-    libc::IPPROTO_IPV6,
-    libc::IPV6_MTU_DISCOVER,
-    i32,
-    SetStruct<i32>
-);
 
 /// Sockets for all addresses of this host.
 #[derive(Debug)]
@@ -150,10 +132,10 @@ fn bind_optional_v6(port: u16) -> Option<UdpSocket> {
 
 /// Sets `IP_MTU_DISCOVER` for the address family of `to`. The modes have the same numbers in both
 /// families.
-fn set_mtu_discovery(socket: &impl AsFd, to: SocketAddr, mode: i32) -> nix::Result<()> {
+fn set_mtu_discovery(socket: &impl AsFd, to: SocketAddr, mode: i32) -> rustix::io::Result<()> {
     match to {
-        SocketAddr::V4(_) => setsockopt(socket, MtuDiscoveryV4, &mode),
-        SocketAddr::V6(_) => setsockopt(socket, MtuDiscoveryV6, &mode),
+        SocketAddr::V4(_) => set_ip_mtu_discover(socket, Ipv4PathMtuDiscovery::from_raw(mode)),
+        SocketAddr::V6(_) => set_ipv6_mtu_discover(socket, Ipv6PathMtuDiscovery::from_raw(mode)),
     }
 }
 

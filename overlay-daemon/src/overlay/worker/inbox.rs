@@ -1,11 +1,11 @@
 //! Delivers messages from other threads to the reconciler thread, which waits in poll(2).
 
-use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::net::UnixStream;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rustix::event::{EventfdFlags, eventfd};
 
 use super::Wakeup;
 use crate::overlay::ReconcilerInput;
@@ -17,20 +17,15 @@ pub(in crate::overlay) struct Inbox(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     pending: Mutex<Wakeup>,
-    /// Writing a byte to `wake` makes `woken` readable, which wakes the thread from poll(2).
-    wake: UnixStream,
-    woken: UnixStream,
+    /// An eventfd. Writing to it makes it readable, which wakes the thread from poll(2).
+    wake: OwnedFd,
 }
 
 impl Inbox {
     pub fn new() -> io::Result<Self> {
-        let (wake, woken) = UnixStream::pair()?;
-        wake.set_nonblocking(true)?;
-        woken.set_nonblocking(true)?;
         Ok(Self(Arc::new(Shared {
             pending: Mutex::default(),
-            wake,
-            woken,
+            wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
         })))
     }
 
@@ -57,27 +52,21 @@ impl Inbox {
 
     /// Returns what has been posted since the last call, and resets the wake-up signal.
     pub(super) fn take(&self) -> Wakeup {
-        let mut bytes = [0; 64];
-        loop {
-            let read = (&self.0.woken).read(&mut bytes);
-            // The socket does not block, so an error means that it is empty.
-            if !matches!(read, Ok(1..)) {
-                break;
-            }
-        }
+        // The read does not block, so an error means that there was no signal.
+        let _ = rustix::io::read(&self.0.wake, &mut [0; 8]);
         std::mem::take(&mut self.0.pending.lock())
     }
 
     /// Changes the pending messages, and wakes the thread.
     fn post(&self, change: impl FnOnce(&mut Wakeup)) {
         change(&mut self.0.pending.lock());
-        // The write only fails if the socket is full, in which case the thread wakes up anyway.
-        let _ = (&self.0.wake).write(&[1]);
+        // The write only fails if the counter is full, in which case the thread wakes up anyway.
+        let _ = rustix::io::write(&self.0.wake, &1_u64.to_ne_bytes());
     }
 }
 
 impl AsFd for Inbox {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.woken.as_fd()
+        self.0.wake.as_fd()
     }
 }
