@@ -10,7 +10,7 @@ use node_api::Problem;
 use node_api::config::Config;
 use node_api::status::Status;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, SetOnce, mpsc, watch};
+use tokio::sync::{Notify, SetOnce, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::conditions::Conditions;
@@ -94,6 +94,17 @@ impl State {
             let (closed, _receiver) = mpsc::channel(1);
             closed
         })
+    }
+
+    /// Queues a request and waits for its reply. Returns `None` if no task is handling these
+    /// requests, the only way that the channels can fail.
+    pub async fn ask<T: Produced + Send, R>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<R>) -> T,
+    ) -> Option<R> {
+        let (sender, reply) = oneshot::channel();
+        self.queue().send(request(sender)).await.ok()?;
+        reply.await.ok()
     }
 
     /// Waits until someone uses a value whose producer isn't among the features.

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use cni::files::{self, Durability};
 use parking_lot::Mutex;
+use serde::Serialize;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -40,6 +41,11 @@ pub const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// If the file cannot be written; the old one is still there.
 pub async fn write(path: PathBuf, bytes: Vec<u8>) -> io::Result<()> {
     spawn_blocking(move || write_blocking(&path, &bytes)).await?
+}
+
+/// Like [`write`], for a value that is stored as JSON.
+pub async fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    write(path.to_owned(), serde_json::to_vec(value)?).await
 }
 
 /// Like [`write`], but blocks the calling thread.

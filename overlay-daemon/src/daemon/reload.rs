@@ -138,8 +138,6 @@ async fn check_proposal(
 /// Asks [`requested`] whether a reload would be refused. Responds with 503 while the daemon is
 /// starting or exiting.
 async fn ask(state: &State, proposal: Option<String>) -> Result<ProposalVerdict, StatusCode> {
-    let (result, verdict) = oneshot::channel();
-    let sent = state.queue().send(CheckRequest { proposal, result }).await;
-    sent.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
-    verdict.await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
+    let verdict = state.ask(|result| CheckRequest { proposal, result }).await;
+    verdict.ok_or(StatusCode::SERVICE_UNAVAILABLE)
 }

@@ -144,7 +144,7 @@ impl Programs {
             Encryption::Preferred | Encryption::Required => &PROGRAMS[..],
         };
         for name in pairs.iter().flat_map(|pair| [pair.caller, pair.called]) {
-            let program = classifier(loaded.program_mut(name)).map_err(|error| problem(&error))?;
+            let program = classifier(loaded.program_mut(name)).map_err(problem)?;
             program.load().map_err(|error| load_problem(&error))?;
         }
         let mut take_map = |name| loaded.take_map(name).ok_or_else(|| missing_map(name));
@@ -152,7 +152,7 @@ impl Programs {
         let called = take_map(CALLED)?;
         let reports = take_map(REPORTS)?;
         let maps = Maps {
-            reports: RingBuf::try_from(reports).map_err(|error| problem(&error))?,
+            reports: RingBuf::try_from(reports).map_err(problem)?,
             shortcut: take_map(SHORTCUT_CONFIG)?,
             peers: take_map(PEERS)?,
         };
@@ -160,9 +160,7 @@ impl Programs {
             Encryption::Required => config.cluster_cidrs.clone(),
             Encryption::Off | Encryption::Preferred => Vec::new(),
         };
-        flow_table
-            .set(flows, encrypted_cidrs)
-            .map_err(|error| problem(&error))?;
+        flow_table.set(flows, encrypted_cidrs).map_err(problem)?;
         let called = register_called_programs(&mut loaded, called, pairs)?;
         let programs = Self {
             loaded,
@@ -206,7 +204,7 @@ impl Programs {
             Hook::Tcx => pair.called,
             Hook::Filter => pair.caller,
         };
-        let program = classifier(self.loaded.program_mut(name)).map_err(|error| problem(&error))?;
+        let program = classifier(self.loaded.program_mut(name)).map_err(problem)?;
         let id = match hook {
             Hook::Tcx => program.attach_with_options(
                 link,
@@ -215,8 +213,7 @@ impl Programs {
             ),
             Hook::Filter => add_filter(program, link, direction),
         };
-        id.and_then(|id| program.take_link(id))
-            .map_err(|error| problem(&error))
+        id.and_then(|id| program.take_link(id)).map_err(problem)
     }
 }
 
@@ -226,14 +223,13 @@ fn register_called_programs(
     map: Map,
     pairs: &[ProgramPair],
 ) -> Result<ProgramArray<MapData>, Problem> {
-    let mut called = ProgramArray::try_from(map).map_err(|error| problem(&error))?;
+    let mut called = ProgramArray::try_from(map).map_err(problem)?;
     for (position, pair) in (0..).zip(pairs) {
-        let program =
-            classifier(loaded.program_mut(pair.called)).map_err(|error| problem(&error))?;
-        let descriptor = program.fd().map_err(|error| problem(&error))?;
+        let program = classifier(loaded.program_mut(pair.called)).map_err(problem)?;
+        let descriptor = program.fd().map_err(problem)?;
         called
             .set(position, descriptor, NO_FLAGS)
-            .map_err(|error| problem(&error))?;
+            .map_err(problem)?;
     }
     Ok(called)
 }
@@ -269,7 +265,7 @@ fn already_exists(error: &TcError) -> bool {
 pub fn prepare(link: &str) -> Result<(), Problem> {
     match qdisc_add_clsact(link) {
         Err(error) if already_exists(&error) => Ok(()),
-        outcome => outcome.map_err(|error| problem(&error)),
+        outcome => outcome.map_err(problem),
     }
 }
 
@@ -287,8 +283,8 @@ fn missing_map(name: &str) -> Problem {
 
 /// Builds a problem from the whole error chain, because aya's errors often have the errno only in
 /// their source.
-fn problem(error: &dyn std::error::Error) -> Problem {
-    Problem::new("fast path", error_chain(error))
+fn problem(error: impl std::error::Error) -> Problem {
+    Problem::new("fast path", error_chain(&error))
 }
 
 /// Describes a failure to load the programs in one sentence. The error can contain thousands of

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
-use nix::time::ClockId;
 use node_api::names::DEVICES;
 use tracing::debug;
 
 use super::layout::{PEER_SIZE, permit};
 use super::maps::NO_FLAGS;
+use crate::system::clocks::monotonic_time;
 
 /// How long a configuration is valid. On a busy node, the programs ask for a new one every second.
 const VALIDITY: Duration = Duration::from_millis(1500);
@@ -38,7 +38,8 @@ impl ShortcutMap {
         let until = if *config == ShortcutConfig::default() {
             0
         } else {
-            end_of_validity()
+            // The programs read the same clock.
+            (monotonic_time() + VALIDITY).as_nanos() as u64
         };
         let devices = config.devices.map(u32::to_ne_bytes);
         // `struct permit` holds the `until` time, the devices, the first source port, and the
@@ -53,17 +54,6 @@ impl ShortcutMap {
         bytes[permit::DEVICES..permit::PORTS].copy_from_slice(devices.as_flattened());
         bytes[permit::PORTS..][..size_of_val(&ports)].copy_from_slice(ports.as_flattened());
         self.0.set(0, bytes, NO_FLAGS)
-    }
-}
-
-/// When a configuration written now expires, in nanoseconds on the programs' clock.
-fn end_of_validity() -> u64 {
-    let now = ClockId::CLOCK_MONOTONIC.now();
-    debug_assert!(now.is_ok(), "Linux always has a monotonic clock");
-    match now {
-        Ok(now) => (Duration::from(now) + VALIDITY).as_nanos() as u64,
-        // A time of zero disables the shortcut.
-        Err(_) => 0,
     }
 }
 

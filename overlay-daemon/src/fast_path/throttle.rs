@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use nix::time::ClockId;
+use crate::system::clocks::cpu_time;
 
 /// Decides when a read may be repeated. Wrap each read in [`Self::start`] and [`Self::finish`].
 #[derive(Debug)]
@@ -63,13 +63,6 @@ impl Throttle {
         self.last_cost = cost;
         self.min_pause.max(cheaper * self.factor)
     }
-}
-
-fn cpu_time() -> Duration {
-    let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now();
-    debug_assert!(time.is_ok(), "Linux always has a thread CPU clock");
-    // Without the clock, every read would just get the minimum pause.
-    time.map_or(Duration::ZERO, Duration::from)
 }
 
 #[cfg(test)]

@@ -71,17 +71,6 @@ pub(super) struct TokenLimits {
     pub uses: Option<u16>,
 }
 
-/// Sends a command to the issuer and waits for the result. Returns `None` if no issuer is running,
-/// the only way that the channels can fail.
-pub(super) async fn ask<T>(
-    state: &State,
-    command: impl FnOnce(oneshot::Sender<T>) -> IssuerCommand,
-) -> Option<T> {
-    let (sender, result) = oneshot::channel();
-    state.queue().send(command(sender)).await.ok()?;
-    result.await.ok()
-}
-
 pub(super) struct Issuer {
     config: Config,
     state: State,
@@ -336,13 +325,10 @@ impl Issuer {
     /// Writes `store` to the file, and makes it the current store if that succeeds.
     async fn commit(&mut self, store: TokenStore) -> Result<(), Problem> {
         let path = self.path();
-        let failed = |error: std::io::Error| {
+        let written = state_files::write_json(&path, &store).await;
+        written.map_err(|error| {
             Problem::new(path.display(), format!("cannot write the tokens: {error}"))
-        };
-        let bytes = serde_json::to_vec(&store).map_err(|error| failed(error.into()))?;
-        state_files::write(path.clone(), bytes)
-            .await
-            .map_err(failed)?;
+        })?;
         self.store = store;
         Ok(())
     }
@@ -387,7 +373,7 @@ async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state
             }
         };
         let hash = token::secret_hash(&request.secret);
-        let is_valid = ask(&state, |result| IssuerCommand::Check(hash, result)).await;
+        let is_valid = state.ask(|result| IssuerCommand::Check(hash, result)).await;
         // The examination can take seconds. It runs in this task, so that other hosts need not wait
         // for it.
         let examination = if is_valid == Some(true) && request.dial_back.is_none() {
@@ -397,9 +383,7 @@ async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state
             // datagrams.
             Err(Refusal::UnknownToken)
         };
-        let answer = ask(&state, |result| {
-            IssuerCommand::Admit(request, source, examination, result)
-        });
+        let answer = state.ask(|result| IssuerCommand::Admit(request, source, examination, result));
         let answer = answer.await.unwrap_or(Err(Refusal::IssuerFailed));
         messages::send(&mut stream, &answer).await
     };
@@ -413,7 +397,7 @@ async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state
 /// the one that refers the operator to this node's log. Only a valid token causes a log line.
 async fn refuse_unsupported(state: &State, secret: &token::TokenSecret, source: IpAddr) -> Refusal {
     let hash = token::secret_hash(secret);
-    let is_valid = ask(state, |result| IssuerCommand::Check(hash, result)).await;
+    let is_valid = state.ask(|result| IssuerCommand::Check(hash, result)).await;
     if is_valid != Some(true) {
         return Refusal::UnknownToken;
     }

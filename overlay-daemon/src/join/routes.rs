@@ -7,7 +7,7 @@ use axum::{Json, Router};
 use node_api::Problem;
 use node_api::socket::tokens::ListedToken;
 
-use super::issuer::{IssuerCommand, TokenLimits, ask};
+use super::issuer::{IssuerCommand, TokenLimits};
 use super::token::Token;
 use crate::core::State;
 use crate::membership::gossip::retire;
@@ -24,7 +24,7 @@ pub(super) fn routes() -> Router<State> {
 }
 
 async fn list(extract::State(state): extract::State<State>) -> Response<Vec<ListedToken>> {
-    respond(ask(&state, IssuerCommand::List).await.map(Ok))
+    respond(state.ask(IssuerCommand::List).await.map(Ok))
 }
 
 /// Creates a token and returns its text. A `uses` of 0 means unlimited.
@@ -34,7 +34,9 @@ async fn create(
 ) -> Response<String> {
     let uses = (uses > 0).then_some(uses);
     let limits = TokenLimits { seconds, uses };
-    let created = ask(&state, |result| IssuerCommand::Create(limits, result)).await;
+    let created = state
+        .ask(|result| IssuerCommand::Create(limits, result))
+        .await;
     respond(created.map(|result| token_text(&result?)))
 }
 
@@ -48,7 +50,7 @@ async fn revoke(
     extract::State(state): extract::State<State>,
     Path(id): Path<String>,
 ) -> Response<()> {
-    respond(ask(&state, |result| IssuerCommand::Revoke(id, result)).await)
+    respond(state.ask(|result| IssuerCommand::Revoke(id, result)).await)
 }
 
 /// Tells the other nodes, through gossip, that this node is leaving the cluster.

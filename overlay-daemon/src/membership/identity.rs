@@ -2,7 +2,6 @@
 //! using the original's `nodes_file` entry.
 
 use std::convert::Infallible;
-use std::io;
 use std::time::Duration;
 
 use node_api::Problem;
@@ -74,14 +73,11 @@ async fn store(config: &Config, identity: &StoredIdentity) -> Result<(), Problem
     let path = StoredIdentity::path(&config.state_dir);
     // Load only to set a damaged file aside, so that it isn't overwritten.
     state_file::load::<StoredIdentity>(&path, IfDamaged::SetAside);
-    let failed = |error: io::Error| {
+    let written = state_files::write_json(&path, identity).await;
+    written.map_err(|error| {
         let cause = format!("cannot store the node's name: {error}");
         Problem::new(path.display(), cause)
-    };
-    let bytes = serde_json::to_vec(identity).map_err(|error| failed(error.into()))?;
-    state_files::write(path.clone(), bytes)
-        .await
-        .map_err(failed)
+    })
 }
 
 #[cfg(test)]

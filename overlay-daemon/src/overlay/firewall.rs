@@ -178,11 +178,8 @@ impl Firewall {
             has_multicast: config.multicast,
             ports: ports.map(|(_, port)| port).collect(),
             tunnel_ports: config.wireguard_ports(),
-            endpoint: None,
             bridge: config.bridge.clone(),
             uplink: uplink.to_owned(),
-            confinement: None,
-            is_over_tailscale: false,
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
             is_encryption_optional: config.encryption == Encryption::Preferred,
@@ -193,9 +190,7 @@ impl Firewall {
             has_egress: config.has_egress(),
             disabled_guards: config.disabled_guards.clone(),
             log_group: config.flow_log_group,
-            rules_id: String::new(),
-            peers: BTreeSet::new(),
-            detoured: BTreeSet::new(),
+            ..Self::default()
         }
     }
 

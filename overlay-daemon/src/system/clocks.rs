@@ -14,6 +14,11 @@ pub(crate) fn monotonic_time() -> Duration {
     read(ClockId::CLOCK_MONOTONIC)
 }
 
+/// The CPU time that the calling thread has used.
+pub(crate) fn cpu_time() -> Duration {
+    read(ClockId::CLOCK_THREAD_CPUTIME_ID)
+}
+
 fn read(clock: ClockId) -> Duration {
     let time = clock_gettime(clock);
     debug_assert!(time.is_ok(), "every supported kernel has {clock:?}");

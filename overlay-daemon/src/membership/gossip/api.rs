@@ -91,7 +91,7 @@ async fn rotate_key(extract::State(state): extract::State<State>, uri: Uri) -> R
 
 /// Submits a request, and turns its result into the HTTP response.
 async fn serve<T>(state: State, new: impl FnOnce(Responder<T>) -> GossipRequest) -> Response<T> {
-    match submit(&state, new).await {
+    match state.ask(new).await {
         Some(Ok(value)) => Ok(Json(value)),
         Some(Err(problem)) => Err((StatusCode::CONFLICT, problem.to_string())),
         None => Err((StatusCode::SERVICE_UNAVAILABLE, NOT_STARTED.to_owned())),
@@ -113,17 +113,6 @@ pub(super) async fn ask<T>(
     state: &State,
     new: impl FnOnce(Responder<T>) -> GossipRequest,
 ) -> Result<T, Problem> {
-    let result = submit(state, new).await;
+    let result = state.ask(new).await;
     result.unwrap_or_else(|| Err(Problem::new("this node", NOT_STARTED)))
-}
-
-/// Queues a request and waits for its result. Returns `None` if no task is handling requests, the
-/// only way that the channels can fail.
-async fn submit<T>(
-    state: &State,
-    new: impl FnOnce(Responder<T>) -> GossipRequest,
-) -> Option<Result<T, Problem>> {
-    let (responder, response) = oneshot::channel();
-    state.queue().send(new(responder)).await.ok()?;
-    response.await.ok()
 }

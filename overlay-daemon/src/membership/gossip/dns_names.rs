@@ -131,9 +131,6 @@ async fn resolve(elector: &str, port: u16) -> Vec<SocketAddr> {
     if let Ok(ip) = elector.parse::<IpAddr>() {
         return vec![(ip, port).into()];
     }
-    if let Ok(address) = elector.parse() {
-        return vec![address];
-    }
     let with_port = if elector.contains(':') {
         elector.to_owned()
     } else {

@@ -19,16 +19,18 @@ use node_api::Problem;
 use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::view::View;
 use node_host::tables::TABLE;
+use tokio::sync::watch;
 use tracing::{debug, debug_span, warn};
 
 use super::inbox::Inbox;
 use super::kernel_events::{KernelEvents, OverlayLinks};
 use super::reporter::Reporter;
 use super::schedule::{PassOutcome, Resync};
-use super::standby::{self, Standby};
+use super::standby;
 use super::vxlan_port::VxlanPort;
 use super::{Host, Wakeup, changes};
 use crate::core::State;
+use crate::membership::Role;
 use crate::nft::{KernelTable, Monitor};
 use crate::overlay::confinement::Confinement;
 use crate::overlay::diff::{self, Change};
@@ -64,7 +66,7 @@ pub(super) struct KernelHost {
     own_cidrs: OwnCidrRoutes,
     encryptor: Encryptor,
     vxlan_port: VxlanPort,
-    standby: Standby,
+    role: watch::Receiver<Role>,
     /// The kernel state from the last resync plus all writes since. `None` after a problem.
     cached: Option<KernelState>,
     plan: Option<Plan>,
@@ -104,7 +106,7 @@ impl KernelHost {
                 monitor.manage(forwarding::TABLE, inbox.on_host_change())?,
             ),
             vxlan_port: VxlanPort::new(config.vxlan_port),
-            standby: Standby::new(state),
+            role: state.watch(),
             own_cidrs: OwnCidrRoutes::default(),
             cached: None,
             plan: None,
@@ -267,7 +269,7 @@ impl KernelHost {
         let Some(view) = &input.view else {
             return ControlFlow::Continue(());
         };
-        if let Some(problem) = self.standby.problem(&mut self.route, &self.config) {
+        if let Some(problem) = standby::problem(&self.role, &mut self.route, &self.config) {
             self.reporter.problems.push(problem);
             self.cached = None;
             self.plan = None;

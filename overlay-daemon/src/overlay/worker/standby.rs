@@ -14,31 +14,22 @@ use node_host::leases;
 use tokio::sync::watch;
 
 use super::changes::rival_device;
-use crate::core::State;
 use crate::membership::Role;
 use crate::overlay::plan::Desired;
 
-pub(super) struct Standby {
-    role: watch::Receiver<Role>,
-}
-
-impl Standby {
-    pub fn new(state: &State) -> Self {
-        Self {
-            role: state.watch(),
-        }
+/// Returns a problem if the overlay must not be created: the [`Role`] yields to another
+/// network, and no pod on this node has ever used Heddle. An existing overlay is kept.
+pub(super) fn problem(
+    role: &watch::Receiver<Role>,
+    route: &mut Handle,
+    config: &Config,
+) -> Option<Problem> {
+    let plugin = role.borrow().yields_to.clone()?;
+    if leases::directory(&config.network).exists() || !lacks_own_links(route, config) {
+        return None;
     }
-
-    /// Returns a problem if the overlay must not be created: the [`Role`] yields to another
-    /// network, and no pod on this node has ever used Heddle. An existing overlay is kept.
-    pub fn problem(&self, route: &mut Handle, config: &Config) -> Option<Problem> {
-        let plugin = self.role.borrow().yields_to.clone()?;
-        if leases::directory(&config.network).exists() || !lacks_own_links(route, config) {
-            return None;
-        }
-        let cause = format!("not created, because {plugin} may be this node's pod network");
-        Some(Problem::new("overlay", cause))
-    }
+    let cause = format!("not created, because {plugin} may be this node's pod network");
+    Some(Problem::new("overlay", cause))
 }
 
 /// Whether our nftables table must be absent, because another overlay has our VNI and port and
