@@ -7,3 +7,9 @@ pub mod networks;
 pub mod reload;
 pub mod services;
 pub mod tokens;
+
+/// The first value of a parameter in the query of a request.
+fn parameter(query: &str, name: &str) -> Option<String> {
+    let (_, value) = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name)?;
+    Some(value.into_owned())
+}

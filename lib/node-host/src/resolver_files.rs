@@ -61,6 +61,12 @@ pub fn servers_of_host() -> Vec<IpAddr> {
     servers
 }
 
+/// The name servers that this host's programs query. Like them, we treat an unreadable file as
+/// empty, which implies a loopback server.
+pub fn configured_servers() -> Vec<SocketAddr> {
+    parse_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
+}
+
 /// Parses the name servers in a resolv.conf(5), defaulting to 127.0.0.1. All other lines are
 /// ignored, even invalid ones.
 pub fn parse_servers(text: &str) -> Vec<SocketAddr> {

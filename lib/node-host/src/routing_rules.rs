@@ -32,8 +32,7 @@ pub fn diversion(
     rules: &[DestinationRule],
     network: IpNetwork,
 ) -> netlink::Result<Option<Diversion>> {
-    let covers =
-        |outer: IpNetwork| outer.prefix() <= network.prefix() && outer.contains(network.ip());
+    let covers = |outer| node_api::contains(outer, network);
     // The local table's rule precedes the main table on every host, but only matches the host's own
     // addresses.
     let matching = rules

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 use netlink::nft::{Family, Handle, Key, Table, Value};
@@ -34,11 +35,7 @@ pub fn dropping_ports(nft: &mut Handle) -> netlink::Result<BTreeMap<String, u64>
 /// Whether a bridge port lets through ordinary packets with this source MAC and address. Performs
 /// the same lookups as the table's rules.
 pub fn accepts(nft: &mut Handle, port: &str, mac: Mac, source: IpAddr) -> netlink::Result<bool> {
-    let set = if source.is_ipv4() {
-        "sources4"
-    } else {
-        "sources6"
-    };
+    let set = IpFamily::of(source).choose("sources4", "sources6");
     let mut has = |set, key| nft.element(TABLE, set, &key).map(|found| found.is_some());
     let is_checked = has("source_ports", Key::interface(port))?;
     if !is_checked {

@@ -152,9 +152,6 @@ fn split_list(text: &str) -> Value {
 
 impl fmt::Display for SettingKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for table in &self.tables {
-            write!(f, "{table}.")?;
-        }
-        f.write_str(&self.name)
+        f.write_str(&dotted(&self.path()))
     }
 }

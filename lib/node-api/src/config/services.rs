@@ -87,36 +87,23 @@ impl Config {
 
     fn validate_conntrack(&self) -> Result<(), Problem> {
         let conntrack = self.conntrack.unwrap_or_default();
-        for (key, value, max) in [
-            ("conntrack.min", conntrack.min, i32::MAX as u32),
-            (
-                "conntrack.tcp_established_seconds",
-                conntrack.tcp_established_seconds,
-                MAX_TIMEOUT_SECONDS,
-            ),
-            (
-                "conntrack.tcp_close_wait_seconds",
-                conntrack.tcp_close_wait_seconds,
-                MAX_TIMEOUT_SECONDS,
-            ),
-            (
-                "conntrack.udp_seconds",
-                conntrack.udp_seconds,
-                MAX_TIMEOUT_SECONDS,
-            ),
-            (
-                "conntrack.udp_stream_seconds",
-                conntrack.udp_stream_seconds,
-                MAX_TIMEOUT_SECONDS,
-            ),
-        ] {
-            if value > max {
-                return Err(invalid(
-                    key,
-                    format!("{value} is more than the kernel accepts"),
-                    format!("use at most {max}"),
-                ));
+        let timeouts = [
+            ("tcp_established_seconds", conntrack.tcp_established_seconds),
+            ("tcp_close_wait_seconds", conntrack.tcp_close_wait_seconds),
+            ("udp_seconds", conntrack.udp_seconds),
+            ("udp_stream_seconds", conntrack.udp_stream_seconds),
+        ];
+        let check = |key: &str, value: u32, max: u32| {
+            if value <= max {
+                return Ok(());
             }
+            let cause = format!("{value} is more than the kernel accepts");
+            let remedy = format!("use at most {max}");
+            Err(invalid(&format!("conntrack.{key}"), cause, remedy))
+        };
+        check("min", conntrack.min, i32::MAX as u32)?;
+        for (key, seconds) in timeouts {
+            check(key, seconds, MAX_TIMEOUT_SECONDS)?;
         }
         Ok(())
     }

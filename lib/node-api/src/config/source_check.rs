@@ -3,8 +3,7 @@
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
-use super::Config;
-use super::validate::invalid;
+use super::validate::{check_host_bits, invalid};
 use crate::Problem;
 
 const EXEMPTIONS: &str = "source_exemptions";
@@ -26,28 +25,14 @@ pub struct SourceExemption {
     pub any: bool,
 }
 
-impl Config {
-    pub(super) fn validate_source_exemptions(&self) -> Result<(), Problem> {
-        self.source_exemptions
-            .iter()
-            .try_for_each(SourceExemption::validate)
-    }
-}
-
 impl SourceExemption {
-    fn validate(&self) -> Result<(), Problem> {
+    pub(super) fn validate(&self) -> Result<(), Problem> {
         if self.ranges.is_empty() && !self.macs && !self.any {
             let remedy = "add \"ranges\", \"macs = true\" or \"any = true\"";
             return Err(invalid(EXEMPTIONS, "an entry allows nothing", remedy));
         }
-        let mut ranges = self.ranges.iter();
-        if let Some(range) = ranges.find(|range| range.ip() != range.network()) {
-            let remedy = format!("write {}/{}", range.network(), range.prefix());
-            return Err(invalid(
-                EXEMPTIONS,
-                format!("{range} has host bits"),
-                remedy,
-            ));
+        for range in &self.ranges {
+            check_host_bits(EXEMPTIONS, *range)?;
         }
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         let is_name = |name: &str| {

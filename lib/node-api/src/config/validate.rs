@@ -8,8 +8,8 @@ use http::Uri;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
-use super::{Config, MembershipKind, Secret, host};
-use crate::{Problem, overlap};
+use super::{Config, MembershipKind, Secret, SourceExemption, host};
+use crate::{Problem, contains};
 
 /// Maximum length of a label in DNS and of most host names.
 const MAX_NODE_NAME_LENGTH: usize = 63;
@@ -49,7 +49,8 @@ impl Config {
         self.validate_load_balancer()?;
         self.validate_name_server()?;
         self.validate_chained_plugins()?;
-        self.validate_source_exemptions()
+        let mut exemptions = self.source_exemptions.iter();
+        exemptions.try_for_each(SourceExemption::validate)
     }
 
     /// Checks the names of the node, the CNI network and the bridge.
@@ -79,14 +80,7 @@ impl Config {
 
     fn validate_cluster_cidrs(&self) -> Result<(), Problem> {
         for range in &self.cluster_cidrs {
-            if range.ip() != range.network() {
-                let remedy = format!("write {}/{}", range.network(), range.prefix());
-                return Err(invalid(
-                    "cluster_cidrs",
-                    format!("{range} has host bits"),
-                    remedy,
-                ));
-            }
+            check_host_bits("cluster_cidrs", *range)?;
             self.validate_node_prefix(*range)?;
             self.validate_reserved_addresses(*range)?;
         }
@@ -327,9 +321,7 @@ impl Config {
             }
             // A route to a larger network, such as 10.0.0.0/8, does not conflict: the pod routes
             // are more specific.
-            let inside = routes
-                .iter()
-                .find(|route| route.prefix() >= range.prefix() && overlap(*range, **route));
+            let inside = routes.iter().find(|route| contains(*range, **route));
             if let Some(route) = inside {
                 let cause = format!("{range} contains {route}, to which this host has a route");
                 return Err(invalid("cluster_cidrs", cause, REMEDY));
@@ -352,6 +344,14 @@ fn require_both_or_neither<A, B>(
     };
     let cause = format!("\"{first}\" and \"{second}\" belong together");
     Err(invalid(missing, cause, "set both or neither"))
+}
+
+pub(super) fn check_host_bits(key: &str, range: IpNetwork) -> Result<(), Problem> {
+    if range.ip() != range.network() {
+        let remedy = format!("write {}/{}", range.network(), range.prefix());
+        return Err(invalid(key, format!("{range} has host bits"), remedy));
+    }
+    Ok(())
 }
 
 /// Checks the interface name in `key`. In addition to CNI's rules, the kernel reserves `all` and

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::parameter;
+
 /// `GET` lists the names, `PUT` adds a [`NameSelection`] and `DELETE` removes one.
 pub const PATH: &str = "/names";
 
@@ -76,17 +78,12 @@ impl NameSelection {
 
     /// The selection in the query of a request. `None` if the query is malformed.
     pub fn parse(query: &str) -> Option<Self> {
-        let value = |name: &str| {
-            form_urlencoded::parse(query.as_bytes())
-                .find(|(key, _)| key == name)
-                .map(|(_, value)| value.into_owned())
-        };
-        let address = match value("address") {
+        let address = match parameter(query, "address") {
             Some(text) => Some(text.parse().ok()?),
             None => None,
         };
         Some(Self {
-            name: value("name")?,
+            name: parameter(query, "name")?,
             address,
         })
     }

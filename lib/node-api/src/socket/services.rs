@@ -3,6 +3,8 @@
 pub use feature_types::services::Frontend;
 use serde::{Deserialize, Serialize};
 
+use super::parameter;
+
 /// The parameters of `GET /services`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceSelection {
@@ -27,14 +29,9 @@ impl ServiceSelection {
 
     /// The parameters in the query of a request.
     pub fn parse(query: &str) -> Self {
-        let value = |name: &str| {
-            form_urlencoded::parse(query.as_bytes())
-                .find(|(key, _)| key == name)
-                .map(|(_, value)| value.into_owned())
-        };
         Self {
-            scope: value("scope"),
-            after: value("after"),
+            scope: parameter(query, "scope"),
+            after: parameter(query, "after"),
         }
     }
 }

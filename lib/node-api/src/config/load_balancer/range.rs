@@ -43,7 +43,7 @@ impl AddressRange {
     /// The fewest CIDRs that contain exactly these addresses.
     pub fn networks(&self) -> impl Iterator<Item = IpNetwork> {
         iter::successors(self.largest_network_at(self.first), move |previous| {
-            let start = self.after(last_of(*previous))?;
+            let start = self.after(previous.broadcast())?;
             self.largest_network_at(start)
         })
     }
@@ -53,13 +53,8 @@ impl AddressRange {
         let longest_prefix = IpNetwork::from(start).prefix();
         (0..=longest_prefix)
             .map(|prefix| base::with_prefix(start, prefix))
-            .find(|network| network.network() == start && last_of(*network) <= self.last)
+            .find(|network| network.network() == start && network.broadcast() <= self.last)
     }
-}
-
-fn last_of(network: IpNetwork) -> IpAddr {
-    let first = network.network();
-    with_bits(first, bits(first) | !bits(network.mask()))
 }
 
 fn bits(address: IpAddr) -> u128 {
@@ -130,7 +125,7 @@ impl From<IpNetwork> for AddressRange {
     fn from(network: IpNetwork) -> Self {
         Self {
             first: network.network(),
-            last: last_of(network),
+            last: network.broadcast(),
             prefix: Some(network.prefix()),
         }
     }
