@@ -3,7 +3,7 @@
 mod keep_alive;
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -113,10 +113,8 @@ impl Api {
         &self,
         exchange: impl Future<Output = io::Result<T>>,
     ) -> Result<T, Error> {
-        let response = match timeout(RESPONSE_TIMEOUT, exchange).await {
-            Ok(response) => response,
-            Err(_elapsed) => Err(ErrorKind::TimedOut.into()),
-        };
+        let timed = timeout(RESPONSE_TIMEOUT, exchange).await;
+        let response = timed.map_err(io::Error::from).flatten();
         let doing = format!("use Docker's API at {}", self.socket.display());
         response.map_err(Error::io(doing))
     }

@@ -2,6 +2,7 @@
 //! its API doesn't respond while it starts containers at boot, so we store the first answer.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -76,10 +77,7 @@ impl Catalog {
         let networks = known.networks.clone();
         let path = self.path.clone();
         let task = spawn_blocking(move || stored::store(&path, &networks, Durability::Fsync));
-        let written = match task.await {
-            Ok(written) => written,
-            Err(join_error) => Err(join_error.into()),
-        };
+        let written = task.await.map_err(io::Error::from).flatten();
         if let Err(error) = &written
             && !known.has_write_failed
         {

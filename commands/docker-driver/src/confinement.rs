@@ -5,11 +5,10 @@
 //! [`queries`](super::queries) has marked. This table keeps all others from reaching Docker's
 //! resolver: TCP queries, and queries sent to the resolver's real port.
 
-use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use netlink::nft::{Expr, Family, Handle, Hook, Op, Table, Transaction};
-use node_host::resolver_files::parse_servers;
+use node_host::resolver_files::configured_servers;
 
 use super::container::Container;
 use super::error::Error;
@@ -78,10 +77,9 @@ fn is_safe(version: &str) -> bool {
     major.is_some_and(|major: u32| major >= FIRST_SAFE_VERSION)
 }
 
-/// Whether the host uses a name server on a loopback address. To be safe, an unreadable file is
-/// treated as empty, which implies a loopback server.
+/// Whether the host uses a name server on a loopback address.
 fn has_loopback_resolver() -> bool {
-    let servers = parse_servers(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
+    let servers = configured_servers();
     servers.iter().any(|server| server.ip().is_loopback())
 }
 

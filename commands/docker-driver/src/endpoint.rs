@@ -10,6 +10,7 @@ use cni::networks::Networks;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use cni::{AddResult, Attachment, IpConfig};
 use ipam::{Lease, Owner};
+use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::Mac;
 use netlink::netns::Netns;
@@ -203,6 +204,16 @@ impl Endpoint {
     pub fn ips(&self) -> impl Iterator<Item = &IpConfig> {
         let ips = self.result.ips.iter();
         ips.filter(|ip| ip.address.is_ipv4() || self.details.has_ipv6)
+    }
+
+    pub fn addresses_with_gateways(&self) -> Vec<(IpNetwork, IpAddr)> {
+        let pairs = self.ips().filter_map(|ip| Some((ip.address, ip.gateway?)));
+        pairs.collect()
+    }
+
+    /// The destinations of the routes in the result of ADD.
+    pub fn destinations(&self) -> impl Iterator<Item = IpNetwork> {
+        self.result.routes.iter().map(|route| route.dst)
     }
 
     /// The address that Docker configures for `family`, if any.

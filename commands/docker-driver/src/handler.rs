@@ -233,8 +233,7 @@ fn join_response(endpoint: &Endpoint) -> Value {
         }
         // Docker sets a default route for only one of the container's networks, but static routes
         // for all of them. `RouteType` 0 means a route with a next hop.
-        for route in &endpoint.result.routes {
-            let range = route.dst;
+        for range in endpoint.destinations() {
             if range.prefix() > 0 && range.is_ipv4() == gateway.is_ipv4() {
                 routes.push(json!({"Destination": range, "RouteType": 0, "NextHop": gateway}));
             }

@@ -1,13 +1,12 @@
 //! The driver's networks in Docker, and the containers in them.
 
 use std::collections::BTreeMap;
-use std::fs;
 
 use base::{IpFamily, all_addresses, lenient, nullable};
 use cni::identity;
 use cni::networks::{Access, InvalidNetworks, Networks};
 use ipnetwork::IpNetwork;
-use node_host::resolver_files::parse_servers;
+use node_host::resolver_files::configured_servers;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -156,9 +155,7 @@ fn refused_option(request: &PoolRequest, own: IpNetwork) -> Option<String> {
 
 /// Whether one of the host's name servers is in `cidr`.
 fn contains_name_server(cidr: IpNetwork) -> bool {
-    // Docker finds no server in an unreadable file either.
-    let text = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    parse_servers(&text)
+    configured_servers()
         .iter()
         .any(|server| cidr.contains(server.ip()))
 }

@@ -235,14 +235,11 @@ fn routes(interfaces: &[RoutedInterface], members: &NetworkMembers) -> multihomi
 
 impl RoutedInterface {
     fn of(endpoint: &Endpoint) -> Self {
-        let destinations = endpoint.result.routes.iter().map(|route| route.dst);
+        let destinations = endpoint.destinations();
         Self {
             networks: endpoint.details.networks.clone(),
             is_additional: endpoint.details.is_additional,
-            addresses: endpoint
-                .ips()
-                .filter_map(|ip| Some((ip.address, ip.gateway?)))
-                .collect(),
+            addresses: endpoint.addresses_with_gateways(),
             // The routes in the result of ADD, other than the default routes, lead to cluster
             // CIDRs.
             cluster_cidrs: destinations.filter(|range| range.prefix() > 0).collect(),
@@ -255,8 +252,7 @@ impl RoutedInterface {
         let mut addresses = self.addresses.iter();
         let own = addresses.find(|(own, _)| own.is_ipv4() == destination.is_ipv4());
         if let Some(&(source, gateway)) = own {
-            let is_on_link =
-                source.prefix() <= destination.prefix() && source.contains(destination.ip());
+            let is_on_link = node_api::contains(source, destination);
             let gateway = (!is_on_link).then_some(gateway);
             routes
                 .entry(destination)

@@ -52,9 +52,10 @@ pub enum Existing {
 /// doesn't exist.
 pub fn redirect(container: &Container, port: u16, existing: Existing) -> Result<bool, Error> {
     let endpoint = container.first();
-    let Some(mut nft) = open(endpoint)? else {
+    let Some(netns) = endpoint.sandbox()? else {
         return Ok(false);
     };
+    let mut nft = Handle::in_netns(&netns)?;
     // There are no servers if names are off, or if the container runs its own name server.
     let servers = endpoint.name_servers();
     nft.commit_with_retry(TABLE, |nft, transaction| {
@@ -139,10 +140,4 @@ pub fn restore(endpoint: &Endpoint) -> Result<(), Error> {
         netns.run(|| Handle::new()?.delete_table(TABLE))??;
     }
     Ok(())
-}
-
-/// Opens nftables in the endpoint's container; `None` if its namespace does not exist.
-fn open(endpoint: &Endpoint) -> netlink::Result<Option<Handle>> {
-    let netns = endpoint.sandbox()?;
-    netns.as_ref().map(Handle::in_netns).transpose()
 }

@@ -13,7 +13,7 @@ use std::os::fd::AsFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use base::IpFamily;
+use base::{IpFamily, all_addresses};
 use cni::identity;
 use netlink::multihoming::AdditionalInterface;
 use netlink::netns::Netns;
@@ -73,7 +73,7 @@ impl<'a> Sandbox<'a> {
         });
         let all_sources = new
             .ips()
-            .map(|ip| default_routes::all_of_family(ip.address.ip()));
+            .map(|ip| all_addresses(IpFamily::of(ip.address.ip())));
         self.copy_aside(PARKED, &routes, all_sources.collect())?;
         Ok(self
             .inside
@@ -206,16 +206,8 @@ impl<'a> Sandbox<'a> {
 
 fn additional_interface(endpoint: &Endpoint) -> AdditionalInterface {
     AdditionalInterface {
-        addresses: endpoint
-            .ips()
-            .filter_map(|ip| Some((ip.address, ip.gateway?)))
-            .collect(),
-        destinations: endpoint
-            .result
-            .routes
-            .iter()
-            .map(|route| route.dst)
-            .collect(),
+        addresses: endpoint.addresses_with_gateways(),
+        destinations: endpoint.destinations().collect(),
         has_spare_default_route: false,
     }
 }

@@ -44,7 +44,7 @@ impl Driver {
     /// Reverts [`Driver::request_address`] if Docker has not created the endpoint.
     pub fn release_address(&self, pool: PoolId, address: IpAddr) -> Result<(), Error> {
         self.delete(|endpoint| endpoint.details.id.is_none() && endpoint.has_address(address))?;
-        // If the address was leased before the driver kept pools, only this call reveals its pool.
+        // If the pool file was lost, only this call reveals the pool of the address.
         self.pools.lock().adopt(pool, address);
         Ok(())
     }

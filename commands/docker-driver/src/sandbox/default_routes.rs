@@ -13,10 +13,7 @@
 //! A *foreign* route is one that Docker set through another driver's interface. The driver can
 //! *displace* it by moving it to the side table [`DISPLACED`] and adding a fallback instead.
 
-use std::net::IpAddr;
-
-use base::IpFamily;
-use ipnetwork::IpNetwork;
+use base::{IpFamily, all_addresses};
 use netlink::route::MAIN_TABLE;
 use netlink::{Link, Route};
 
@@ -184,7 +181,7 @@ impl Sandbox<'_> {
         Ok(Some(Route {
             gw: Some(gateway),
             dev: Some(on_link.dev),
-            ..Route::to(all_of_family(gateway))
+            ..Route::to(all_addresses(family))
         }))
     }
 
@@ -238,9 +235,4 @@ fn is_of_docker(route: &Route, links: &[Link]) -> bool {
 /// Whether Docker or the driver added the interface, i.e. its peer is in another namespace.
 fn is_from_outside(link: &Link) -> bool {
     link.peer_netns_id.is_some()
-}
-
-/// 0.0.0.0/0 or ::/0.
-pub(super) fn all_of_family(address: IpAddr) -> IpNetwork {
-    base::all_addresses(IpFamily::of(address))
 }

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use base::IpFamily;
+use base::{IpFamily, all_addresses};
 use cni::identity;
 use netlink::link::BridgePort;
 use netlink::netns::Netns;
@@ -14,7 +14,6 @@ use netlink::{Handle, Link, Neighbour, Route, address, link};
 use nix::libc::RT_TABLE_LOCAL;
 
 use super::Sandbox;
-use super::default_routes::all_of_family;
 use super::side_tables::DISPLACED;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
@@ -104,7 +103,7 @@ impl Sandbox<'_> {
         {
             let route = Route {
                 gw: Some(gateway),
-                ..Route::to(all_of_family(gateway))
+                ..Route::to(all_addresses(IpFamily::of(gateway)))
             };
             self.inside.execute(vec![route.create()])?;
         }
