@@ -1,6 +1,8 @@
-//! Helpers for the IP addresses of test packets.
+//! Helpers for the addresses and sockets of test packets.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::time::Duration;
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -14,4 +16,18 @@ pub fn unspecified(family: IpFamily) -> IpAddr {
 /// gateway. Falls back to the CIDR's own address if the range is too small.
 pub fn first_pod(cidr: IpNetwork) -> IpAddr {
     cidr.iter().nth(2).unwrap_or(cidr.ip())
+}
+
+/// A node's address in the overlay, which is the network address of its pod CIDR.
+pub fn overlay_address(pod_cidrs: &[IpNetwork], family: IpFamily) -> Option<IpAddr> {
+    let mut addresses = pod_cidrs.iter().map(IpNetwork::network);
+    addresses.find(|address| IpFamily::of(*address) == family)
+}
+
+/// Connects a UDP socket in the calling thread's network namespace. `timeout` applies to reads.
+pub fn connect_udp(address: IpAddr, port: u16, timeout: Duration) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((unspecified(IpFamily::of(address)), 0))?;
+    socket.connect((address, port))?;
+    socket.set_read_timeout(Some(timeout))?;
+    Ok(socket)
 }

@@ -9,6 +9,7 @@ use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use foreign_rules::FilterHook;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::socket::services::ServiceNames;
@@ -188,15 +189,15 @@ impl Tester<'_> {
         let mut refused = Vec::new();
         for packet in packet_filter::packets_from_peers(&mut route, self.config, Some(self.status))
         {
-            let obstacles = packet_filter::obstacles(&mut nft, &packet)?;
-            if let Some(obstacle) = obstacles.into_iter().find(|obstacle| obstacle.is_certain) {
+            let chains = packet_filter::refusing_chains(&mut nft, FilterHook::Forward, &packet)?;
+            if let Some(chain) = chains.iter().find(|chain| !chain.refusal.has_exceptions) {
                 refused.push(Connection {
                     from: "peer",
                     to: "pod".to_owned(),
                     address: packet.destination,
                     rtt_us: None,
-                    reason: Some(format!("{}: {}", obstacle.chain, obstacle.cause)),
-                    remedy: Some(obstacle.remedy),
+                    reason: Some(format!("{chain}: {}", chain.forward_cause())),
+                    remedy: Some(packet_filter::FORWARD_REMEDY.to_owned()),
                 });
             }
         }

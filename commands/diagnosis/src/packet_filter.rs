@@ -22,6 +22,9 @@ use crate::addresses::first_pod;
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;
 
+/// The remedy for a chain that refuses forwarded packets.
+pub const FORWARD_REMEDY: &str = "heddle doctor shows the rules that accept them";
+
 /// Another program's base chain that refuses a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignChain {
@@ -52,28 +55,6 @@ pub enum Program {
     Nftables(String),
 }
 
-/// A chain that drops or rejects a forwarded packet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Obstacle {
-    pub chain: String,
-    pub cause: String,
-    pub remedy: String,
-    /// False if a rule that cannot be evaluated may accept the packet.
-    pub is_certain: bool,
-}
-
-/// The chains that refuse to forward the packet.
-pub fn obstacles(nft: &mut nft::Handle, packet: &FirstPacket) -> netlink::Result<Vec<Obstacle>> {
-    let obstacle = |chain: ForeignChain| Obstacle {
-        chain: chain.to_string(),
-        cause: format!("{} drops or rejects forwarded packets", chain.rule()),
-        remedy: "heddle doctor shows the rules that accept them".to_owned(),
-        is_certain: !chain.refusal.has_exceptions,
-    };
-    let chains = refusing_chains(nft, FilterHook::Forward, packet)?;
-    Ok(chains.into_iter().map(obstacle).collect())
-}
-
 /// Finds other programs' chains that refuse the packet, both in nftables and in the iptables-legacy
 /// `filter` table.
 pub fn refusing_chains(
@@ -89,11 +70,8 @@ pub fn refusing_chains(
             family: chain.family,
             name: "filter",
         };
-        let is_of_ufw = if chain.table == filter.name {
-            nft.chain(filter, ufw_chain(family))?.is_some()
-        } else {
-            false
-        };
+        let is_of_ufw =
+            chain.table == filter.name && nft.chain(filter, ufw_chain(family))?.is_some();
         found.push(ForeignChain {
             table_family: Some(chain.family),
             family: (chain.family != Family::Inet).then_some(family),
@@ -176,6 +154,11 @@ impl ForeignChain {
             None => format!("the policy of {}", self.name.escape_debug()),
             Some(rule) => format!("rule {} in {}", rule.number, rule.chain.escape_debug()),
         }
+    }
+
+    /// Why a forwarded packet is lost in this chain.
+    pub fn forward_cause(&self) -> String {
+        format!("{} drops or rejects forwarded packets", self.rule())
     }
 
     /// The program that lists this chain: an iptables variant if iptables could have created the

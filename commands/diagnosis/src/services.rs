@@ -64,13 +64,8 @@ pub async fn names(config: &Config, destination: &str) -> ServiceNames {
         // The daemon does not implement Services.
         Ok((StatusCode::NOT_FOUND, _)) => ServiceNames::default(),
         // The daemon is stopped or hasn't listed the Services yet. The trace should work anyway.
-        _ => {
-            if are_expected(config) {
-                overlay_daemon::inspect::stored_service_names(config, address)
-            } else {
-                ServiceNames::default()
-            }
-        }
+        _ if are_expected(config) => overlay_daemon::inspect::stored_service_names(config, address),
+        _ => ServiceNames::default(),
     }
 }
 

@@ -1,17 +1,16 @@
 //! Queries to the name servers that runtimes copy from the node into pods (resolv.conf(5)).
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use base::IpFamily;
+use node_host::resolver_files::DNS_PORT;
 
-use crate::addresses::unspecified;
+use crate::addresses::connect_udp;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Resolvers also retry a query once.
 const ATTEMPTS: u8 = 2;
-const PORT: u16 = 53;
 const HEADER_LENGTH: usize = 12;
 /// Asks for the name servers of the root zone. Every name server responds to this query, if only
 /// with a refusal (RFC 1035, 4.1).
@@ -50,14 +49,7 @@ pub fn servers(resolv_conf: &str) -> Vec<IpAddr> {
 /// Sends a query from the calling thread's network namespace and returns the round-trip time.
 pub fn query(server: IpAddr) -> Result<Duration, Error> {
     let failed = |error| Error::Send(server, error);
-    let any = unspecified(IpFamily::of(server));
-    let socket = UdpSocket::bind((any, 0)).map_err(failed)?;
-    socket
-        .connect(SocketAddr::new(server, PORT))
-        .map_err(failed)?;
-    socket
-        .set_read_timeout(Some(RESPONSE_TIMEOUT))
-        .map_err(failed)?;
+    let socket = connect_udp(server, DNS_PORT, RESPONSE_TIMEOUT).map_err(failed)?;
     let mut response = [0; MAX_RESPONSE_LENGTH];
     for _ in 0..ATTEMPTS {
         let start = Instant::now();

@@ -14,6 +14,7 @@ use node_api::status::Status;
 use serde::Serialize;
 
 use super::Node;
+use crate::addresses::overlay_address;
 
 /// The result for all nodes.
 #[derive(Clone, Debug, Serialize)]
@@ -373,11 +374,7 @@ impl<'a> Checker<'a> {
 
     /// The address of a node's VXLAN device, which is the network address of its pod CIDR.
     fn address(&self, name: &str, family: IpFamily) -> Option<IpAddr> {
-        let cidrs = self.cidrs.get(name)?;
-        let cidr = cidrs
-            .iter()
-            .find(|cidr| IpFamily::of(cidr.ip()) == family)?;
-        Some(cidr.network())
+        overlay_address(self.cidrs.get(name)?, family)
     }
 }
 

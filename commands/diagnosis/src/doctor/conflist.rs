@@ -43,7 +43,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         PodNetwork::HeddleByName if own.is_file() => byte_order_mark(&own),
         PodNetwork::Other { file, plugin } if own.is_file() && is_migrating(context) => {
             Some(NodeProblem::ok(
-                file.display().to_string(),
+                file.display(),
                 format!("{plugin} connects new pods until this node is switched to Heddle"),
             ))
         }
@@ -70,7 +70,7 @@ pub fn byte_order_mark(path: &Path) -> Option<NodeProblem> {
         return None;
     }
     Some(NodeProblem::error(
-        path.display().to_string(),
+        path.display(),
         "it begins with a byte order mark, so the runtime cannot parse it",
         format!(r"sed -i '1s/^\xef\xbb\xbf//' {}", path.display()),
     ))
@@ -81,11 +81,11 @@ pub fn byte_order_mark(path: &Path) -> Option<NodeProblem> {
 fn problem_in(directory: &Path, own: &Path) -> Option<NodeProblem> {
     let paths = match conflists::paths(directory) {
         Ok(paths) => paths,
-        Err(error) => return Some(NodeProblem::unknown(directory.display().to_string(), error)),
+        Err(error) => return Some(NodeProblem::unknown(directory.display(), error)),
     };
     let Some(first) = paths.into_iter().min() else {
         return Some(NodeProblem::error(
-            directory.display().to_string(),
+            directory.display(),
             "no network configuration, so the runtime reports \"cni plugin not initialized\"",
             WAITING,
         ));
@@ -98,11 +98,7 @@ fn problem_in(directory: &Path, own: &Path) -> Option<NodeProblem> {
             "the runtime uses this file, since {} does not exist",
             own.display()
         );
-        return Some(NodeProblem::error(
-            first.display().to_string(),
-            cause,
-            WAITING,
-        ));
+        return Some(NodeProblem::error(first.display(), cause, WAITING));
     }
     let configuration = read(&first);
     match multus_in(&configuration) {
@@ -140,7 +136,7 @@ fn problem_of_multus(file: &Path, multus: &Value, own: &Path) -> Option<NodeProb
 
 fn unused_by_multus(file: &Path, own: &Path) -> NodeProblem {
     NodeProblem::error(
-        file.display().to_string(),
+        file.display(),
         "Multus does not use Heddle for the first interface of pods",
         format!(
             "remove the other network's file and restart Multus' pod on this node, or set its \"clusterNetwork\" to {}",
@@ -180,11 +176,7 @@ fn problem_of_file(file: &Path, own: &Path) -> Option<NodeProblem> {
         "the runtime uses this file, since its name sorts before {}",
         own.display()
     );
-    Some(NodeProblem::error(
-        file.display().to_string(),
-        cause,
-        remedy,
-    ))
+    Some(NodeProblem::error(file.display(), cause, remedy))
 }
 
 /// Whether a configuration is a copy, possibly outdated, of our `current` conflist: it has the same
@@ -217,11 +209,7 @@ fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Op
     let keys = keys.iter().map(|key| format!("{key:?}")).join(", ");
     let cause =
         format!("its copy of Heddle's conflist is outdated, so new pods get old values of {keys}");
-    Some(NodeProblem::error(
-        file.display().to_string(),
-        cause,
-        remedy,
-    ))
+    Some(NodeProblem::error(file.display(), cause, remedy))
 }
 
 /// The conflist entries that the daemon wrote: our own plugins and the ones from the

@@ -85,16 +85,8 @@ fn problem(chain: &ForeignChain, network: &str) -> NodeProblem {
     };
     let packets = format!("the forwarded packets of pods in the network {network:?}");
     if chain.refusal.has_exceptions {
-        NodeProblem::warning(
-            chain.to_string(),
-            format!("its policy may drop {packets}"),
-            remedy,
-        )
+        NodeProblem::warning(chain, format!("its policy may drop {packets}"), remedy)
     } else {
-        NodeProblem::error(
-            chain.to_string(),
-            format!("its policy drops {packets}"),
-            remedy,
-        )
+        NodeProblem::error(chain, format!("its policy drops {packets}"), remedy)
     }
 }

@@ -1,8 +1,9 @@
 //! Checks the node's addresses, routes and bridge ports, which other programs may have changed.
 
 use ipnetwork::IpNetwork;
-use netlink::{Link, Route, RouteFilter};
+use netlink::{Link, RouteFilter};
 use node_api::config::IngressPolicy;
+use node_api::contains;
 use node_api::names::PROTOCOL;
 use node_host::resolver_files::servers_of_host;
 use node_host::{is_pod_port, routing_rules};
@@ -58,7 +59,7 @@ fn duplicate_addresses(context: &mut Context, links: &[Link]) -> netlink::Result
             continue;
         };
         problems.push(NodeProblem::error(
-            address.network.ip().to_string(),
+            address.network.ip(),
             format!(
                 "another host uses this address, so the kernel does not use it on {}",
                 link.name
@@ -95,7 +96,7 @@ fn foreign_routes(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<
         for cidr in &peer.pod_cidrs {
             let foreign = routes
                 .iter()
-                .find(|route| is_foreign_route_into(route, *cidr));
+                .find(|route| route.protocol != Some(PROTOCOL) && contains(*cidr, route.dst));
             if let Some(route) = foreign {
                 problems.push(NodeProblem::error(
                     format!("route {}", route.dst),
@@ -111,14 +112,6 @@ fn foreign_routes(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<
         }
     }
     Ok(problems)
-}
-
-/// Whether another program added the route, and its destination is `cidr` or a subnet of it.
-fn is_foreign_route_into(route: &Route, cidr: IpNetwork) -> bool {
-    route.protocol != Some(PROTOCOL)
-        && route.dst.is_ipv4() == cidr.is_ipv4()
-        && route.dst.prefix() >= cidr.prefix()
-        && cidr.contains(route.dst.network())
 }
 
 /// Finds routing rules that divert pod traffic to another table. Each rule is reported once.

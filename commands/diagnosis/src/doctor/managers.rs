@@ -85,19 +85,7 @@ fn networkd(own_links: &[Link]) -> Option<NodeProblem> {
         let cause = "systemd-networkd manages this interface and removes its addresses and routes";
         return Some(NodeProblem::error(name, cause, remedy));
     }
-    let keeps_foreign_routes = any_line(
-        "/etc/systemd/networkd.conf",
-        &[
-            "/etc/systemd/networkd.conf.d",
-            "/run/systemd/networkd.conf.d",
-            "/usr/lib/systemd/networkd.conf.d",
-        ],
-        |line| {
-            line.replace(' ', "")
-                .eq_ignore_ascii_case("ManageForeignRoutes=no")
-        },
-    );
-    (!keeps_foreign_routes).then(|| {
+    (!keeps_foreign_routes()).then(|| {
         NodeProblem::warning(
             "systemd-networkd",
             "it removes routes of other programs whenever it restarts",
@@ -149,32 +137,28 @@ fn has_persistent_mac_policy(link_file: &Path) -> bool {
 
 /// The name of the first link whose file in a manager's `directory` has a line with this prefix.
 fn managed_interface(links: &[Link], directory: &Path, prefix: &str) -> Option<String> {
-    for link in links {
+    let is_managed = |link: &&Link| {
         // The file is missing if the manager isn't running or hasn't seen the link.
-        let Ok(state) = fs::read_to_string(directory.join(link.index.to_string())) else {
-            continue;
-        };
-        if state.lines().any(|line| line.starts_with(prefix)) {
-            return Some(link.name.clone());
-        }
-    }
-    None
+        let state = fs::read_to_string(directory.join(link.index.to_string()));
+        state.is_ok_and(|state| state.lines().any(|line| line.starts_with(prefix)))
+    };
+    links.iter().find(is_managed).map(|link| link.name.clone())
 }
 
-/// Whether any line matches in the configuration file `main` or in one of its drop-in files.
+/// Whether systemd-networkd's configuration sets `ManageForeignRoutes=no`.
 ///
 /// Most of these paths don't exist, so unreadable files are skipped. This cannot hide a problem,
-/// because callers warn unless a line matches.
-fn any_line(main: &str, directories: &[&str], matches: impl Fn(&str) -> bool) -> bool {
-    let mut paths = Vec::new();
-    for directory in directories {
-        if let Ok(entries) = fs::read_dir(directory) {
-            paths.extend(entries.filter_map(Result::ok).map(|entry| entry.path()));
-        }
-    }
-    paths.push(main.into());
-    paths
-        .iter()
-        .filter_map(|path| files::read_text(path).ok())
-        .any(|text| text.lines().map(str::trim).any(&matches))
+/// because the caller warns unless a line matches.
+fn keeps_foreign_routes() -> bool {
+    let is_setting = |line: &str| {
+        let line = line.trim().replace(' ', "");
+        line.eq_ignore_ascii_case("ManageForeignRoutes=no")
+    };
+    ["/etc", "/run", "/usr/lib"]
+        .into_iter()
+        .filter_map(|root| fs::read_dir(format!("{root}/systemd/networkd.conf.d")).ok())
+        .flat_map(|entries| entries.flatten().map(|entry| entry.path()))
+        .chain(["/etc/systemd/networkd.conf".into()])
+        .filter_map(|path| files::read_text(&path).ok())
+        .any(|text| text.lines().any(is_setting))
 }

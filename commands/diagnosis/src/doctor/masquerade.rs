@@ -3,6 +3,7 @@
 
 use foreign_rules::{Exemption, nat_exemptions};
 use ipnetwork::IpNetwork;
+use node_api::contains;
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -18,11 +19,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut excluded: Vec<IpNetwork> = context.config.excluded_destinations().collect();
     excluded.extend(&status.pod_cidrs);
     excluded.extend(status.peers.values().flat_map(|peer| &peer.pod_cidrs));
-    let is_excluded = |network: IpNetwork| {
-        excluded
-            .iter()
-            .any(|range| range.prefix() <= network.prefix() && range.contains(network.ip()))
-    };
+    let is_excluded = |network| excluded.iter().any(|range| contains(*range, network));
     let mut problems = Vec::new();
     for cidr in &status.pod_cidrs {
         match nat_exemptions(*cidr) {

@@ -2,9 +2,9 @@
 //! that a program there would ask.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr};
+use std::thread;
 use std::time::Duration;
-use std::{fs, thread};
 
 use base::IpFamily;
 use cni::networks::DEFAULT;
@@ -16,12 +16,12 @@ use node_api::config::Config;
 use node_api::gateway;
 use node_api::socket::names::{ListedName, NameState, PATH};
 use node_api::socket::networks::{self, ListedNetwork};
-use node_host::resolver_files::{DNS_PORT, parse_servers};
+use node_host::resolver_files::{DNS_PORT, configured_servers};
 
 use super::containers::{RunningContainer, fetch, running_containers};
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::addresses::unspecified;
+use crate::addresses::connect_udp;
 
 /// The maximum number of containers to list.
 const LISTED: usize = 5;
@@ -50,14 +50,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let networks: Vec<ListedNetwork> = fetch(config, networks::PATH).unwrap_or_default();
 
     let mut problems = Vec::new();
+    let examine = |container: &RunningContainer| {
+        examine_container(config, &status.pod_cidrs, container, &records, &networks)
+    };
     for batch in containers.chunks(BATCH_SIZE) {
-        problems.extend(examine_in_parallel(
-            config,
-            &status.pod_cidrs,
-            batch,
-            &records,
-            &networks,
-        ));
+        problems.extend(in_parallel(batch, &examine));
         if problems.len() >= LISTED {
             break;
         }
@@ -82,21 +79,14 @@ pub fn dns_option_advice(pod_cidrs: &[IpNetwork]) -> Option<String> {
     ))
 }
 
-fn examine_in_parallel(
-    config: &Config,
-    pod_cidrs: &[IpNetwork],
+fn in_parallel(
     containers: &[RunningContainer],
-    records: &[ListedName],
-    networks: &[ListedNetwork],
+    examine: &(impl Fn(&RunningContainer) -> Option<NodeProblem> + Sync),
 ) -> Vec<NodeProblem> {
     thread::scope(|scope| {
         let threads: Vec<_> = containers
             .iter()
-            .map(|container| {
-                scope.spawn(move || {
-                    examine_container(config, pod_cidrs, container, records, networks)
-                })
-            })
+            .map(|container| scope.spawn(move || examine(container)))
             .collect();
         // Joining fails only after a panic, whose message is already on stderr.
         threads
@@ -172,10 +162,7 @@ fn full_name(config: &Config, record: &ListedName) -> String {
 /// Resolves a name on the host, if the host uses systemd-resolved. The daemon configures no other
 /// resolver.
 fn examine_host(config: &Config, record: &ListedName) -> Option<NodeProblem> {
-    // Programs that cannot read this file do not use systemd-resolved's stub.
-    let resolv_conf = fs::read_to_string("/etc/resolv.conf").ok()?;
-    let servers = parse_servers(&resolv_conf);
-    if servers.first()?.ip() != STUB {
+    if configured_servers().first()?.ip() != STUB {
         return None;
     }
     let name = full_name(config, record);
@@ -197,10 +184,7 @@ fn resolve(server: IpAddr, name: &str, family: IpFamily) -> io::Result<()> {
     query.metadata.recursion_desired = true;
     let absolute_name = Name::from_ascii(format!("{name}.")).map_err(io::Error::other)?;
     query.add_query(Query::query(absolute_name, kind));
-    let any = unspecified(IpFamily::of(server));
-    let socket = UdpSocket::bind((any, 0))?;
-    socket.connect(SocketAddr::new(server, DNS_PORT))?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
+    let socket = connect_udp(server, DNS_PORT, TIMEOUT)?;
     socket.send(&query.to_vec().map_err(io::Error::other)?)?;
     let mut buffer = [0; MAX_RESPONSE_LENGTH];
     let length = socket

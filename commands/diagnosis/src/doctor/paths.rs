@@ -6,7 +6,7 @@
 mod ipv6;
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use base::IpFamily;
@@ -17,7 +17,7 @@ use node_api::status::{Peer, PeerState, Relay, RelayCause, Status};
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::addresses::unspecified;
+use crate::addresses::connect_udp;
 use crate::firewall::Blockade;
 
 /// IPv6 needs 1280 bytes, and the tunnel headers take up to 80.
@@ -226,7 +226,7 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
         config.membership == MembershipKind::Gossip && *state == PeerState::Unreachable;
     let uses_wireguard = peer.tunnel.is_some();
     match probe_underlay(endpoint, config.probe_port) {
-        ProbeResponse::Daemon => {
+        Ok(()) => {
             let address = match peer.pod_cidrs.first() {
                 Some(cidr) => cidr.network().to_string(),
                 None => "ADDRESS".to_owned(),
@@ -237,7 +237,8 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
                 format!("heddle trace node {address}; heddle doctor on {name}{port_remedy}"),
             )
         }
-        ProbeResponse::PortUnreachable => NodeProblem::error(
+        // ICMP port unreachable.
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => NodeProblem::error(
             name,
             format!("{state}: the node responds at {endpoint}, but no daemon is running"),
             if config.membership == MembershipKind::Kubernetes {
@@ -250,12 +251,13 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
         ),
         // WireGuard peers may be across the internet, where the probe port is usually closed.
         // Silence therefore says nothing about a peer whose daemon is known to be running.
-        ProbeResponse::None if uses_wireguard && sends_gossip => NodeProblem::error(
+        Err(_) if uses_wireguard && sends_gossip => NodeProblem::error(
             name,
             format!("{state}: {reason}"),
             format!("heddle doctor on {name}{port_remedy}"),
         ),
-        ProbeResponse::None => NodeProblem::error(
+        // A timeout, or an error such as "no route to host".
+        Err(_) => NodeProblem::error(
             name,
             format!(
                 "{state}: no response from {endpoint}: the node is off, disconnected, or behind a firewall"
@@ -265,32 +267,9 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
     }
 }
 
-enum ProbeResponse {
-    Daemon,
-    /// ICMP port unreachable: the node is up, but its daemon isn't running.
-    PortUnreachable,
-    None,
-}
-
-/// Probes a peer's underlay address and classifies the response.
-fn probe_underlay(endpoint: IpAddr, port: u16) -> ProbeResponse {
-    match send_probes_until_response(endpoint, port) {
-        Ok(()) => ProbeResponse::Daemon,
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
-            ProbeResponse::PortUnreachable
-        }
-        // A timeout, or an error such as "no route to host". Either way, we didn't reach the peer's
-        // node.
-        Err(_) => ProbeResponse::None,
-    }
-}
-
-/// Sends a series of probes, stopping at the first reply or error.
-fn send_probes_until_response(endpoint: IpAddr, port: u16) -> io::Result<()> {
-    let any = unspecified(IpFamily::of(endpoint));
-    let socket = UdpSocket::bind((any, 0))?;
-    socket.set_read_timeout(Some(PROBE_INTERVAL))?;
-    socket.connect(SocketAddr::new(endpoint, port))?;
+/// Sends a series of probes to a peer's underlay address, stopping at the first reply or error.
+fn probe_underlay(endpoint: IpAddr, port: u16) -> io::Result<()> {
+    let socket = connect_udp(endpoint, port, PROBE_INTERVAL)?;
     let probe = payload(Kind::ProbeRequest, 0, endpoint, PROBE_SIZE);
     for _ in 0..MAX_PROBES {
         socket.send(&probe)?;
@@ -305,6 +284,7 @@ fn send_probes_until_response(endpoint: IpAddr, port: u16) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::UdpSocket;
     use std::thread;
 
     use super::*;
@@ -323,7 +303,7 @@ mod tests {
             }
         });
         let response = probe_underlay(address.ip(), address.port());
-        assert!(matches!(response, ProbeResponse::PortUnreachable));
+        assert_eq!(response.unwrap_err().kind(), ErrorKind::ConnectionRefused);
         peer.join().unwrap();
     }
 }

@@ -66,9 +66,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
                     problems.extend(byte_order_mark(&path).or_else(|| syntax_error(&path)));
                 }
             }
-            Err(error) => {
-                problems.push(NodeProblem::unknown(directory.display().to_string(), error))
-            }
+            Err(error) => problems.push(NodeProblem::unknown(directory.display(), error)),
         }
     }
     Some(problems)
@@ -89,7 +87,7 @@ fn damage_in(bin: &Path, remedy: &str) -> Option<NodeProblem> {
     }
     let damaged = match upkeep::examine(bin) {
         Ok(damaged) => damaged,
-        Err(error) => return Some(NodeProblem::unknown(bin.display().to_string(), error)),
+        Err(error) => return Some(NodeProblem::unknown(bin.display(), error)),
     };
     let (first, others) = damaged.split_first()?;
     let Damage { path, kind } = first;
@@ -111,7 +109,7 @@ fn syntax_error(path: &Path) -> Option<NodeProblem> {
     let json = files::read(path).ok()?;
     let error = serde_json::from_slice::<Value>(&json).err()?;
     Some(NodeProblem::error(
-        path.display().to_string(),
+        path.display(),
         format!("the runtime cannot parse it: {error}"),
         "correct the file, or remove it",
     ))

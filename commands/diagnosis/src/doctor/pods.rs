@@ -48,26 +48,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// A pod address that reaches other local pods directly, bypassing the gateway.
-pub struct OnLinkAddress {
-    /// `INTERFACE of CONTAINER`.
-    pub interface: String,
-    pub address: IpAddr,
-}
-
-/// Lists the pod addresses that have a direct route to other local pods. Addresses on the same
-/// interface are adjacent in the result.
-pub fn bypassing_gateway(context: &mut Context) -> Vec<OnLinkAddress> {
-    let mut found = Vec::new();
-    for end in readable_container_ends(context) {
-        for address in end.on_link {
-            found.push(OnLinkAddress {
-                interface: end.name.clone(),
-                address,
-            });
-        }
-    }
-    found
+/// The container ends that have a direct route to other local pods.
+pub fn bypassing_gateway(context: &mut Context) -> Vec<ContainerEnd> {
+    let mut ends = readable_container_ends(context);
+    ends.retain(|end| !end.on_link.is_empty());
+    ends
 }
 
 /// The ids of the containers that deliberately changed their interface after ADD.
@@ -80,9 +65,9 @@ pub fn rearranged(context: &mut Context) -> BTreeSet<String> {
 }
 
 /// The container end of a veth pair.
-struct ContainerEnd {
+pub struct ContainerEnd {
     /// `INTERFACE of CONTAINER`.
-    name: String,
+    pub name: String,
     container: String,
     /// Whether the interface serves a virtual machine, or another interface has taken over its
     /// default route.
@@ -93,7 +78,7 @@ struct ContainerEnd {
     /// The addresses, without IPv6 link-local ones.
     addresses: Vec<IpAddr>,
     /// The addresses whose subnet is routed without a gateway.
-    on_link: Vec<IpAddr>,
+    pub on_link: Vec<IpAddr>,
     /// An address family in which the interface has an address but no default route.
     unrouted: Option<IpFamily>,
 }
@@ -275,7 +260,7 @@ fn shared_addresses(interfaces: &[ContainerEnd], workload: &str) -> Vec<NodeProb
     shared
         .map(|(address, names)| {
             NodeProblem::error(
-                address.to_string(),
+                address,
                 format!(
                     "{} {workload}s have this address: {}",
                     names.len(),

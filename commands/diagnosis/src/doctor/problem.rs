@@ -30,13 +30,13 @@ pub struct Sysctl {
 impl NodeProblem {
     /// A problem that affects pods, or will do so.
     pub fn error(
-        subject: impl Into<String>,
+        subject: impl ToString,
         cause: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
         Self {
             severity: Severity::Error,
-            subject: subject.into(),
+            subject: subject.to_string(),
             cause: cause.into(),
             remedy: Some(remedy.into()),
             fix: None,
@@ -45,7 +45,7 @@ impl NodeProblem {
 
     /// A problem that may affect pods in some situations.
     pub fn warning(
-        subject: impl Into<String>,
+        subject: impl ToString,
         cause: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
@@ -56,7 +56,7 @@ impl NodeProblem {
     }
 
     /// A passing result that deserves its own line in the output.
-    pub fn ok(subject: impl Into<String>, state: impl Into<String>) -> Self {
+    pub fn ok(subject: impl ToString, state: impl Into<String>) -> Self {
         Self {
             severity: Severity::Ok,
             remedy: None,
@@ -65,7 +65,7 @@ impl NodeProblem {
     }
 
     /// A warning that the check could not read what it needs.
-    pub fn unknown(subject: impl Into<String>, error: impl fmt::Display) -> Self {
+    pub fn unknown(subject: impl ToString, error: impl fmt::Display) -> Self {
         Self {
             remedy: None,
             ..Self::warning(subject, format!("cannot be checked: {error}"), "")

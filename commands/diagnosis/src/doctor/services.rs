@@ -81,16 +81,18 @@ fn invalid_parts(context: &Context) -> Option<NodeProblem> {
 /// its bridge, the reply is only translated when br_netfilter is on.
 fn bridged_replies(context: &mut Context) -> Option<NodeProblem> {
     let mut affected = pods::bypassing_gateway(context);
-    affected.retain(|pod| context.sysctl(bridge_netfilter(pod.address)).as_deref() != Some("1"));
-    // Count a dual-stack pod once.
-    affected.dedup_by(|one, other| one.interface == other.interface);
+    for end in &mut affected {
+        end.on_link
+            .retain(|address| context.sysctl(bridge_netfilter(*address)).as_deref() != Some("1"));
+    }
+    affected.retain(|end| !end.on_link.is_empty());
     let first = affected.first()?;
     Some(NodeProblem::error(
-        format!("{} pods, such as {}", affected.len(), first.interface),
+        format!("{} pods, such as {}", affected.len(), first.name),
         "they started without \"services\" and bypass the gateway, so other pods on this node cannot reach them through a Service",
         format!(
             "delete them, so that they are recreated, or: modprobe br_netfilter; sysctl -w {}=1",
-            bridge_netfilter(first.address).replace('/', ".")
+            bridge_netfilter(first.on_link[0]).replace('/', ".")
         ),
     ))
 }

@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use base::IpFamily;
-use ipnetwork::IpNetwork;
 use netlink::nft::{Family, Table};
 use node_api::names::{DEVICES, TUNNELS};
 use node_host::forwarding::{disabled_by, global_key};
@@ -13,6 +12,7 @@ use overlay_daemon::inspect::is_vpn;
 use super::context::Context;
 use super::pods;
 use super::problem::NodeProblem;
+use crate::addresses::overlay_address;
 
 /// The `rp_filter` value for strict mode. Loose mode is 2.
 const STRICT: u8 = 1;
@@ -44,13 +44,7 @@ fn forwarding(context: &Context) -> Vec<NodeProblem> {
     // CIDR.
     let mut addresses = vec![IpAddr::from(Ipv4Addr::UNSPECIFIED)];
     if let Some(status) = context.daemon_status() {
-        addresses.extend(
-            status
-                .pod_cidrs
-                .iter()
-                .map(IpNetwork::ip)
-                .find(IpAddr::is_ipv6),
-        );
+        addresses.extend(overlay_address(&status.pod_cidrs, IpFamily::Ipv6));
     }
     let mut problems = Vec::new();
     for address in addresses {

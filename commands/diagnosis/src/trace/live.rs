@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use etherparse::{EtherType, Ethernet2Slice, Ipv4HeaderSlice, Ipv6HeaderSlice};
 use netlink::netns::Netns;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
@@ -265,21 +266,17 @@ fn capture(captures: &[PacketCapture], timeout: Duration, mark: &[u8]) -> Vec<Ma
 
 /// Whether the source address of the packet in an Ethernet frame is `address`.
 fn is_from(frame: &[u8], address: IpAddr) -> bool {
-    const ETHERTYPE_OFFSET: usize = 12;
-    const ETHERTYPE_IPV4: [u8; 2] = [0x08, 0x00];
-    const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
-    // The Ethernet header is 14 bytes long. The source address is at offset 12 in the IPv4 header,
-    // and at offset 8 in the IPv6 header.
-    const IPV4_SOURCE_OFFSET: usize = 14 + 12;
-    const IPV6_SOURCE_OFFSET: usize = 14 + 8;
-    let has_at =
-        |offset: usize, bytes: &[u8]| frame.get(offset..offset + bytes.len()) == Some(bytes);
-    match address {
-        IpAddr::V4(v4) => {
-            has_at(ETHERTYPE_OFFSET, &ETHERTYPE_IPV4) && has_at(IPV4_SOURCE_OFFSET, &v4.octets())
+    let Ok(frame) = Ethernet2Slice::from_slice_without_fcs(frame) else {
+        return false;
+    };
+    let packet = frame.payload_slice();
+    match frame.ether_type() {
+        EtherType::IPV4 => {
+            Ipv4HeaderSlice::from_slice(packet).is_ok_and(|ip| ip.source_addr() == address)
         }
-        IpAddr::V6(v6) => {
-            has_at(ETHERTYPE_OFFSET, &ETHERTYPE_IPV6) && has_at(IPV6_SOURCE_OFFSET, &v6.octets())
+        EtherType::IPV6 => {
+            Ipv6HeaderSlice::from_slice(packet).is_ok_and(|ip| ip.source_addr() == address)
         }
+        _ => false,
     }
 }

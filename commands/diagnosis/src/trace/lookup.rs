@@ -223,14 +223,9 @@ fn readable_leases(network: &str) -> Vec<Lease> {
 
 /// Finds the network namespace that has this address, excluding the node's own.
 fn netns_with_address(address: IpAddr) -> Option<Netns> {
-    for (_path, netns) in netlink::netns::all() {
-        // A namespace that cannot be entered is skipped, since it could not be traced either.
-        let has_address = addresses(&netns).is_ok_and(|own| own.contains(&address));
-        if has_address {
-            return Some(netns);
-        }
-    }
-    None
+    let mut all = netlink::netns::all().map(|(_path, netns)| netns);
+    // A namespace that cannot be entered is skipped, since it could not be traced either.
+    all.find(|netns| addresses(netns).is_ok_and(|own| own.contains(&address)))
 }
 
 /// The addresses at which other hosts reach the pod, IPv4 first.

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::net::IpAddr;
 
-use foreign_rules::FirstPacket;
+use foreign_rules::{FilterHook, FirstPacket};
 use netlink::{Link, ResolvedRoute, Route, RouteFilter, nft};
 use node_api::names::PROTOCOL;
 use node_host::forwarding::disabled_by;
@@ -212,17 +212,14 @@ impl Tracer<'_> {
             protocol: self.protocol(),
             port: self.packet.port,
         };
-        let obstacles = packet_filter::obstacles(&mut nft, &packet);
-        for obstacle in self.require("node", "firewall", obstacles)? {
-            let hop = Hop::new("node", obstacle.chain, "");
-            if obstacle.is_certain {
-                return self.end_at(hop.lost(obstacle.cause, obstacle.remedy));
+        let chains = packet_filter::refusing_chains(&mut nft, FilterHook::Forward, &packet);
+        for chain in self.require("node", "firewall", chains)? {
+            let hop = Hop::new("node", chain.to_string(), "");
+            let cause = chain.forward_cause();
+            if !chain.refusal.has_exceptions {
+                return self.end_at(hop.lost(cause, packet_filter::FORWARD_REMEDY));
             }
-            let effect = format!("may drop the packet: {}", obstacle.cause);
-            self.pass(Hop {
-                effect,
-                ..hop.doubtful()
-            })?;
+            self.pass(hop.doubtful(format!("may drop the packet: {cause}")))?;
         }
         Step::Continue(())
     }

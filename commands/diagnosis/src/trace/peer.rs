@@ -9,8 +9,8 @@ mod query;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use base::IpFamily;
 use foreign_rules::TCP;
-use ipnetwork::IpNetwork;
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use node_api::names::is_overlay_device;
 use node_api::status::{Peer, PeerState, Status};
@@ -19,6 +19,7 @@ use self::query::{AddressPair, QueryResult};
 use super::result::{Hop, HopKind};
 use super::tracer::{Step, Tracer};
 use super::underlay::Egress;
+use crate::addresses::overlay_address;
 
 /// The results of the same query on two paths.
 #[derive(Default)]
@@ -62,22 +63,16 @@ impl Tracer<'_> {
                 format!("{name} responds on the underlay, but not through the overlay"),
                 check_port,
             ),
-            (QueryResult::TooOld, _) => Hop {
-                effect: "unknown: the daemon there is too old; run heddle cluster status".into(),
-                ..hop.doubtful()
-            },
+            (QueryResult::TooOld, _) => {
+                hop.doubtful("unknown: the daemon there is too old; run heddle cluster status")
+            }
             // The ICMP error or the handshake came through the overlay, so the overlay works.
             (QueryResult::NoDaemon, _) | (QueryResult::SilentDaemon, QueryResult::NoDaemon) => {
-                Hop {
-                    effect: "unknown: no daemon is running there, but the path to the node works"
-                        .into(),
-                    ..hop.doubtful()
-                }
+                hop.doubtful("unknown: no daemon is running there, but the path to the node works")
             }
-            (QueryResult::SilentDaemon, _) => Hop {
-                effect: "unknown: no daemon responds there, but the path to the node works".into(),
-                ..hop.doubtful()
-            },
+            (QueryResult::SilentDaemon, _) => {
+                hop.doubtful("unknown: no daemon responds there, but the path to the node works")
+            }
             (_, QueryResult::NoDaemon) if is_unreachable => hop.lost(
                 format!("no daemon is running on {name}, and the overlay does not reach it"),
                 format!("start the daemon on {name}, then run heddle doctor there"),
@@ -86,13 +81,10 @@ impl Tracer<'_> {
                 let reason = peer.reason.as_deref().unwrap_or("it does not respond");
                 hop.lost(format!("{name} is {}: {reason}", peer.state), check_port)
             }
-            _ => Hop {
-                effect: format!(
-                    "unknown: the daemon there does not respond; run heddle trace node {} there",
-                    egress.dst
-                ),
-                ..hop.doubtful()
-            },
+            _ => hop.doubtful(format!(
+                "unknown: the daemon there does not respond; run heddle trace node {} there",
+                egress.dst
+            )),
         };
         self.pass(hop)
     }
@@ -265,18 +257,11 @@ impl Tracer<'_> {
     }
 }
 
-/// Both nodes' overlay addresses in `dst`'s family. These are the network addresses of their pod
-/// CIDRs.
+/// Both nodes' overlay addresses in `dst`'s family.
 fn overlay_addresses(status: &Status, peer: &Peer, dst: IpAddr) -> Option<AddressPair> {
-    let node_address = |cidrs: &[IpNetwork]| {
-        cidrs
-            .iter()
-            .map(IpNetwork::network)
-            .find(|address| address.is_ipv4() == dst.is_ipv4())
-    };
     Some(AddressPair {
-        local: node_address(&status.pod_cidrs)?,
-        remote: node_address(&peer.pod_cidrs)?,
+        local: overlay_address(&status.pod_cidrs, IpFamily::of(dst))?,
+        remote: overlay_address(&peer.pod_cidrs, IpFamily::of(dst))?,
     })
 }
 

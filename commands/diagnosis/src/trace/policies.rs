@@ -27,10 +27,7 @@ pub async fn apply_policies(config: &Config, trace: &mut Trace, packet: Packet) 
     } else {
         Sender::Node
     };
-    let protocol = match &trace.service {
-        Some(service) => service.protocol,
-        None => packet.protocol.unwrap_or_default(),
-    };
+    let protocol = trace.protocol(packet);
     // For the node's own connection to a Service, a backend on another node is assumed to see this
     // node's overlay address, as after masquerading.
     let is_from_node_to_service = sender == Sender::Node && trace.service.is_some();

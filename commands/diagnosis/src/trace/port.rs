@@ -44,10 +44,7 @@ pub fn test_port(config: &Config, trace: &mut Trace, from: &str, packet: Packet)
 
 /// The reason for not sending a probe, if there is one.
 fn reason_to_skip(trace: &Trace, packet: Packet) -> Option<String> {
-    let protocol = match &trace.service {
-        Some(service) => service.protocol,
-        None => packet.protocol.unwrap_or_default(),
-    };
+    let protocol = trace.protocol(packet);
     if protocol != Protocol::Tcp {
         return Some(format!(
             "{} cannot be probed",

@@ -71,6 +71,11 @@ impl Trace {
         ) || self.live.is_some_and(|live| live.is_answered)
     }
 
+    pub(super) fn protocol(&self, packet: Packet) -> Protocol {
+        let of_service = self.service.as_ref().map(|service| service.protocol);
+        of_service.or(packet.protocol).unwrap_or_default()
+    }
+
     pub(super) fn starts_in_pod(&self) -> bool {
         self.hops.first().is_some_and(|hop| hop.place == "pod")
     }
@@ -372,8 +377,9 @@ impl Hop {
         self.problem.is_some() && !self.ours && self.kind != HopKind::Probe
     }
 
-    pub(super) fn doubtful(self) -> Self {
+    pub(super) fn doubtful(self, effect: impl Into<String>) -> Self {
         Self {
+            effect: effect.into(),
             is_doubtful: true,
             ..self
         }

@@ -42,7 +42,7 @@ impl<'a> Tracer<'a> {
             let hop = |effect: &str| Hop::new("underlay", outer.to_string(), effect);
             let hop = match peers.find(|(_, peer)| peer.endpoint == Some(egress.dst)) {
                 Some((name, _)) => {
-                    hop(&format!("is the node {name}: its firewall is not checked")).doubtful()
+                    hop("").doubtful(format!("is the node {name}: its firewall is not checked"))
                 }
                 None => hop("is outside of the cluster: the rest of the path is unknown")
                     .with_kind(HopKind::Outside),

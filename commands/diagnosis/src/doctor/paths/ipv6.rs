@@ -9,12 +9,13 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use ipnetwork::IpNetwork;
+use base::IpFamily::Ipv6;
 use netlink::conntrack;
 use node_api::config::Config;
 use node_api::status::{Peer, Status};
 use socket2::{Domain, Protocol, Socket, Type};
 
+use crate::addresses::overlay_address;
 use crate::doctor::problem::NodeProblem;
 
 /// Together, the attempts outlast one retransmission of neighbour discovery.
@@ -28,10 +29,11 @@ const ECHO_REPLY_TYPE: u8 = 129;
 pub fn problems(status: &Status, config: &Config) -> Vec<NodeProblem> {
     let affected = status.peers.iter().filter_map(|(name, peer)| {
         let cause = peer.ipv6_problem.as_ref()?;
-        Some((name, peer, cause, overlay_address(&peer.pod_cidrs)?))
+        Some((name, peer, cause, overlay_address(&peer.pod_cidrs, Ipv6)?))
     });
     let targets: BTreeSet<IpAddr> = affected.clone().map(|(.., address)| address).collect();
-    let Some(source) = overlay_address(&status.pod_cidrs).filter(|_| !targets.is_empty()) else {
+    let Some(source) = overlay_address(&status.pod_cidrs, Ipv6).filter(|_| !targets.is_empty())
+    else {
         return Vec::new();
     };
     // Without CAP_NET_RAW we cannot ping, so trust the daemon's finding.
@@ -57,14 +59,6 @@ fn awaited_servers() -> netlink::Result<BTreeSet<IpAddr>> {
     conntrack::Handle::new()?
         .unanswered(|entry| entry.responder.is_ipv6() && servers.insert(entry.responder))?;
     Ok(servers)
-}
-
-/// A node's IPv6 address in the overlay.
-fn overlay_address(pod_cidrs: &[IpNetwork]) -> Option<IpAddr> {
-    pod_cidrs
-        .iter()
-        .map(IpNetwork::network)
-        .find(IpAddr::is_ipv6)
 }
 
 fn filtered_probes(name: &str, config: &Config) -> NodeProblem {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use base::IpFamily;
 use itertools::Itertools;
 
 use super::port::Sender;
@@ -158,11 +159,7 @@ impl ProxyRules {
     /// Guesses whether `dst` is in the Service CIDR. The rules don't contain that CIDR, so we check
     /// whether `dst` is close to the address of the `default/kubernetes` Service.
     fn is_in_service_cidr(&self, dst: IpAddr) -> bool {
-        let prefix = if dst.is_ipv4() {
-            SERVICE_PREFIX_V4
-        } else {
-            SERVICE_PREFIX_V6
-        };
+        let prefix = IpFamily::of(dst).choose(SERVICE_PREFIX_V4, SERVICE_PREFIX_V6);
         let network = base::with_prefix(dst, prefix);
         self.ports
             .iter()
