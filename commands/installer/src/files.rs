@@ -1,6 +1,6 @@
 //! Inspects files, and creates them atomically.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -204,7 +204,7 @@ pub fn create_dir(dir: &Path, created: &mut Vec<PathBuf>) -> Result<()> {
     if let Some(parent) = dir.parent() {
         create_dir(parent, created)?;
     }
-    match DirBuilder::new().create(dir) {
+    match fs::create_dir(dir) {
         Ok(()) => created.push(dir.to_owned()),
         Err(error) if error.kind() == ErrorKind::AlreadyExists && dir.is_dir() => return Ok(()),
         Err(error) => return Err(Error::file("create", dir)(error)),

@@ -1,7 +1,7 @@
 //! What an installation reports while it runs.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::files;
 use super::kernel::{Feature, feature_remedy};
@@ -88,7 +88,9 @@ impl Change {
     pub fn group(files: impl IntoIterator<Item = (Action, PathBuf)>) -> Vec<Self> {
         let mut changes: Vec<Self> = Vec::new();
         for (action, path) in files {
-            let Files { dir, mut names } = Files::one(&path);
+            let dir = path.parent().unwrap_or(&path).to_owned();
+            let name = path.file_name().unwrap_or_default();
+            let mut names = vec![name.to_string_lossy().into_owned()];
             let known = changes
                 .iter_mut()
                 .find(|change| change.action == action && change.files.dir == dir);
@@ -101,16 +103,6 @@ impl Change {
             }
         }
         changes
-    }
-}
-
-impl Files {
-    fn one(path: &Path) -> Self {
-        let name = path.file_name().unwrap_or_default();
-        Self {
-            dir: path.parent().unwrap_or(path).to_owned(),
-            names: vec![name.to_string_lossy().into_owned()],
-        }
     }
 }
 

@@ -78,78 +78,49 @@ fn remove_listed(
             files::remove_temporary(path);
             files::remove_temporary(&files::backup_path(path));
         }
-        if let Some(removal) = Removal::plan(path, manifest)? {
-            removal.apply(dry_run, report, changes)?;
-        }
+        let change = remove_or_restore(path, manifest, dry_run, report)?;
+        changes.extend(change);
     }
-    Removal::Remove(manifest.path().to_owned()).apply(dry_run, report, changes)
+    changes.push(remove(manifest.path().to_owned(), dry_run)?);
+    Ok(())
 }
 
-/// What `--uninstall` does with one file of the manifest.
-enum Removal {
-    Remove(PathBuf),
-    /// Replace the file by its backup.
-    Restore {
-        path: PathBuf,
-        backup: PathBuf,
-    },
-    /// The file was modified since its installation.
-    Keep {
-        path: PathBuf,
-        backup: Option<PathBuf>,
-    },
+/// Removes an installed file, or replaces it with its backup. Returns no change if the file is gone
+/// and has no backup, or if it was modified since its installation, which is reported at once.
+fn remove_or_restore(
+    path: &Path,
+    manifest: &Manifest,
+    dry_run: bool,
+    report: Report,
+) -> Result<Option<(Action, PathBuf)>> {
+    let state = FileState::of(path)?;
+    let path = path.to_owned();
+    let backup = files::backup_path(&path);
+    let exists = state != FileState::Absent;
+    let has_backup = manifest.has_backup(&path) && FileState::of(&backup)? != FileState::Absent;
+    let is_modified = exists && !manifest.installed(&state, &path);
+    if has_backup && files::is_same(&path, &backup) {
+        // The installation was killed after creating the backup but before replacing the file.
+        remove(backup, dry_run).map(Some)
+    } else if is_modified {
+        let backup = has_backup.then_some(backup);
+        report(&Notice::Modified { path, backup });
+        Ok(None)
+    } else if has_backup {
+        if !dry_run {
+            fs::rename(backup, &path).map_err(Error::file("write", &path))?;
+        }
+        Ok(Some((Action::Restored, path)))
+    } else if exists {
+        remove(path, dry_run).map(Some)
+    } else {
+        Ok(None)
+    }
 }
 
-impl Removal {
-    /// Decides what to do with an installed file. `None` if it is gone and has no backup.
-    fn plan(path: &Path, manifest: &Manifest) -> Result<Option<Self>> {
-        let state = FileState::of(path)?;
-        let path = path.to_owned();
-        let backup = files::backup_path(&path);
-        let exists = state != FileState::Absent;
-        let has_backup = manifest.has_backup(&path) && FileState::of(&backup)? != FileState::Absent;
-        let is_modified = exists && !manifest.installed(&state, &path);
-        let removal = if has_backup && files::is_same(&path, &backup) {
-            // The installation was killed after creating the backup but before replacing the file.
-            Self::Remove(backup)
-        } else if is_modified {
-            Self::Keep {
-                path,
-                backup: has_backup.then_some(backup),
-            }
-        } else if has_backup {
-            Self::Restore { path, backup }
-        } else if exists {
-            Self::Remove(path)
-        } else {
-            return Ok(None);
-        };
-        Ok(Some(removal))
+fn remove(path: PathBuf, dry_run: bool) -> Result<(Action, PathBuf)> {
+    if !dry_run {
+        files::remove(&path)?;
     }
-
-    /// Carries out the removal, and appends it to `changes`. A file that is kept is reported at
-    /// once instead.
-    fn apply(
-        self,
-        dry_run: bool,
-        report: Report,
-        changes: &mut Vec<(Action, PathBuf)>,
-    ) -> Result<()> {
-        match self {
-            Self::Keep { path, backup } => report(&Notice::Modified { path, backup }),
-            Self::Remove(path) => {
-                if !dry_run {
-                    files::remove(&path)?;
-                }
-                changes.push((Action::Removed, path));
-            }
-            Self::Restore { path, backup } => {
-                if !dry_run {
-                    fs::rename(backup, &path).map_err(Error::file("write", &path))?;
-                }
-                changes.push((Action::Restored, path));
-            }
-        }
-        Ok(())
-    }
+    Ok((Action::Removed, path))
 }
