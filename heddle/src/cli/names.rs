@@ -49,14 +49,10 @@ impl Names {
         match self.change {
             None => list(config, self.format).await?,
             Some(Change::Add { name, address }) => add_to(config, &name, &address).await?,
-            Some(Change::Remove {
-                name,
-                address: None,
-            }) => remove(config, &name, None).await?,
-            Some(Change::Remove {
-                name,
-                address: Some(text),
-            }) => remove_from(config, &name, &text).await?,
+            Some(Change::Remove { name, address }) => match address {
+                None => remove(config, &name, None).await?,
+                Some(target) => remove_from(config, &name, &target).await?,
+            },
         }
         Ok(ExitCode::SUCCESS)
     }

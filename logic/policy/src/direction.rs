@@ -16,7 +16,7 @@ impl Direction {
     pub(crate) const BOTH: [Self; 2] = [Self::Ingress, Self::Egress];
 
     /// The field of a policy's `spec` that has the rules for this direction.
-    pub(crate) fn rules_field(self) -> &'static str {
+    pub fn rules_field(self) -> &'static str {
         match self {
             Self::Ingress => "ingress",
             Self::Egress => "egress",

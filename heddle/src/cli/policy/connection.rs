@@ -21,7 +21,7 @@ use node_api::names::DNS_CACHE_INTERFACE;
 use node_api::socket::services::ServiceNames;
 use overlay_daemon::inspect::ClientOrigin;
 use policy::description::Description;
-use policy::{ChainRule, Decision, Direction, Lookup, Lookups, Protocol, domain_name};
+use policy::{ChainRule, Decision, Lookup, Lookups, Protocol, domain_name};
 
 use super::request;
 
@@ -434,7 +434,7 @@ fn explain(decision: &Decision) -> String {
             rule,
             policies,
         } => {
-            let direction = direction_name(*direction);
+            let direction = direction.rules_field();
             match rule {
                 Some(rule) => format!("refused: {direction} denied by {}", rule.policy),
                 None => format!(
@@ -445,14 +445,7 @@ fn explain(decision: &Decision) -> String {
         }
         Decision::Pending { direction, policy } => format!(
             "pending: an {} rule of {policy} needs the pods of other nodes, which the API server has not listed yet; new connections are dropped until then",
-            direction_name(*direction)
+            direction.rules_field()
         ),
-    }
-}
-
-fn direction_name(direction: Direction) -> &'static str {
-    match direction {
-        Direction::Ingress => "ingress",
-        Direction::Egress => "egress",
     }
 }
