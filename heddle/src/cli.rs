@@ -10,7 +10,6 @@
 
 mod bgp;
 mod check;
-mod cleanup;
 mod cluster;
 mod cnitool;
 mod config;
@@ -46,7 +45,6 @@ mod status;
 mod suggestions;
 mod token;
 mod trace;
-mod upgrade;
 mod version;
 
 use std::path::{Path, PathBuf};
@@ -58,7 +56,7 @@ use clap_complete::Shell;
 use cli_common::options;
 use cli_common::output::{Failure, Format, Result, block_on, print_error, print_verbatim};
 use diagnosis::api;
-use host_setup::{Install, Settings, forget};
+use host_setup::{Install, Settings, cleanup, forget};
 
 use self::report::ReportScope;
 

@@ -283,6 +283,11 @@ pub fn label(severity: Severity) -> &'static str {
     }
 }
 
+/// The word for whether a node is ready.
+pub fn readiness(is_ready: bool) -> &'static str {
+    if is_ready { "ready" } else { "not ready" }
+}
+
 /// Escapes `text` and wraps it to `columns`. The first line starts with `head`, and the others are
 /// indented to match. Commands and long words are never broken, so that they can be pasted: the
 /// terminal may still wrap them, but its line breaks are not copied.

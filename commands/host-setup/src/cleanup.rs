@@ -1,6 +1,8 @@
 //! Removes what the daemon created on this node, for `heddle cleanup`, `leave` and `uninstall`.
 
-use cli_common::output::{Failure, Result};
+use std::process::ExitCode;
+
+use cli_common::output::{Failure, Result, print};
 use diagnosis::api;
 use node_api::config::Config;
 use overlay_daemon::commands::{CleanupReport, check_cleanup};
@@ -9,13 +11,29 @@ use crate::settings::Settings;
 use crate::{firewall, systemd};
 
 /// `heddle cleanup`. With `force`, it also cleans up while the daemon runs.
-pub async fn run(settings: &Settings, force: bool) -> Result<CleanupReport> {
+pub async fn run(settings: &Settings, force: bool) -> Result {
     let config = &settings.load()?;
     if !force && let Err(failure) = check_daemon_stopped(config).await {
         return Err(Failure::new(format!("{failure}, or use --force")));
     }
     stop_unused_driver(settings, config).await;
-    clean_node(config)
+    let CleanupReport { removed, restored } = clean_node(config)?;
+    if removed.is_empty() && restored.is_empty() {
+        print("nothing to remove")?;
+    }
+    if !removed.is_empty() {
+        print(&format!("removed: {}", removed.join(", ")))?;
+    }
+    if !restored.is_empty() {
+        print(&format!("restored: {}", restored.join(", ")))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// `heddle cleanup --check`.
+pub fn check(config: &Config) -> Result {
+    check_cleanup(config)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Removes Docker's network and what the daemon created on this node. Returns a line for each

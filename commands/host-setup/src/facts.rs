@@ -14,7 +14,6 @@ use overlay_daemon::{commands, inspect};
 use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
 use crate::settings::Settings;
-use crate::upgrade::reached_peers;
 use crate::{VERSION, draft, location, old_release, process, ranges};
 
 pub async fn gather(settings: &Settings) -> Result<Facts> {
@@ -95,7 +94,7 @@ async fn daemon(config: &Config) -> Option<Daemon> {
     let process = client::daemon_process(&config.run_dir).await;
     Some(Daemon {
         sha256: process.and_then(|process| sha256(&process::binary(process))),
-        reached_peers: reached_peers(&status).cloned().collect(),
+        reached_peers: status.established_peers().cloned().collect(),
         ready: status.ready,
         version,
     })

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS};
 use crate::settings::Settings;
+use crate::systemd::has_unit;
 use crate::{cleanup, electors, firewall, service};
 
 /// How long the daemon gets to notify its peers.
@@ -25,6 +26,10 @@ const RESIGNATION_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a node that the others still need waits for one of them to leave or take over as
 /// elector. By then, any proposal that names it as an elector has expired.
 const PATIENCE: Duration = Duration::from_secs(12);
+
+const OTHER_SERVICE_MANAGER: &str = "note: if a service manager runs Heddle, stop and disable \
+    the service (OpenRC: `rc-service heddle stop; rc-update del heddle default`), then run \
+    `heddle cleanup`; otherwise it starts the daemon again";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -55,8 +60,8 @@ impl Leave {
             Err(_) if self.force => false,
             result => result?,
         };
-        if !self.is_uninstalling {
-            service::note_other_service_manager(settings);
+        if !self.is_uninstalling && !has_unit(settings) {
+            print_error(OTHER_SERVICE_MANAGER);
         }
         service::stop(settings, &config).await?;
         if let Err(error) = docker_driver::remove(&config).await {

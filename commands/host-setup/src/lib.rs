@@ -8,7 +8,7 @@
 //!
 //! The host:
 //! - `settings`, `verbosity`: the options that the commands share
-//! - `systemd`, `service`, `process`: the units, stopping the daemon, and its process
+//! - `process`, `systemd`, `service`: other processes, the units, and stopping the daemon
 //! - [`location`]: where the binaries are installed
 //! - `old_release`: refuses to replace an unsupported release under running containers
 //! - `firewall`: Heddle's rules in ufw and firewalld
@@ -26,7 +26,7 @@
 //! - `init`, `join`: the two commands
 //!
 //! Later in a node's life:
-//! - [`upgrade`]: replaces the binaries
+//! - `upgrade`: replaces the binaries
 //! - `leave`, `uninstall`: undo `init` and `join`
 //! - [`facts`]: describes the host for `heddle provision`
 
@@ -54,7 +54,7 @@ mod summary;
 mod systemd;
 pub mod token;
 mod uninstall;
-pub mod upgrade;
+mod upgrade;
 mod verbosity;
 
 pub use init::Init;
@@ -64,5 +64,6 @@ pub use launch::SetupOptions;
 pub use leave::Leave;
 pub use settings::{Settings, UNIT_CONFIG};
 pub use uninstall::Uninstall;
+pub use upgrade::Upgrade;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

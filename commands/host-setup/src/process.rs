@@ -1,7 +1,9 @@
-//! The daemon's process, for the commands that replace or remove its binary.
+//! Other processes: the daemon's, for the commands that replace or remove its binary, and the
+//! host's tools.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
+use std::process::Command;
 
 use cli_common::output::{Failure, Result};
 use diagnosis::api::is_daemon_running;
@@ -38,6 +40,16 @@ pub async fn host_daemon(config: &Config) -> Result<Option<Pid>> {
 /// The binary that a process runs. It stays readable after its file is replaced.
 pub fn binary(process: Pid) -> PathBuf {
     format!("/proc/{process}/exe").into()
+}
+
+/// Runs a tool, and returns its output. If it fails, the error is the first line of its message.
+pub fn output_of(command: &mut Command) -> Result<String> {
+    let output = command.output()?;
+    if !output.status.success() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(Failure::new(stderr.lines().next().unwrap_or_default()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn is_in_pod(process: Pid) -> bool {

@@ -276,12 +276,8 @@ fn is_cut_off_by_own_firewall(config: &Config, status: &Status) -> bool {
         return false;
     }
     // If the rules can't be read, keep waiting. `find_blockades` reports the error afterwards.
-    let Ok(found) = blockades(config, Some(status)) else {
-        return false;
-    };
-    found
-        .iter()
-        .any(|blockade| blockade.is_certain && blockade.separates_nodes())
+    blockades(config, Some(status))
+        .is_ok_and(|found| own_firewall_cause(&found, Blockade::separates_nodes).is_some())
 }
 
 /// Whether packets pass in both directions: the peer answers this node's probes, and its own probes

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cli_common::output::{Failure, Result, print_error};
+use cli_common::output::{Failure, Result};
 use diagnosis::api::is_daemon_running;
 use nix::sys::signal::{Signal, kill};
 use node_api::config::Config;
@@ -14,10 +14,6 @@ use crate::systemd::{self, has_unit, systemctl};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-const OTHER_SERVICE_MANAGER: &str = "note: if a service manager runs Heddle, stop and disable \
-    the service (OpenRC: `rc-service heddle stop; rc-update del heddle default`), then run \
-    `heddle cleanup`; otherwise it starts the daemon again";
-
 /// Stops the daemon for good, even if systemd didn't start it, and stops the Docker driver.
 pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     systemd::stop_docker_driver(settings);
@@ -25,13 +21,6 @@ pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
         systemctl(&["disable", "--now", "heddle"])?;
     }
     terminate(config).await
-}
-
-/// Says how to keep the daemon stopped if the unit does not run it.
-pub fn note_other_service_manager(settings: &Settings) {
-    if !has_unit(settings) {
-        print_error(OTHER_SERVICE_MANAGER);
-    }
 }
 
 /// Stops the daemon until its next start.

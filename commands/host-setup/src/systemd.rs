@@ -8,6 +8,7 @@ use cli_common::output::{Failure, Result};
 use nix::unistd::Pid;
 use tokio::time::sleep;
 
+use crate::process::output_of;
 use crate::settings::{Settings, UNIT_CONFIG};
 
 pub const UNIT_DIRECTORY: &str = "/etc/systemd/system";
@@ -100,18 +101,10 @@ pub fn systemctl(arguments: &[&str]) -> Result<()> {
     reason = "systemctl is the interface of systemd that needs no D-Bus daemon"
 )]
 fn query(arguments: &[&str]) -> Result<String> {
-    let cause = match Command::new("systemctl").args(arguments).output() {
-        Ok(output) if output.status.success() => {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-        }
-        Ok(output) => {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            stderr.lines().next().unwrap_or_default().to_owned()
-        }
-        Err(error) => error.to_string(),
-    };
-    Err(Failure::new(format!(
-        "`systemctl {}` failed ({cause}): see `journalctl -u heddle`, then repeat this command",
-        arguments.join(" ")
-    )))
+    output_of(Command::new("systemctl").args(arguments)).map_err(|cause| {
+        Failure::new(format!(
+            "`systemctl {}` failed ({cause}): see `journalctl -u heddle`, then repeat this command",
+            arguments.join(" ")
+        ))
+    })
 }

@@ -10,15 +10,15 @@ mod plan;
 mod survey;
 
 use std::path::Path;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use cli_common::output::{Failure, Result, print, print_error};
+use cli_common::output::{Failure, Result, counted, print, print_error, readiness};
 use node_api::config::Config;
 use node_api::status::Status;
 
 use self::baseline::Baseline;
-pub use self::baseline::reached_peers;
 use self::plan::{DaemonStep, Installation, Plan, plan};
 use self::survey::{is_running_this_binary, survey};
 use crate::install::{self, Documents};
@@ -48,21 +48,8 @@ pub struct Upgrade {
     verbosity: Verbosity,
 }
 
-/// How a successful upgrade ended.
-#[derive(Debug)]
-pub enum Outcome {
-    /// This binary was already installed and running.
-    Unchanged,
-    /// The binaries are installed, and the daemon stays stopped.
-    NotStarted,
-    /// The binaries are installed, and the daemon already ran this one.
-    Installed,
-    /// The new daemon works as well as the old one did.
-    Verified(Box<Status>),
-}
-
 impl Upgrade {
-    pub async fn run(self, settings: &Settings, documents: Documents) -> Result<Outcome> {
+    pub async fn run(self, settings: &Settings, documents: Documents) -> Result {
         let config = settings.load_optional()?;
         let facts = survey(&config).await?;
         let plan = plan(&facts, self.force)
@@ -70,13 +57,16 @@ impl Upgrade {
         match plan {
             Plan::Unchanged => {
                 restart_outdated_driver()?;
-                Ok(Outcome::Unchanged)
+                print(&format!(
+                    "unchanged: this build of Heddle {VERSION} is already running"
+                ))?;
             }
             Plan::Install(installation) => {
                 self.install(installation, settings, &config, documents)
-                    .await
+                    .await?;
             }
         }
+        Ok(ExitCode::SUCCESS)
     }
 
     async fn install(
@@ -85,7 +75,7 @@ impl Upgrade {
         settings: &Settings,
         config: &Config,
         documents: Documents,
-    ) -> Result<Outcome> {
+    ) -> Result<()> {
         if plan.checks_configuration {
             check_configuration(settings).await?;
         }
@@ -102,12 +92,9 @@ impl Upgrade {
             DaemonStep::LeaveStopped => {
                 restart_outdated_driver()?;
                 Baseline::remove(config)?;
-                Ok(Outcome::NotStarted)
+                print("the daemon is not running, and was not started")
             }
-            DaemonStep::LeaveRunning => {
-                restart_outdated_driver()?;
-                Ok(Outcome::Installed)
-            }
+            DaemonStep::LeaveRunning => restart_outdated_driver(),
             DaemonStep::Verify(baseline) => self.verify(config, baseline, installed).await,
             DaemonStep::Restart(baseline) | DaemonStep::Revive(baseline) => {
                 // Unlike a stop and a start, a restart keeps the DNS sockets that systemd holds.
@@ -125,7 +112,7 @@ impl Upgrade {
         config: &Config,
         mut baseline: Baseline,
         installed: &Path,
-    ) -> Result<Outcome> {
+    ) -> Result<()> {
         if self.no_peer_check {
             baseline.peers.clear();
         }
@@ -142,8 +129,19 @@ impl Upgrade {
             )));
         }
         Baseline::remove(config)?;
-        Ok(Outcome::Verified(status.into()))
+        print_node(&status)
     }
+}
+
+fn print_node(status: &Status) -> Result<()> {
+    let (node, state) = (&status.node, readiness(status.ready));
+    print(&format!("{node} runs Heddle {VERSION} and is {state}"))?;
+    if !status.peers.is_empty() {
+        let reached = status.established_peers().count();
+        let peers = counted(status.peers.len(), "peer");
+        print(&format!("connected to {reached} of {peers}"))?;
+    }
+    Ok(())
 }
 
 /// Runs the checks of `heddle config check`, unless the host isn't in a cluster.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cli_common::output::{Format, Result, exit_code, table, wrapped_line};
+use cli_common::output::{Format, Result, exit_code, readiness, table, wrapped_line};
 use diagnosis::api;
 use diagnosis::cluster::{
     Connectivity, Difference, Node, TooOld, check as evaluate, differences, format_groups, nodes,
@@ -12,7 +12,7 @@ use diagnosis::cluster::{
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
 
-use super::status::{established_of, readiness};
+use super::status::established_of;
 
 /// Differing versions and settings don't affect the exit code: they are normal during a rollout.
 pub async fn status(config: &Config, format: Format) -> Result {

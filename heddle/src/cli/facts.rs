@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use cli_common::output::{Format, Result, wrapped_line};
+use cli_common::output::{Format, Result, readiness, wrapped_line};
 use host_setup::Settings;
 use itertools::Itertools;
 use provision::Facts;
 
-use super::{setup, status};
+use super::setup;
 
 pub async fn run(settings: &Settings, format: Format) -> Result {
     // Without root, a member would look like a new host.
@@ -27,7 +27,7 @@ fn text(facts: &Facts, columns: usize) -> String {
         format!("{} ({version})", files.path)
     });
     let daemon = facts.daemon.as_ref().map(|daemon| {
-        let state = status::readiness(daemon.ready);
+        let state = readiness(daemon.ready);
         format!("{}, {state}", daemon.version)
     });
     let lines = [

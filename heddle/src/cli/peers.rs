@@ -14,10 +14,7 @@ pub fn nodes(status: &Status, format: Format) -> Result {
 
 pub fn peers(status: &Status, format: Format) -> Result {
     format.print(status, peers_text)?;
-    let are_all_established = status
-        .peers
-        .values()
-        .all(|peer| peer.state == PeerState::Established);
+    let are_all_established = status.established_peers().count() == status.peers.len();
     Ok(exit_code(are_all_established))
 }
 

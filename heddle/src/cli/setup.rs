@@ -2,12 +2,11 @@
 
 use clap::Subcommand;
 use cli_common::output::{Failure, Result};
-use host_setup::upgrade::Upgrade;
-use host_setup::{Init, Leave, Settings, Uninstall};
+use host_setup::{Init, Leave, Settings, Uninstall, Upgrade};
 
+use super::documents;
 use super::join::Join;
 use super::token::TokenCommand;
-use super::{documents, upgrade};
 
 #[derive(Debug, Subcommand)]
 pub enum SetupCommand {
@@ -36,7 +35,7 @@ impl SetupCommand {
             Self::Join(join) => join.run(settings).await,
             Self::Token(command) => command.run(&settings.load_optional()?).await,
             Self::Leave(leave) => leave.run(settings).await,
-            Self::Upgrade(options) => upgrade::run(options, settings).await,
+            Self::Upgrade(upgrade) => upgrade.run(settings, documents::installed).await,
             Self::Uninstall(uninstall) => uninstall.run(settings).await,
         }
     }

@@ -5,10 +5,12 @@ mod verdict;
 use std::time::{Duration, Instant};
 
 use cli_common::options;
-use cli_common::output::{Result, UNLIMITED_COLUMNS, exit_code, is_reader_gone, wrapped_line};
+use cli_common::output::{
+    Result, UNLIMITED_COLUMNS, exit_code, is_reader_gone, readiness, wrapped_line,
+};
 use diagnosis::api;
 use node_api::config::{Config, Encryption, MembershipKind};
-use node_api::status::{PeerState, Status};
+use node_api::status::Status;
 use tokio::time::sleep;
 
 use super::peers::{self, list_or_none};
@@ -108,7 +110,7 @@ fn facts(status: &Status) -> Vec<Line> {
         ),
         (
             "peers",
-            established_of(established_peers(status), status.peers.len()),
+            established_of(status.established_peers().count(), status.peers.len()),
         ),
     ];
     if let Some(encryption) = &status.encryption {
@@ -194,17 +196,6 @@ fn remarks(status: &Status) -> Vec<Line> {
         .iter()
         .map(|problem| ("problem", problem.clone()));
     notes.chain(drops).chain(warnings).chain(problems).collect()
-}
-
-fn established_peers(status: &Status) -> usize {
-    let peers = status.peers.values();
-    peers
-        .filter(|peer| peer.state == PeerState::Established)
-        .count()
-}
-
-pub fn readiness(is_ready: bool) -> &'static str {
-    if is_ready { "ready" } else { "not ready" }
 }
 
 pub fn established_of(established: usize, peers: usize) -> String {

@@ -97,6 +97,14 @@ pub struct Status {
 }
 
 impl Status {
+    /// The names of the peers that answer this node's probes.
+    pub fn established_peers(&self) -> impl Iterator<Item = &String> {
+        self.peers
+            .iter()
+            .filter(|(_, peer)| peer.state == PeerState::Established)
+            .map(|(name, _)| name)
+    }
+
     /// The number of addresses for pods in this node's IPv4 CIDRs. The network, gateway and
     /// broadcast addresses are not used. IPv6 CIDRs have practically unlimited addresses.
     pub fn ipv4_capacity(&self) -> u64 {

@@ -78,14 +78,8 @@ pub(super) fn has_vpn_rules() -> Result<bool> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         return Ok(false);
     };
-    for zone in firewalld.zones()? {
-        let rules = firewalld.list(&zone, ZoneItem::RichRule)?;
-        let is_for_vpn = |rule: &String| has_own_rule(rule) && rule.contains(" destination ");
-        if rules.iter().any(is_for_vpn) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let rules = firewalld.own_rules()?;
+    Ok(rules.iter().any(|(_, rule)| rule.contains(" destination ")))
 }
 
 /// The addresses that other nodes send to. VPN addresses are widened to the VPN's ranges, so that
@@ -151,14 +145,7 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
         warn_about_stored_rules();
         return Ok(false);
     };
-    let mut rules = Vec::new();
-    for zone in firewalld.zones()? {
-        for rule in firewalld.list(&zone, ZoneItem::RichRule)? {
-            if has_own_rule(&rule) {
-                rules.push((zone.clone(), rule));
-            }
-        }
-    }
+    let rules = firewalld.own_rules()?;
     // Our rules are the only evidence that Heddle changed this firewall. Without them, any source
     // must be the administrator's.
     if rules.is_empty() {
@@ -273,6 +260,19 @@ impl Firewalld {
             zones.extend(self.find_zone(&name)?);
         }
         Ok(zones)
+    }
+
+    /// Our rich rules in all zones.
+    fn own_rules(&mut self) -> Result<Vec<(Zone, String)>> {
+        let mut rules = Vec::new();
+        for zone in self.zones()? {
+            for rule in self.list(&zone, ZoneItem::RichRule)? {
+                if has_own_rule(&rule) {
+                    rules.push((zone.clone(), rule));
+                }
+            }
+        }
+        Ok(rules)
     }
 
     fn list(&mut self, zone: &Zone, item: ZoneItem) -> Result<Vec<String>> {

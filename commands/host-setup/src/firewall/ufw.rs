@@ -11,6 +11,7 @@ use netlink::Handle;
 use node_api::config::Config;
 
 use super::Report;
+use crate::process::output_of;
 
 /// ufw replaces an existing rule if a new one differs only in its action or comment.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
@@ -164,21 +165,10 @@ fn unreadable(file: &str, error: &io::Error) -> Failure {
 #[allow(clippy::disallowed_methods, reason = "ufw has no other interface")]
 fn run_ufw(arguments: &str) -> Result<String> {
     let program = installer::find_in_path("ufw").unwrap_or_else(|| "ufw".into());
-    let output = Command::new(program)
-        .args(arguments.split(' '))
-        .env("LC_ALL", "C")
-        .output();
-    let cause = match output {
-        Ok(output) if output.status.success() => {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-        }
-        Ok(output) => {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            stderr.lines().next().unwrap_or_default().to_owned()
-        }
-        Err(error) => error.to_string(),
-    };
-    Err(Failure::new(format!("`ufw {arguments}` failed ({cause})")))
+    let mut command = Command::new(program);
+    command.args(arguments.split(' ')).env("LC_ALL", "C");
+    output_of(&mut command)
+        .map_err(|cause| Failure::new(format!("`ufw {arguments}` failed ({cause})")))
 }
 
 #[cfg(test)]

@@ -87,11 +87,7 @@ fn works(status: &Status) -> bool {
 
 /// Whether the node reaches at least as many peers as it misses.
 fn reaches_most(status: &Status) -> bool {
-    let reached = status
-        .peers
-        .values()
-        .filter(|peer| peer.state == PeerState::Established);
-    reached.count() >= missed_peers(status)
+    status.established_peers().count() >= missed_peers(status)
 }
 
 fn missed_peers(status: &Status) -> usize {

@@ -10,7 +10,7 @@ use diagnosis::api;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::state_files::UPGRADE;
-use node_api::status::{PeerState, Status};
+use node_api::status::Status;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -63,7 +63,7 @@ impl Baseline {
     pub fn of(status: &Status) -> Self {
         Self {
             ready: status.ready,
-            peers: reached_peers(status).cloned().collect(),
+            peers: status.established_peers().cloned().collect(),
         }
     }
 
@@ -102,7 +102,7 @@ impl Baseline {
             let problem = problem.map_or("run `heddle doctor`", String::as_str);
             return Some(format!("{node} is not ready: {problem}"));
         }
-        let reached = reached_peers(status).cloned().collect();
+        let reached = status.established_peers().cloned().collect();
         let lost = self.peers.difference(&reached).collect_vec();
         if lost.is_empty() {
             return None;
@@ -117,17 +117,9 @@ impl Baseline {
     }
 }
 
-/// The peers that answer this node's probes.
-pub fn reached_peers(status: &Status) -> impl Iterator<Item = &String> {
-    let peers = status.peers.iter();
-    peers
-        .filter(|(_, peer)| peer.state == PeerState::Established)
-        .map(|(name, _)| name)
-}
-
 #[cfg(test)]
 mod tests {
-    use node_api::status::Peer;
+    use node_api::status::{Peer, PeerState};
 
     use super::*;
 

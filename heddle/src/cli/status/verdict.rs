@@ -1,12 +1,10 @@
 //! The first lines of `heddle status`: whether the node works, whether traffic is encrypted, and
 //! what to run next.
 
-use cli_common::output::{counted, label, wrapped_line};
+use cli_common::output::{counted, label, readiness, wrapped_line};
 use node_api::Severity;
 use node_api::config::{Encryption, MembershipKind};
 use node_api::status::{PeerState, Status};
-
-use super::{established_peers, readiness};
 
 /// Three lines: the verdict with its label, the state of encryption, and the next command.
 pub fn text(status: &Status, membership: MembershipKind, columns: usize) -> String {
@@ -36,7 +34,7 @@ fn severity(status: &Status) -> Severity {
         .any(|warning| warning.verdict == Severity::Error);
     if !status.ready || has_lost_peer || has_error {
         Severity::Error
-    } else if count_remarks(status) > 0 || established_peers(status) < status.peers.len() {
+    } else if count_remarks(status) > 0 || status.established_peers().count() < status.peers.len() {
         Severity::Warning
     } else {
         Severity::Ok
@@ -50,7 +48,7 @@ fn count_remarks(status: &Status) -> usize {
 /// One sentence about whether the node is ready and reaches its peers.
 fn headline(status: &Status) -> String {
     let all = status.peers.len();
-    let missing = all - established_peers(status);
+    let missing = all - status.established_peers().count();
     let reach = match (all, missing) {
         (0, _) => "has no peers".to_owned(),
         (1, 0) => "can reach its peer".to_owned(),
