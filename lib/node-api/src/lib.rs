@@ -25,6 +25,7 @@ pub mod release;
 pub mod socket;
 pub mod state_files;
 pub mod status;
+mod toml_limits;
 pub mod tunnel_keys;
 pub mod view;
 

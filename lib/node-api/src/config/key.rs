@@ -7,7 +7,7 @@ use toml::{Table, Value};
 
 use super::messages::{dotted, shorten, unknown_key};
 use super::schema::{self, Step};
-use super::{REDACTED, environment};
+use super::{REDACTED, environment, migration};
 use crate::Problem;
 
 /// Deeper than any setting is nested. Any further dots become part of the last name.
@@ -69,6 +69,11 @@ impl SettingKey {
     /// Returns an error if this is not a valid key for the configuration `file`.
     pub fn check_known(&self, file: &Path) -> Result<(), Problem> {
         let subject = file.display().to_string();
+        let current = migration::current_key(self.top_level());
+        if current != self.top_level() {
+            let problem = Problem::new(subject, format!("unknown key {:?}", self.top_level()));
+            return Err(problem.with_remedy(format!("use its current name, {current:?}")));
+        }
         let path = self.path();
         for length in 0..path.len() {
             let table = &path[..length];

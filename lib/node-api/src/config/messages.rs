@@ -15,7 +15,13 @@ use super::new::EXAMPLE;
 use super::schema::{self, Step};
 use super::validate::MIN_SECRET_LENGTH;
 use crate::Problem;
+use crate::toml_limits::TomlLimits;
 
+const LIMITS: TomlLimits = TomlLimits {
+    tables: 10_000,
+    values: 100_000,
+    tokens: 400_000,
+};
 /// The minimum similarity for suggesting a key, from 0 (nothing in common) to 1 (identical).
 const MIN_SIMILARITY: f64 = 0.8;
 /// The maximum length of a cause, in characters.
@@ -34,6 +40,10 @@ pub(super) fn unreadable(file: &Path, error: &io::Error) -> Problem {
         return problem.with_remedy("run this command as root, with sudo");
     }
     problem
+}
+
+pub(super) fn check_size(text: &str, file: &Path) -> Result<(), Problem> {
+    LIMITS.check(text).map_err(|error| unreadable(file, &error))
 }
 
 pub(super) fn parse_toml(text: &str, file: &Path) -> Result<Table, Problem> {
@@ -148,11 +158,9 @@ pub(super) fn unknown_key(subject: &str, path: &[Step]) -> Option<Problem> {
     }
     let similar = most_similar(key, &known);
     let is_top_level = schema::keys_of(&[]).contains(key);
-    let is_word = key.len() < MIN_SECRET_LENGTH
-        && key
-            .chars()
-            .all(|c| c.is_ascii_lowercase() || "_-".contains(c));
-    let mut cause = if is_top_level || is_word || similar.is_some() {
+    let is_snake_case = key.contains('_') && !key.contains(|c: char| c.is_ascii_uppercase());
+    let is_name = key.len() < MIN_SECRET_LENGTH || is_snake_case;
+    let mut cause = if is_top_level || is_name || similar.is_some() {
         format!("unknown key {key:?}")
     } else {
         "unknown key (not shown, as it may be a secret)".to_owned()
@@ -232,4 +240,23 @@ fn most_similar<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
         .map(|known| (strsim::jaro_winkler(&key, known), *known))
         .max_by(|(one, _), (other, _)| one.total_cmp(other))?;
     (similarity >= MIN_SIMILARITY).then_some(best)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_key_is_named_unless_it_looks_like_a_secret() {
+        let is_named = |key| {
+            let problem = unknown_key("heddle.toml", &[Step::Key(key)]).unwrap();
+            problem.cause.contains(key)
+        };
+        for key in ["ipv6", "MTU", "enable_ipv6", "kube_proxy_replacement"] {
+            assert!(is_named(key), "{key}");
+        }
+        for secret in ["0123456789abcdef0123", "Zq8_xW3kPz7LmB2vYt9Q"] {
+            assert!(!is_named(secret), "{secret}");
+        }
+    }
 }

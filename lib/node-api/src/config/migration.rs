@@ -12,8 +12,8 @@ use serde::Serialize;
 use toml::{Table, Value};
 
 use super::assignment::{Assignment, GENERATED, NODE_NAME, stem_of_generated_name};
-use super::messages::parse_toml;
-use super::new::names_cluster;
+use super::messages::{check_size, parse_toml};
+use super::new::has_own;
 use super::{Config, host_name};
 use crate::Problem;
 
@@ -26,8 +26,9 @@ const ROUTING: &str = "routing";
 /// Returns `text` in today's format.
 ///
 /// # Errors
-/// If it is not TOML, or gives a key different values under its two names.
+/// If it is too large, is not TOML, or gives a key different values under its two names.
 pub(super) fn migrate(text: &str, file: &Path) -> Result<String, Problem> {
+    check_size(text, file)?;
     let mut text = text.to_owned();
     for (former, key) in RENAMED_KEYS {
         rename(&mut text, former, key, file)?;
@@ -66,9 +67,10 @@ fn rename(text: &mut String, former: &str, key: &str, file: &Path) -> Result<(),
     Ok(())
 }
 
-/// Whether the node is in a cluster under its hostname plus a suffix.
+/// Whether the node is in a gossip cluster under its hostname plus a suffix.
 fn has_suffixed_host_name(table: &Table) -> bool {
-    stem_of_generated_name(table).is_some_and(|stem| stem == host_name()) && names_cluster(table)
+    stem_of_generated_name(table).is_some_and(|stem| stem == host_name())
+        && has_own(table, "electors")
 }
 
 pub(super) fn current_key(key: &str) -> &str {
@@ -137,6 +139,13 @@ mod tests {
     }
 
     #[test]
+    fn file_with_too_many_tables_is_not_parsed() {
+        let text = format!("{}a = 1", "a.".repeat(10_001));
+        let problem = migrate(&text, Path::new("heddle.toml")).unwrap_err();
+        assert!(problem.cause.contains("10001 TOML tables"), "{problem}");
+    }
+
+    #[test]
     fn other_uses_of_the_names_stay() {
         for text in [
             "[bgp]\npeers = []",
@@ -155,6 +164,8 @@ mod tests {
             migrated(&format!("{name}\npeers = ['n1']")),
             format!("{name} {GENERATED}\nelectors = ['n1']")
         );
+        let listed = format!("{name}\nmembership = 'static'");
+        assert_eq!(migrated(&listed), listed);
         let other = "node_name = 'not-this-host-2'\nelectors = ['n1']";
         assert_eq!(migrated(other), other);
     }

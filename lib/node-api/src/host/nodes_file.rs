@@ -1,55 +1,25 @@
 //! Reads the text of `nodes_file`, within limits that bound the memory needed to parse it.
-//!
-//! The `toml` crate builds the whole document before any field is checked, and has no limits. It
-//! needs about 50 bytes per token, 200 per value and 1,000 per table, and in a dotted key, two
-//! bytes are enough for a table.
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use cni::files::{self, Limit};
-use toml_parser::Source;
-use toml_parser::lexer::TokenKind;
 
-// A dual-stack node with both keys has 1 table, 10 values and 47 tokens, including whitespace.
-const MAX_TABLES: usize = 40_000;
-const MAX_VALUES: usize = 300_000;
-const MAX_TOKENS: usize = 1_200_000;
+use crate::toml_limits::TomlLimits;
+
+/// A dual-stack node with both keys has 1 table, 10 values and 47 tokens.
+const LIMITS: TomlLimits = TomlLimits {
+    tables: 40_000,
+    values: 300_000,
+    tokens: 1_200_000,
+};
 
 /// # Errors
 /// If the file cannot be read, is not text, or exceeds a limit.
 pub fn read(path: &Path) -> io::Result<String> {
     let text = files::read_text_up_to(path, Limit::Nodes)?;
-    check_limits(&text)?;
+    LIMITS.check(&text)?;
     Ok(text)
-}
-
-fn check_limits(text: &str) -> io::Result<()> {
-    let (mut tables, mut values, mut tokens) = (0, 0, 0);
-    let mut starts_line = true;
-    for token in Source::new(text).lex() {
-        tokens += 1;
-        match token.kind() {
-            TokenKind::Dot | TokenKind::LeftCurlyBracket => tables += 1,
-            TokenKind::LeftSquareBracket if starts_line => tables += 1,
-            TokenKind::Equals | TokenKind::Comma | TokenKind::LeftSquareBracket => values += 1,
-            _ => {}
-        }
-        if token.kind() != TokenKind::Whitespace {
-            starts_line = token.kind() == TokenKind::Newline;
-        }
-    }
-    for (count, limit, unit) in [
-        (tables, MAX_TABLES, "tables"),
-        (values, MAX_VALUES, "values"),
-        (tokens, MAX_TOKENS, "tokens"),
-    ] {
-        if count > limit {
-            let message = format!("it has {count} TOML {unit}, the maximum is {limit}");
-            return Err(io::Error::new(ErrorKind::FileTooLarge, message));
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -75,13 +45,17 @@ mod tests {
     #[test]
     fn file_above_a_limit_is_rejected() {
         for (part, count, expected) in [
-            ("a.", MAX_TABLES, "40001 TOML tables, the maximum is 40000"),
-            ("a={", MAX_TABLES, "tables"),
-            (" [[node]]\n", MAX_TABLES, "tables"),
-            ("1,", MAX_VALUES, "values"),
-            ("a=[", MAX_VALUES / 2, "values"),
+            (
+                "a.",
+                LIMITS.tables,
+                "40001 TOML tables, the maximum is 40000",
+            ),
+            ("a={", LIMITS.tables, "tables"),
+            (" [[node]]\n", LIMITS.tables, "tables"),
+            ("1,", LIMITS.values, "values"),
+            ("a=[", LIMITS.values / 2, "values"),
             // The end of the file is also a token.
-            ("\n", MAX_TOKENS - 1, "tokens"),
+            ("\n", LIMITS.tokens - 1, "tokens"),
         ] {
             assert!(read_text(&part.repeat(count)).is_ok(), "{part}");
             let error = read_text(&part.repeat(count + 1)).unwrap_err();
