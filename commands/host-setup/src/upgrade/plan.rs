@@ -22,6 +22,7 @@ pub struct Facts {
     /// `None` unless Heddle itself has installed the daemon.
     pub installed: Option<Installed>,
     pub has_package: bool,
+    pub has_systemd: bool,
     pub plugins_version: Option<String>,
     pub has_containers: bool,
     /// `None` if no daemon listens on the socket.
@@ -158,8 +159,10 @@ fn daemon_step(facts: &Facts, installed: &Installed) -> DaemonStep {
         if facts.is_unit_started {
             return DaemonStep::Revive(saved.unwrap_or_default());
         }
-        // The unit restarts a failing daemon forever, so no upgrade has left it stopped.
-        return DaemonStep::LeaveStopped;
+        // The unit restarts a failing daemon forever, so no upgrade has left it stopped. Without
+        // systemd, a daemon that has failed to start looks like one that was stopped.
+        let saved = saved.filter(|_| !facts.has_systemd);
+        return saved.map_or(DaemonStep::LeaveStopped, DaemonStep::AskForRestart);
     };
     if daemon.is_this_binary {
         return saved.map_or(DaemonStep::LeaveRunning, DaemonStep::Verify);

@@ -20,6 +20,7 @@ fn host(traits: &str) -> Facts {
             baseline: reaching("n2"),
             members: Some(names("n2")),
         }),
+        has_systemd: true,
         is_unit_started: true,
         ..Facts::default()
     };
@@ -58,6 +59,7 @@ fn apply(facts: &mut Facts, word: &str) {
         "running" => some(&mut facts.daemon).version = value.into(),
         "damaged" => some(&mut facts.installed).version = None,
         "uninstalled" => facts.installed = None,
+        "no-systemd" => facts.has_systemd = false,
         "package" => facts.has_package = true,
         "containers" => facts.has_containers = true,
         "crashing" => facts.daemon = None,
@@ -166,6 +168,11 @@ fn unfinished_upgrade_does_not_start_a_stopped_daemon() {
     assert_plans(&[
         ("saved=n2 stopped", "check, leave stopped"),
         ("saved=n2 upgraded stopped", "check, leave stopped"),
+        ("no-systemd stopped", "check, leave stopped"),
+        (
+            "no-systemd saved=n2 upgraded stopped",
+            "check, ask ready n2",
+        ),
     ]);
 }
 
