@@ -188,15 +188,8 @@ fn frontend_addresses(frontends: &[ListedFrontend]) -> String {
     if frontends.is_empty() {
         return "none".into();
     }
-    let listed = frontends
-        .iter()
-        .take(LISTED_FRONTENDS)
-        .map(|frontend| frontend.address)
-        .join(", ");
-    match frontends.len().saturating_sub(LISTED_FRONTENDS) {
-        0 => listed,
-        more => format!("{listed} and {more} more"),
-    }
+    let addresses = frontends.iter().map(|frontend| frontend.address);
+    base::short_list(addresses, LISTED_FRONTENDS)
 }
 
 /// Says which nodes announce an external address, and how. `None` if this node knows of no

@@ -1,12 +1,13 @@
 //! Types and helpers that most crates share: address families, IP networks, MAC addresses,
-//! transport protocols, errors with remedies, escaping of untrusted text, back-off, threads and
-//! lenient deserialization. The crate builds on any operating system.
+//! transport protocols, errors with remedies, escaping of untrusted text, lists in messages,
+//! back-off, threads and lenient deserialization. The crate builds on any operating system.
 
 mod backoff;
 pub mod daemon_table;
 mod escape;
 mod family;
 pub mod lenient;
+mod list;
 mod mac;
 mod network;
 mod nullable;
@@ -18,6 +19,7 @@ mod thread;
 pub use backoff::Backoff;
 pub use escape::escape;
 pub use family::IpFamily;
+pub use list::short_list;
 pub use mac::{Mac, ParseMacError};
 pub use network::{all_addresses, subnet_of, with_prefix};
 pub use nullable::nullable;

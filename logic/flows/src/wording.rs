@@ -19,11 +19,5 @@ pub(crate) fn time(time: Timestamp) -> String {
 
 /// Joins the first [`MAX_LISTED`] items, followed by "and N more" if there are others.
 pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
-    let mut items = items.into_iter();
-    let listed = items.by_ref().take(MAX_LISTED).map(|item| item.to_string());
-    let listed = listed.collect::<Vec<_>>().join(", ");
-    match items.count() {
-        0 => listed,
-        others => format!("{listed} and {others} more"),
-    }
+    base::short_list(items, MAX_LISTED)
 }

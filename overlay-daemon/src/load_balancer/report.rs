@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use itertools::Itertools;
+use base::short_list;
 use node_api::config::Config;
 use node_api::status::Warning;
 use node_api::{Problem, Severity};
@@ -78,7 +78,7 @@ pub(super) fn events(old: &Holders, new: &Holders) -> Vec<EventDetails> {
     let event = |((previous, node), addresses): ((&Holder, &String), Vec<IpAddr>)| EventDetails {
         kind: EventKind::Service,
         severity: Severity::Ok,
-        object: list(&addresses),
+        object: short_list(&addresses, LISTED),
         text: match previous {
             Holder::Node(previous) => format!("announced by {node} instead of {previous}"),
             _ => format!("announced by {node}"),
@@ -122,7 +122,7 @@ pub(super) fn fault_warnings(faults: &BTreeMap<IpAddr, Fault>) -> Vec<Warning> {
             .map(|(address, _)| *address)
             .collect();
         if !addresses.is_empty() {
-            let text = format!("{} {}", fault.text(), list(&addresses));
+            let text = format!("{} {}", fault.text(), short_list(&addresses, LISTED));
             warnings.push(Warning::new(ABOUT, Severity::Warning, text, fault.remedy()));
         }
     }
@@ -140,13 +140,4 @@ pub(super) fn problem_warning(problem: &Problem) -> Warning {
             .clone()
             .unwrap_or_else(|| "see the daemon's log; it tries again".into()),
     )
-}
-
-/// Formats the first few addresses, followed by a count of the rest.
-fn list(addresses: &[IpAddr]) -> String {
-    let first = addresses.iter().take(LISTED).join(", ");
-    match addresses.len().saturating_sub(LISTED) {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
 }

@@ -54,14 +54,8 @@ pub(super) fn warning(status: &Status) -> Option<Warning> {
     if names.is_empty() {
         return None;
     }
-    let (listed, others) = names.split_at(names.len().min(LISTED));
-    let mut text = format!(
-        "IPv6 packets are lost between this node and {}",
-        listed.join(", ")
-    );
-    if !others.is_empty() {
-        text += &format!(" and {} more", others.len());
-    }
+    let peers = base::short_list(names, LISTED);
+    let text = format!("IPv6 packets are lost between this node and {peers}");
     let remedy = "`heddle doctor` tests the path, and names the likely cause";
     Some(Warning::new(About::PATHS, Severity::Warning, text, remedy))
 }

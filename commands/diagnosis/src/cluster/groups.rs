@@ -17,9 +17,5 @@ pub fn format_groups(nodes_by_value: &BTreeMap<&str, Vec<&str>>) -> String {
 
 /// Formats the names as `n1, n2`, or with a count of those that are left out.
 pub fn some_of(names: &[&str]) -> String {
-    let (listed, others) = names.split_at(names.len().min(LISTED_NODES));
-    match others.len() {
-        0 => listed.join(", "),
-        count => format!("{} and {count} more", listed.join(", ")),
-    }
+    base::short_list(names, LISTED_NODES)
 }

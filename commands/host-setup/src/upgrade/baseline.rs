@@ -107,10 +107,7 @@ impl Baseline {
         if lost.is_empty() {
             return None;
         }
-        let mut names = lost.iter().take(LISTED_PEERS).join(", ");
-        if lost.len() > LISTED_PEERS {
-            names += &format!(" and {} more", lost.len() - LISTED_PEERS);
-        }
+        let names = base::short_list(lost, LISTED_PEERS);
         Some(format!(
             "{node} no longer reaches {names}: fix what `heddle doctor` reports and run `heddle upgrade` again, or add --no-peer-check if the upgrade is not the cause"
         ))

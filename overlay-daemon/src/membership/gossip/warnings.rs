@@ -140,11 +140,7 @@ pub(super) fn no_gossip(names: &[&str], remedy: String) -> Warning {
 
 /// The warning about peers whose release is too old to gossip with.
 pub(super) fn outdated_peers(names: &[&str]) -> Warning {
-    let (listed, others) = names.split_at(names.len().min(LISTED));
-    let mut peers = listed.join(", ");
-    if !others.is_empty() {
-        peers = format!("{peers} and {} more", others.len());
-    }
+    let peers = base::short_list(names, LISTED);
     Warning::new(
         ABOUT_GOSSIP,
         Severity::Error,
