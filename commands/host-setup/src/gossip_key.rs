@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::api::call;
+pub use gossip::AbsentNodes;
 use hyper::Method;
 use node_api::config::Config;
 use node_api::socket::electors::RotationProgress;
@@ -14,28 +15,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The daemon's route for starting a gossip key rotation (POST) and reading its progress (GET).
 const ROTATION: &str = "/gossip-key/rotation";
 
-/// How a gossip key rotation treats nodes that are down.
-#[derive(Clone, Copy, Debug)]
-pub enum DownNodes {
-    /// The rotation needs all nodes.
-    Wait,
-    /// The nodes that are down do not get the new key.
-    Exclude,
-    /// The nodes that are down get the new key when they return.
-    Defer,
-}
-
-impl DownNodes {
-    /// The query string for [`ROTATION`].
-    fn query(self) -> &'static str {
-        match self {
-            Self::Wait => "",
-            Self::Exclude => "?force",
-            Self::Defer => "?defer",
-        }
-    }
-}
-
 /// Removes a node, and replaces the gossip key without it. Nodes that are down get the key when
 /// they return.
 pub(crate) async fn expel(config: &Config, node: &str) -> Result<()> {
@@ -44,7 +23,7 @@ pub(crate) async fn expel(config: &Config, node: &str) -> Result<()> {
     // Rotate twice: the first rotation may only finish an interrupted one, whose key the node
     // knows.
     for _ in 0..2 {
-        if let Err(failure) = rotate(config, DownNodes::Defer).await {
+        if let Err(failure) = rotate(config, AbsentNodes::Defer).await {
             print_error(&format!(
                 "warning: {node} still knows the gossip key, and can return under another name"
             ));
@@ -56,8 +35,12 @@ pub(crate) async fn expel(config: &Config, node: &str) -> Result<()> {
 
 /// Rotates the gossip key, and waits for all nodes to confirm. The daemon keeps the progress only
 /// in memory, so seeing `Idle` after we start means that it restarted.
-pub async fn rotate(config: &Config, down_nodes: DownNodes) -> Result<()> {
-    let query = down_nodes.query();
+pub async fn rotate(config: &Config, absent: AbsentNodes) -> Result<()> {
+    let query = match absent {
+        AbsentNodes::Wait => "",
+        AbsentNodes::Exclude => "?force",
+        AbsentNodes::Defer => "?defer",
+    };
     call::<()>(config, Method::POST, &format!("{ROTATION}{query}")).await?;
     let cause = loop {
         match call(config, Method::GET, ROTATION).await? {

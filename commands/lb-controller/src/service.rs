@@ -7,7 +7,7 @@ use base::IpFamily;
 use ipnetwork::IpNetwork;
 use k8s_client::{Kind, Resource};
 use serde::Deserialize;
-use services::api::{ApiService, Metadata, ServiceSpec};
+use services::api::{ApiService, Metadata, NodeAddress, ServiceSpec};
 
 use super::problem::AllocationProblem;
 
@@ -250,23 +250,11 @@ struct NodeStatus {
     addresses: Vec<NodeAddress>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct NodeAddress {
-    r#type: String,
-    address: String,
-}
-
 impl ApiNode {
     /// The addresses of the Node, and its pod CIDRs.
     pub fn networks(&self) -> Vec<IpNetwork> {
-        let entries = self
-            .status
-            .addresses
-            .iter()
-            .filter(|entry| ::services::api::is_ip_type(&entry.r#type));
-        let own = parse_addresses(entries.map(|entry| entry.address.as_str()));
-        let mut networks: Vec<_> = own.into_iter().map(IpNetwork::from).collect();
+        let own = self.status.addresses.iter().filter_map(NodeAddress::ip);
+        let mut networks: Vec<_> = own.map(IpNetwork::from).collect();
         for text in &self.spec.pod_cidrs {
             // An invalid CIDR reserves nothing.
             let Ok(cidr) = text.parse::<IpNetwork>() else {

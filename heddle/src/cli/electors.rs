@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use cli_common::output::{Failure, Format, Result, print, print_error, table, wrapped};
-use host_setup::gossip_key::{self, DownNodes};
+use host_setup::gossip_key::{self, AbsentNodes};
 use host_setup::{Settings, electors};
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
@@ -92,12 +92,12 @@ impl GossipCommand {
                 print(&keys.iter().map(|key| key.reveal()).join("\n"))?;
             }
             Self::GossipKey(KeyCommand::Rotate { force }) => {
-                let down_nodes = if force {
-                    DownNodes::Exclude
+                let absent = if force {
+                    AbsentNodes::Exclude
                 } else {
-                    DownNodes::Wait
+                    AbsentNodes::Wait
                 };
-                gossip_key::rotate(&config, down_nodes).await?;
+                gossip_key::rotate(&config, absent).await?;
                 print(
                     "the gossip key is replaced: `heddle gossip-key show` prints it\nall existing tokens are revoked",
                 )?;

@@ -10,7 +10,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use serde::Deserialize;
 use services::Settings;
-use services::api::{ApiService, ApiServiceCidr, ApiSlice};
+use services::api::{ApiService, ApiServiceCidr, ApiSlice, NodeAddress};
 use services::{Compiler, FrontendKind, Service, ServiceProblem};
 
 use super::difference::Difference;
@@ -37,20 +37,10 @@ struct NodeStatus {
     addresses: Vec<NodeAddress>,
 }
 
-#[derive(Debug, Deserialize)]
-struct NodeAddress {
-    r#type: String,
-    address: String,
-}
-
 impl Node {
     /// The node's IP addresses. Malformed ones are skipped, as in the daemon.
     fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.status
-            .addresses
-            .iter()
-            .filter(|entry| ::services::api::is_ip_type(&entry.r#type))
-            .filter_map(|entry| entry.address.parse().ok())
+        self.status.addresses.iter().filter_map(NodeAddress::ip)
     }
 }
 

@@ -120,7 +120,7 @@ pub struct PolicyPort {
 }
 
 /// A port number, or the name that a pod gives to a port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum PortValue {
     Number(i64),

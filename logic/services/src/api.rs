@@ -32,10 +32,24 @@ pub struct ApiService {
     pub status: ServiceStatus,
 }
 
-/// Whether an entry in a Node's `status.addresses` with this `type` is an IP address. The type must
-/// be checked because a hostname can look like an address.
-pub fn is_ip_type(address_type: &str) -> bool {
-    matches!(address_type, "InternalIP" | "ExternalIP")
+/// An entry in a Node's `status.addresses`: an IP address or a name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeAddress {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub address: String,
+}
+
+impl NodeAddress {
+    /// `None` for a name or a malformed address. The type must be checked because a hostname can
+    /// look like an address.
+    pub fn ip(&self) -> Option<IpAddr> {
+        match self.kind.as_str() {
+            "InternalIP" | "ExternalIP" => self.address.parse().ok(),
+            _ => None,
+        }
+    }
 }
 
 /// `discovery.k8s.io/v1.EndpointSlice`.

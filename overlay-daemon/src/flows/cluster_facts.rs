@@ -36,14 +36,8 @@ const INGRESSES: Kind = Kind::new("/apis/networking.k8s.io/v1/ingresses");
 struct IngressTarget {
     namespace: String,
     service: String,
-    port: BackendPort,
-}
-
-/// An Ingress refers to a Service port by number or by name.
-#[derive(PartialEq, Eq, Hash)]
-enum BackendPort {
-    Number(i64),
-    Name(String),
+    /// The number or name of the Service's port.
+    port: PortValue,
 }
 
 pub(super) fn router() -> Router<State> {
@@ -142,8 +136,8 @@ fn backends_of(namespace: &str, ingress: &IngressSpec) -> impl Iterator<Item = I
         .chain([&ingress.default_backend])
         .filter_map(move |backend| {
             let service = backend.service.as_ref()?;
-            let number = service.port.number.map(BackendPort::Number);
-            let name = service.port.name.clone().map(BackendPort::Name);
+            let number = service.port.number.map(PortValue::Number);
+            let name = service.port.name.clone().map(PortValue::Name);
             Some(IngressTarget {
                 namespace: namespace.to_owned(),
                 service: service.name.clone(),
@@ -166,7 +160,7 @@ fn entrances(
     }
     let is_external = matches!(service.kind.as_str(), "NodePort" | "LoadBalancer")
         || !service.external_ips.is_empty();
-    let is_backend = |port: BackendPort| {
+    let is_backend = |port: PortValue| {
         backends.contains(&IngressTarget {
             namespace: namespace.to_owned(),
             service: name.to_owned(),
@@ -174,11 +168,11 @@ fn entrances(
         })
     };
     let has_ingress = |port: &ServicePort| {
-        port.port.map(BackendPort::Number).is_some_and(is_backend)
+        port.port.map(PortValue::Number).is_some_and(is_backend)
             || port
                 .name
                 .clone()
-                .map(BackendPort::Name)
+                .map(PortValue::Name)
                 .is_some_and(is_backend)
     };
     let ports = service.ports.iter();

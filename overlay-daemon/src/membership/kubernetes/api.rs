@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ::services::api::NodeAddress;
 use k8s_client::{Kind, Resource};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -54,12 +55,8 @@ pub(super) struct NodeAvailability {
 impl KubeNode {
     /// The IP addresses in the status, with their types. Entries that do not parse are left out.
     pub fn addresses(&self) -> impl Iterator<Item = (&str, IpAddr)> {
-        let entries = self
-            .status
-            .addresses
-            .iter()
-            .filter(|entry| ::services::api::is_ip_type(&entry.kind));
-        entries.filter_map(|entry| Some((entry.kind.as_str(), entry.address.parse().ok()?)))
+        let entries = self.status.addresses.iter();
+        entries.filter_map(|entry| Some((entry.kind.as_str(), entry.ip()?)))
     }
 
     pub fn availability(&self) -> NodeAvailability {
@@ -110,7 +107,7 @@ pub(super) struct Taint {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeObjectStatus {
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<NodeAddress>,
     pub conditions: Vec<StatusCondition>,
     /// Only used for Nodes from the API server, so the journal omits it.
     #[serde(rename = "nodeInfo", skip_serializing)]
@@ -123,14 +120,6 @@ pub(super) struct NodeObjectStatus {
 pub(super) struct SystemInfo {
     /// For example `containerd://2.1.4`.
     pub container_runtime_version: String,
-}
-
-/// `NodeAddress`: an IP address or a name.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Address {
-    #[serde(rename = "type", default)]
-    pub kind: String,
-    pub address: String,
 }
 
 /// Used fields of `NodeCondition`.
