@@ -1,16 +1,11 @@
 //! Helpers for the addresses and sockets of test packets.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
-
-/// `0.0.0.0` or `::`.
-pub fn unspecified(family: IpFamily) -> IpAddr {
-    family.choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into())
-}
 
 /// The first address in `cidr` that a pod can get, which follows the network address and the
 /// gateway. Falls back to the CIDR's own address if the range is too small.
@@ -26,7 +21,7 @@ pub fn overlay_address(pod_cidrs: &[IpNetwork], family: IpFamily) -> Option<IpAd
 
 /// Connects a UDP socket in the calling thread's network namespace. `timeout` applies to reads.
 pub fn connect_udp(address: IpAddr, port: u16, timeout: Duration) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind((unspecified(IpFamily::of(address)), 0))?;
+    let socket = UdpSocket::bind((IpFamily::of(address).unspecified(), 0))?;
     socket.connect((address, port))?;
     socket.set_read_timeout(Some(timeout))?;
     Ok(socket)

@@ -6,6 +6,7 @@ use std::fmt::Debug;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use base::address_number;
 use cni::runtime::Conflist;
 use ipnetwork::IpNetwork;
 use node_api::gateway;
@@ -160,12 +161,8 @@ impl NodeNetwork {
     /// Whether a container without `--ip` may get the address: it is in a pod CIDR, after the
     /// gateway and the reserved addresses.
     pub fn is_dynamic(&self, address: IpAddr) -> bool {
-        let number = |address| match address {
-            IpAddr::V4(address) => u128::from(address.to_bits()),
-            IpAddr::V6(address) => address.to_bits(),
-        };
         self.cidrs.iter().any(|cidr| {
-            let offset = number(address).saturating_sub(number(gateway(*cidr)));
+            let offset = address_number(address).saturating_sub(address_number(gateway(*cidr)));
             cidr.contains(address) && offset > self.reserved.into()
         })
     }

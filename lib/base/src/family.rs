@@ -1,7 +1,7 @@
 //! Address families.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,19 @@ impl IpFamily {
     /// The length of an address in bits.
     pub fn bits(self) -> u8 {
         self.choose(32, 128)
+    }
+
+    /// `0.0.0.0` or `::`.
+    pub fn unspecified(self) -> IpAddr {
+        self.address(0)
+    }
+
+    /// Builds an address from the low bits of `number`.
+    pub fn address(self, number: u128) -> IpAddr {
+        match self {
+            Self::Ipv4 => Ipv4Addr::from_bits(number as u32).into(),
+            Self::Ipv6 => Ipv6Addr::from_bits(number).into(),
+        }
     }
 
     pub fn choose<T>(self, ipv4: T, ipv6: T) -> T {

@@ -1,6 +1,6 @@
-//! Infallible constructors for [`IpNetwork`].
+//! Address arithmetic, and infallible constructors for [`IpNetwork`].
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
@@ -26,8 +26,41 @@ pub fn subnet_of(address: IpNetwork) -> IpNetwork {
 
 /// `0.0.0.0/0` or `::/0`, the destination of a default route.
 pub fn all_addresses(family: IpFamily) -> IpNetwork {
-    let unspecified = family.choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into());
-    with_prefix(unspecified, 0)
+    with_prefix(family.unspecified(), 0)
+}
+
+/// The inverse of [`IpFamily::address`].
+pub fn address_number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+/// The fewest CIDRs that contain exactly the addresses numbered from `first` to `last`.
+pub fn networks_between(family: IpFamily, first: u128, last: u128) -> Vec<IpNetwork> {
+    let bits = u32::from(family.bits());
+    let mut networks = Vec::new();
+    let mut next = Some(first);
+    while let Some(start) = next.filter(|start| *start <= last) {
+        let last_address = |host_bits: u32| start | host_mask(host_bits);
+        // The largest CIDR that can begin at `start`, and that ends within the range.
+        let mut host_bits = start.trailing_zeros().min(bits);
+        while last_address(host_bits) > last {
+            host_bits -= 1;
+        }
+        let prefix = (bits - host_bits) as u8;
+        networks.push(with_prefix(family.address(start), prefix));
+        next = last_address(host_bits).checked_add(1);
+    }
+    networks
+}
+
+/// A mask with the lowest `host_bits` bits set. Works for up to 128 bits.
+fn host_mask(host_bits: u32) -> u128 {
+    1u128
+        .checked_shl(host_bits)
+        .map_or(u128::MAX, |size| size - 1)
 }
 
 #[cfg(test)]

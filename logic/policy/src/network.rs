@@ -1,8 +1,8 @@
 //! Address block arithmetic: turns a union of CIDRs, each with its exceptions, into disjoint CIDRs.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use base::IpFamily;
+use base::{IpFamily, address_number};
 use ipnetwork::IpNetwork;
 
 /// First and last address as numbers. IPv4 sorts before IPv6.
@@ -69,7 +69,7 @@ pub fn union(blocks: &[(IpNetwork, Vec<IpNetwork>)]) -> Vec<IpNetwork> {
     }
     merged
         .into_iter()
-        .flat_map(AddressRange::networks)
+        .flat_map(|range| base::networks_between(range.family, range.first, range.last))
         .collect()
 }
 
@@ -115,46 +115,12 @@ fn without(range: AddressRange, except: &[IpNetwork]) -> Vec<AddressRange> {
 
 impl AddressRange {
     fn new(network: IpNetwork) -> Self {
-        let number = |address| match address {
-            IpAddr::V4(address) => u128::from(u32::from(address)),
-            IpAddr::V6(address) => u128::from(address),
-        };
         Self {
             family: IpFamily::of(network.ip()),
-            first: number(network.network()),
-            last: number(network.broadcast()),
+            first: address_number(network.network()),
+            last: address_number(network.broadcast()),
         }
     }
-
-    /// The fewest CIDRs that cover the range.
-    fn networks(self) -> Vec<IpNetwork> {
-        let bits = u32::from(self.family.bits());
-        let mut networks = Vec::new();
-        let mut next = Some(self.first);
-        while let Some(first) = next.filter(|first| *first <= self.last) {
-            let last_address = |host_bits: u32| first | host_mask(host_bits);
-            // The largest CIDR that can begin at `first`, and that ends within the range.
-            let mut host_bits = first.trailing_zeros().min(bits);
-            while last_address(host_bits) > self.last {
-                host_bits -= 1;
-            }
-            let address = match self.family {
-                IpFamily::Ipv4 => IpAddr::V4(Ipv4Addr::from(first as u32)),
-                IpFamily::Ipv6 => IpAddr::V6(Ipv6Addr::from(first)),
-            };
-            let prefix = (bits - host_bits) as u8;
-            networks.push(base::with_prefix(address, prefix));
-            next = last_address(host_bits).checked_add(1);
-        }
-        networks
-    }
-}
-
-/// A mask with the lowest `host_bits` bits set. Works for up to 128 bits.
-fn host_mask(host_bits: u32) -> u128 {
-    1u128
-        .checked_shl(host_bits)
-        .map_or(u128::MAX, |size| size - 1)
 }
 
 #[cfg(test)]

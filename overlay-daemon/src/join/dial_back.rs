@@ -8,7 +8,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use base::Protocol;
+use base::{IpFamily, Protocol};
 use futures_util::future::join_all;
 use gossip::transit::is_private;
 use itertools::Itertools;
@@ -248,7 +248,7 @@ async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
 /// The issuer's side: sends `nonce` to each of the new node's public ports. Uses a fresh source
 /// port, so that no existing NAT mapping lets the datagrams through.
 pub(super) async fn send(config: &Config, to: IpAddr, nonce: &[u8; 16]) -> io::Result<()> {
-    let socket = UdpSocket::bind((families::any_address(to), 0)).await?;
+    let socket = UdpSocket::bind((IpFamily::of(to).unspecified(), 0)).await?;
     for port in config.public_ports().repeat(COPIES) {
         socket.send_to(nonce, (to, port)).await?;
     }

@@ -5,7 +5,7 @@
 //! they do not relay.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use base::IpFamily;
 use gossip::transit::is_private;
@@ -134,13 +134,9 @@ fn has_route(ip: IpAddr) -> bool {
 
 /// The address from which this host would send. Connecting a UDP socket sends nothing.
 fn source_for(ip: IpAddr) -> io::Result<IpAddr> {
-    let socket = UdpSocket::bind((any_address(ip), 0))?;
+    let socket = UdpSocket::bind((IpFamily::of(ip).unspecified(), 0))?;
     socket.connect((ip, LOOKUP_PORT))?;
     Ok(socket.local_addr()?.ip())
-}
-
-pub(super) fn any_address(ip: IpAddr) -> IpAddr {
-    IpFamily::of(ip).choose(Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into())
 }
 
 /// The address and the port of an elector; `None` for a name.

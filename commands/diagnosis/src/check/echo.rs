@@ -11,8 +11,6 @@ use base::IpFamily;
 use node_api::channel::Kind;
 use node_api::channel::probe::{self, payload};
 
-use crate::addresses::unspecified;
-
 /// Just over one second, which is the retry interval of ARP and neighbour discovery.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_100);
 /// A working path can lose a packet, especially the first, during address resolution.
@@ -87,7 +85,7 @@ impl Drop for EchoServer {
 /// Sends `size`-byte packets from the calling thread's network namespace until one is answered, and
 /// returns its round-trip time.
 pub fn request(to: SocketAddr, size: u32) -> Result<Duration, Error> {
-    request_from(unspecified(IpFamily::of(to.ip())), to, size)
+    request_from(IpFamily::of(to.ip()).unspecified(), to, size)
 }
 
 /// Like [`request`], but sends from `source`.

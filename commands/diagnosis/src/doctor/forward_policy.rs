@@ -12,7 +12,6 @@ use itertools::Itertools;
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::addresses::unspecified;
 use crate::packet_filter::{ForeignChain, interface_to, refusing_chains};
 
 /// `None` if the runtime's cache has no pods.
@@ -61,7 +60,7 @@ fn dropping_chains(context: &mut Context, call: &Call) -> netlink::Result<Vec<Fo
         }
         let packet = FirstPacket {
             source,
-            destination: unspecified(IpFamily::of(source)),
+            destination: IpFamily::of(source).unspecified(),
             output: context.uplink.clone().or_else(|| input.clone()),
             input,
             protocol: TCP,

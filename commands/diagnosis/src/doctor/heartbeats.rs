@@ -10,7 +10,6 @@ use node_api::ports::{HEARTBEAT, heartbeat_group};
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::addresses::unspecified;
 use crate::packet_filter::{interface_to, refusing_chains};
 
 const PORT: u16 = HEARTBEAT.fixed_number();
@@ -25,7 +24,7 @@ pub(super) fn problems(context: &mut Context) -> Vec<NodeProblem> {
         let interface = interface_to(&mut context.route, pool.ip()).filter(|name| name != "lo");
         // The unspecified source stands for any other node.
         let packet = FirstPacket {
-            source: unspecified(family),
+            source: family.unspecified(),
             destination: heartbeat_group(family),
             input: interface.or_else(|| context.uplink.clone()),
             output: None,

@@ -16,7 +16,7 @@ use node_api::status::Status;
 use overlay_daemon::inspect::{self, Uplink};
 
 use super::{Opening, firewalld, openings, vpn};
-use crate::addresses::{first_pod, unspecified};
+use crate::addresses::first_pod;
 use crate::packet_filter::{self, Filter, ForeignChain, Program};
 
 /// A firewall chain on this host that refuses cluster traffic.
@@ -56,7 +56,7 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
             } => {
                 let from_pod = Arrival {
                     source: first_pod(*range),
-                    destination: unspecified(IpFamily::of(range.ip())),
+                    destination: IpFamily::of(range.ip()).unspecified(),
                     input: config.bridge.clone(),
                 };
                 evaluation.evaluate_ports(&opening, &from_pod)?;
@@ -119,7 +119,7 @@ fn arrivals_from_nodes(
         let destination = if uplink.is_vpn {
             endpoint
         } else {
-            unspecified(family)
+            family.unspecified()
         };
         let on_uplink = (peer_address(status, family), uplink.name.clone());
         let elsewhere = outside.iter().filter(|(ip, _)| IpFamily::of(*ip) == family);
@@ -140,7 +140,7 @@ fn peer_address(status: Option<&Status>, family: IpFamily) -> IpAddr {
     let mut endpoints = peers.filter_map(|peer| peer.endpoint);
     endpoints
         .find(|address| IpFamily::of(*address) == family)
-        .unwrap_or(unspecified(family))
+        .unwrap_or(family.unspecified())
 }
 
 /// Collects the blockades while the openings are evaluated one by one.

@@ -1,8 +1,9 @@
 //! Consecutive addresses, written as a CIDR or as `FIRST-LAST`.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::{fmt, iter};
+use std::fmt;
+use std::net::IpAddr;
 
+use base::{IpFamily, address_number};
 use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +34,7 @@ impl AddressRange {
     pub fn after(&self, address: IpAddr) -> Option<IpAddr> {
         (self.first..self.last)
             .contains(&address)
-            .then(|| with_bits(address, bits(address) + 1))
+            .then(|| IpFamily::of(address).address(address_number(address) + 1))
     }
 
     pub(super) fn overlaps(&self, other: &Self) -> bool {
@@ -42,33 +43,8 @@ impl AddressRange {
 
     /// The fewest CIDRs that contain exactly these addresses.
     pub fn networks(&self) -> impl Iterator<Item = IpNetwork> {
-        iter::successors(self.largest_network_at(self.first), move |previous| {
-            let start = self.after(previous.broadcast())?;
-            self.largest_network_at(start)
-        })
-    }
-
-    /// The largest CIDR that begins at `start` and ends within the range.
-    fn largest_network_at(&self, start: IpAddr) -> Option<IpNetwork> {
-        let longest_prefix = IpNetwork::from(start).prefix();
-        (0..=longest_prefix)
-            .map(|prefix| base::with_prefix(start, prefix))
-            .find(|network| network.network() == start && network.broadcast() <= self.last)
-    }
-}
-
-fn bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_bits().into(),
-        IpAddr::V6(address) => address.to_bits(),
-    }
-}
-
-/// Builds an address from the low bits of `bits`, in the same family as `model`.
-fn with_bits(model: IpAddr, bits: u128) -> IpAddr {
-    match model {
-        IpAddr::V4(_) => Ipv4Addr::from_bits(bits as u32).into(),
-        IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
+        let (first, last) = (address_number(self.first), address_number(self.last));
+        base::networks_between(IpFamily::of(self.first), first, last).into_iter()
     }
 }
 
