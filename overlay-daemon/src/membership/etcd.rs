@@ -50,7 +50,7 @@ use node_host::host_addresses;
 use tokio::sync::{mpsc, watch as channel};
 use tokio::time::{sleep, timeout};
 
-use self::client::{ABSENT, Client, NO_LEASE, Update};
+use self::client::{Client, Update};
 use self::error::Error;
 use self::failure::FailureStreak;
 use self::ownership::{Ownership, StateOrigin, random_id};
@@ -452,16 +452,8 @@ impl EtcdDriver {
             }
             None if has_failed_over || now >= self.last_message + BEAT_INTERVAL => {
                 let key = format!("{}beat", self.prefix);
-                let known = self
-                    .records
-                    .beat
-                    .as_ref()
-                    .map_or(ABSENT, |beat| beat.revision);
-                let update = Update {
-                    expected: vec![(key.clone(), known)],
-                    put: vec![(key, Vec::new(), NO_LEASE)],
-                    delete: Vec::new(),
-                };
+                let known = registration::revision(self.records.beat.as_ref());
+                let update = Update::put_if_unchanged(key, known, Vec::new());
                 self.write(&update).await?;
                 self.beat_sent = Some(boot_time());
                 Ok(())

@@ -5,12 +5,13 @@ use std::time::Duration;
 use node_api::config::Config;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::error::Error;
 use super::http;
 use super::messages::{
-    Bytes, Compare, GrantRequest, Int64, KeepAliveRequest, KeyState, LeaseResponse, Operation,
-    RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    Bytes, Compare, Int64, KeyState, LeaseResponse, Operation, RangeRequest, RangeResponse,
+    TxnRequest, TxnResponse,
 };
 use super::session::Session;
 use super::watch::Watch;
@@ -101,7 +102,7 @@ impl Client {
     /// Creates a lease and returns its id.
     pub async fn grant(&mut self, ttl: Duration) -> Result<i64, Error> {
         let ttl = Int64(i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
-        let response: LeaseResponse = self.call("lease/grant", &GrantRequest { ttl }).await?;
+        let response: LeaseResponse = self.call("lease/grant", &json!({"TTL": ttl})).await?;
         match response.id.0 {
             0 => Err(Error::malformed(
                 self.session.endpoint(),
@@ -113,7 +114,7 @@ impl Client {
 
     /// Renews a lease. Returns false if it has expired.
     pub async fn keep_alive(&mut self, id: i64) -> Result<bool, Error> {
-        let request = KeepAliveRequest { id: Int64(id) };
+        let request = json!({"ID": Int64(id)});
         let response: LeaseResponse = self
             .session
             .send("lease/keepalive", &request, http::element)
@@ -123,7 +124,12 @@ impl Client {
 
     /// Watches the keys that start with `prefix`, starting at revision `from`.
     pub async fn watch(&mut self, prefix: &str, from: i64) -> Result<Watch, Error> {
-        let request = Watch::request(prefix, end_of_prefix(prefix), from);
+        let request = json!({"create_request": {
+            "key": Bytes::from(prefix),
+            "range_end": end_of_prefix(prefix),
+            "start_revision": Int64(from),
+            "progress_notify": true,
+        }});
         self.session.send("watch", &request, Watch::open).await
     }
 
@@ -137,6 +143,15 @@ impl Client {
 }
 
 impl Update {
+    /// Writes one key that never expires, if it still has `revision`.
+    pub fn put_if_unchanged(key: String, revision: i64, value: Vec<u8>) -> Self {
+        Self {
+            expected: vec![(key.clone(), revision)],
+            put: vec![(key, value, NO_LEASE)],
+            delete: Vec::new(),
+        }
+    }
+
     /// Builds a transaction that writes if all expected revisions match, and otherwise reads the
     /// expected keys.
     fn transaction(&self) -> TxnRequest {

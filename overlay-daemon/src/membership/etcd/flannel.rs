@@ -9,7 +9,7 @@ use node_api::Problem;
 use node_api::config::Config;
 use serde::{Deserialize, Serialize};
 
-use super::client::{ABSENT, Client, NO_LEASE, Update};
+use super::client::{ABSENT, Client, Update};
 use super::error::Error;
 use super::messages::KeyState;
 use super::records::{Claim, EtcdRecords};
@@ -55,12 +55,9 @@ pub async fn import_flannel(
             let update = reserve(config, cidr, address).map_err(failed)?;
             write(&mut client, &update, &mut records).await?;
         }
-        let claim = records
-            .claims
-            .get(&cidr)
-            .and_then(|claim| claim.value.as_ref());
         // A reservation has the address in place of a node's name.
-        let owner = claim
+        let owner = records
+            .claim(&cidr)
             .map(|claim| claim.node.clone())
             .filter(|owner| *owner != address.to_string());
         result.push(Imported {
@@ -156,12 +153,8 @@ fn reserve(config: &Config, cidr: IpNetwork, address: IpAddr) -> Result<Update, 
         node: address.to_string(),
         instance: None,
     };
-    let value = claim.encode().map_err(Error::encoding)?;
-    Ok(Update {
-        expected: vec![(key.clone(), ABSENT)],
-        put: vec![(key, value, NO_LEASE)],
-        delete: Vec::new(),
-    })
+    let value = serde_json::to_vec(&claim).map_err(Error::encoding)?;
+    Ok(Update::put_if_unchanged(key, ABSENT, value))
 }
 
 /// The CIDRs of a subnet and the address of its node. The key ends with `10.5.34.0-24` or, with

@@ -185,18 +185,6 @@ pub(super) struct OperationResponse {
     pub response_range: RangeResponse,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct GrantRequest {
-    #[serde(rename = "TTL")]
-    pub ttl: Int64,
-}
-
-#[derive(Debug, Serialize)]
-pub(super) struct KeepAliveRequest {
-    #[serde(rename = "ID")]
-    pub id: Int64,
-}
-
 /// The response to a lease grant or keep-alive request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -208,28 +196,9 @@ pub(super) struct LeaseResponse {
     pub ttl: Int64,
 }
 
-#[derive(Debug, Serialize)]
-pub(super) struct AuthenticateRequest<'a> {
-    pub name: &'a str,
-    pub password: &'a str,
-}
-
 #[derive(Debug, Deserialize)]
 pub(super) struct AuthenticateResponse {
     pub token: String,
-}
-
-#[derive(Debug, Serialize)]
-pub(super) struct WatchRequest {
-    pub create_request: WatchCreateRequest,
-}
-
-#[derive(Debug, Serialize)]
-pub(super) struct WatchCreateRequest {
-    pub key: Bytes,
-    pub range_end: Bytes,
-    pub start_revision: Int64,
-    pub progress_notify: bool,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -30,10 +30,7 @@ impl KnownPeer {
     /// Whether etcd has a claim in the peer's name for each of its CIDRs.
     fn owns_its_cidrs(&self, records: &EtcdRecords) -> bool {
         self.node.pod_cidrs.iter().all(|cidr| {
-            let claim = records
-                .claims
-                .get(cidr)
-                .and_then(|claim| claim.value.as_ref());
+            let claim = records.claim(cidr);
             claim.is_some_and(|claim| claim.node == self.node.name)
         })
     }

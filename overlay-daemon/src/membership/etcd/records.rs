@@ -34,13 +34,6 @@ pub(super) struct Claim {
     pub instance: Option<String>,
 }
 
-impl Claim {
-    /// The value of the claim's key.
-    pub fn encode(&self) -> serde_json::Result<Vec<u8>> {
-        serde_json::to_vec(self)
-    }
-}
-
 /// What a running node publishes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NodeRecord {
@@ -113,6 +106,11 @@ impl EtcdRecords {
             Some(("nodes", name)) => apply_to(&mut self.nodes, name.to_owned(), &state, json),
             _ => {}
         }
+    }
+
+    /// The claim on `cidr`, unless it is missing or malformed.
+    pub fn claim(&self, cidr: &IpNetwork) -> Option<&Claim> {
+        self.claims.get(cidr)?.value.as_ref()
     }
 
     /// The node CIDRs claimed by this instance of the node, sorted by address.

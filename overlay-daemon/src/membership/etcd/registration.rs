@@ -50,7 +50,7 @@ impl OwnValues {
         };
         Ok(Self {
             record: serde_json::to_vec(record)?,
-            claim: claim.encode()?,
+            claim: serde_json::to_vec(&claim)?,
         })
     }
 }
@@ -72,14 +72,13 @@ pub(super) fn next_update(
     own: &OwnRegistration<'_>,
     config: &Config,
 ) -> Result<Option<Update>, RegistrationObstacle> {
-    let names = KeyNames::new(config, own);
-    if let Some(update) = register(records, own, config, &names)? {
+    if let Some(update) = register(records, own, config)? {
         return Ok(Some(update));
     }
-    if let Some(update) = rename(records, own, config, &names) {
+    if let Some(update) = rename(records, own, config) {
         return Ok(Some(update));
     }
-    if let Some(update) = release_surplus(records, own, config, &names) {
+    if let Some(update) = release_surplus(records, own, config) {
         return Ok(Some(update));
     }
     let missing = missing_ranges(records, own, config);
@@ -91,7 +90,7 @@ pub(super) fn next_update(
         Some(Stored { value, .. }) if value.as_ref() != Some(&identity) => Err(
             RegistrationObstacle::OtherCluster(value.clone().unwrap_or_default()),
         ),
-        Some(cluster) => claim(records, own, config, &names, &missing, cluster.revision).map(Some),
+        Some(cluster) => claim(records, own, config, &missing, cluster.revision).map(Some),
         None => Ok(Some(create_cluster(config))),
     }
 }
@@ -99,11 +98,7 @@ pub(super) fn next_update(
 /// Stores the cluster CIDRs and prefix lengths, which must be the same on all nodes.
 pub(super) fn create_cluster(config: &Config) -> Update {
     let key = format!("{}/cluster", config.etcd_prefix);
-    Update {
-        expected: vec![(key.clone(), ABSENT)],
-        put: vec![(key, config.cluster_identity().into_bytes(), NO_LEASE)],
-        delete: Vec::new(),
-    }
+    Update::put_if_unchanged(key, ABSENT, config.cluster_identity().into_bytes())
 }
 
 /// The CIDRs that this node owns and can use: one of each address family.
@@ -133,7 +128,7 @@ pub(super) fn own_cidrs(
 pub(super) fn forget(records: &EtcdRecords, name: &str, prefix: &str) -> Vec<Update> {
     let mut updates = Vec::new();
     if let Some(record) = records.nodes.get(name) {
-        updates.push(deletion(format!("{prefix}/nodes/{name}"), record.revision));
+        updates.push(deletion(node_key(prefix, name), record.revision));
     }
     let claims: Vec<_> = records
         .claims
@@ -169,26 +164,8 @@ fn deletion(key: String, revision: i64) -> Update {
     }
 }
 
-/// The names of this node's keys in etcd.
-struct KeyNames<'a> {
-    prefix: &'a str,
-    node: String,
-    owner: String,
-}
-
-impl<'a> KeyNames<'a> {
-    fn new(config: &'a Config, own: &OwnRegistration<'_>) -> Self {
-        let prefix = &config.etcd_prefix;
-        Self {
-            prefix,
-            node: format!("{prefix}/nodes/{}", config.node_name),
-            owner: owner_key(prefix, &own.record.instance),
-        }
-    }
-
-    fn key(&self, name: &str) -> String {
-        format!("{}/{name}", self.prefix)
-    }
+fn node_key(prefix: &str, name: &str) -> String {
+    format!("{prefix}/nodes/{name}")
 }
 
 /// The key that exists as long as a claim's owner stays in contact with etcd.
@@ -201,7 +178,7 @@ pub(super) fn claim_key(prefix: &str, cidr: IpNetwork) -> String {
 }
 
 /// The revision to expect for a key, whether it exists or not.
-fn revision<T>(stored: Option<&Stored<T>>) -> i64 {
+pub(super) fn revision<T>(stored: Option<&Stored<T>>) -> i64 {
     stored.map_or(ABSENT, |stored| stored.revision)
 }
 
@@ -211,8 +188,8 @@ fn register(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,
     config: &Config,
-    names: &KeyNames<'_>,
 ) -> Result<Option<Update>, RegistrationObstacle> {
+    let prefix = &config.etcd_prefix;
     let known = records.nodes.get(&config.node_name);
     let owner = records.owners.get(&own.record.instance);
     if let Some(other) = known.and_then(|known| known.value.as_ref())
@@ -226,22 +203,24 @@ fn register(
     if is_registered && owner.is_some_and(|owner| owner.lease == own.ownership) {
         return Ok(None);
     }
+    let node_key = node_key(prefix, &config.node_name);
+    let owner_key = owner_key(prefix, &own.record.instance);
     let mut expected = vec![
-        (names.node.clone(), revision(known)),
-        (names.owner.clone(), revision(owner)),
+        (node_key.clone(), revision(known)),
+        (owner_key.clone(), revision(owner)),
     ];
     // If the ownership has expired, other nodes may have taken over the claims.
     for cidr in records.claims_of(&config.node_name, &own.record.instance) {
         let claim = revision(records.claims.get(&cidr));
-        expected.push((claim_key(names.prefix, cidr), claim));
+        expected.push((claim_key(prefix, cidr), claim));
     }
     let record = own.values.record.clone();
     let name = config.node_name.clone().into_bytes();
     Ok(Some(Update {
         expected,
         put: vec![
-            (names.node.clone(), record, own.presence),
-            (names.owner.clone(), name, own.ownership),
+            (node_key, record, own.presence),
+            (owner_key, name, own.ownership),
         ],
         delete: Vec::new(),
     }))
@@ -255,23 +234,19 @@ fn is_same_node(known: &NodeRecord, own: &NodeRecord) -> bool {
 }
 
 /// If this node was renamed, deletes the old name's record and transfers its claims.
-fn rename(
-    records: &EtcdRecords,
-    own: &OwnRegistration<'_>,
-    config: &Config,
-    names: &KeyNames<'_>,
-) -> Option<Update> {
+fn rename(records: &EtcdRecords, own: &OwnRegistration<'_>, config: &Config) -> Option<Update> {
+    let prefix = &config.etcd_prefix;
     let previous = own.last_name.filter(|name| *name != config.node_name)?;
     let mut update = Update::default();
     let record = records.nodes.get(previous);
     let value = record.and_then(|record| record.value.as_ref());
     if value.is_some_and(|value| value.instance == own.record.instance) {
-        let key = names.key(&format!("nodes/{previous}"));
+        let key = node_key(prefix, previous);
         update.expected.push((key.clone(), revision(record)));
         update.delete.push(key);
     }
     for cidr in records.claims_of(previous, &own.record.instance) {
-        let key = claim_key(names.prefix, cidr);
+        let key = claim_key(prefix, cidr);
         update
             .expected
             .push((key.clone(), revision(records.claims.get(&cidr))));
@@ -286,13 +261,12 @@ fn release_surplus(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,
     config: &Config,
-    names: &KeyNames<'_>,
 ) -> Option<Update> {
     let used = own_cidrs(records, own, config);
     let surplus = records
         .claims_of(&config.node_name, &own.record.instance)
         .find(|cidr| !used.contains(cidr))?;
-    let key = claim_key(names.prefix, surplus);
+    let key = claim_key(&config.etcd_prefix, surplus);
     Some(deletion(key, revision(records.claims.get(&surplus))))
 }
 
@@ -319,29 +293,27 @@ fn claim(
     records: &EtcdRecords,
     own: &OwnRegistration<'_>,
     config: &Config,
-    names: &KeyNames<'_>,
     ranges: &[IpNetwork],
     cluster_revision: i64,
 ) -> Result<Update, RegistrationObstacle> {
+    let prefix = &config.etcd_prefix;
     let cidrs = choose(records, own, config, ranges, Candidates::Free)
         .or_else(|| choose(records, own, config, ranges, Candidates::FreeOrAbandoned));
     let owner = revision(records.owners.get(&own.record.instance));
     let mut update = Update {
         expected: vec![
-            (names.key("cluster"), cluster_revision),
-            (names.owner.clone(), owner),
+            (format!("{prefix}/cluster"), cluster_revision),
+            (owner_key(prefix, &own.record.instance), owner),
         ],
         ..Update::default()
     };
     for cidr in cidrs.ok_or(RegistrationObstacle::Exhausted)? {
         let known = records.claims.get(&cidr);
-        let key = claim_key(names.prefix, cidr);
+        let key = claim_key(prefix, cidr);
         update.expected.push((key.clone(), revision(known)));
         if let Some(previous) = known.and_then(instance) {
             // The previous owner must not have returned meanwhile.
-            update
-                .expected
-                .push((owner_key(names.prefix, previous), ABSENT));
+            update.expected.push((owner_key(prefix, previous), ABSENT));
         }
         update.put.push((key, own.values.claim.clone(), NO_LEASE));
     }

@@ -9,10 +9,11 @@ use node_api::config::{Config, Secret};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use serde::Serialize;
+use serde_json::json;
 
 use super::error::Error;
 use super::http::{self, Http};
-use super::messages::{AuthenticateRequest, AuthenticateResponse};
+use super::messages::AuthenticateResponse;
 use super::refusal::EtcdRefusal;
 use crate::membership::RequestCounts;
 
@@ -126,7 +127,7 @@ impl Session {
             return Ok(Login::Anonymous);
         };
         let password = password.reveal();
-        let request = encode(&AuthenticateRequest { name, password })?;
+        let request = encode(&json!({"name": name, "password": password}))?;
         match self
             .exchange("auth/authenticate", request, &http::message)
             .await

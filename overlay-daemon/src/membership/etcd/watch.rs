@@ -8,10 +8,7 @@ use tokio::task::yield_now;
 
 use super::error::Error;
 use super::http::in_time;
-use super::messages::{
-    Bytes, Element, Event, EventKind, GrpcStatus, Int64, KeyState, WatchCreateRequest,
-    WatchRequest, WatchResponse,
-};
+use super::messages::{Element, Event, EventKind, GrpcStatus, KeyState, WatchResponse};
 
 /// A message contains the changes of one or more revisions. etcd accepts requests of up to 1.5 MB
 /// by default.
@@ -35,17 +32,6 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    pub fn request(prefix: &str, range_end: Bytes, from: i64) -> WatchRequest {
-        WatchRequest {
-            create_request: WatchCreateRequest {
-                key: prefix.into(),
-                range_end,
-                start_revision: Int64(from),
-                progress_notify: true,
-            },
-        }
-    }
-
     /// Waits until etcd confirms the watch. A refusal arrives as the first message, with HTTP
     /// status 200.
     pub async fn open(endpoint: String, body: Incoming) -> Result<Self, Error> {
