@@ -8,8 +8,8 @@ use std::time::Duration;
 use base::{IpFamily, all_addresses};
 use nix::libc;
 use nix::net::if_::if_nametoindex;
-use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{self, SetStruct};
+use nix::sys::socket::{SockaddrStorage, setsockopt};
 use node_api::config::BgpPeer;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -27,14 +27,15 @@ pub(super) const MAX_TTL: i32 = 255;
 #[repr(C)]
 #[derive(Clone, Debug)]
 struct Md5Signature {
-    /// `struct sockaddr_storage`.
-    address: [u8; 128],
+    /// `struct sockaddr_storage`. The port is unused.
+    address: SockaddrStorage,
     flags: u8,
     prefix_length: u8,
     key_length: u16,
     interface_index: i32,
     key: [u8; libc::TCP_MD5SIG_MAXKEYLEN],
 }
+const _: () = assert!(size_of::<Md5Signature>() == 216);
 
 #[derive(Clone, Copy, Debug)]
 struct Md5;
@@ -177,7 +178,7 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
     };
     let password = password.reveal().as_bytes();
     let mut signature = Md5Signature {
-        address: [0; 128],
+        address: SocketAddr::new(peer.address.ip, 0).into(),
         flags: 0,
         prefix_length: 0,
         key_length: password.len() as u16,
@@ -186,18 +187,6 @@ fn sign(socket: &TcpSocket, peer: &BgpPeer) -> io::Result<()> {
     };
     // The configuration accepts up to 80 bytes.
     signature.key[..password.len()].copy_from_slice(password);
-    // Fill in the family and address at their offsets in `struct sockaddr_in` or `struct
-    // sockaddr_in6`. The port is unused.
-    match peer.address.ip {
-        IpAddr::V4(ip) => {
-            signature.address[..2].copy_from_slice(&(libc::AF_INET as u16).to_ne_bytes());
-            signature.address[4..8].copy_from_slice(&ip.octets());
-        }
-        IpAddr::V6(ip) => {
-            signature.address[..2].copy_from_slice(&(libc::AF_INET6 as u16).to_ne_bytes());
-            signature.address[8..24].copy_from_slice(&ip.octets());
-        }
-    }
     Ok(setsockopt(socket, Md5, &signature)?)
 }
 

@@ -3,7 +3,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -11,8 +10,6 @@ use base::Protocol;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hickory_proto::op::ResponseCode;
-use nix::libc;
-use nix::sys::socket::{SockaddrIn, connect};
 use parking_lot::{Mutex, MutexGuard};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::{TcpStream, UdpSocket};
@@ -147,7 +144,9 @@ impl Forwarder {
         if idle.len() >= MAX_IDLE_SOCKETS {
             return;
         }
-        match disconnect(&socket) {
+        // This releases the port of a socket that was never bound, so that its next connection gets
+        // a random one (`__udp_disconnect`, net/ipv4/udp.c).
+        match rustix::net::connect_unspec(&socket) {
             Ok(()) => idle.push(socket),
             Err(error) => debug!(%error, "cannot reuse a socket for DNS queries"),
         }
@@ -179,16 +178,4 @@ async fn ask_by_tcp(query: &Query, id: [u8; 2], server: SocketAddr) -> io::Resul
 fn open_socket(server: SocketAddr) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(server), Type::DGRAM.nonblocking(), None)?;
     UdpSocket::from_std(socket.into())
-}
-
-/// Releases the port of a socket that was never bound, so that its next connection gets a random
-/// one (`__udp_disconnect`, net/ipv4/udp.c).
-fn disconnect(socket: &UdpSocket) -> nix::Result<()> {
-    let unspecified = libc::sockaddr_in {
-        sin_family: libc::AF_UNSPEC as libc::sa_family_t,
-        sin_port: 0,
-        sin_addr: libc::in_addr { s_addr: 0 },
-        sin_zero: [0; 8],
-    };
-    connect(socket.as_raw_fd(), &SockaddrIn::from(unspecified))
 }

@@ -1,12 +1,9 @@
 //! Binds sockets to the wildcard address.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV6};
-use std::os::fd::AsRawFd;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrIn6, bind, setsockopt, socket, sockopt,
-};
+use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, UdpSocket};
 
 /// A UDP socket for all IPv6 addresses of this host.
@@ -14,12 +11,10 @@ use tokio::net::{TcpListener, UdpSocket};
 /// # Errors
 /// If another process holds the port, or if the host has no IPv6.
 pub(crate) fn bind_udp_v6(port: u16) -> io::Result<UdpSocket> {
-    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let socket = socket(AddressFamily::Inet6, SockType::Datagram, flags, None)?;
+    let socket = Socket::new(Domain::IPV6, Type::DGRAM.nonblocking(), None)?;
     // A dual-stack socket would conflict with the IPv4 socket on the same port.
-    setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
-    let address = SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, port, 0, 0);
-    bind(socket.as_raw_fd(), &SockaddrIn6::from(address))?;
+    socket.set_only_v6(true)?;
+    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).into())?;
     UdpSocket::from_std(socket.into())
 }
 
