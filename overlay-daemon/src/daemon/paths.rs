@@ -1,7 +1,6 @@
 //! Checks the configured files and directories before the daemon uses them.
 
 use std::fs;
-use std::path::Path;
 
 use cni::files;
 use node_api::Problem;
@@ -34,44 +33,16 @@ pub(crate) fn check_directories(config: &Config) -> Result<(), Problem> {
     // Treat an unreadable directory as empty, which makes write access mandatory below.
     let has_state = fs::read_dir(&config.state_dir).is_ok_and(|mut files| files.next().is_some());
     let has_conflist = Conflist::new(config).exists();
-    check_directory("\"run_dir\"", &config.run_dir, WriteAccess::Required)?;
-    check_directory(
-        "\"state_dir\"",
-        &config.state_dir,
-        WriteAccess::optional_if(has_state),
-    )?;
-    check_directory(
-        "\"cni_conf_dir\"",
-        &config.cni_conf_dir,
-        WriteAccess::optional_if(has_conflist),
-    )
-}
-
-/// Whether the daemon can start without write access to a directory.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum WriteAccess {
-    Required,
-    Optional,
-}
-
-impl WriteAccess {
-    fn optional_if(has_files: bool) -> Self {
-        if has_files {
-            Self::Optional
-        } else {
-            Self::Required
+    for (key, directory, has_files) in [
+        ("\"run_dir\"", &config.run_dir, false),
+        ("\"state_dir\"", &config.state_dir, has_state),
+        ("\"cni_conf_dir\"", &config.cni_conf_dir, has_conflist),
+    ] {
+        files::reject_foreign_links(directory).map_err(|error| Problem::new(key, error))?;
+        match access::check_writable(key, directory) {
+            Err(problem) if has_files => warn!("{problem}"),
+            result => result?,
         }
     }
-}
-
-/// Checks the directory that the setting `key` names.
-fn check_directory(key: &str, directory: &Path, access: WriteAccess) -> Result<(), Problem> {
-    files::reject_foreign_links(directory).map_err(|error| Problem::new(key, error))?;
-    match access::check_writable(key, directory) {
-        Err(problem) if access == WriteAccess::Optional => {
-            warn!("{problem}");
-            Ok(())
-        }
-        result => result,
-    }
+    Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use base::IpFamily;
 use cni::networks::DEFAULT;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{DNSClass, RecordType};
@@ -230,13 +231,7 @@ fn asks_for(query: &Query, kind: RecordType) -> bool {
 
 /// The result for a name with these addresses: the records of the types that the query asks for.
 fn address_records(query: &Query, addresses: &[IpAddr]) -> Lookup {
-    let kind = |address: &IpAddr| {
-        if address.is_ipv4() {
-            RecordType::A
-        } else {
-            RecordType::AAAA
-        }
-    };
+    let kind = |address: &IpAddr| IpFamily::of(*address).choose(RecordType::A, RecordType::AAAA);
     let wanted = addresses
         .iter()
         .filter(|address| asks_for(query, kind(address)));

@@ -250,19 +250,14 @@ impl BalancerLoop {
             let inherited = self.inherited.iter();
             return inherited.map(|lease| (lease.ip, Role::Keeper)).collect();
         };
-        let mut roles = Vec::new();
-        for (&address, &is_served) in &wanted.is_served {
-            let is_eligible = is_served && !wanted.is_excluded;
-            roles.push((
-                address,
-                if is_eligible {
-                    node_role
-                } else {
-                    Role::Observer
-                },
-            ));
-        }
-        roles
+        let role = |(&address, &is_served): (&IpAddr, &bool)| {
+            if is_served && !wanted.is_excluded {
+                (address, node_role)
+            } else {
+                (address, Role::Observer)
+            }
+        };
+        wanted.is_served.iter().map(role).collect()
     }
 
     fn interfaces(&self) -> impl Iterator<Item = &SegmentInterface> {

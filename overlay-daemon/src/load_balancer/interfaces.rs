@@ -44,18 +44,12 @@ pub(super) fn position_for<'a>(
     address: IpAddr,
 ) -> Option<usize> {
     let pool = config.pool_of(address);
-    let mut best: Option<(usize, u8)> = None;
-    for (position, interface) in interfaces.enumerate() {
-        if pool.is_some_and(|pool| !pool.selects_interface(&interface.name)) {
-            continue;
-        }
-        if let Some(prefix) = interface.prefix_of(address)
-            && best.is_none_or(|(_, longest)| prefix > longest)
-        {
-            best = Some((position, prefix));
-        }
-    }
-    best.map(|(position, _)| position)
+    interfaces
+        .enumerate()
+        .filter(|(_, interface)| pool.is_none_or(|pool| pool.selects_interface(&interface.name)))
+        .filter_map(|(position, interface)| Some((position, interface.prefix_of(address)?)))
+        .min_by_key(|(_, prefix)| Reverse(*prefix))
+        .map(|(position, _)| position)
 }
 
 /// Lists the interfaces whose segment overlaps a pool, excluding pod interfaces. `leased` holds the

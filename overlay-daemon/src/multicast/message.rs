@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use base::IpFamily;
 use node_api::channel::{Kind, MAX_MESSAGE};
 
 const HEADER: usize = 12;
@@ -34,13 +35,7 @@ pub(super) enum Interest {
 impl Interest {
     /// The interest of a node with listeners for these groups.
     pub fn of(groups: BTreeSet<IpAddr>) -> Self {
-        let length = |group: &IpAddr| {
-            if group.is_ipv4() {
-                IPV4_BYTES
-            } else {
-                IPV6_BYTES
-            }
-        };
+        let length = |group: &IpAddr| IpFamily::of(*group).choose(IPV4_BYTES, IPV6_BYTES);
         if groups.iter().map(length).sum::<usize>() > MAX_GROUP_BYTES {
             Self::All
         } else {

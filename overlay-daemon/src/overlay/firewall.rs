@@ -361,15 +361,7 @@ fn addresses_in(handle: &mut Handle, sets: [&str; 2]) -> netlink::Result<BTreeSe
 
 /// Converts peer addresses to set elements, grouped by set name.
 fn peer_elements<'a>(peers: impl Iterator<Item = &'a IpAddr>) -> [(&'static str, Vec<Element>); 2] {
-    let mut ipv4 = Vec::new();
-    let mut ipv6 = Vec::new();
-    for peer in peers {
-        let element = Element::from(Key::from(*peer));
-        if peer.is_ipv4() {
-            ipv4.push(element);
-        } else {
-            ipv6.push(element);
-        }
-    }
-    [(PEERS_V4, ipv4), (PEERS_V6, ipv6)]
+    let (ipv4, ipv6): (Vec<IpAddr>, _) = peers.partition(|peer| peer.is_ipv4());
+    let elements = |peers: Vec<IpAddr>| peers.into_iter().map(|ip| Key::from(ip).into()).collect();
+    [(PEERS_V4, elements(ipv4)), (PEERS_V6, elements(ipv6))]
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::sysctl::Tree;
 use netlink::{Handle, RouteFilter};
@@ -79,10 +80,7 @@ impl ProbeFindings {
 
 /// The lowest MTU in bytes that a route to this range may have.
 pub fn min_route_mtu(cidr: &IpNetwork) -> u32 {
-    match cidr {
-        IpNetwork::V4(_) => MIN_IPV4_MTU,
-        IpNetwork::V6(_) => MIN_IPV6_MTU,
-    }
+    IpFamily::of(cidr.ip()).choose(MIN_IPV4_MTU, MIN_IPV6_MTU)
 }
 
 /// The underlay address of a peer that VXLAN uses.
@@ -306,10 +304,7 @@ impl Underlay {
 }
 
 fn vxlan_overhead(outer: IpAddr) -> u32 {
-    match outer {
-        IpAddr::V4(_) => VXLAN_OVERHEAD_V4,
-        IpAddr::V6(_) => VXLAN_OVERHEAD_V6,
-    }
+    IpFamily::of(outer).choose(VXLAN_OVERHEAD_V4, VXLAN_OVERHEAD_V6)
 }
 
 /// WireGuard's overhead in bytes: outer IP header, UDP header, WireGuard header and authentication

@@ -140,19 +140,15 @@ impl NodeData {
 /// The IP addresses in a Node's status, with the InternalIPs as the preferred ones. Host names are
 /// skipped.
 fn status_addresses(object: &KubeNode) -> KnownAddresses {
-    let mut preferred = Vec::new();
-    let mut other = Vec::new();
+    let mut known = KnownAddresses::default();
     for address in &object.status.addresses {
-        let Ok(ip) = address.address.parse::<IpAddr>() else {
-            continue;
-        };
-        if address.kind == "InternalIP" {
-            preferred.push(ip);
-        } else {
-            other.push(ip);
+        match address.address.parse() {
+            Ok(ip) if address.kind == "InternalIP" => known.preferred.push(ip),
+            Ok(ip) => known.other.push(ip),
+            Err(_) => {}
         }
     }
-    KnownAddresses { preferred, other }
+    known
 }
 
 /// Values that only one node can have, and that a later Node can take over.

@@ -389,10 +389,7 @@ fn annotations(config: &Config, key: Option<&PublicKey>, endpoints: &[IpAddr]) -
 
 /// The current time in the format of Kubernetes: UTC with seconds.
 fn now() -> Value {
-    Timestamp::now()
-        .strftime("%Y-%m-%dT%H:%M:%SZ")
-        .to_string()
-        .into()
+    format!("{:.0}", Timestamp::now()).into()
 }
 
 #[cfg(test)]

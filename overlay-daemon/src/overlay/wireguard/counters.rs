@@ -58,12 +58,7 @@ impl TunnelCounters {
             .map(|device| &self.peers[device.position()]);
         let peers = || direct.into_iter().flat_map(BTreeMap::values);
         let (dropped_sent, dropped_received) = self.dropped;
-        let [first_key, second_key] = &keys.keys;
-        let key_in_use = if keys.uses_second {
-            second_key
-        } else {
-            first_key
-        };
+        let key_in_use = &keys.keys[usize::from(keys.uses_second)];
         let mode = *state.watch::<Option<Encryption>>().borrow();
         EncryptionState {
             mode: mode.unwrap_or(Encryption::Off),
