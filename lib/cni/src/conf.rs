@@ -1,7 +1,6 @@
 //! The network configuration of a call (specification, section 4, "Deriving execution
 //! configuration").
 
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -129,22 +128,10 @@ fn prev_result(doc: &Value, version: Version, command: Command) -> Result<Option
 /// The attachments that GC must keep, under either of the two keys that runtimes use; `None` if
 /// both are absent.
 fn valid_attachments(doc: &Value) -> Result<Option<Vec<Attachment>>> {
-    #[derive(Deserialize)]
-    struct Wire {
-        #[serde(rename = "containerID")]
-        container_id: String,
-        ifname: String,
+    match parse_path(doc, &["cni.dev/valid-attachments"])? {
+        Some(list) => Ok(Some(list)),
+        None => parse_path(doc, &["cni.dev/attachments"]),
     }
-    for key in ["cni.dev/valid-attachments", "cni.dev/attachments"] {
-        if let Some(list) = parse_path::<Vec<Wire>>(doc, &[key])? {
-            let attachments = list.into_iter().map(|wire| Attachment {
-                container_id: wire.container_id,
-                ifname: wire.ifname,
-            });
-            return Ok(Some(attachments.collect()));
-        }
-    }
-    Ok(None)
 }
 
 /// Deserializes the value at `path`; `None` if it is absent, code 7 if it has the wrong type.
@@ -161,6 +148,7 @@ pub(crate) fn version(doc: &Value) -> Option<Version> {
 
 #[cfg(test)]
 mod tests {
+    use serde::Deserialize;
     use serde_json::json;
 
     use super::*;

@@ -230,23 +230,6 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        _: usize,
-        visitor: V,
-    ) -> Result<V::Value, DecodeError> {
-        self.deserialize_seq(visitor)
-    }
-
-    fn deserialize_tuple_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        _: usize,
-        visitor: V,
-    ) -> Result<V::Value, DecodeError> {
-        self.deserialize_seq(visitor)
-    }
-
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let members = match self.0 {
             Value::Null => Vec::new(),
@@ -260,7 +243,7 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
                 .collect(),
             _ => return Err(DecodeError::new("expected an object")),
         };
-        visitor.visit_map(Members::new(members))
+        visitor.visit_map(Members(members.into_iter()))
     }
 
     /// Looks up each struct field by Go's rules, and passes it to serde in the struct's
@@ -282,7 +265,7 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
                 .collect(),
             _ => return Err(DecodeError::new("expected an object")),
         };
-        visitor.visit_map(Members::new(members))
+        visitor.visit_map(Members(members.into_iter()))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -298,7 +281,7 @@ impl<'de> Deserializer<'de> for GoValue<'de> {
     }
 
     forward_to_deserialize_any! {
-        i128 u128 char bytes byte_buf unit unit_struct identifier ignored_any
+        i128 u128 char bytes byte_buf unit unit_struct tuple tuple_struct identifier ignored_any
     }
 }
 
@@ -340,20 +323,7 @@ struct Member<'de> {
 }
 
 /// The members of an object, for serde, which asks for each key and then for its value.
-struct Members<'de> {
-    members: std::vec::IntoIter<Member<'de>>,
-    /// The member whose key serde has just read.
-    current: Option<(&'de str, &'de Value)>,
-}
-
-impl<'de> Members<'de> {
-    fn new(members: Vec<Member<'de>>) -> Self {
-        Members {
-            members: members.into_iter(),
-            current: None,
-        }
-    }
-}
+struct Members<'de>(std::vec::IntoIter<Member<'de>>);
 
 impl<'de> MapAccess<'de> for Members<'de> {
     type Error = DecodeError;
@@ -362,11 +332,11 @@ impl<'de> MapAccess<'de> for Members<'de> {
         &mut self,
         seed: K,
     ) -> Result<Option<K::Value>, DecodeError> {
-        let Some(Member { field, key, value }) = self.members.next() else {
+        // The member stays in the list until serde has read its value.
+        let Some(member) = self.0.as_slice().first() else {
             return Ok(None);
         };
-        self.current = Some((key, value));
-        seed.deserialize(BorrowedStrDeserializer::new(field))
+        seed.deserialize(BorrowedStrDeserializer::new(member.field))
             .map(Some)
     }
 
@@ -374,8 +344,8 @@ impl<'de> MapAccess<'de> for Members<'de> {
         &mut self,
         seed: V,
     ) -> Result<V::Value, DecodeError> {
-        let Some((key, value)) = self.current.take() else {
-            return Err(DecodeError::new("next_value called before next_key"));
+        let Some(Member { key, value, .. }) = self.0.next() else {
+            return Err(DecodeError::new("next_value called after the last key"));
         };
         seed.deserialize(GoValue(value))
             .map_err(|e| e.at(key, value))

@@ -235,7 +235,8 @@ impl Runtime {
 
     /// All cached attachments to `network`, sorted by file name. Unreadable files are ignored.
     pub fn attachments(&self, network: &str) -> Vec<RuntimeConf> {
-        cache::attachments(&self.cache_dir, network)
+        let any_file_prefix = "";
+        cache::attachments_in(&self.cache_dir, network, any_file_prefix)
     }
 
     /// Removes the cached results of a network that has no pods any more.

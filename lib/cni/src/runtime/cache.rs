@@ -220,12 +220,6 @@ pub(super) fn remove(cache_dir: &Path, network: &str, attachment: &Attachment) {
     let _ = files::remove(&path(cache_dir, network, attachment));
 }
 
-/// All cached attachments to `network`, sorted by file name. Unreadable files are ignored.
-pub(super) fn attachments(cache_dir: &Path, network: &str) -> Vec<RuntimeConf> {
-    let any_file_prefix = "";
-    attachments_in(cache_dir, network, any_file_prefix)
-}
-
 /// The cached attachments of one container to `network`. The files of other containers are not
 /// read.
 pub(crate) fn attachments_of(
@@ -241,7 +235,11 @@ pub(crate) fn attachments_of(
 
 /// The attachments to `network` in the files whose names start with `file_prefix`, sorted by file
 /// name.
-fn attachments_in(cache_dir: &Path, network: &str, file_prefix: &str) -> Vec<RuntimeConf> {
+pub(super) fn attachments_in(
+    cache_dir: &Path,
+    network: &str,
+    file_prefix: &str,
+) -> Vec<RuntimeConf> {
     let mut files: Vec<PathBuf> = list_files(cache_dir)
         .filter(|file| file.file_name().to_string_lossy().starts_with(file_prefix))
         .map(|file| file.path())

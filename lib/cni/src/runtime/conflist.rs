@@ -224,12 +224,8 @@ impl PluginConf {
     pub(super) fn for_gc(&self, list: &Conflist, valid: Option<&[Attachment]>) -> Value {
         let mut conf = self.for_network(list);
         if let Some(valid) = valid {
-            let valid: Value = valid
-                .iter()
-                .map(|kept| json!({"containerID": kept.container_id, "ifname": kept.ifname}))
-                .collect();
-            conf["cni.dev/valid-attachments"] = valid.clone();
-            conf["cni.dev/attachments"] = valid;
+            conf["cni.dev/valid-attachments"] = json!(valid);
+            conf["cni.dev/attachments"] = json!(valid);
         }
         conf
     }
