@@ -9,12 +9,13 @@ mod conf;
 mod reference;
 mod shape;
 
-use cni::{AddResult, Call, Error, Interface, Plugin, Result, identity};
+use cni::{AddResult, Call, Error, Plugin, Result, identity};
 use netlink::netns::Netns;
 use netlink::{Handle, Link};
 
 use self::conf::BandwidthConf;
 use crate::shared::error::{Failures, kernel};
+use crate::shared::interface;
 use crate::shared::link_removal;
 use crate::shared::links;
 use crate::shared::pod_netns;
@@ -39,11 +40,8 @@ impl Plugin for Bandwidth {
         let netns = pod_netns::open(call)?;
         let ifb = undo::on_failure(|undo| add(call, &conf, &netns, undo))?;
         if let Some(ifb) = ifb {
-            result.interfaces.push(Interface {
-                name: ifb.name,
-                mac: ifb.mac.map(|mac| mac.to_string()),
-                ..Interface::default()
-            });
+            let entry = interface::host_entry(&ifb.name, ifb.mac, None);
+            result.interfaces.push(entry);
         }
         Ok(result)
     }
@@ -54,13 +52,9 @@ impl Plugin for Bandwidth {
         let mut host = Handle::new().map_err(kernel)?;
         let ifb = find_ifb(&mut host, call)?;
         let mut failures = Failures::default();
-        match find_host_end(call, &mut host) {
-            Ok(Some(link)) => {
-                failures.record(host.delete_token_bucket(link.index).map_err(kernel));
-                failures.record(shape::remove_redirect(&mut host, link.index, ifb.as_ref()));
-            }
-            Ok(None) => {}
-            Err(error) => failures.record(Err(error)),
+        if let Some(link) = failures.record(find_host_end(call, &mut host)).flatten() {
+            failures.record(host.delete_token_bucket(link.index).map_err(kernel));
+            failures.record(shape::remove_redirect(&mut host, link.index, ifb.as_ref()));
         }
         if let Some(ifb) = ifb {
             failures.record(link_removal::delete(&mut host, ifb.index));
@@ -86,9 +80,6 @@ impl Plugin for Bandwidth {
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
-        let Some(valid) = &call.conf.valid_attachments else {
-            return Ok(());
-        };
         // The alias of an `ifb` names its attachment. The filters of a host end disappear with the
         // veth pair.
         let is_stale = stale::mark_filter(call, identity::ALIAS_MAX);
@@ -99,7 +90,7 @@ impl Plugin for Bandwidth {
             link.kind.as_deref() == Some("ifb") && link.alias.as_deref().is_some_and(&is_stale)
         });
         failures.record(links::delete_all(stale));
-        failures.record(reference::gc(&mut host, &all, &call.conf.name, valid));
+        failures.record(reference::gc(&mut host, &all, call));
         failures.into_result()
     }
 

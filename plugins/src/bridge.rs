@@ -73,14 +73,10 @@ impl Plugin for Bridge {
         let mut failures = Failures::default();
         failures.record(records::gc(call, RulePlugin::Bridge));
         failures.record(veth::gc(call));
-        match rules::open_if_supported() {
-            Ok(Some(mut nft)) => {
-                failures.record(mac_spoof::gc(&mut nft, call));
-                failures.record(source_check::gc(&mut nft, call));
-                failures.record(masquerade::gc(&mut nft, call));
-            }
-            Ok(None) => {}
-            Err(error) => failures.record(Err(error)),
+        if let Some(mut nft) = failures.record(rules::open_if_supported()).flatten() {
+            failures.record(mac_spoof::gc(&mut nft, call));
+            failures.record(source_check::gc(&mut nft, call));
+            failures.record(masquerade::gc(&mut nft, call));
         }
         failures.record(ipam::gc(call));
         failures.into_result()
@@ -152,8 +148,8 @@ fn add<'a>(
     let container_mac = announcement.derived_mac.unwrap_or(veth.container_mac);
 
     result.interfaces = vec![
-        bridge.result_entry(),
-        veth.host_entry(mtu),
+        interface::host_entry(&bridge.name, Some(bridge.mac), Some(bridge.mtu)),
+        interface::host_entry(&veth.host_name, Some(veth.host_mac), Some(mtu)),
         interface::result_entry(call, Some(container_mac), Some(mtu))?,
     ];
     // These settings write nftables rules. Save the record first, so that a repair can restore the
@@ -245,20 +241,14 @@ fn add<'a>(
 fn detach(call: &Call) -> Result<()> {
     let mut failures = Failures::default();
     failures.record(records::remove(call, RulePlugin::Bridge));
-    let deleted = veth::delete(call);
-    let had_own_veth = matches!(deleted, Ok(true));
-    failures.record(deleted.map(drop));
-    match rules::open_if_supported() {
-        Ok(Some(mut nft)) => {
-            failures.record(mac_spoof::remove(&mut nft, call));
-            failures.record(source_check::remove(&mut nft, call));
-            failures.record(masquerade::remove(&mut nft, call));
-            if !had_own_veth {
-                failures.record(mac_spoof::reference::remove(&mut nft, call));
-            }
+    let had_own_veth = failures.record(veth::delete(call)) == Some(true);
+    if let Some(mut nft) = failures.record(rules::open_if_supported()).flatten() {
+        failures.record(mac_spoof::remove(&mut nft, call));
+        failures.record(source_check::remove(&mut nft, call));
+        failures.record(masquerade::remove(&mut nft, call));
+        if !had_own_veth {
+            failures.record(mac_spoof::reference::remove(&mut nft, call));
         }
-        Ok(None) => {}
-        Err(error) => failures.record(Err(error)),
     }
     failures.into_result()
 }

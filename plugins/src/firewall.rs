@@ -74,9 +74,6 @@ impl Plugin for Firewall {
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
-        if call.conf.valid_attachments.is_none() {
-            return Ok(());
-        }
         let mut failures = Failures::default();
         failures.record(records::gc(call, RulePlugin::Firewall));
         let mut nft = rules::open()?;

@@ -93,9 +93,6 @@ impl Plugin for Portmap {
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
-        if call.conf.valid_attachments.is_none() {
-            return Ok(());
-        }
         let mut failures = Failures::default();
         failures.record(records::gc(call, RulePlugin::Portmap));
         let Some(mut nft) = rules::open_if_supported()? else {

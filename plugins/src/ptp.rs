@@ -80,13 +80,9 @@ impl Plugin for Ptp {
         let mut failures = Failures::default();
         failures.record(records::gc(call, RulePlugin::Ptp));
         failures.record(veth::gc(call));
-        match rules::open_if_supported() {
-            Ok(Some(mut nft)) => {
-                failures.record(source_check::gc(&mut nft, call));
-                failures.record(masquerade::gc(&mut nft, call));
-            }
-            Ok(None) => {}
-            Err(error) => failures.record(Err(error)),
+        if let Some(mut nft) = failures.record(rules::open_if_supported()).flatten() {
+            failures.record(source_check::gc(&mut nft, call));
+            failures.record(masquerade::gc(&mut nft, call));
         }
         failures.record(ipam::gc(call));
         failures.into_result()
@@ -157,7 +153,7 @@ fn add<'a>(
         mac: None,
     };
     result.interfaces = vec![
-        pair.host_entry(mtu),
+        interface::host_entry(&pair.host_name, Some(pair.host_mac), Some(mtu)),
         interface::result_entry(call, Some(pair.container_mac), Some(mtu))?,
     ];
     // These settings write nftables rules. Save the record first, so that a repair can restore the
@@ -213,14 +209,10 @@ fn guard<'a>(
 fn detach(call: &Call) -> Result<()> {
     let mut failures = Failures::default();
     failures.record(records::remove(call, RulePlugin::Ptp));
-    failures.record(veth::delete(call).map(drop));
-    match rules::open_if_supported() {
-        Ok(Some(mut nft)) => {
-            failures.record(source_check::remove(&mut nft, call));
-            failures.record(masquerade::remove(&mut nft, call));
-        }
-        Ok(None) => {}
-        Err(error) => failures.record(Err(error)),
+    failures.record(veth::delete(call));
+    if let Some(mut nft) = failures.record(rules::open_if_supported()).flatten() {
+        failures.record(source_check::remove(&mut nft, call));
+        failures.record(masquerade::remove(&mut nft, call));
     }
     failures.into_result()
 }

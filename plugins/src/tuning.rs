@@ -12,8 +12,8 @@ use netlink::netns::Netns;
 use self::backup::Backup;
 use self::conf::{LinkConf, TuningConf};
 use crate::shared::error::Failures;
-use crate::shared::pod_netns;
 use crate::shared::undo::{self, Undo};
+use crate::shared::{pod_netns, stale};
 
 #[derive(Debug)]
 pub struct Tuning;
@@ -97,10 +97,8 @@ impl Plugin for Tuning {
     }
 
     fn gc(&self, call: &Call) -> Result<()> {
-        match &call.conf.valid_attachments {
-            Some(valid) => Backup::gc(&conf::data_dir(call)?, &call.conf.name, valid),
-            None => Ok(()),
-        }
+        let valid = stale::valid_attachments(call);
+        Backup::gc(&conf::data_dir(call)?, &call.conf.name, valid)
     }
 
     fn status(&self, call: &Call) -> Result<()> {

@@ -7,7 +7,7 @@ use netlink::{Handle, Link};
 use super::conf::BandwidthConf;
 use super::shape::{self, IFB_DIGITS, IFB_PREFIX, remove_ifb};
 use crate::shared::error::{Failures, kernel};
-use crate::shared::reference;
+use crate::shared::{reference, stale};
 
 /// Checks that the host end `link` has the limits that the reference plugin would set.
 ///
@@ -23,13 +23,13 @@ pub fn check(host: &mut Handle, call: &Call, link: &Link) -> Result<()> {
     )
 }
 
-/// Removes the reference plugin's `ifb` devices that neither belong to an attachment in `valid` nor
+/// Removes the reference plugin's `ifb` devices that neither belong to a valid attachment nor
 /// receive redirected packets from a veth. The second condition protects pods in other networks,
 /// since a device's name doesn't reveal its network.
-pub fn gc(host: &mut Handle, links: &[Link], network: &str, valid: &[Attachment]) -> Result<()> {
-    let valid_names: Vec<_> = valid
+pub fn gc(host: &mut Handle, links: &[Link], call: &Call) -> Result<()> {
+    let valid_names: Vec<_> = stale::valid_attachments(call)
         .iter()
-        .map(|attachment| ifb_name(network, attachment))
+        .map(|attachment| ifb_name(&call.conf.name, attachment))
         .collect();
     let candidates: Vec<_> = links
         .iter()

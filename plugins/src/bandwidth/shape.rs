@@ -8,7 +8,7 @@ use netlink::{Handle, Link};
 use super::conf::BandwidthConf;
 use crate::shared::error::{ignore_missing, kernel, new_link};
 use crate::shared::interface::check::check_failed;
-use crate::shared::{link_removal, links, veth};
+use crate::shared::{link_removal, links};
 
 /// Name prefix for `ifb` devices, same as the reference plugin's.
 pub const IFB_PREFIX: &str = "bwp";
@@ -18,7 +18,7 @@ pub const IFB_DIGITS: usize = 12;
 const DELETED_LINK: u32 = 0;
 
 pub fn ifb_name(call: &Call) -> String {
-    let alias = veth::alias(&call.conf.name, &call.attachment);
+    let alias = links::alias(call);
     format!("{IFB_PREFIX}{}", identity::digest(&alias, IFB_DIGITS))
 }
 
@@ -43,7 +43,7 @@ pub fn apply(
     };
     let ifb = create_ifb(host, &ifb_name(call), link.mtu)?;
     // The alias names the attachment, so that GC can find a leftover device.
-    let alias = veth::alias(&call.conf.name, &call.attachment);
+    let alias = links::alias(call);
     let mut batch = vec![
         link::set_alias(ifb.index, &alias),
         egress.request(ifb.index),

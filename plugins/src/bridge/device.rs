@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use cni::{Call, Code, Error, Interface, Result};
+use cni::{Call, Code, Error, Result};
 use netlink::{Handle, Link, Mac, link};
 
 use super::conf::BridgeConf;
@@ -31,16 +31,6 @@ pub struct BridgeDevice {
 }
 
 impl BridgeDevice {
-    /// The bridge as an entry of the result's `interfaces`.
-    pub fn result_entry(&self) -> Interface {
-        Interface {
-            name: self.name.clone(),
-            mac: Some(self.mac.to_string()),
-            mtu: Some(self.mtu),
-            ..Interface::default()
-        }
-    }
-
     /// Raises the MTU to the IPv6 minimum, if Heddle created the bridge.
     pub fn raise_mtu_for_ipv6(&mut self, host: &mut Handle, network: &str) -> Result<()> {
         if self.is_own {

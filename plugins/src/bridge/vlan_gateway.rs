@@ -10,7 +10,7 @@ use super::conf::BridgeConf;
 use super::device::BridgeDevice;
 use super::mark::MARK;
 use crate::shared::error::{ignore_existing, kernel};
-use crate::shared::links;
+use crate::shared::{interface, links};
 
 /// Finds or creates the interface. Returns its index and its entry in the result.
 ///
@@ -34,12 +34,7 @@ pub fn ensure(
         Some(link) => link,
         None => create(host, conf, bridge, vlan, &name)?,
     };
-    let entry = Interface {
-        name,
-        mac: link.mac.map(|mac| mac.to_string()),
-        mtu: Some(link.mtu),
-        ..Interface::default()
-    };
+    let entry = interface::host_entry(&name, link.mac, Some(link.mtu));
     Ok((link.index, entry))
 }
 

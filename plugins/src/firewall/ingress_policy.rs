@@ -18,7 +18,7 @@ use netlink::nft::{self, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
 
 use super::conf::{FirewallConf, IngressPolicy};
 use crate::shared::contents::Contents;
-use crate::shared::error::{ignore_existing, kernel};
+use crate::shared::error::{ignore_concurrent_change, ignore_existing, kernel};
 use crate::shared::interface::check::check_failed;
 use crate::shared::rules::{JumpEntry, Map, Set, VerdictMaps};
 use crate::shared::shared_table::{NAME, TABLE};
@@ -214,11 +214,7 @@ fn remove_unused_bridges(nft: &mut nft::Handle) -> Result<()> {
         transaction.delete_elements(BRIDGES, &unused);
         Ok(())
     });
-    match removed {
-        // Leave the cleanup to the concurrent call that is changing the table.
-        Err(error) if error.is_concurrent_change() => Ok(()),
-        outcome => outcome.map_err(kernel),
-    }
+    ignore_concurrent_change(removed)
 }
 
 /// The chain name for a policy and a bridge. It depends on the rules, so a changed configuration

@@ -44,7 +44,7 @@ pub fn add(call: &Call, conf: &FirewallConf, addresses: &[IpAddr]) -> Result<()>
 
 /// Tries to add the rules first, and checks for the admin chain only if that fails. This saves most
 /// calls from spawning an extra process.
-fn add_rules(family: &Legacy, conf: &FirewallConf, rules: &str) -> Result<()> {
+fn add_rules(family: Legacy, conf: &FirewallConf, rules: &str) -> Result<()> {
     let mut outcome = family.restore(rules);
     let mut is_needed = false;
     for _ in 0..MAX_RETRIES {
@@ -167,7 +167,7 @@ pub fn check(call: &Call, addresses: &[IpAddr]) -> Result<()> {
         if found.count() < expected && listing.can_drop() {
             return Err(check_failed(format!(
                 "{}-legacy does not accept the pod's packets in FORWARD: create the pod again",
-                family.program
+                family.program()
             )));
         }
     }
@@ -177,7 +177,7 @@ pub fn check(call: &Call, addresses: &[IpAddr]) -> Result<()> {
 /// The `filter` table of an address family, or `None` if it doesn't exist.
 pub fn listing(family: IpFamily) -> Option<Listing> {
     Legacy::in_use()
-        .find(|legacy| legacy.address_family == family)?
+        .find(|legacy| legacy.0 == family)?
         .listing()
 }
 
@@ -187,7 +187,7 @@ fn label<'a>(listed: &'a ListedRule) -> Option<&'a str> {
     comment.filter(|_| listed.chain == FORWARD)
 }
 
-fn of_family(addresses: &[IpAddr], family: &Legacy) -> impl Iterator<Item = IpAddr> {
+fn of_family(addresses: &[IpAddr], family: Legacy) -> impl Iterator<Item = IpAddr> {
     let addresses = addresses.iter().copied();
-    addresses.filter(|ip| IpFamily::of(*ip) == family.address_family)
+    addresses.filter(move |ip| IpFamily::of(*ip) == family.0)
 }

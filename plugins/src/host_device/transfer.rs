@@ -14,7 +14,7 @@ use super::conf::DeviceSelector;
 use crate::shared::error::{Failures, ignore_missing, kernel};
 use crate::shared::pod_link::{MARK_PREFIX, PodLinkBuilder};
 use crate::shared::undo::Undo;
-use crate::shared::{links, pod_netns};
+use crate::shared::{links, pod_netns, stale};
 
 /// Finds the device on the host. Returns `None` for a device with a userspace driver.
 ///
@@ -158,11 +158,8 @@ pub fn return_to_host(call: &Call) -> Result<()> {
 /// network is stale.
 pub fn gc(call: &Call) -> Result<()> {
     let network = &call.conf.name;
-    let valid: Vec<_> = call
-        .conf
-        .valid_attachments
+    let valid: Vec<_> = stale::valid_attachments(call)
         .iter()
-        .flatten()
         .map(|attachment| mark(network, attachment))
         .collect();
     let prefix = network_prefix(network);

@@ -43,11 +43,8 @@ impl Outcome {
     /// # Errors
     /// All failures, if there are any.
     pub fn into_result(self) -> Result<Vec<String>> {
-        let mut failures = Failures::default();
-        for failure in self.failures {
-            failures.record(Err(failure));
-        }
-        failures.into_result().map(|()| self.restored)
+        Failures(self.failures).into_result()?;
+        Ok(self.restored)
     }
 
     /// Records an attachment's failure, unless it was already recorded for another table or by an

@@ -17,10 +17,9 @@ use crate::shared::contents::Contents;
 /// If the configuration is invalid, or if another container took a host port while its mapping was
 /// missing. In that case the remaining ports are still added.
 pub fn describe(call: &Call, contents: &mut Contents) -> Result<()> {
-    let Some(mut plan) = Plan::of(call, call.require_prev_result()?)? else {
+    let Some(plan) = Plan::of(call, call.require_prev_result()?)? else {
         return Ok(());
     };
-    plan.early = EarlyPorts::of(call);
     let mut entries = Vec::new();
     let mut displaced = Displaced::default();
     let mut other_plans = PlanCache::default();

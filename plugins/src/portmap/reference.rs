@@ -10,7 +10,7 @@ use netlink::nft::{Handle, RuleHandle, Table};
 
 pub use self::check::check;
 use crate::shared::error::{Failures, kernel};
-use crate::shared::reference;
+use crate::shared::{reference, stale};
 
 /// The chain in the `nat` table that jumps to the per-container chains.
 const DNAT_CHAIN: &str = "CNI-HOSTPORT-DNAT";
@@ -50,26 +50,14 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
 /// network, so only DEL can remove them.
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     let network = &call.conf.name;
-    let valid = call.conf.valid_attachments.as_deref().unwrap_or_default();
-    let valid_chains: Vec<_> = valid
+    let valid_chains: Vec<_> = stale::valid_attachments(call)
         .iter()
         .map(|attachment| chain_name(network, attachment))
         .collect();
-    // A chain's name is a hash, so only the comment on the jump reveals its network.
     let network_comment = format!("dnat name: \"{network}\" id: \"");
-    let is_stale = |rule: &RuleHandle| {
-        let comment = rule.comment.as_deref().unwrap_or_default();
-        let is_stale_chain =
-            |chain: &String| chain.starts_with(CHAIN_PREFIX) && !valid_chains.contains(chain);
-        comment.starts_with(&network_comment) && rule.jump.as_ref().is_some_and(is_stale_chain)
-    };
-    let mut failures = Failures::default();
-    for table in reference::tables("nat") {
-        failures.record(reference::delete_rules_and_chains(
-            nft, table, DNAT_CHAIN, is_stale,
-        ));
-    }
-    failures.into_result()
+    reference::gc_nat_chains(nft, DNAT_CHAIN, &network_comment, |chain| {
+        chain.starts_with(CHAIN_PREFIX) && !valid_chains.contains(chain)
+    })
 }
 
 /// Whether this DEL tears down a Kubernetes pod. containerd sends that DEL to the current network,

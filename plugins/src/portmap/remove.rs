@@ -10,7 +10,7 @@ use netlink::nft::{Element, Handle, Key, Transaction, Value};
 
 use super::table::{self, LOOKUPS, Location, PORT_MAPS, PortMaps};
 use super::{localhost, sharing};
-use crate::shared::error::kernel;
+use crate::shared::error::{ignore_concurrent_change, kernel};
 use crate::shared::lock::Lock;
 use crate::shared::rules;
 use crate::shared::shared_table::TABLE;
@@ -99,11 +99,7 @@ fn delete_shared_objects(nft: &mut Handle) -> Result<()> {
         }
         Ok(())
     });
-    match deleted {
-        // Leave the cleanup to the concurrent call that is changing the table.
-        Err(error) if error.is_concurrent_change() => Ok(()),
-        outcome => outcome.map_err(kernel),
-    }
+    ignore_concurrent_change(deleted)
 }
 
 /// Removes the elements, rules and chains whose owner satisfies `is_owned`. If a mapping is on

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use cni::{Code, Error, Result};
+use cni::{Code, Error, Result, files};
 
 /// Converts a kernel error into a CNI error: code 11 (try again later) if the kernel was busy,
 /// otherwise 999.
@@ -53,6 +53,16 @@ pub fn io_error(action: &str, path: &Path, error: &io::Error) -> Error {
     )
 }
 
+/// Removes a file that may be gone already.
+pub fn remove_file(path: &Path) -> Result<()> {
+    match files::remove(path) {
+        // A read-only file system reports an error even for a missing file, so fail only if the
+        // file is still there.
+        Err(error) if path.exists() => Err(io_error("remove", path, &error)),
+        _ => Ok(()),
+    }
+}
+
 /// Treats "not found" as success, for the removal of an object that may be gone already.
 ///
 /// # Errors
@@ -75,15 +85,22 @@ pub fn ignore_existing(result: netlink::Result<()>) -> Result<()> {
     }
 }
 
+/// Leaves a cleanup to the concurrent call that is changing the table.
+pub fn ignore_concurrent_change(result: netlink::Result<()>) -> Result<()> {
+    match result {
+        Err(error) if !error.is_concurrent_change() => Err(kernel(error)),
+        _ => Ok(()),
+    }
+}
+
 /// Collects errors during a DEL or GC, which carry on with the next step when one fails.
 #[derive(Debug, Default)]
-pub struct Failures(Vec<Error>);
+pub struct Failures(pub Vec<Error>);
 
 impl Failures {
-    pub fn record(&mut self, step: Result<()>) {
-        if let Err(error) = step {
-            self.0.push(error);
-        }
+    /// Records the step's error, or returns its value.
+    pub fn record<T>(&mut self, step: Result<T>) -> Option<T> {
+        step.map_err(|error| self.0.push(error)).ok()
     }
 
     /// Combines all errors into one.

@@ -261,16 +261,23 @@ fn first_gateway(result: &AddResult, family_of: IpAddr) -> Option<IpAddr> {
         .find(|gateway| same_family(*gateway, family_of))
 }
 
+/// A link of the host as an entry of the result's `interfaces`.
+pub fn host_entry(name: &str, mac: Option<Mac>, mtu: Option<u32>) -> Interface {
+    Interface {
+        name: name.to_owned(),
+        mac: mac.map(|mac| mac.to_string()),
+        mtu,
+        ..Interface::default()
+    }
+}
+
 /// The container interface as an entry of the result's `interfaces`.
 ///
 /// # Errors
 /// Code 4 if `CNI_NETNS` is missing.
 pub fn result_entry(call: &Call, mac: Option<Mac>, mtu: Option<u32>) -> Result<Interface> {
     Ok(Interface {
-        name: call.attachment.ifname.clone(),
-        mac: mac.map(|mac| mac.to_string()),
-        mtu,
         sandbox: Some(pod_netns::path(call)?.display().to_string()),
-        ..Interface::default()
+        ..host_entry(&call.attachment.ifname, mac, mtu)
     })
 }

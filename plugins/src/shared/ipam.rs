@@ -215,14 +215,11 @@ pub fn del_with(call: &Call, detach: impl FnOnce() -> Result<()>) -> Result<()> 
             failures.record(ipam.release(call));
             failures.record(detach());
         }
-        Ok(Some(ipam)) => {
+        found => {
             failures.record(detach());
-            failures.record(ipam.release(call));
-        }
-        Ok(None) => failures.record(detach()),
-        Err(error) => {
-            failures.record(detach());
-            failures.record(Err(error));
+            if let Some(ipam) = failures.record(found).flatten() {
+                failures.record(ipam.release(call));
+            }
         }
     }
     failures.into_result()

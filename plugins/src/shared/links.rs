@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use cni::{Code, Error, Result};
+use cni::{Call, Code, Error, Result, identity};
 use netlink::netns::Netns;
 use netlink::{Handle, Link, sysctl};
 
@@ -13,6 +13,11 @@ use crate::shared::link_removal;
 /// How long to wait for a kernel worker to finish setting up a new address or link. This normally
 /// takes microseconds, but can take seconds when many pods start at once.
 pub const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The alias that marks the attachment's links, by which DEL and GC recognise them.
+pub fn alias(call: &Call) -> String {
+    identity::label(&call.conf.name, &call.attachment, identity::ALIAS_MAX)
+}
 
 /// Returns a link that an earlier step of the same call created.
 ///

@@ -82,9 +82,7 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
 pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
     let mut failures = Failures::default();
     failures.record(MAPS.gc(nft, call));
-    if let Some(valid) = &call.conf.valid_attachments {
-        failures.record(reference::gc(nft, &call.conf.name, valid));
-    }
+    failures.record(reference::gc(nft, call));
     failures.into_result()
 }
 

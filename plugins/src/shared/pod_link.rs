@@ -81,7 +81,7 @@ impl<'a> PodLinkBuilder<'a> {
     ) -> Result<()> {
         let call = self.call;
         let name = &call.attachment.ifname;
-        let mark = mark(call);
+        let mark = links::alias(call);
         let temporary_name = temporary_name(call);
         let result = match netns {
             LinkNetns::Pod => {
@@ -140,7 +140,7 @@ impl<'a> PodLinkBuilder<'a> {
         let call = self.call;
         undo.push("the pod's link", move || delete(call, kind));
         let index = links::require(&mut self.pod, &call.attachment.ifname)?.index;
-        let set_mark = vec![link::set_alias(index, &mark(call))];
+        let set_mark = vec![link::set_alias(index, &links::alias(call))];
         self.pod.execute(set_mark).map_err(kernel)?;
         Ok(index)
     }
@@ -217,7 +217,7 @@ fn delete(call: &Call, kind: &str) -> Result<()> {
         return Ok(());
     };
     let mut pod = Handle::in_netns(&netns).map_err(kernel)?;
-    let mark = mark(call);
+    let mark = links::alias(call);
     // After an interrupted ADD, the link can still have its temporary name.
     for name in [&temporary_name(call), &call.attachment.ifname] {
         let link = pod.link(name).map_err(kernel)?;
@@ -256,11 +256,6 @@ pub fn name_in_use(call: &Call) -> Error {
             call.attachment.ifname, call.attachment.container_id
         ),
     )
-}
-
-/// The alias by which DEL recognises the link.
-fn mark(call: &Call) -> String {
-    identity::label(&call.conf.name, &call.attachment, identity::ALIAS_MAX)
 }
 
 /// The link's name until it has moved into the pod: the attachment's host link name, with `temp` in

@@ -20,7 +20,7 @@ use netlink::nft;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::shared::error::io_error;
+use crate::shared::error::{io_error, remove_file};
 use crate::shared::host_links::{HostLinks, has_own_veth};
 use crate::shared::shared_table::{BRIDGE_TABLE, TABLE, owner_comment};
 use crate::shared::undo::Undo;
@@ -178,15 +178,6 @@ pub fn gc(call: &Call, kind: RulePlugin) -> Result<()> {
         .into_iter()
         .filter(|record| record.kind == kind && is_stale(&record.owner))
         .try_for_each(|record| remove_file(&record.path()))
-}
-
-fn remove_file(path: &Path) -> Result<()> {
-    match files::remove(path) {
-        // A read-only file system reports an error even for a missing file, so fail only if the
-        // file is still there.
-        Err(error) if path.exists() => Err(io_error("remove", path, &error)),
-        _ => Ok(()),
-    }
 }
 
 /// All records, sorted by the attachment.

@@ -7,7 +7,7 @@ use netlink::nft::{Family, Handle, RuleHandle, Table};
 use netlink::raw::octets;
 use sha2::{Digest, Sha512};
 
-use crate::shared::error::kernel;
+use crate::shared::error::{Failures, kernel};
 
 /// The tables of this name for IPv4 and IPv6: `iptables` and the reference plugins use one table
 /// per address family.
@@ -76,6 +76,26 @@ pub fn delete_rules(
         Ok(())
     })
     .map_err(kernel)
+}
+
+/// Deletes a network's per-container chains in the `nat` tables that satisfy `is_stale`, and the
+/// jumps to them from `parent`. A chain's name is a hash, so only the comment on the jump reveals
+/// its network: it must start with `network_comment`.
+pub fn gc_nat_chains(
+    nft: &mut Handle,
+    parent: &str,
+    network_comment: &str,
+    is_stale: impl Fn(&String) -> bool,
+) -> Result<()> {
+    let is_stale_jump = |rule: &RuleHandle| {
+        let comment = rule.comment.as_deref().unwrap_or_default();
+        comment.starts_with(network_comment) && rule.jump.as_ref().is_some_and(&is_stale)
+    };
+    let mut failures = Failures::default();
+    for table in tables("nat") {
+        failures.record(delete_rules_and_chains(nft, table, parent, is_stale_jump));
+    }
+    failures.into_result()
 }
 
 /// Deletes the rules in chain `parent` for which `is_stale` is true, and the chains that these

@@ -5,18 +5,20 @@
 
 use std::collections::HashSet;
 
-use cni::{Call, identity};
+use cni::{Attachment, Call, identity};
+
+/// The attachments that a GC call lists as valid.
+pub fn valid_attachments(call: &Call) -> &[Attachment] {
+    call.conf.valid_attachments.as_deref().unwrap_or_default()
+}
 
 /// Returns a predicate that matches the marks of stale attachments: ones in the call's network that
 /// are missing from `cni.dev/valid-attachments`. `max` is the marks' length limit,
 /// [`identity::ALIAS_MAX`] or [`identity::COMMENT_MAX`].
 pub fn mark_filter(call: &Call, max: usize) -> impl Fn(&str) -> bool + use<> {
     let network = call.conf.name.clone();
-    let valid: HashSet<String> = call
-        .conf
-        .valid_attachments
+    let valid: HashSet<String> = valid_attachments(call)
         .iter()
-        .flatten()
         .map(|attachment| identity::label(&network, attachment, max))
         .collect();
     move |mark| identity::belongs_to(mark, &network) && !valid.contains(mark)

@@ -2,7 +2,7 @@
 //! attachment, so DEL and GC can find it without stored state.
 
 use cni::identity::{self, AttachmentKey};
-use cni::{Attachment, Call, Code, Error, Interface, Result};
+use cni::{Call, Code, Error, Result};
 use netlink::netns::Netns;
 use netlink::{Handle, Link, Mac, Request, link};
 
@@ -39,18 +39,6 @@ pub struct VethPair {
     pub container_mac: Mac,
 }
 
-impl VethPair {
-    /// The host end as an entry of the result's `interfaces`.
-    pub fn host_entry(&self, mtu: u32) -> Interface {
-        Interface {
-            name: self.host_name.clone(),
-            mac: Some(self.host_mac.to_string()),
-            mtu: Some(mtu),
-            ..Interface::default()
-        }
-    }
-}
-
 /// Creates the pair, still down, with the container end in `netns`. The kernel ignores an alias in
 /// the message that creates a link, so `set_alias` builds a separate request from the host end's
 /// name and alias.
@@ -84,7 +72,7 @@ pub fn create<'a>(
         master: settings.master,
         up: false,
     };
-    let alias = alias(&call.conf.name, attachment);
+    let alias = links::alias(call);
     let batch = vec![veth.request(), set_alias(&pair.host_name, &alias)];
     match host.execute(batch) {
         Ok(()) => undo.push("the veth pair", || delete_by_host_end(call).map(drop)),
@@ -112,15 +100,10 @@ pub fn set_mtu(host: &mut Handle, host_end: &Link, netns: &Netns, mtu: u32) -> R
     ignore_missing(host.execute(vec![link::set_mtu(host_end.index, mtu)]))
 }
 
-/// The alias that marks the host end of an attachment.
-pub fn alias(network: &str, attachment: &Attachment) -> String {
-    identity::label(network, attachment, identity::ALIAS_MAX)
-}
-
 /// The attachment's host end, or `None` if it doesn't exist or has a different alias.
 pub fn host_end(host: &mut Handle, call: &Call) -> Result<Option<Link>> {
     let name = identity::host_link_name(&call.attachment);
-    let alias = alias(&call.conf.name, &call.attachment);
+    let alias = links::alias(call);
     let link = host.link(&name).map_err(kernel)?;
     Ok(link.filter(|link| link.alias.as_ref() == Some(&alias)))
 }
@@ -164,7 +147,7 @@ pub fn require_host_end(host: &mut Handle, call: &Call) -> Result<(Link, Creator
         )
     })?;
     let label = link.alias.as_deref().unwrap_or_default();
-    if AttachmentKey::of(label).is_some() && label != alias(&call.conf.name, &call.attachment) {
+    if AttachmentKey::of(label).is_some() && label != links::alias(call) {
         return Err(check_failed(format!(
             "host interface {} belongs to another attachment: its alias is {label:?}",
             link.name

@@ -11,7 +11,7 @@ use cni::{Attachment, Result};
 use serde::{Deserialize, Serialize};
 
 use super::conf::is_pod_sysctl;
-use crate::shared::error::{Failures, io_error};
+use crate::shared::error::{Failures, io_error, remove_file};
 
 /// The previous values, with `None` for settings that were not changed. The keys from `hostEnd`
 /// through `ifname` are our own additions to the reference plugin's format.
@@ -108,7 +108,7 @@ impl Backup {
     /// # Errors
     /// Code 5 if it cannot be removed.
     pub fn remove(dir: &Path, attachment: &Attachment) -> Result<()> {
-        remove(&path(dir, attachment))
+        remove_file(&path(dir, attachment))
     }
 
     /// Removes the files of the network's attachments that are not in `valid`. The reference
@@ -151,7 +151,7 @@ fn remove_if_stale(path: &Path, network: &str, valid: &[Attachment]) -> Result<(
         Err(error) => return Err(io_error("read", path, &error)),
     };
     match Backup::parse(&bytes) {
-        Some(backup) if backup.is_stale(network, valid) => remove(path),
+        Some(backup) if backup.is_stale(network, valid) => remove_file(path),
         _ => Ok(()),
     }
 }
@@ -162,14 +162,6 @@ fn path(dir: &Path, attachment: &Attachment) -> PathBuf {
         ifname,
     } = attachment;
     dir.join(format!("{container_id}_{ifname}.json"))
-}
-
-fn remove(path: &Path) -> Result<()> {
-    match files::remove(path) {
-        // A read-only file system reports an error even for a missing file.
-        Err(error) if path.exists() => Err(io_error("remove", path, &error)),
-        _ => Ok(()),
-    }
 }
 
 /// Whether a file is missing or belongs to another user, as when a rootless runtime finds root's

@@ -11,34 +11,23 @@ use foreign_rules::LegacyTable;
 use super::listing::Listing;
 
 /// `iptables-legacy` for one address family.
-#[derive(Debug)]
-pub struct Legacy {
-    pub program: &'static str,
-    pub address_family: IpFamily,
-}
-
-static FAMILIES: [Legacy; 2] = [
-    Legacy {
-        program: "iptables",
-        address_family: IpFamily::Ipv4,
-    },
-    Legacy {
-        program: "ip6tables",
-        address_family: IpFamily::Ipv6,
-    },
-];
+#[derive(Clone, Copy, Debug)]
+pub struct Legacy(pub IpFamily);
 
 impl Legacy {
     /// The families whose `filter` table exists.
-    pub fn in_use() -> impl Iterator<Item = &'static Self> {
-        FAMILIES
-            .iter()
-            .filter(|family| LegacyTable::exists(family.address_family, "filter"))
+    pub fn in_use() -> impl Iterator<Item = Self> {
+        let families = IpFamily::ALL.into_iter().map(Self);
+        families.filter(|legacy| LegacyTable::exists(legacy.0, "filter"))
+    }
+
+    pub fn program(self) -> &'static str {
+        self.0.choose("iptables", "ip6tables")
     }
 
     /// Lists the `filter` table. Returns `None` if the binary is missing or fails, in which case
     /// the host cannot be using it for its own rules.
-    pub fn listing(&self) -> Option<Listing> {
+    pub fn listing(self) -> Option<Listing> {
         match self.run("save", &["-t", "filter"], "") {
             Ok(saved) => saved.map(Listing::new),
             Err(error) => {
@@ -50,7 +39,7 @@ impl Legacy {
 
     /// Applies changes to the `filter` table atomically. Like the reference plugin, we wait for the
     /// xtables lock until the runtime gives up.
-    pub fn restore(&self, changes: &str) -> Result<()> {
+    pub fn restore(self, changes: &str) -> Result<()> {
         if changes.is_empty() {
             return Ok(());
         }
@@ -62,12 +51,12 @@ impl Legacy {
     /// Runs `iptables-legacy-ACTION`, or `iptables-ACTION` on hosts that have only the old variant,
     /// and returns its output. Returns `None` if neither is installed. The table then belongs to a
     /// container such as kube-proxy, which doesn't drop pod traffic.
-    fn run(&self, action: &str, arguments: &[&str], input: &str) -> Result<Option<String>> {
-        let legacy = format!("{}-legacy-{action}", self.program);
+    fn run(self, action: &str, arguments: &[&str], input: &str) -> Result<Option<String>> {
+        let legacy = format!("{}-legacy-{action}", self.program());
         if let Some(output) = execute(&legacy, arguments, input)? {
             return Ok(Some(output));
         }
-        let common = format!("{}-{action}", self.program);
+        let common = format!("{}-{action}", self.program());
         // Plain `iptables` may be the nftables variant, which uses different tables. Its version
         // string gives it away.
         match execute(&common, &["--version"], "")? {

@@ -13,7 +13,7 @@ use netlink::raw::octets;
 
 use crate::shared::error::{Failures, kernel};
 use crate::shared::interface::check::check_failed;
-use crate::shared::reference;
+use crate::shared::{reference, stale};
 
 const POSTROUTING: &str = "POSTROUTING";
 const CHAIN_PREFIX: &str = "CNI-";
@@ -80,32 +80,22 @@ pub fn remove(nft: &mut Handle, call: &Call) -> Result<()> {
     failures.into_result()
 }
 
-/// Removes the rules of the network's attachments that are not in `valid`.
-pub fn gc(nft: &mut Handle, network: &str, valid: &[Attachment]) -> Result<()> {
+/// Removes the rules of the network's stale attachments.
+pub fn gc(nft: &mut Handle, call: &Call) -> Result<()> {
+    let network = &call.conf.name;
+    let valid = stale::valid_attachments(call);
     let mut failures = Failures::default();
     let valid_chains: Vec<_> = valid
         .iter()
         .map(|attachment| chain_name(network, attachment))
         .collect();
-    // A chain's name is a hash, so only the comment on the jump reveals its network.
     let network_comment = format!("name: \"{network}\" id: \"");
-    let is_stale = |rule: &RuleHandle| {
-        let comment = rule.comment.as_deref().unwrap_or_default();
+    let removed = reference::gc_nat_chains(nft, POSTROUTING, &network_comment, |chain| {
         // Other reference plugins use chains with the same prefix.
-        let is_container_chain = |chain: &String| {
-            reference::is_object_name(chain, CHAIN_PREFIX, CHAIN_DIGITS)
-                && !valid_chains.contains(chain)
-        };
-        comment.starts_with(&network_comment) && rule.jump.as_ref().is_some_and(is_container_chain)
-    };
-    for table in reference::tables("nat") {
-        failures.record(reference::delete_rules_and_chains(
-            nft,
-            table,
-            POSTROUTING,
-            is_stale,
-        ));
-    }
+        reference::is_object_name(chain, CHAIN_PREFIX, CHAIN_DIGITS)
+            && !valid_chains.contains(chain)
+    });
+    failures.record(removed);
     let network_prefix = format!("{}-", reference::sha512_hex(network, COMMENT_DIGITS));
     let valid_prefixes: Vec<_> = valid
         .iter()

@@ -9,7 +9,7 @@ use cni::Result;
 use netlink::nft::{Handle, Transaction, Value};
 
 use super::{MapElement, VerdictMaps};
-use crate::shared::error::{ignore_missing, kernel};
+use crate::shared::error::{ignore_concurrent_change, ignore_missing, kernel};
 use crate::shared::shared_table::TablePart;
 
 /// For each chain, how many of the removed elements jumped to it.
@@ -72,11 +72,7 @@ impl VerdictMaps {
             transaction.require_generation(nft.generation()?);
             self.delete_unused_chains(nft, &HashMap::new(), transaction)
         });
-        match removed {
-            // Leave the cleanup to the concurrent call that is changing the table.
-            Err(error) if error.is_concurrent_change() => Ok(()),
-            outcome => outcome.map_err(kernel),
-        }
+        ignore_concurrent_change(removed)
     }
 
     /// Whether any chain in `removed` is unused once the removed elements are discounted.
