@@ -171,10 +171,7 @@ impl Conf {
 /// Reads the DNS settings in `path`; code 7 if the file cannot be read.
 fn read_resolv_conf(path: &Path) -> Result<Dns> {
     match files::read(path) {
-        Ok(bytes) => {
-            let text = String::from_utf8_lossy(files::without_utf8_mark(&bytes));
-            Ok(resolv_conf::parse(&text))
-        }
+        Ok(bytes) => Ok(resolv_conf::parse(&String::from_utf8_lossy(&bytes))),
         Err(_) if is_null_device(path) => Ok(Dns::default()),
         Err(error) => Err(Error::invalid_config(format!(
             "\"resolvConf\": cannot read {}: {error}",

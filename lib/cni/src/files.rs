@@ -18,7 +18,7 @@ pub use self::json::{JsonError, read_json};
 pub use self::lock::{LockMode, lock};
 pub use self::read::{
     Limit, read, read_own, read_stream, read_text, read_text_up_to, read_up_to,
-    reject_byte_order_mark, without_utf8_mark,
+    reject_byte_order_mark,
 };
 
 /// The permission bits for "others".
