@@ -44,10 +44,7 @@ use crate::peers::Channel;
 const ABOUT: About = About::new("multicast");
 
 /// The nftables table that filters the frames of [`MULTICAST_DEVICE`].
-const MULTICAST_TABLE: Table = Table {
-    family: Family::Bridge,
-    name: "heddle_multicast",
-};
+const MULTICAST_TABLE: Table = Table::new(Family::Bridge, "heddle_multicast");
 
 produces!(Multicast: MulticastReport);
 

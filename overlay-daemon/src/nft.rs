@@ -29,14 +29,8 @@ pub use self::table::KernelTable;
 
 /// The `filter` tables of iptables-nft and ip6tables-nft.
 pub(crate) const IPTABLES: [Table; 2] = [
-    Table {
-        family: Family::Ipv4,
-        name: "filter",
-    },
-    Table {
-        family: Family::Ipv6,
-        name: "filter",
-    },
+    Table::new(Family::Ipv4, "filter"),
+    Table::new(Family::Ipv6, "filter"),
 ];
 
 /// A table with a single writer. Each write is one atomic transaction.
@@ -154,10 +148,7 @@ mod tests {
     use super::*;
 
     fn missing_table() -> FakeTable {
-        FakeTable::new(Table {
-            family: Family::Inet,
-            name: "test",
-        })
+        FakeTable::new(Table::new(Family::Inet, "test"))
     }
 
     fn add_chain(transaction: &mut Transaction) {

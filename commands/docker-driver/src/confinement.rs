@@ -14,10 +14,7 @@ use super::container::Container;
 use super::error::Error;
 use super::queries::RESOLVER;
 
-const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_internal",
-};
+const TABLE: Table = Table::new(Family::Inet, "heddle_internal");
 const INPUT: &str = "input";
 const FIRST_SAFE_VERSION: u32 = 26;
 

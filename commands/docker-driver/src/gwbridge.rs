@@ -29,10 +29,7 @@ use super::error::Error;
 
 /// The network's name. Its link has the same name, unless an administrator created the network.
 pub const GWBRIDGE: &str = "docker_gwbridge";
-const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_gwbridge",
-};
+const TABLE: Table = Table::new(Family::Inet, "heddle_gwbridge");
 const GUARD: &str = "guard";
 const PROXY: &str = "proxy";
 const PROXY_SOURCE: &str = "proxy_source";

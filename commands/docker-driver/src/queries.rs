@@ -31,10 +31,7 @@ use super::error::Error;
 /// The address of Docker's resolver in each container.
 pub const RESOLVER: IpAddr = IpAddr::V4(RESOLVER_V4);
 const RESOLVER_V4: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_docker",
-};
+const TABLE: Table = Table::new(Family::Inet, "heddle_docker");
 const MARK: &str = "mark";
 const REDIRECT: &str = "redirect";
 const SOURCE: &str = "source";

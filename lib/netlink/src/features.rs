@@ -273,10 +273,7 @@ fn accepts(
 ) -> Result<bool> {
     const CHAIN: &str = "probe";
     const SET: &str = "duplicates";
-    let mut transaction = Transaction::new(Table {
-        family,
-        name: TABLE,
-    });
+    let mut transaction = Transaction::new(Table::new(family, TABLE));
     transaction.add_table();
     transaction.add_base_chain(CHAIN, hook);
     let rule = rule(&mut transaction);

@@ -10,10 +10,7 @@ use crate::{
     address, conntrack, fdb, link, neighbour, nexthop, nflog, nft, route, rule, socket, tc,
 };
 
-const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_cni",
-};
+const TABLE: Table = Table::new(Family::Inet, "heddle_cni");
 
 /// Parses all messages in a datagram and returns how many there were. `further` is an additional
 /// parser, from a crate that uses [`crate::raw`].

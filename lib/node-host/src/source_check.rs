@@ -15,10 +15,7 @@ use netlink::Mac;
 use netlink::nft::{Family, Handle, Key, Table, Value};
 
 /// The plugins' table for bridged frames.
-pub const TABLE: Table = Table {
-    family: Family::Bridge,
-    name: "heddle_cni",
-};
+pub const TABLE: Table = Table::new(Family::Bridge, "heddle_cni");
 /// Tells the operator how to allow frames that the source check drops.
 pub const REMEDY: &str = "if the pod needs other addresses or MACs, allow them in \"source_exemptions\", list them in its annotation heddle.dev/allowed-sources and create it again, or set \"source_check\" to false";
 

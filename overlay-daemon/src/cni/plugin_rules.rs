@@ -26,13 +26,7 @@ use crate::nft::{IPTABLES, Monitor, without_held_packets};
 
 const ABOUT: About = About::new("plugins");
 /// firewalld rewrites this chain on reload, which is also when it forgets its zones' sources.
-const FIREWALLD: (Table, &str) = (
-    Table {
-        family: Family::Inet,
-        name: "firewalld",
-    },
-    "filter_FORWARD",
-);
+const FIREWALLD: (Table, &str) = (Table::new(Family::Inet, "firewalld"), "filter_FORWARD");
 /// How long to wait before repairing the host's firewall. Scripts often start with `iptables -F`
 /// and `iptables -X`, and the second command would fail if we restored the jump to our chain in
 /// between.

@@ -21,10 +21,7 @@ use tracing::debug;
 
 use crate::nft::delete_table;
 
-pub const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_dns",
-};
+pub const TABLE: Table = Table::new(Family::Inet, "heddle_dns");
 const TCP: u8 = Protocol::Tcp.number();
 const UDP: u8 = Protocol::Udp.number();
 /// The chains that redirect. They run before the port mappings of a container that publishes port

@@ -13,10 +13,7 @@ use super::exempt_destinations::ExemptDestinations;
 use super::rules::{LANS, Layout, Stage, node_set};
 use crate::nft::ManagedTable;
 
-pub(super) const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_egress",
-};
+pub(super) const TABLE: Table = Table::new(Family::Inet, "heddle_egress");
 
 /// The parts of the table that change at runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

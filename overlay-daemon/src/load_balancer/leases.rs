@@ -25,10 +25,7 @@ const EXIT_LIFETIME: Duration = Duration::from_secs(60);
 /// The value that identifies the leases among the kernel's addresses.
 const MARK: u32 = PROTOCOL as u32;
 
-pub(super) const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_load_balancer",
-};
+pub(super) const TABLE: Table = Table::new(Family::Inet, "heddle_load_balancer");
 const INPUT: &str = "input";
 const UNSERVED: &str = "unserved";
 const HELD_V4: &str = "held4";

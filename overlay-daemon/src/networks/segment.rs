@@ -16,10 +16,7 @@ use netlink::nft::{
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{Isolation, NO_COMMON_NETWORK};
 
-pub(super) const TABLE: Table = Table {
-    family: Family::Bridge,
-    ..NETWORKS_TABLE
-};
+pub(super) const TABLE: Table = Table::new(Family::Bridge, NETWORKS_TABLE.name);
 /// Maps a port to the chain of its class.
 const CLASSES: &str = "classes";
 /// The ports of containers that are not in the default network.

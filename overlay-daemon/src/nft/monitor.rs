@@ -362,10 +362,7 @@ mod tests {
 
     use super::*;
 
-    const TABLE: Table = Table {
-        family: Family::Inet,
-        name: "test",
-    };
+    const TABLE: Table = Table::new(Family::Inet, "test");
 
     /// A monitor that starts no thread, and thus needs no privileges: it has a socket already.
     fn idle_monitor() -> Monitor {

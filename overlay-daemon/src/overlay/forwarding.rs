@@ -30,10 +30,7 @@ use super::underlay::Underlay;
 use crate::core::sysctls::{self, ensure};
 use crate::nft::ManagedTable;
 
-pub(super) const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_forwarding",
-};
+pub(super) const TABLE: Table = Table::new(Family::Inet, "heddle_forwarding");
 const CHAIN: &str = "forward";
 pub(super) const IPV6_DEFAULT: &str = "net/ipv6/conf/default/forwarding";
 

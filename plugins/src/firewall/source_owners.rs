@@ -9,10 +9,7 @@ use netlink::nft::{Element, Family, Handle, Key, Table, Transaction, Type};
 
 use crate::shared::error::kernel;
 
-const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_firewalld",
-};
+const TABLE: Table = Table::new(Family::Inet, "heddle_firewalld");
 const IPV4: &str = "sources4";
 const IPV6: &str = "sources6";
 

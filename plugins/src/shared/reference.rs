@@ -13,14 +13,8 @@ use crate::shared::error::{Failures, kernel};
 /// per address family.
 pub const fn tables(name: &'static str) -> [Table; 2] {
     [
-        Table {
-            family: Family::Ipv4,
-            name,
-        },
-        Table {
-            family: Family::Ipv6,
-            name,
-        },
+        Table::new(Family::Ipv4, name),
+        Table::new(Family::Ipv6, name),
     ]
 }
 

@@ -8,16 +8,10 @@ use netlink::nft::{ChainInfo, Family, Table, Transaction};
 pub const NAME: &str = "heddle_cni";
 
 /// The table for IPv4 and IPv6 packets.
-pub const TABLE: Table = Table {
-    family: Family::Inet,
-    name: NAME,
-};
+pub const TABLE: Table = Table::new(Family::Inet, NAME);
 
 /// The table for frames that pass a bridge.
-pub const BRIDGE_TABLE: Table = Table {
-    family: Family::Bridge,
-    name: NAME,
-};
+pub const BRIDGE_TABLE: Table = Table::new(Family::Bridge, NAME);
 
 /// The comment of all rules and elements that belong to the attachment.
 pub fn owner_comment(call: &Call) -> String {

@@ -18,10 +18,7 @@ use super::context::Context;
 use super::problem::NodeProblem;
 use crate::inventory::Inventory;
 
-const PLUGINS_TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_cni",
-};
+const PLUGINS_TABLE: Table = Table::new(Family::Inet, "heddle_cni");
 /// The base chain for our host ports.
 const OWN_CHAIN: &str = "hostports_prerouting";
 /// The sets that hold the early IPv4 and IPv6 ports. Each family has one set for ports on all host

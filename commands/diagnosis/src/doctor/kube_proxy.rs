@@ -39,10 +39,7 @@ pub fn find(context: &mut Context) -> netlink::Result<ProxyInventory> {
         let program = ip_family.choose("iptables", "ip6tables");
 
         // `iptables` mode, with the nftables backend.
-        let nat = Table {
-            family,
-            name: "nat",
-        };
+        let nat = Table::new(family, "nat");
         if context.nft.chain(nat, CHAIN)?.is_some() {
             let rules = context.nft.rule_handles(nat, CHAIN)?;
             let is_empty = rules.is_empty();
@@ -52,10 +49,7 @@ pub fn find(context: &mut Context) -> netlink::Result<ProxyInventory> {
         }
 
         // `nftables` mode.
-        let own_table = Table {
-            family,
-            name: "kube-proxy",
-        };
+        let own_table = Table::new(family, "kube-proxy");
         if context.nft.has_table(own_table)? {
             let chains = context.nft.chains(own_table)?;
             let nft_family = ip_family.choose("ip", "ip6");

@@ -116,10 +116,7 @@ fn bridge_netfilter(context: &mut Context) -> Option<NodeProblem> {
     if conflist.routes_via_gateway() && pods::bypassing_gateway(context).is_empty() {
         return None;
     }
-    let nat = Table {
-        family: Family::Ipv4,
-        name: "nat",
-    };
+    let nat = Table::new(Family::Ipv4, "nat");
     // The `forwarding` check reports if nftables cannot be read.
     let Ok(Some(_chain)) = context.nft.chain(nat, "KUBE-SERVICES") else {
         return None;

@@ -18,10 +18,7 @@ use crate::nft::{
     Transaction, Type,
 };
 
-const TABLE: Table = Table {
-    family: Family::Inet,
-    name: "heddle_replies",
-};
+const TABLE: Table = Table::new(Family::Inet, "heddle_replies");
 const REQUESTS: &str = "requests";
 const REPLIES: &str = "replies";
 /// How long a flow is remembered: as long as conntrack keeps a UDP stream.

@@ -56,6 +56,12 @@ pub struct Table {
     pub name: &'static str,
 }
 
+impl Table {
+    pub const fn new(family: Family, name: &'static str) -> Self {
+        Self { family, name }
+    }
+}
+
 impl Family {
     /// The kernel's number for the family (`NFPROTO_…`).
     pub fn number(self) -> u8 {

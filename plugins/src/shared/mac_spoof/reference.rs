@@ -9,10 +9,7 @@ use crate::shared::error::kernel;
 use crate::shared::interface::check::check_failed;
 use crate::shared::rules;
 
-const TABLE: Table = Table {
-    family: Family::Bridge,
-    name: "nat",
-};
+const TABLE: Table = Table::new(Family::Bridge, "nat");
 const PREROUTING: &str = "PREROUTING";
 /// `NFT_CHAIN_MAXNAMELEN`, without the terminating zero.
 const MAX_CHAIN_NAME: usize = 255;

@@ -19,10 +19,7 @@ const POSTROUTING: &str = "POSTROUTING";
 const CHAIN_PREFIX: &str = "CNI-";
 const CHAIN_DIGITS: usize = 24;
 /// Table and chain of the nftables backend (`pkg/ip/ipmasq_nftables_linux.go`).
-const NFTABLES: Table = Table {
-    family: Family::Inet,
-    name: "cni_plugins_masquerade",
-};
+const NFTABLES: Table = Table::new(Family::Inet, "cni_plugins_masquerade");
 const NFTABLES_CHAIN: &str = "masq_checks";
 /// Comments in that chain start with two hashes, each of this length.
 const COMMENT_DIGITS: usize = 16;

@@ -27,10 +27,7 @@ use crate::shared::ipam::Ipam;
 use crate::shared::rules::LazyHandle;
 
 /// The daemon's table, which holds the sets of pods that have too many connections.
-const DAEMON_TABLE: Table = Table {
-    family: Family::Inet,
-    name: daemon_table::NAME,
-};
+const DAEMON_TABLE: Table = Table::new(Family::Inet, daemon_table::NAME);
 
 /// Removes the rules of all pods that went away without a DEL, and returns whether that succeeded.
 /// It depends on the other plugins, so `lib.rs` passes it in.
