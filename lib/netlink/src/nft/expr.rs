@@ -180,11 +180,12 @@ impl AddressField {
 
     /// Loads the field from the IP header of `family`.
     fn load(self, family: IpFamily) -> Step {
-        load_payload(
-            NFT_PAYLOAD_NETWORK_HEADER,
-            self.offset(family),
-            address_length(family),
-        )
+        self.load_into(Register::Reg1, family)
+    }
+
+    fn load_into(self, register: Register, family: IpFamily) -> Step {
+        let (offset, length) = (self.offset(family), address_length(family));
+        load_payload_into(register, NFT_PAYLOAD_NETWORK_HEADER, offset, length)
     }
 }
 
@@ -449,19 +450,15 @@ fn load_payload_into(register: Register, base: u32, offset: u32, length: u32) ->
 }
 
 fn load_source_port() -> Step {
-    load_payload(
-        NFT_PAYLOAD_TRANSPORT_HEADER,
-        SOURCE_PORT_OFFSET,
-        PORT_LENGTH,
-    )
+    load_port_into(Register::Reg1, SOURCE_PORT_OFFSET)
 }
 
 fn load_destination_port() -> Step {
-    load_payload(
-        NFT_PAYLOAD_TRANSPORT_HEADER,
-        DESTINATION_PORT_OFFSET,
-        PORT_LENGTH,
-    )
+    load_port_into(Register::Reg1, DESTINATION_PORT_OFFSET)
+}
+
+fn load_port_into(register: Register, offset: u32) -> Step {
+    load_payload_into(register, NFT_PAYLOAD_TRANSPORT_HEADER, offset, PORT_LENGTH)
 }
 
 /// Does a route lookup according to `flags`, and loads the route property that `result` selects.
@@ -542,6 +539,19 @@ fn is_in_set(set: &str) -> Step {
     .into()
 }
 
+/// Adds the loaded key to a dynamic set, or refreshes its element. `more_fields` are encoded
+/// attributes.
+fn update_set(set: &str, more_fields: &[u8]) -> Step {
+    let mut fields = text_attribute(NFTA_DYNSET_SET_NAME, set);
+    fields.extend(attribute(
+        NFTA_DYNSET_OP,
+        &NFT_DYNSET_OP_UPDATE.to_be_bytes(),
+    ));
+    fields.extend(attribute(NFTA_DYNSET_SREG_KEY, &NFT_REG_1.to_be_bytes()));
+    fields.extend(more_fields);
+    Step::new("dynset", fields)
+}
+
 fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(value.len() + 8);
     push_attribute(&mut bytes, kind, &[value]);
@@ -576,11 +586,13 @@ fn nat(kind: u32, family: IpFamily, ports: &[(u16, u32)]) -> Step {
 
 /// A verdict that names no chain.
 fn verdict(code: Verdict) -> Expr {
-    Expr(vec![
-        Expressions::Immediate(vec![
-            Immediate::DestinationRegister(Register::Verdict),
-            Immediate::Data(DataAttribute::Verdict(vec![VerdictAttribute::Code(code)])),
-        ])
-        .into(),
-    ])
+    load_verdict(vec![VerdictAttribute::Code(code)])
+}
+
+fn load_verdict(attributes: Vec<VerdictAttribute>) -> Expr {
+    let immediate = Expressions::Immediate(vec![
+        Immediate::DestinationRegister(Register::Verdict),
+        Immediate::Data(DataAttribute::Verdict(attributes)),
+    ]);
+    Expr(vec![immediate.into()])
 }

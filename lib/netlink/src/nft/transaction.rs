@@ -72,8 +72,7 @@ struct BatchMessage {
     kind: u16,
     flags: u16,
     payload: Vec<u8>,
-    /// Combined with `object` to form the error message "cannot VERB OBJECT".
-    verb: &'static str,
+    /// Combined with [`Self::verb`] to form the error message "cannot VERB OBJECT".
     object: String,
     /// Modules that the request needs besides `nf_tables`.
     modules: Vec<&'static str>,
@@ -97,26 +96,18 @@ impl Transaction {
 
     /// Adds the table if it does not exist. Equivalent to `nft add table`.
     pub fn add_table(&mut self) {
-        let name = [TableAttribute::Name(self.table.name.to_owned())];
-        self.push(
-            NEW_TABLE,
-            NLM_F_CREATE,
-            &name,
-            "create",
-            format!("nftables table {}", self.table.name),
-        );
+        self.push_table(NEW_TABLE, NLM_F_CREATE);
     }
 
     /// Deletes the table and its contents. Equivalent to `nft delete table`.
     pub fn delete_table(&mut self) {
+        self.push_table(DELETE_TABLE, 0);
+    }
+
+    fn push_table(&mut self, kind: u16, flags: u16) {
         let name = [TableAttribute::Name(self.table.name.to_owned())];
-        self.push(
-            DELETE_TABLE,
-            0,
-            &name,
-            "delete",
-            format!("nftables table {}", self.table.name),
-        );
+        let object = format!("nftables table {}", self.table.name);
+        self.push(kind, flags, &name, object);
     }
 
     /// Adds a chain that packets enter at `hook`, if it does not exist.
@@ -150,13 +141,8 @@ impl Transaction {
     pub fn add_chain_with_comment(&mut self, chain: &Chain, comment: Option<&str>) {
         let mut attributes = chain.attributes(self.table);
         attributes.extend(comment.map(encode_comment).map(ChainAttribute::UserData));
-        self.push(
-            NEW_CHAIN,
-            NLM_F_CREATE,
-            &attributes,
-            "create",
-            format!("nftables chain {}", chain.name),
-        );
+        let object = format!("nftables chain {}", chain.name);
+        self.push(NEW_CHAIN, NLM_F_CREATE, &attributes, object);
         self.require_modules(chain.module().into_iter().collect());
     }
 
@@ -164,13 +150,8 @@ impl Transaction {
     /// Equivalent to `nft flush chain` and `nft delete chain`.
     pub fn delete_chain(&mut self, name: &str) {
         let attributes: Vec<ChainAttribute> = chain::by_name(self.table, name);
-        self.push(
-            DELETE_CHAIN,
-            0,
-            &attributes,
-            "delete",
-            format!("nftables chain {name}"),
-        );
+        let object = format!("nftables chain {name}");
+        self.push(DELETE_CHAIN, 0, &attributes, object);
     }
 
     /// Appends a rule to a chain. A comment has at most 127 bytes. Equivalent to `nft add rule`.
@@ -190,7 +171,7 @@ impl Transaction {
             RuleAttribute::Chain(name.to_owned()),
         ];
         let object = format!("the rules of nftables chain {name}");
-        self.push(DELETE_RULE, 0, &attributes, "delete", object);
+        self.push(DELETE_RULE, 0, &attributes, object);
     }
 
     /// Deletes a rule. Equivalent to `nft delete rule … handle HANDLE`.
@@ -201,7 +182,7 @@ impl Transaction {
             RuleAttribute::Handle(handle),
         ];
         let object = format!("a rule in nftables chain {chain}");
-        self.push(DELETE_RULE, 0, &attributes, "delete", object);
+        self.push(DELETE_RULE, 0, &attributes, object);
     }
 
     /// Appends the message that creates a rule. `place` is `NLM_F_APPEND` or [`AT_BEGINNING`].
@@ -218,13 +199,8 @@ impl Transaction {
         ];
         attributes.extend(compatibility.map(RuleAttribute::Other));
         attributes.extend(comment.map(encode_comment).map(RuleAttribute::UserData));
-        self.push(
-            NEW_RULE,
-            NLM_F_CREATE | place,
-            &attributes,
-            "create",
-            format!("a rule in nftables chain {chain}"),
-        );
+        let object = format!("a rule in nftables chain {chain}");
+        self.push(NEW_RULE, NLM_F_CREATE | place, &attributes, object);
         self.require_modules(modules);
     }
 
@@ -232,7 +208,7 @@ impl Transaction {
     pub fn add_set(&mut self, name: &str, key: Type) {
         let id = self.next_set_id();
         let attributes = Set { name, key }.attributes(self.table, id);
-        self.push_set(NEW_SET, &attributes, "create", name);
+        self.push_set(NEW_SET, &attributes, name);
     }
 
     /// Adds a map from keys to verdicts if it does not exist. Equivalent to `nft add map` with
@@ -240,7 +216,7 @@ impl Transaction {
     pub fn add_verdict_map(&mut self, name: &str, key: Type) {
         let id = self.next_set_id();
         let attributes = Set { name, key }.verdict_map_attributes(self.table, id);
-        self.push_set(NEW_SET, &attributes, "create", name);
+        self.push_set(NEW_SET, &attributes, name);
     }
 
     /// Adds a set that rules can add elements to, if it does not exist. Equivalent to `nft add set`
@@ -248,7 +224,7 @@ impl Transaction {
     pub fn add_dynamic_set(&mut self, set: &DynamicSet) {
         let id = self.next_set_id();
         let attributes = set.attributes(self.table, id);
-        self.push_set(NEW_SET, &attributes, "create", set.name);
+        self.push_set(NEW_SET, &attributes, set.name);
     }
 
     /// Adds a set of networks if it does not exist. Equivalent to `nft add set` with
@@ -257,21 +233,21 @@ impl Transaction {
         let id = self.next_set_id();
         let key = Type::address(family);
         let attributes = Set { name, key }.interval_attributes(self.table, id);
-        self.push_set(NEW_SET, &attributes, "create", name);
+        self.push_set(NEW_SET, &attributes, name);
     }
 
     /// Adds networks to a new set of networks. They must be sorted, and must not overlap.
     /// Equivalent to `nft add element`.
     pub fn add_networks(&mut self, set: &str, networks: &[IpNetwork]) {
         let elements = element::intervals(networks);
-        self.push_elements(set, &elements, NEW_ELEMENT, "create");
+        self.push_elements(set, &elements, NEW_ELEMENT);
     }
 
     /// Adds a data map if it does not exist. Equivalent to `nft add map`.
     pub fn add_map(&mut self, map: &DataMap) {
         let id = self.next_set_id();
         let attributes = map.attributes(self.table, id, SetFlags::empty());
-        self.push_set(NEW_SET, &attributes, "create", map.name);
+        self.push_set(NEW_SET, &attributes, map.name);
     }
 
     /// Adds a map that rules can add elements to, if it does not exist. Equivalent to `nft add map`
@@ -279,7 +255,7 @@ impl Transaction {
     pub fn add_dynamic_map(&mut self, dynamic: &DynamicMap) {
         let id = self.next_set_id();
         let attributes = dynamic.attributes(self.table, id);
-        self.push_set(NEW_SET, &attributes, "create", dynamic.map.name);
+        self.push_set(NEW_SET, &attributes, dynamic.map.name);
     }
 
     /// Deletes a set or map and its elements; fails with `EBUSY` if a rule uses it. Equivalent to
@@ -289,28 +265,28 @@ impl Transaction {
             SetAttribute::Table(self.table.name.to_owned()),
             SetAttribute::Name(name.to_owned()),
         ];
-        self.push_set(DELETE_SET, &attributes, "delete", name);
+        self.push_set(DELETE_SET, &attributes, name);
     }
 
     /// Adds elements to a set or map; fails with `EEXIST` if one exists. Equivalent to
     /// `nft create element`.
     pub fn add_elements(&mut self, set: &str, elements: &[Element]) {
         let encoded: Vec<_> = elements.iter().map(element::encode).collect();
-        self.push_elements(set, &encoded, NEW_ELEMENT, "create");
+        self.push_elements(set, &encoded, NEW_ELEMENT);
     }
 
     /// Adds an element with a note: bytes that only [`super::Handle::comment_and_note`] reads. A
     /// note of more than 120 bytes is not stored.
     pub fn add_element_with_note(&mut self, set: &str, element: &Element, note: Option<&[u8]>) {
         let encoded = element::encode_with_note(element, note);
-        self.push_elements(set, &[encoded], NEW_ELEMENT, "create");
+        self.push_elements(set, &[encoded], NEW_ELEMENT);
     }
 
     /// Deletes elements by their keys; fails with `ENOENT` if one does not exist. Equivalent to
     /// `nft delete element`.
     pub fn delete_elements(&mut self, set: &str, elements: &[Element]) {
         let encoded: Vec<_> = elements.iter().map(element::encode).collect();
-        self.push_elements(set, &encoded, DELETE_ELEMENT, "delete");
+        self.push_elements(set, &encoded, DELETE_ELEMENT);
     }
 
     /// Appends the changes that bring an existing table in line with `definitions`, a transaction
@@ -380,7 +356,7 @@ impl Transaction {
         self.last_set_id
     }
 
-    fn push_elements(&mut self, set: &str, elements: &[Vec<u8>], kind: u16, verb: &'static str) {
+    fn push_elements(&mut self, set: &str, elements: &[Vec<u8>], kind: u16) {
         let flags = match kind {
             NEW_ELEMENT => NLM_F_CREATE | NLM_F_EXCL,
             _ => 0,
@@ -388,32 +364,24 @@ impl Transaction {
         for chunk in elements.chunks(MAX_ELEMENTS_PER_MESSAGE) {
             let attributes = element::attributes(self.table, set, chunk);
             let object = format!("elements in nftables set {set}");
-            self.push(kind, flags, &attributes, verb, object);
+            self.push(kind, flags, &attributes, object);
         }
     }
 
-    fn push_set(&mut self, kind: u16, attributes: &[impl Nla], verb: &'static str, name: &str) {
+    fn push_set(&mut self, kind: u16, attributes: &[impl Nla], name: &str) {
         let flags = if kind == NEW_SET { NLM_F_CREATE } else { 0 };
         let object = format!("nftables set {name}");
-        self.push(kind, flags, attributes, verb, object);
+        self.push(kind, flags, attributes, object);
     }
 
     /// Encodes and appends a message of type `kind`. If the kernel rejects it, the error says
     /// "cannot VERB OBJECT".
-    fn push(
-        &mut self,
-        kind: u16,
-        flags: u16,
-        attributes: &[impl Nla],
-        verb: &'static str,
-        object: String,
-    ) {
+    fn push(&mut self, kind: u16, flags: u16, attributes: &[impl Nla], object: String) {
         let payload = message(self.table.family, &Attributes(attributes));
         self.messages.push(BatchMessage {
             kind,
             flags: flags | NLM_F_REQUEST,
             payload,
-            verb,
             object,
             modules: Vec::new(),
         });
@@ -516,7 +484,7 @@ impl Transaction {
         if refusal.text.is_none() {
             refusal.text = message.missing_modules(refusal.errno);
         }
-        refusal.into_error(message.verb, message.object.clone())
+        refusal.into_error(message.verb(), message.object.clone())
     }
 }
 
@@ -531,6 +499,14 @@ impl Fingerprint {
 }
 
 impl BatchMessage {
+    /// What the message does, for error messages.
+    fn verb(&self) -> &'static str {
+        match self.kind {
+            NEW_TABLE | NEW_CHAIN | NEW_RULE | NEW_SET | NEW_ELEMENT => "create",
+            _ => "delete",
+        }
+    }
+
     /// Suggests `modprobe` if the error may be due to a missing module. The kernel reports that as
     /// `ENOENT`, just like a missing chain (net/netfilter/nf_tables_api.c, `nft_expr_type_get`).
     fn missing_modules(&self, errno: Errno) -> Option<String> {

@@ -6,14 +6,13 @@ use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{Expressions, Lookup, MetaKey, Operator, Register};
 
 use super::{
-    AddressField, Expr, ICMPV6, Op, ServiceKey, Step, TCP, address_length, attribute, compare,
-    comparison, encode_step, is_in_set, load_destination_port, load_meta, load_payload,
-    load_payload_into,
+    AddressField, Expr, ICMPV6, Op, ServiceKey, Step, TCP, attribute, compare, comparison,
+    encode_step, is_in_set, load_destination_port, load_meta, load_payload,
 };
 use crate::netfilter::{
-    IP_CT_DIR_REPLY, NFT_CT_DIRECTION, NFT_LOOKUP_F_INV, NFT_PAYLOAD_NETWORK_HEADER,
-    NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, NFT_REG32_00, NFTA_CT_DREG, NFTA_CT_KEY,
-    NFTA_DATA_VALUE, NFTA_IMMEDIATE_DATA, NFTA_IMMEDIATE_DREG,
+    IP_CT_DIR_REPLY, NFT_CT_DIRECTION, NFT_LOOKUP_F_INV, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1,
+    NFT_REG32_00, NFTA_CT_DREG, NFTA_CT_KEY, NFTA_DATA_VALUE, NFTA_IMMEDIATE_DATA,
+    NFTA_IMMEDIATE_DREG,
 };
 use crate::nft::set::Type;
 
@@ -83,15 +82,9 @@ impl Expr {
         // A single load could read both fields, but `nft` would then be unable to reload its own
         // listing of the rule.
         let register_behind_source = family.choose(Register::Reg32_01, Register::Reg2);
-        let destination_offset = AddressField::Destination.offset(family);
         Self::of_family(family).then(Self(vec![
             AddressField::Source.load(family),
-            load_payload_into(
-                register_behind_source,
-                NFT_PAYLOAD_NETWORK_HEADER,
-                destination_offset,
-                address_length(family),
-            ),
+            AddressField::Destination.load_into(register_behind_source, family),
             is_in_set(set),
         ]))
     }

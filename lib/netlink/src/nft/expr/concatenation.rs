@@ -10,14 +10,13 @@ use netlink_packet_netfilter::nftables::{MetaKey, Register};
 use super::rewrite::{IPV4_SOURCE, IPV6_SOURCE, load_original, load_reply};
 use super::{
     AddressField, DESTINATION_PORT_OFFSET, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_CT_PROTO_DST,
-    NFT_DYNSET_OP_UPDATE, NFTA_DYNSET_OP, NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, PORT_LENGTH,
     SOURCE_PORT_OFFSET, Step, address_length, attribute, encode_step, is_in_set, load_payload_into,
-    look_up, octets, text_attribute,
+    load_port_into, look_up, octets, update_set,
 };
 use crate::netfilter::{
-    NFT_NG_RANDOM, NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1,
-    NFT_REG32_00, NFTA_BITWISE_DREG, NFTA_BITWISE_MASK, NFTA_BITWISE_SREG, NFTA_BITWISE_XOR,
-    NFTA_DATA_VALUE, NFTA_META_DREG, NFTA_META_KEY,
+    NFT_NG_RANDOM, NFT_PAYLOAD_NETWORK_HEADER, NFT_REG_1, NFT_REG32_00, NFTA_BITWISE_DREG,
+    NFTA_BITWISE_MASK, NFTA_BITWISE_SREG, NFTA_BITWISE_XOR, NFTA_DATA_VALUE, NFTA_META_DREG,
+    NFTA_META_KEY,
 };
 
 /// The length of [`KeyPart::Excerpt`] in bytes.
@@ -156,11 +155,7 @@ impl Concatenation {
         let value_position = self.push_loads(&self.parts, Position(0), &mut rule.0);
         self.push_loads(parts, value_position, &mut rule.0);
         let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        let mut fields = vec![
-            text_attribute(NFTA_DYNSET_SET_NAME, map),
-            attribute(NFTA_DYNSET_OP, &NFT_DYNSET_OP_UPDATE.to_be_bytes()),
-            attribute(NFTA_DYNSET_SREG_KEY, &NFT_REG_1.to_be_bytes()),
-        ];
+        let mut fields = Vec::new();
         if !parts.is_empty() {
             fields.push(attribute(
                 NFTA_DYNSET_SREG_DATA,
@@ -168,7 +163,7 @@ impl Concatenation {
             ));
         }
         fields.push(attribute(NFTA_DYNSET_TIMEOUT, &milliseconds.to_be_bytes()));
-        rule.then(Expr(vec![Step::new("dynset", fields.concat())]))
+        rule.then(Expr(vec![update_set(map, &fields.concat())]))
     }
 
     /// Checks the address family, then loads the key starting at the first register.
@@ -205,32 +200,16 @@ impl Concatenation {
         const NFT_CT_SRC_IP6: u32 = 21;
         let family = self.family;
         let register = Register::from(at.register());
-        let load_address = |field: AddressField| {
-            load_payload_into(
-                register,
-                NFT_PAYLOAD_NETWORK_HEADER,
-                field.offset(family),
-                address_length(family),
-            )
-        };
         let ct_source = family.choose(NFT_CT_SRC_IP, NFT_CT_SRC_IP6);
         let ct_destination = family.choose(NFT_CT_DST_IP, NFT_CT_DST_IP6);
         match part {
-            KeyPart::Source | KeyPart::MaskedSource(_) => load_address(AddressField::Source),
-            KeyPart::Destination => load_address(AddressField::Destination),
+            KeyPart::Source | KeyPart::MaskedSource(_) => {
+                AddressField::Source.load_into(register, family)
+            }
+            KeyPart::Destination => AddressField::Destination.load_into(register, family),
             KeyPart::Protocol => at.load_meta(MetaKey::L4Proto),
-            KeyPart::Port => load_payload_into(
-                register,
-                NFT_PAYLOAD_TRANSPORT_HEADER,
-                DESTINATION_PORT_OFFSET,
-                PORT_LENGTH,
-            ),
-            KeyPart::SourcePort => load_payload_into(
-                register,
-                NFT_PAYLOAD_TRANSPORT_HEADER,
-                SOURCE_PORT_OFFSET,
-                PORT_LENGTH,
-            ),
+            KeyPart::Port => load_port_into(register, DESTINATION_PORT_OFFSET),
+            KeyPart::SourcePort => load_port_into(register, SOURCE_PORT_OFFSET),
             KeyPart::Excerpt => {
                 let offset = KeyPart::excerpt_offset(family);
                 load_payload_into(

@@ -9,10 +9,9 @@ use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    AddressField, Expr, ICMPV6, MAC_LENGTH, NFT_DYNSET_OP_UPDATE, NFTA_DYNSET_EXPR, NFTA_DYNSET_OP,
-    NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, Op, SOURCE_MAC_OFFSET, Step, address_length,
-    attribute, compare, compare_with, encode_step, is_in_set, load_meta, load_meta_into,
-    load_payload, load_payload_into, mask, octets, text_attribute,
+    AddressField, Expr, ICMPV6, MAC_LENGTH, NFTA_DYNSET_EXPR, Op, SOURCE_MAC_OFFSET, Step,
+    address_length, attribute, compare, compare_with, encode_step, is_in_set, load_meta,
+    load_meta_into, load_payload, load_payload_into, mask, octets, update_set,
 };
 use crate::netfilter::{
     NFT_PAYLOAD_LL_HEADER, NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1,
@@ -204,15 +203,10 @@ impl Expr {
     /// that element's timeout.
     pub fn count_input_interface(set: &str) -> Self {
         let counter = attribute(NFTA_EXPR_NAME, b"counter\0");
-        let fields = [
-            text_attribute(NFTA_DYNSET_SET_NAME, set),
-            attribute(NFTA_DYNSET_OP, &NFT_DYNSET_OP_UPDATE.to_be_bytes()),
-            attribute(NFTA_DYNSET_SREG_KEY, &NFT_REG_1.to_be_bytes()),
-            attribute(NFTA_DYNSET_EXPR | NLA_F_NESTED, &counter),
-        ];
+        let expression = attribute(NFTA_DYNSET_EXPR | NLA_F_NESTED, &counter);
         Self(vec![
             load_meta(MetaKey::Iifname),
-            Step::new("dynset", fields.concat()),
+            update_set(set, &expression),
         ])
     }
 

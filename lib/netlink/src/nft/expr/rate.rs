@@ -5,11 +5,10 @@ use netlink_packet_core::NLA_F_NESTED;
 use netlink_packet_netfilter::nftables::MetaKey;
 
 use super::{
-    AddressField, Expr, NFT_DYNSET_OP_UPDATE, NFTA_DYNSET_EXPR, NFTA_DYNSET_OP,
-    NFTA_DYNSET_SET_NAME, NFTA_DYNSET_SREG_KEY, Op, Step, TCP, attribute, compare, compare_with,
-    load_meta, load_payload, mask, text_attribute,
+    AddressField, Expr, NFTA_DYNSET_EXPR, Op, Step, TCP, attribute, compare, compare_with,
+    load_meta, load_payload, mask, update_set,
 };
-use crate::netfilter::{NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1, NFTA_EXPR_DATA, NFTA_EXPR_NAME};
+use crate::netfilter::{NFT_PAYLOAD_TRANSPORT_HEADER, NFTA_EXPR_DATA, NFTA_EXPR_NAME};
 
 /// The offset of the flags in the TCP header, and two of them (RFC 9293, section 3.1).
 const TCP_FLAGS_OFFSET: u32 = 13;
@@ -77,16 +76,8 @@ impl Expr {
                 &Self::limit(rate.into(), burst),
             ),
         ];
-        let fields = [
-            text_attribute(NFTA_DYNSET_SET_NAME, set),
-            attribute(NFTA_DYNSET_OP, &NFT_DYNSET_OP_UPDATE.to_be_bytes()),
-            attribute(NFTA_DYNSET_SREG_KEY, &NFT_REG_1.to_be_bytes()),
-            attribute(NFTA_DYNSET_EXPR | NLA_F_NESTED, &limit.concat()),
-        ];
-        Self::of_family(family).then(Self(vec![
-            field.load(family),
-            Step::new("dynset", fields.concat()),
-        ]))
+        let expression = attribute(NFTA_DYNSET_EXPR | NLA_F_NESTED, &limit.concat());
+        Self::of_family(family).then(Self(vec![field.load(family), update_set(set, &expression)]))
     }
 
     /// The attributes of a `limit` expression that matches packets above `rate` per second.

@@ -5,12 +5,10 @@ use base::IpFamily;
 use netlink_packet_netfilter::nftables::{MetaKey, Register};
 
 use super::{
-    AddressField, DESTINATION_PORT_OFFSET, Expr, NFTA_FIB_F_DADDR, Op, PORT_LENGTH, RTN_LOCAL,
-    Step, compare, is_in_set, load_meta, load_meta_into, load_payload_into, look_up, nat,
+    AddressField, DESTINATION_PORT_OFFSET, Expr, NFTA_FIB_F_DADDR, Op, RTN_LOCAL, Step, compare,
+    is_in_set, load_meta, load_meta_into, load_port_into, look_up, nat,
 };
-use crate::netfilter::{
-    NFT_NAT_DNAT, NFT_PAYLOAD_TRANSPORT_HEADER, NFTA_FIB_F_IIF, NFTA_NAT_REG_PROTO_MIN,
-};
+use crate::netfilter::{NFT_NAT_DNAT, NFTA_FIB_F_IIF, NFTA_NAT_REG_PROTO_MIN};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceKey {
@@ -96,14 +94,7 @@ impl Expr {
 impl ServiceKey {
     pub(super) fn load(self) -> Vec<Step> {
         let protocol = |register| load_meta_into(MetaKey::L4Proto, register);
-        let port = |register| {
-            load_payload_into(
-                register,
-                NFT_PAYLOAD_TRANSPORT_HEADER,
-                DESTINATION_PORT_OFFSET,
-                PORT_LENGTH,
-            )
-        };
+        let port = |register| load_port_into(register, DESTINATION_PORT_OFFSET);
         if !self.by_address {
             return vec![protocol(Register::Reg1), port(Register::Reg32_01)];
         }

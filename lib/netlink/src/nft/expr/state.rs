@@ -2,12 +2,12 @@
 
 use ipnetwork::IpNetwork;
 use netlink_packet_netfilter::nftables::{
-    DataAttribute, Expressions, Immediate, Meta, MetaKey, Register, Verdict, VerdictAttribute,
+    Expressions, Meta, MetaKey, Register, Verdict, VerdictAttribute,
 };
 
 use super::{
     AddressField, Expr, Key, Op, Step, compare, compare_with, encode_step, is_in_set,
-    load_destination_port, load_meta, load_source_port, mask, mask_and_xor, set_bits,
+    load_destination_port, load_meta, load_source_port, load_verdict, mask, mask_and_xor, set_bits,
 };
 use crate::netfilter::{
     CT_STATE_ESTABLISHED, IPS_CONFIRMED, IPS_DST_NAT, IPS_SRC_NAT, NF_CT_STATE_UNTRACKED_BIT,
@@ -200,11 +200,11 @@ impl Expr {
     }
 
     pub fn jump(chain: &str) -> Self {
-        Self(vec![continue_in(Verdict::Jump, chain)])
+        continue_in(Verdict::Jump, chain)
     }
 
     pub fn goto(chain: &str) -> Self {
-        Self(vec![continue_in(Verdict::Goto, chain)])
+        continue_in(Verdict::Goto, chain)
     }
 
     /// `ct KEY & BITS != 0`.
@@ -238,13 +238,9 @@ fn store_ct(key: u32) -> Step {
 }
 
 /// The verdict `jump` or `goto`.
-fn continue_in(verdict: Verdict, chain: &str) -> Step {
-    Expressions::Immediate(vec![
-        Immediate::DestinationRegister(Register::Verdict),
-        Immediate::Data(DataAttribute::Verdict(vec![
-            VerdictAttribute::Code(verdict),
-            VerdictAttribute::Chain(chain.to_owned()),
-        ])),
+fn continue_in(verdict: Verdict, chain: &str) -> Expr {
+    load_verdict(vec![
+        VerdictAttribute::Code(verdict),
+        VerdictAttribute::Chain(chain.to_owned()),
     ])
-    .into()
 }
