@@ -21,7 +21,9 @@ pub use escape::escape;
 pub use family::IpFamily;
 pub use list::short_list;
 pub use mac::{Mac, ParseMacError};
-pub use network::{address_number, all_addresses, networks_between, subnet_of, with_prefix};
+pub use network::{
+    address_number, all_addresses, networks_between, overlap, subnet_of, with_prefix,
+};
 pub use nullable::nullable;
 pub use problem::{Fatal, Problem, error_chain};
 pub use protocol::Protocol;

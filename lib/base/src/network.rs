@@ -19,6 +19,10 @@ pub fn with_prefix(address: IpAddr, prefix: u8) -> IpNetwork {
     IpNetwork::new(address, prefix).unwrap_or(address.into())
 }
 
+pub fn overlap(a: IpNetwork, b: IpNetwork) -> bool {
+    a.is_ipv4() == b.is_ipv4() && (a.contains(b.network()) || b.contains(a.network()))
+}
+
 /// Clears the host bits: `10.0.0.0/24` for `10.0.0.7/24`.
 pub fn subnet_of(address: IpNetwork) -> IpNetwork {
     with_prefix(address.network(), address.prefix())

@@ -31,8 +31,8 @@ pub mod view;
 
 pub use feature_types::members::{Node, TunnelKeys};
 
-pub use base::{Fatal, Problem, Severity, error_chain, escape};
+pub use base::{Fatal, Problem, Severity, error_chain, escape, overlap};
 pub use guard::Guard;
 pub use interner::Interner;
 pub use known_addresses::KnownAddresses;
-pub use networks::{contains, gateway, node_addresses, overlap, overlay_addresses, same_family};
+pub use networks::{contains, gateway, node_addresses, overlay_addresses, same_family};

@@ -4,10 +4,6 @@ use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 
-pub fn overlap(a: IpNetwork, b: IpNetwork) -> bool {
-    a.is_ipv4() == b.is_ipv4() && (a.contains(b.network()) || b.contains(a.network()))
-}
-
 /// Whether all addresses of `inner` are in `outer`.
 pub fn contains(outer: IpNetwork, inner: IpNetwork) -> bool {
     outer.prefix() <= inner.prefix() && outer.contains(inner.ip())

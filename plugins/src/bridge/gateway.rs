@@ -3,6 +3,7 @@
 //! [`plan`] detects conflicts before anything is changed. [`Gateways::apply`] runs at the end of
 //! ADD and is never rolled back, because other pods may use a gateway address as soon as it exists.
 
+use base::overlap;
 use cni::{AddResult, Error, Interface, Result, Route};
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
@@ -183,8 +184,4 @@ impl Gateways {
         let required = self.required.iter().copied();
         required.filter(|address| !self.existing.contains(address))
     }
-}
-
-fn overlap(a: IpNetwork, b: IpNetwork) -> bool {
-    a.is_ipv4() == b.is_ipv4() && (a.contains(b.network()) || b.contains(a.network()))
 }
