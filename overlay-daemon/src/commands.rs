@@ -5,7 +5,8 @@ pub use gossip::transit::is_private;
 use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
 
-pub use crate::daemon::cleanup::{CleanupError, CleanupReport, check_cleanup, cleanup};
+pub use crate::core::Cleanup;
+pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
 pub use crate::daemon::free_ports::check_ports;
 pub use crate::daemon::reload::check_change_offline;
 pub use crate::dns::keep_sockets;

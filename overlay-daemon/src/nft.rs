@@ -33,6 +33,12 @@ pub(crate) const IPTABLES: [Table; 2] = [
     Table::new(Family::Ipv6, "filter"),
 ];
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Add,
+    Delete,
+}
+
 /// A table with a single writer. Each write is one atomic transaction.
 ///
 /// A table that rarely changes is written with [`Self::verify_or_replace`]. A large one is written

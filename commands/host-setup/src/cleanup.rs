@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use cli_common::output::{Failure, Result, print};
 use diagnosis::api;
 use node_api::config::Config;
-use overlay_daemon::commands::{CleanupReport, check_cleanup};
+use overlay_daemon::commands::{Cleanup, check_cleanup};
 
 use crate::settings::Settings;
 use crate::{firewall, systemd};
@@ -17,7 +17,9 @@ pub async fn run(settings: &Settings, force: bool) -> Result {
         return Err(Failure::new(format!("{failure}, or use --force")));
     }
     stop_unused_driver(settings, config).await;
-    let CleanupReport { removed, restored } = clean_node(config)?;
+    let Cleanup {
+        removed, restored, ..
+    } = clean_node(config)?;
     if removed.is_empty() && restored.is_empty() {
         print("nothing to remove")?;
     }
@@ -90,7 +92,7 @@ pub(crate) fn check_no_containers(config: &Config, command: &str) -> Result<()> 
 
 /// Removes everything that the daemon created, and our rules in the host's firewall. Returns what
 /// was removed or restored.
-pub(crate) fn clean_node(config: &Config) -> Result<CleanupReport> {
+pub(crate) fn clean_node(config: &Config) -> Result<Cleanup> {
     let mut report = overlay_daemon::commands::cleanup(config).map_err(Failure::new)?;
     report.removed.extend(firewall::close(config)?);
     Ok(report)

@@ -12,14 +12,6 @@ use crate::core::Cleanup;
 #[error("{}", .0.iter().join("; "))]
 pub struct CleanupError(pub Vec<Problem>);
 
-/// What [`cleanup`] changed, described for the operator.
-#[derive(Debug, Default)]
-pub struct CleanupReport {
-    pub removed: Vec<String>,
-    /// The sysctls that were set back to their original values.
-    pub restored: Vec<String>,
-}
-
 /// Removes the conflist and the daemon's kernel objects and files, and restores the sysctls.
 ///
 /// The node CIDR claim is deleted along with the files, but the electors only release the CIDR
@@ -29,7 +21,7 @@ pub struct CleanupReport {
 /// If there are pods on the bridge, fails without removing anything, because the runtime needs the
 /// conflist to delete them. Otherwise the error lists whatever couldn't be removed, and everything
 /// else is gone.
-pub fn cleanup(config: &Config) -> Result<CleanupReport, CleanupError> {
+pub fn cleanup(config: &Config) -> Result<Cleanup, CleanupError> {
     check_cleanup(config).map_err(|problem| CleanupError(vec![problem]))?;
     let mut cleanup = Cleanup::default();
     for feature in FEATURES.iter().rev() {
@@ -38,10 +30,7 @@ pub fn cleanup(config: &Config) -> Result<CleanupReport, CleanupError> {
     cleanup.remove_directory(&config.state_dir);
     cleanup.remove_directory(&config.run_dir);
     if cleanup.problems.is_empty() {
-        Ok(CleanupReport {
-            removed: cleanup.removed,
-            restored: cleanup.restored,
-        })
+        Ok(cleanup)
     } else {
         Err(CleanupError(cleanup.problems))
     }

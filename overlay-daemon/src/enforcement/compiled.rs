@@ -12,6 +12,8 @@ use policy::{
     SetName, Verdict,
 };
 
+use crate::nft::Operation;
+
 /// The table's own chain that rejects what no NetworkPolicy allows.
 pub const REFUSE: &str = "refuse";
 /// The table's own chain that drops what a ClusterNetworkPolicy denies, and new connections with a
@@ -20,12 +22,6 @@ pub const DENY: &str = "deny";
 
 /// The maximum length of a comment in bytes.
 const MAX_COMMENT: usize = 127;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    Add,
-    Delete,
-}
 
 /// Selects the rules that accept a packet immediately, skipping the chain for the connection's
 /// other end.

@@ -19,8 +19,8 @@ use node_host::resolver_files::DNS_PORT;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK, is_network_rule};
 use policy::{Changes, RuleSet};
 
-use crate::enforcement::compiled::{self, DENY, Operation, change_addresses};
-use crate::nft::log_limit;
+use crate::enforcement::compiled::{self, DENY, change_addresses};
+use crate::nft::{Operation, log_limit};
 
 const PREROUTING: &str = "prerouting";
 const QUERIES: &str = "queries";

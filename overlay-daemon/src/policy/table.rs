@@ -8,9 +8,9 @@ use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Transaction, T
 use node_api::names::POLICY_LOG_PREFIX;
 use policy::RuleSet;
 
-use crate::enforcement::compiled::{self, DENY, Operation, REFUSE, change, change_addresses};
+use crate::enforcement::compiled::{self, DENY, REFUSE, change, change_addresses};
 use crate::enforcement::grants;
-use crate::nft::{destinations, log_limit};
+use crate::nft::{Operation, destinations, log_limit};
 
 const FORWARD: &str = "forward";
 const INPUT: &str = "input";

@@ -11,9 +11,9 @@ use node_api::config::Config;
 use policy::{Changes, RuleSet};
 
 use super::table::{self, LocalNetwork, ServiceReset};
-use crate::enforcement::compiled::{self, Operation};
+use crate::enforcement::compiled;
 use crate::enforcement::grants;
-use crate::nft::ManagedTable;
+use crate::nft::{ManagedTable, Operation};
 
 pub(super) struct TableWriter<T> {
     table: T,

@@ -8,7 +8,8 @@ use node_host::tables::SERVICES_TABLE;
 use services::Protocol;
 
 use super::conntrack_limits;
-use super::sets::{self, Operation, Set};
+use super::sets::{self, Set};
+use crate::nft::Operation;
 
 /// Access to the elements of the table, and to connection tracking.
 pub(super) trait ServiceKernel {

@@ -6,6 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use netlink::nft::{self, DataMap, DynamicMap, IpFamily, Key, Transaction, Type, Value};
 use services::{Element, Frontend, Group, Protocol};
 
+use crate::nft::Operation;
+
 /// The size of the affinity map. When it is full, new clients get no affinity.
 const MAX_AFFINITIES: u32 = 262_144;
 /// The number of elements that are encoded together.
@@ -30,12 +32,6 @@ pub(super) enum Set {
     Hairpins,
     /// Maps a frontend and client to an endpoint. Only rules add elements.
     Affinity,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
-    Add,
-    Delete,
 }
 
 impl Set {

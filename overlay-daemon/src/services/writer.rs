@@ -12,8 +12,8 @@ use tracing::debug;
 
 use super::kernel::ServiceKernel;
 use super::rules::Layout;
-use super::sets::{self, Encoded, Operation, Set};
-use crate::nft::ManagedTable;
+use super::sets::{self, Encoded, Set};
+use crate::nft::{ManagedTable, Operation};
 
 pub(super) struct ServiceWriter<T> {
     table: T,

@@ -9,8 +9,8 @@ use netlink::nft::{Chain, Concatenation, DynamicSet, Expr, Hook, IpFamily, KeyPa
 use node_api::config::Config;
 use tracing::debug;
 
-use crate::enforcement::compiled::{Operation, change_addresses};
-use crate::nft::{KernelTable, ManagedTable, lacks_feature};
+use crate::enforcement::compiled::change_addresses;
+use crate::nft::{KernelTable, ManagedTable, Operation, lacks_feature};
 
 const POSTROUTING: &str = "postrouting";
 const TO_PODS: &str = "to-pods";
