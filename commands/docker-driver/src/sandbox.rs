@@ -196,11 +196,7 @@ impl<'a> Sandbox<'a> {
     }
 
     fn routes(&mut self, table: u32) -> Result<Vec<Route>, Error> {
-        let filter = RouteFilter {
-            table: Some(table),
-            ..RouteFilter::default()
-        };
-        Ok(self.inside.routes(filter)?)
+        Ok(self.inside.routes(RouteFilter::table(table))?)
     }
 }
 

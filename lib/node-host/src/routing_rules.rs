@@ -39,11 +39,7 @@ pub fn diversion(
         .iter()
         .filter(|rule| covers(rule.destination) && rule.table != LOCAL_TABLE);
     for rule in matching.take_while(|rule| rule.table != MAIN_TABLE) {
-        let of_table = RouteFilter {
-            table: Some(rule.table),
-            ..RouteFilter::default()
-        };
-        let routes = match handle.routes(of_table) {
+        let routes = match handle.routes(RouteFilter::table(rule.table)) {
             // A table exists only while it has routes.
             Err(error) if error.is_not_found() => continue,
             routes => routes?,

@@ -66,11 +66,7 @@ pub(super) fn routes(config: &Config) -> netlink::Result<Vec<ForeignRoute>> {
     };
     let mut handle = Handle::new()?;
     let mut found = Vec::new();
-    let main = RouteFilter {
-        table: Some(MAIN_TABLE),
-        ..RouteFilter::default()
-    };
-    for route in handle.routes(main)? {
+    for route in handle.routes(RouteFilter::MAIN)? {
         if is_relevant(route.dst, route.protocol)
             && let Some(index) = route.dev
             && let Some(link) = handle.link_by_index(index)?

@@ -1,7 +1,7 @@
 //! Rejects cluster CIDRs that overlap the networks of this host.
 
 use ipnetwork::IpNetwork;
-use netlink::Handle;
+use netlink::{Handle, RouteFilter};
 use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
 use node_api::names::PROTOCOL;
@@ -9,7 +9,6 @@ use node_api::state_files::NODE;
 use tracing::debug;
 
 use super::underlay::Underlay;
-use super::uplink::main_table;
 use crate::core::Error;
 
 /// Checks at startup that the cluster CIDRs don't overlap the underlay addresses or other programs'
@@ -51,7 +50,7 @@ pub fn foreign_routes(handle: &mut Handle, config: &Config) -> netlink::Result<V
         .map(|link| link.index)
         .collect();
     Ok(handle
-        .routes(main_table())?
+        .routes(RouteFilter::MAIN)?
         .iter()
         .filter(|route| route.protocol != Some(PROTOCOL))
         .filter(|route| !route.dev.is_some_and(|dev| expected.contains(&dev)))

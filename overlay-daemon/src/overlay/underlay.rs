@@ -133,7 +133,7 @@ impl Underlay {
         let (link, endpoints) = uplink::select(handle, config, known)?;
         let through_uplink = RouteFilter {
             dev: Some(link.index),
-            ..uplink::main_table()
+            ..RouteFilter::MAIN
         };
         let routes = handle
             .routes(through_uplink)?

@@ -87,7 +87,7 @@ fn automatic_link(
     known_links: Vec<Link>,
     current: &[IpAddr],
 ) -> Result<Link, Problem> {
-    let devices = default_devices(&handle.routes(main_table())?);
+    let devices = default_devices(&handle.routes(RouteFilter::MAIN)?);
     if let Some(default) = default_link(handle, &devices, current)? {
         let is_known = known_links.iter().any(|link| link.index == default.index);
         if is_known || known_links.is_empty() {
@@ -111,13 +111,6 @@ pub(super) fn current_endpoints(handle: &mut Handle) -> netlink::Result<Vec<IpAd
         current.extend(handle.link(name)?.and_then(|device| device.vxlan?.local));
     }
     Ok(current)
-}
-
-pub(super) fn main_table() -> RouteFilter {
-    RouteFilter {
-        table: Some(netlink::route::MAIN_TABLE),
-        ..RouteFilter::default()
-    }
 }
 
 /// Returns the local addresses that match rule 2. Tries these groups in order and stops at the
@@ -160,7 +153,7 @@ fn elector_addresses(config: &Config) -> Vec<IpAddr> {
 }
 
 pub(super) fn has_ipv6_default_route(handle: &mut Handle) -> netlink::Result<bool> {
-    let routes = handle.routes(main_table())?;
+    let routes = handle.routes(RouteFilter::MAIN)?;
     Ok(routes
         .iter()
         .any(|route| route.dst.is_ipv6() && route.dst.prefix() == 0))

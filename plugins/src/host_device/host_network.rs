@@ -44,11 +44,9 @@ impl HostNetwork {
             let ip = address.network.ip();
             ip.is_ipv4() || (address.permanent && !is_ipv6_link_local(ip))
         });
-        let filter = RouteFilter {
-            dev: Some(device.index),
-            ..RouteFilter::default()
-        };
-        let mut routes = host.routes(filter).map_err(kernel)?;
+        let mut routes = host
+            .routes(RouteFilter::link(device.index))
+            .map_err(kernel)?;
         routes.retain(|route| {
             !AUTOMATIC.contains(&route.protocol) && !is_ipv6_link_local(route.dst.ip())
         });

@@ -119,11 +119,9 @@ pub fn check(host: &mut Handle, host_end: &Link, result: &AddResult) -> Result<(
         )));
     }
     let addresses = host.addresses(Some(host_end.index)).map_err(kernel)?;
-    let through_host_end = RouteFilter {
-        dev: Some(host_end.index),
-        ..RouteFilter::default()
-    };
-    let routes = host.routes(through_host_end).map_err(kernel)?;
+    let routes = host
+        .routes(RouteFilter::link(host_end.index))
+        .map_err(kernel)?;
     for ip in &result.ips {
         let is_missing = |gateway: &IpAddr| {
             !gateway.is_unspecified()

@@ -28,11 +28,7 @@ pub fn remove(call: &Call, netns: &Netns, tables: &[u32]) -> Result<bool> {
     let Some(eth) = eth else {
         return Ok(!rules.is_empty());
     };
-    let through_eth = RouteFilter {
-        dev: Some(eth.index),
-        ..RouteFilter::default()
-    };
-    let routes = pod.routes(through_eth).map_err(kernel)?;
+    let routes = pod.routes(RouteFilter::link(eth.index)).map_err(kernel)?;
     // Collect tables from both our rules and our routes, because an interrupted call may have left
     // only one or the other.
     let from_rules = rules.iter().map(|rule| rule.table);

@@ -1,7 +1,6 @@
 //! The uplink: the link that carries the host's default route.
 
 use cni::{AddResult, Result};
-use netlink::route::MAIN_TABLE;
 use netlink::{Handle, Link, RouteFilter};
 
 use crate::shared::error::kernel;
@@ -15,11 +14,7 @@ pub const MIN_IPV6_MTU: u32 = 1280;
 /// The link of the default route with the lowest metric, IPv4 before IPv6; `None` without a default
 /// route.
 pub fn link(handle: &mut Handle) -> Result<Option<Link>> {
-    let main_table = RouteFilter {
-        table: Some(MAIN_TABLE),
-        ..RouteFilter::default()
-    };
-    let routes = handle.routes(main_table).map_err(kernel)?;
+    let routes = handle.routes(RouteFilter::MAIN).map_err(kernel)?;
     let default = routes
         .iter()
         .filter(|route| route.dst.prefix() == 0)

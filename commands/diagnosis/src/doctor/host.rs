@@ -81,11 +81,7 @@ fn foreign_routes(context: &mut Context, links: &[Link]) -> netlink::Result<Vec<
     let Ok(status) = &context.status else {
         return Ok(Vec::new());
     };
-    let main = RouteFilter {
-        table: Some(netlink::route::MAIN_TABLE),
-        ..RouteFilter::default()
-    };
-    let mut routes = context.route.routes(main)?;
+    let mut routes = context.route.routes(RouteFilter::MAIN)?;
     for link in links {
         if context.config.previous_devices.contains(&link.name) {
             routes.retain(|route| route.dev != Some(link.index));

@@ -52,10 +52,7 @@ impl Tracer<'_> {
         self.require_main_table(dst)?;
 
         // `resolved` says where the packet goes, but only the table entry says who added the route.
-        let routes = self.route.routes(RouteFilter {
-            table: Some(netlink::route::MAIN_TABLE),
-            ..RouteFilter::default()
-        });
+        let routes = self.route.routes(RouteFilter::MAIN);
         let routes = self.require("node", "routes", routes)?;
         let route = best_route(&routes, dst);
         let Some(dev) = self.link(resolved.dev).cloned() else {

@@ -46,11 +46,7 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
     let interfaces: BTreeMap<IpAddr, u32> = addresses
         .map(|address| (address.network.ip(), address.index))
         .collect();
-    let filter = RouteFilter {
-        table: Some(TABLE),
-        ..RouteFilter::default()
-    };
-    let existing = handle.routes(filter)?.into_iter();
+    let existing = handle.routes(RouteFilter::table(TABLE))?.into_iter();
     // Each wanted route is taken out of `stale`, and those that remain are deleted.
     let mut stale: BTreeMap<IpNetwork, Route> = existing.map(|route| (route.dst, route)).collect();
     let mut batch = Vec::new();

@@ -54,6 +54,26 @@ pub struct RouteFilter {
     pub protocol: Option<u8>,
 }
 
+impl RouteFilter {
+    pub const MAIN: Self = Self::table(MAIN_TABLE);
+
+    pub const fn table(table: u32) -> Self {
+        Self {
+            dev: None,
+            table: Some(table),
+            protocol: None,
+        }
+    }
+
+    /// The routes through a link, in all tables.
+    pub fn link(index: u32) -> Self {
+        Self {
+            dev: Some(index),
+            ..Self::default()
+        }
+    }
+}
+
 /// The kernel's routing decision for one destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResolvedRoute {
