@@ -24,6 +24,9 @@ const LISTED_PEERS: usize = 5;
 pub struct Baseline {
     pub ready: bool,
     pub peers: BTreeSet<String>,
+    /// Whether the daemon ran outside heddle.service, so that the operator has to restart it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outside_unit: bool,
 }
 
 impl Baseline {
@@ -64,6 +67,7 @@ impl Baseline {
         Self {
             ready: status.ready,
             peers: status.established_peers().cloned().collect(),
+            is_outside_unit: false,
         }
     }
 
@@ -139,7 +143,7 @@ mod tests {
     /// The previous release reads and writes the same file.
     #[test]
     fn file_format_is_stable() {
-        let json = r#"{"ready":true,"peers":["n2"]}"#;
+        let json = include_str!("../../../../tests/fixtures/releases/d0feab5c/upgrade.json");
         let baseline: Baseline = serde_json::from_str(json).unwrap();
         assert_eq!(serde_json::to_string(&baseline).unwrap(), json);
     }

@@ -22,7 +22,6 @@ pub struct Facts {
     /// `None` unless Heddle itself has installed the daemon.
     pub installed: Option<Installed>,
     pub has_package: bool,
-    pub has_systemd: bool,
     pub plugins_version: Option<String>,
     pub has_containers: bool,
     /// `None` if no daemon listens on the socket.
@@ -159,9 +158,9 @@ fn daemon_step(facts: &Facts, installed: &Installed) -> DaemonStep {
         if facts.is_unit_started {
             return DaemonStep::Revive(saved.unwrap_or_default());
         }
-        // The unit restarts a failing daemon forever, so no upgrade has left it stopped. Without
-        // systemd, a daemon that has failed to start looks like one that was stopped.
-        let saved = saved.filter(|_| !facts.has_systemd);
+        // The unit restarts a failing daemon forever, so no upgrade has left it stopped. Outside
+        // the unit, a daemon that has failed to start looks like one that was stopped.
+        let saved = saved.filter(|saved| saved.is_outside_unit);
         return saved.map_or(DaemonStep::LeaveStopped, DaemonStep::AskForRestart);
     };
     if daemon.is_this_binary {
@@ -169,6 +168,7 @@ fn daemon_step(facts: &Facts, installed: &Installed) -> DaemonStep {
     }
     let mut baseline = saved.unwrap_or_default();
     baseline.extend(&daemon.baseline);
+    baseline.is_outside_unit = !daemon.is_run_by_unit;
     if daemon.is_run_by_unit {
         DaemonStep::Restart(baseline)
     } else {

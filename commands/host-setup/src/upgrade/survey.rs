@@ -50,7 +50,6 @@ pub async fn survey(config: &Config) -> Result<Facts> {
     Ok(Facts {
         installed,
         has_package: location::has_package(),
-        has_systemd: installer::has_systemd(),
         plugins_version: old_release::plugins_version(),
         has_containers: old_release::has_containers(config)?,
         daemon,

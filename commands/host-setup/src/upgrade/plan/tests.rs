@@ -20,7 +20,6 @@ fn host(traits: &str) -> Facts {
             baseline: reaching("n2"),
             members: Some(names("n2")),
         }),
-        has_systemd: true,
         is_unit_started: true,
         ..Facts::default()
     };
@@ -59,7 +58,7 @@ fn apply(facts: &mut Facts, word: &str) {
         "running" => some(&mut facts.daemon).version = value.into(),
         "damaged" => some(&mut facts.installed).version = None,
         "uninstalled" => facts.installed = None,
-        "no-systemd" => facts.has_systemd = false,
+        "outside-unit" => some(&mut facts.unfinished).baseline.is_outside_unit = true,
         "package" => facts.has_package = true,
         "containers" => facts.has_containers = true,
         "crashing" => facts.daemon = None,
@@ -93,6 +92,7 @@ fn reaching(peers: &str) -> Baseline {
     Baseline {
         ready: true,
         peers: names(peers),
+        is_outside_unit: false,
     }
 }
 
@@ -164,13 +164,23 @@ fn repeated_upgrade_still_requires_the_lost_peers() {
 }
 
 #[test]
+fn baseline_records_a_daemon_outside_the_unit() {
+    for (traits, expected) in [("unmanaged", true), ("saved=n2 outside-unit", false)] {
+        let step = daemon_step(&host(traits), &Installed::default());
+        let (DaemonStep::Restart(baseline) | DaemonStep::AskForRestart(baseline)) = step else {
+            panic!("{traits}: {step:?}");
+        };
+        assert_eq!(baseline.is_outside_unit, expected, "{traits}");
+    }
+}
+
+#[test]
 fn unfinished_upgrade_does_not_start_a_stopped_daemon() {
     assert_plans(&[
         ("saved=n2 stopped", "check, leave stopped"),
         ("saved=n2 upgraded stopped", "check, leave stopped"),
-        ("no-systemd stopped", "check, leave stopped"),
         (
-            "no-systemd saved=n2 upgraded stopped",
+            "saved=n2 outside-unit upgraded stopped",
             "check, ask ready n2",
         ),
     ]);
