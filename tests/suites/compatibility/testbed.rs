@@ -121,7 +121,7 @@ impl Testbed {
     fn supply_journals(&self) -> Result {
         let recorded = Release::previous().path(self.setup).join("var/lib/heddle");
         let script = format!(
-            "find '{}' -name '*.jsonl' ! -name nodes.jsonl -exec cp -t /var/lib/heddle {{}} +",
+            "find '{}' -name '*.jsonl' -exec cp -t /var/lib/heddle {{}} +",
             recorded.display()
         );
         sh(self.first.node.space(), &script).map(drop)
