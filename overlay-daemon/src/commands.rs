@@ -3,7 +3,7 @@
 pub use gossip::Arrival;
 pub use gossip::transit::is_private;
 use node_api::Problem;
-use node_api::config::{Config, MembershipKind};
+use node_api::config::{Config, Encryption, MembershipKind};
 
 pub use crate::core::Cleanup;
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
@@ -35,10 +35,12 @@ pub fn check_membership_files(config: &Config) -> Result<(), Problem> {
     }
 }
 
-/// Creates the kernel objects that block unencrypted pod traffic for `encryption = "required"`, and
-/// removes the multicast port, which would bypass them.
+/// Creates the kernel objects that block unencrypted pod traffic. With `encryption = "required"`,
+/// also removes the multicast port, which would bypass them.
 pub fn block_unencrypted(config: &Config) -> Result<(), Problem> {
     fail_closed::apply_at_start(config)?;
-    multicast::remove()?;
+    if config.encryption == Encryption::Required {
+        multicast::remove()?;
+    }
     Ok(())
 }

@@ -22,6 +22,7 @@ use tracing::{info, warn};
 
 use crate::core::events::{EventDetails, EventKind, EventLog};
 use crate::core::{Context, Error, Exit, Feature};
+use crate::overlay::wireguard::demand;
 
 /// Caps the configuration warnings recorded as events, so that they don't push out other events.
 /// `heddle config check` prints them all.
@@ -58,7 +59,7 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
 ///
 /// `load` parses the configuration from the given text, or from `file` if passed `None`.
 pub async fn run(
-    config: Config,
+    mut config: Config,
     file: &Path,
     load: impl Fn(Option<&str>) -> Result<Config, Problem>,
 ) -> Result<Exit, Error> {
@@ -66,8 +67,11 @@ pub async fn run(
     paths::check_directories(&config)?;
     paths::check_credentials(&config)?;
     let _lock = lock::lock(&config)?;
+    demand::decide(&mut config);
     let load_checked = |text: Option<&str>| -> Result<Config, Problem> {
-        let new = load(text)?;
+        let mut new = load(text)?;
+        // This is no setting, so it must not make the configuration look changed.
+        new.has_automatic_tunnels = config.has_automatic_tunnels;
         paths::check_credentials(&new)?;
         Ok(new)
     };

@@ -52,7 +52,7 @@ mod throttle;
 
 use base::spawn_thread;
 use node_api::Problem;
-use node_api::config::{Config, Encryption, FastPath};
+use node_api::config::{Config, FastPath};
 use node_api::status::{FastPathState, Status};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -142,7 +142,7 @@ pub enum PluginChain {
 /// other projects' plugins and a VXLAN device's traffic. An encrypted node that relies on these may
 /// never have had a reason to turn the fast path off.
 pub fn is_cautious(config: &Config) -> bool {
-    config.encryption != Encryption::Off && config.fast_path == FastPath::Auto
+    config.has_tunnels() && config.fast_path == FastPath::Auto
 }
 
 /// Loads the programs and starts the threads. A kernel that rejects the programs is no error: the

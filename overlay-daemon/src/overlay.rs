@@ -37,6 +37,7 @@
 //! - A VTEP's *number* is its position in `DEVICES`, and also the position of its local address in
 //!   `Underlay::endpoints`. An *index* is the kernel's interface index.
 //! - A *tunnel* is a WireGuard device.
+//! - A *plain* peer is reached without WireGuard: see [`node_api::trust`].
 //! - A *direct test* is a probe sent from a VTEP's address to a peer's underlay address.
 //!
 //! ## Nodes behind NAT

@@ -47,7 +47,7 @@ pub struct Relays;
 
 impl Feature for Relays {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        if context.config.relayed_ports().is_some() {
+        if context.config.relayed_port().is_some() {
             let event_loop = EventLoop::new(context.config.clone(), context.state.clone());
             context.spawn_endless(event_loop.run());
         }

@@ -3,4 +3,4 @@
 pub use crate::core::State;
 pub use crate::membership::{Membership, OwnNode, SourceInputs, run as run_membership};
 pub use crate::overlay::wireguard::fail_closed;
-pub use crate::overlay::wireguard::keys::load_keys;
+pub use crate::overlay::wireguard::keys::load_key;

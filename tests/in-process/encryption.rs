@@ -10,7 +10,7 @@ use node_api::config::{Config, Encryption};
 use node_api::tunnel_keys::encode_key;
 use node_host::tables::ENCRYPTION_TABLE;
 use overlay_daemon::nft::Monitor;
-use overlay_daemon::testing::{fail_closed, load_keys};
+use overlay_daemon::testing::{fail_closed, load_key};
 
 use crate::changes::{self, GENERAL};
 use crate::listing::Listing;
@@ -26,10 +26,9 @@ pub fn encryption_table_is_repaired() -> Result {
     let (report, drift) = mpsc::channel();
     let on_drift = move || _ = report.send(());
     let mut table = node.run(|| Monitor::default().manage(ENCRYPTION_TABLE, on_drift))?;
-    let mut route = node.run(netlink::Handle::new)?;
     ensure!(node.run(|| fail_closed::apply_at_start(&config))?);
     ensure!(
-        !fail_closed::apply(&mut route, &mut table, &config)?,
+        !fail_closed::apply_rules(&mut table, &config)?,
         "an unchanged table was written"
     );
 
@@ -40,10 +39,7 @@ pub fn encryption_table_is_repaired() -> Result {
         drift
             .recv_timeout(wait::TIMEOUT)
             .with_context(|| format!("no drift after: {script}"))?;
-        ensure!(
-            fail_closed::apply(&mut route, &mut table, &config)?,
-            "{script}"
-        );
+        ensure!(fail_closed::apply_rules(&mut table, &config)?, "{script}");
         assert_eq!(Listing::read(node.space(), name)?, before, "{script}");
     }
     Ok(())
@@ -59,8 +55,7 @@ pub fn wireguard_key_is_loaded() -> Result {
             state_dir: directory.path().into(),
             ..Config::default()
         };
-        let keys = load_keys(&config)?.context("no keys")?;
-        let first = encode_key(&keys.private[0].0);
+        let first = encode_key(&load_key(&config)?.0.0);
         ensure!(text.lines().next() == Some(&first), "the key was replaced");
         Ok(())
     })

@@ -1,7 +1,7 @@
 //! Detects unencrypted traffic that probably crosses the internet.
 
 use netlink::Handle;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 use overlay_daemon::commands::is_private;
 use overlay_daemon::inspect;
@@ -9,7 +9,7 @@ use overlay_daemon::inspect;
 /// Whether a gossip cluster runs without encryption even though this node or a peer uses a public
 /// address outside a VPN.
 pub fn has_plain_public_traffic(config: &Config, status: Option<&Status>) -> bool {
-    if config.encryption != Encryption::Off || config.membership != MembershipKind::Gossip {
+    if config.has_tunnels() || config.membership != MembershipKind::Gossip {
         return false;
     }
     let Ok(mut handle) = Handle::new() else {

@@ -70,9 +70,8 @@ pub fn openings(config: &Config) -> Vec<Opening> {
 
     let mut forwarded_ranges = config.cluster_cidrs.clone();
     // Relayed packets have addresses in the transit prefix.
-    if let Some(relayed) = config.relayed_ports() {
-        let mut ports = relayed.to_vec();
-        ports.extend([config.gossip_port, config.probe_port]);
+    if let Some(relayed) = config.relayed_port() {
+        let ports = vec![relayed, config.gossip_port, config.probe_port];
         openings.extend(open_ports(Protocol::Udp, ports, Some(TRANSIT_PREFIX)));
         forwarded_ranges.push(TRANSIT_PREFIX);
     }
@@ -113,7 +112,7 @@ fn open_ports(protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>) 
 
 /// The UDP ports to which other nodes and BGP routers send.
 fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
-    let mut ports = config.wireguard_ports();
+    let mut ports = Vec::from_iter(config.tunnel_port());
     // With required encryption, the overlay uses only WireGuard, whose ports are listed above.
     if config.encryption != Encryption::Required {
         ports.extend([config.vxlan_port, config.probe_port]);

@@ -10,6 +10,7 @@ use itertools::Itertools;
 use netlink::Handle;
 use node_api::config::{Config, MembershipKind, PublicAddress};
 use node_api::state_files::UPGRADE;
+use node_api::status::EncryptionMode;
 use overlay_daemon::{commands, inspect};
 use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
@@ -67,7 +68,7 @@ fn cluster(config: &Config) -> Cluster {
         standing,
         key_fingerprints: fingerprints.sorted().dedup().collect(),
         cidrs: config.cluster_cidrs.clone(),
-        encryption: config.encryption,
+        encryption: EncryptionMode::of(config),
         public_address: config.public_address.as_ref().map(ToString::to_string),
         hidden: config.public_address == Some(PublicAddress::Hidden),
     }

@@ -186,7 +186,7 @@ fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
 /// Whether the other nodes must be able to dial this one. With relays, a node can be the one that
 /// dials all others.
 fn needs_open_ports(config: &Config) -> bool {
-    config.relayed_ports().is_none()
+    config.relayed_port().is_none()
 }
 
 /// The chains of this host that refuse what the node needs.

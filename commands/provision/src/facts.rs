@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
-use node_api::config::{Encryption, MembershipKind};
+use node_api::config::MembershipKind;
+use node_api::status::EncryptionMode;
 use serde::{Deserialize, Serialize};
 
 /// What a provisioning tool needs to know about a host. It contains no secrets.
@@ -57,7 +58,7 @@ pub struct Cluster {
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub cidrs: Vec<IpNetwork>,
     /// The `encryption` setting.
-    pub encryption: Encryption,
+    pub encryption: EncryptionMode,
     /// The `public_address` setting.
     pub public_address: Option<String>,
     /// Whether the host accepts no incoming connections, in which case no host can join with its

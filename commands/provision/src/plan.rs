@@ -8,8 +8,9 @@ use std::net::IpAddr;
 use gossip::transit::is_private;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 use node_api::release::{OLDEST_SUPPORTED, is_too_old};
+use node_api::status::EncryptionMode;
 
 use crate::facts::{Cluster, MembershipState};
 use crate::{Destination, Facts, Options, VERSION};
@@ -245,7 +246,7 @@ fn cluster_settings(
 ) -> Result<(Vec<IpNetwork>, bool), Refusal> {
     if let Some(cluster) = &first.facts.cluster {
         first.blame(check_options(cluster, hosts, options))?;
-        let is_encrypted = cluster.encryption == Encryption::Required;
+        let is_encrypted = cluster.encryption == EncryptionMode::Required;
         return Ok((cluster.cidrs.clone(), is_encrypted));
     }
     if !options.encrypt && options.underlay.is_none() {
@@ -272,7 +273,7 @@ fn check_options(
     hosts: &[SurveyedHost],
     options: &Options,
 ) -> Result<(), HostProblem> {
-    if options.encrypt && cluster.encryption != Encryption::Required {
+    if options.encrypt && cluster.encryption != EncryptionMode::Required {
         return Err(HostProblem::Differs("--encrypt"));
     }
     if options

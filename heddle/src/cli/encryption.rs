@@ -28,11 +28,10 @@ pub async fn rotate_key(config: &Config) -> Result {
 
 /// `heddle block-unencrypted`. Only the daemon and `heddle cleanup` remove what it sets up.
 pub fn block_unencrypted(config: &Config) -> Result {
-    if config.encryption == Encryption::Required {
-        commands::block_unencrypted(config).map_err(Failure::unavailable)?;
-        print("unencrypted packets of pods are dropped")?;
-    } else {
-        print("nothing to do: \"encryption\" is not \"required\"")?;
-    }
+    commands::block_unencrypted(config).map_err(Failure::unavailable)?;
+    print(match config.encryption {
+        Encryption::Required => "unencrypted packets of pods are dropped",
+        Encryption::Auto => "unencrypted packets to the peers that need encryption are dropped",
+    })?;
     Ok(ExitCode::SUCCESS)
 }

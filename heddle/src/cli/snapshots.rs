@@ -63,6 +63,8 @@ fn peer(host: u8) -> Peer {
         is_direct_path_filtered: false,
         unreachable_endpoint: None,
         tunnel: None,
+        encryption_reason: None,
+        pending_encryption: None,
         is_hidden: false,
         relay: None,
         received_ipv4: Some(Received::All),

@@ -9,7 +9,8 @@ use cli_common::output::{
     Result, UNLIMITED_COLUMNS, exit_code, is_reader_gone, readiness, wrapped_line,
 };
 use diagnosis::api;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Config, MembershipKind};
+use node_api::status::EncryptionMode;
 use node_api::status::Status;
 use tokio::time::sleep;
 
@@ -115,9 +116,9 @@ fn facts(status: &Status) -> Vec<Line> {
     ];
     if let Some(encryption) = &status.encryption {
         let mode = match encryption.mode {
-            Encryption::Off => "off",
-            Encryption::Preferred => "preferred",
-            Encryption::Required => "required",
+            EncryptionMode::Off => "off",
+            EncryptionMode::Preferred => "preferred",
+            EncryptionMode::Required => "required",
         };
         lines.push((
             "encryption",

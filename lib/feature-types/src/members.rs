@@ -33,23 +33,30 @@ pub struct Node {
     /// Public keys of the WireGuard devices; `None` if the node does not encrypt.
     #[serde(default)]
     pub tunnel_keys: Option<TunnelKeys>,
+    /// Whether the node accepts unencrypted traffic from its trusted networks. The signed form of a
+    /// gossip record cannot gain a field, so each membership source carries this bit itself.
+    #[serde(skip)]
+    pub is_trusting: bool,
 }
 
-/// The public keys of a node's two WireGuard devices. Before a device's key is replaced, traffic
-/// moves to the other device.
+/// A node's public WireGuard key, in the form that signed records and annotations have. That form
+/// has room for a second device, which this release neither has nor uses on its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TunnelKeys {
-    /// Each device's key. They are usually equal.
     pub keys: [[u8; 32]; 2],
-    /// Whether peers should use the second device, because the first device's key is about to
-    /// change.
     pub uses_second: bool,
 }
 
 impl TunnelKeys {
-    /// Whether the node is replacing its key, which requires the second device.
-    pub fn is_rotating(&self) -> bool {
-        self.uses_second || self.keys[0] != self.keys[1]
+    pub fn new(key: [u8; 32]) -> Self {
+        Self {
+            keys: [key; 2],
+            uses_second: false,
+        }
+    }
+
+    pub fn key(&self) -> [u8; 32] {
+        self.keys[0]
     }
 }
 

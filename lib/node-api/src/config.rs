@@ -13,6 +13,7 @@ mod chained_plugins;
 mod condition;
 mod derived;
 mod discovered;
+mod encryption;
 mod environment;
 mod exclusions;
 mod fast_path;
@@ -42,6 +43,7 @@ use std::path::{Path, PathBuf};
 pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 use cni::files;
 pub use condition::{Condition, ValueTest};
+pub use encryption::{Encryption, TunnelObstacle};
 pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
 pub use fast_path::FastPath;
 pub use feature_types::services::Conntrack;
@@ -51,7 +53,7 @@ pub use key::SettingKey;
 pub use load_balancer::{AddressRange, Announce, Labels, LoadBalancer, Pool};
 pub use migration::{RENAMED_KEYS, RENAMED_ROUTINGS};
 pub use new::new_configuration;
-pub use public_address::{InvalidPublicAddress, PublicAddress};
+pub use public_address::{InvalidPublicAddress, PublicAddress, RELAYED_PORT_OFFSET};
 pub use secret::{REDACTED, Secret};
 use serde::{Deserialize, Serialize};
 pub use source_check::SourceExemption;
@@ -108,9 +110,12 @@ pub struct Config {
     pub vxlan_port: u16,
     /// Which peers are reached without VXLAN.
     pub routing: Routing,
-    /// Whether WireGuard encrypts traffic between pods on different nodes.
+    /// Which traffic between nodes WireGuard encrypts.
     pub encryption: Encryption,
-    /// UDP port for WireGuard, which also uses the next port. Must be the same on all nodes.
+    /// Networks in which nodes talk to each other without encryption. Default: the private ranges;
+    /// on a VPN with other addresses, its ranges; with native routing, all addresses.
+    pub trusted_networks: Option<Vec<IpNetwork>>,
+    /// UDP port for WireGuard. Must be the same on all nodes.
     pub wireguard_port: u16,
     /// How often the WireGuard key is rotated, in days; 0 disables rotation.
     pub key_rotation_days: u16,
@@ -252,6 +257,10 @@ pub struct Config {
     /// The ranges in `cluster_cidrs` that were discovered rather than configured.
     #[serde(skip)]
     pub discovered_cidrs: Vec<IpNetwork>,
+    /// Whether the node runs WireGuard although `encryption` is `"auto"`, because it is exposed or
+    /// a peer needs it.
+    #[serde(skip)]
+    pub has_automatic_tunnels: bool,
 }
 
 /// Format of the daemon's log.
@@ -274,19 +283,6 @@ pub enum Routing {
     Auto,
     /// All peers. The underlay's routers need routes to the nodes' subnets.
     Native,
-}
-
-/// Whether packets between pods on different nodes are encrypted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum Encryption {
-    /// Never.
-    Off,
-    /// Only to peers that also encrypt.
-    Preferred,
-    /// Always. Unencrypted packets are dropped.
-    Required,
 }
 
 /// Where the list of nodes comes from (the membership source).
@@ -331,9 +327,10 @@ impl Default for Config {
             vni: 1,
             vxlan_port: 8472,
             routing: Routing::Auto,
-            encryption: Encryption::Off,
+            encryption: Encryption::Auto,
+            trusted_networks: None,
             wireguard_port: 7950,
-            key_rotation_days: 30,
+            key_rotation_days: 0,
             masquerade: true,
             masquerade_exclude: Vec::new(),
             direct_access: None,
@@ -393,6 +390,7 @@ impl Default for Config {
             exposed: None,
             warnings: Vec::new(),
             discovered_cidrs: Vec::new(),
+            has_automatic_tunnels: false,
         }
     }
 }
@@ -401,14 +399,6 @@ impl Config {
     /// Whether the daemon authenticates to the API server with a pod's service account.
     pub fn is_in_pod(&self) -> bool {
         self.membership == MembershipKind::Kubernetes && self.kubeconfig.is_none()
-    }
-
-    /// The UDP ports of the WireGuard devices; none if encryption is off.
-    pub fn wireguard_ports(&self) -> Vec<u16> {
-        match self.encryption {
-            Encryption::Off => Vec::new(),
-            _ => vec![self.wireguard_port, self.wireguard_port.wrapping_add(1)],
-        }
     }
 
     /// Whether packets to a network outside the cluster CIDRs are masqueraded.
@@ -446,6 +436,7 @@ impl Config {
             config.exposed = Some(file.to_path_buf());
         }
         config.add_discovered_cidrs();
+        config.add_automatic_tunnels();
         Ok(config)
     }
 
@@ -455,8 +446,8 @@ impl Config {
             || self.bgp.as_ref().is_some_and(Bgp::has_secrets)
     }
 
-    /// Like [`Config::load_text`], but neither adds discovered CIDRs nor checks the file's
-    /// permissions.
+    /// Like [`Config::load_text`], but neither adds what the daemon has discovered nor checks the
+    /// file's permissions.
     pub fn parse(
         text: &str,
         file: &Path,

@@ -26,6 +26,7 @@ pub mod socket;
 pub mod state_files;
 pub mod status;
 mod toml_limits;
+pub mod trust;
 pub mod tunnel_keys;
 pub mod view;
 

@@ -16,13 +16,12 @@ pub const MULTICAST_DEVICE: &str = "vxlan.heddle-mc";
 pub const MULTICAST_VNI_BIT: u32 = 1 << 23;
 /// The first WireGuard device. The names of all WireGuard devices start with it.
 pub const TUNNEL: &str = "wg.heddle";
-/// The WireGuard devices: one pair for direct packets, and one for relayed packets that exists only
-/// when needed. Traffic uses a pair's second device only while the first device's key is being
-/// rotated.
-pub const TUNNELS: [&str; 4] = [TUNNEL, "wg.heddle2", "wg.heddle3", "wg.heddle4"];
+/// The WireGuard devices: one for direct packets, and one for relayed packets that exists only when
+/// needed.
+pub const TUNNELS: [&str; 2] = [TUNNEL, "wg.heddle3"];
 /// Protocol number of our routes, nexthops and neighbours; not assigned in iproute2's `rt_protos`.
 pub const PROTOCOL: u8 = 176;
-/// Metric of the unreachable routes to the cluster CIDRs with `encryption = "required"`.
+/// Metric of the unreachable routes to the subnets that only encrypted packets may reach.
 pub const BARRIER_METRIC: u32 = 1 << 31;
 /// Metric of the unreachable routes to this node's pod CIDRs.
 pub const OWN_CIDR_METRIC: u32 = BARRIER_METRIC + 1;
@@ -47,9 +46,9 @@ const EGRESS_TABLES: u32 = 17_600;
 const MAC_MULTICAST_BIT: u8 = 0x01;
 const MAC_LOCAL_BIT: u8 = 0x02;
 
-/// Whether an interface is one of [`DEVICES`] or [`TUNNELS`].
+/// Whether an interface is one of our VXLAN or WireGuard devices.
 pub fn is_overlay_device(name: &str) -> bool {
-    DEVICES.contains(&name) || TUNNELS.contains(&name)
+    DEVICES.contains(&name) || name.starts_with(TUNNEL)
 }
 
 /// The bits of [`EGRESS_MARK_MASK`] for the egress address in a slot.

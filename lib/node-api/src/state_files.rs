@@ -45,9 +45,14 @@ catalog! {
     CLUSTER_CIDRS = file("cluster-cidrs.json");
     /// Without gossip: the private key with which the node authenticates itself to its peers.
     NODE_KEY = file("pod-announcements.key");
-    /// With `encryption`: the private keys of the WireGuard devices.
+    /// With WireGuard: the private key.
     WIREGUARD_KEY = file("wireguard.key");
-    /// With `encryption`: an empty file, created when a WireGuard device has an `ingress` qdisc. It
+    /// An empty file that exists while the node runs WireGuard.
+    WIREGUARD_IN_USE = file("wireguard-in-use");
+    /// The subnets of the peers that need encryption, and the peers that stay unencrypted until
+    /// their first handshake.
+    UNTRUSTED_PEERS = file("untrusted-peers.json");
+    /// With WireGuard: an empty file, created when a WireGuard device has an `ingress` qdisc. It
     /// keeps the fast path from taking that qdisc's place after a reboot.
     WIREGUARD_INGRESS = file("wireguard-ingress");
     /// With Kubernetes: the journal of the Nodes.

@@ -18,8 +18,12 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 pub use self::egress::{EgressAddress, EgressService};
-pub use self::peer::{Peer, PeerPath, PeerState, Received, Relay, RelayCause, Tunnel};
-pub use self::sections::{BgpSession, EncryptionState, FastPathState, PolicyState};
+pub use self::peer::{
+    Peer, PeerPath, PeerState, PendingEncryption, Received, Relay, RelayCause, Tunnel,
+};
+pub use self::sections::{
+    BgpSession, EncryptionMode, EncryptionState, FastPathState, PolicyState, TrustState,
+};
 pub use self::services::{
     EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedProblem,
     ListedService, ServicePage, ServicesState,
@@ -70,8 +74,11 @@ pub struct Status {
     pub mtu: Option<u32>,
     /// The path of the conflist, if it exists.
     pub conflist: Option<String>,
-    /// Whether packets between pods on different nodes are encrypted; null if encryption is off.
+    /// The state of WireGuard; null if this node runs none.
     pub encryption: Option<EncryptionState>,
+    /// Where this node may send unencrypted packets. Omitted while it has no uplink.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trust: Option<TrustState>,
     /// The state of the fast path, if it is enabled.
     pub fast_path: Option<FastPathState>,
     /// Whether NetworkPolicies are applied, if `network_policy` is on.

@@ -318,6 +318,7 @@ fn record(name: &str, endpoint: u8, session: u64, signer: u8) -> Record {
             vtep_mac: [2, 0, 0, 0, 0, 66],
             pod_cidrs: Vec::new(),
             tunnel_keys: None,
+            is_trusting: false,
         },
         address: address(endpoint),
         instance: 66,

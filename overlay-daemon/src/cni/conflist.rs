@@ -364,7 +364,7 @@ fn reserved_ports(config: &Config) -> Vec<String> {
     let tcp = tcp.into_iter().flatten().map(|port| format!("{port}/tcp"));
     let udp = udp
         .into_iter()
-        .chain(config.wireguard_ports())
+        .chain(config.tunnel_port())
         .map(|port| format!("{port}/udp"));
     udp.chain(tcp).collect()
 }

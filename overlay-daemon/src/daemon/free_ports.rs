@@ -41,12 +41,8 @@ pub fn check_ports(config: &Config) -> Result<(), Problem> {
         ports.push(("vxlan_port", Udp, config.vxlan_port));
     }
     if !links.iter().any(|link| link.name.starts_with(TUNNEL)) {
-        ports.extend(
-            config
-                .wireguard_ports()
-                .into_iter()
-                .map(|port| ("wireguard_port", Udp, port)),
-        );
+        let port = config.tunnel_port();
+        ports.extend(port.map(|port| ("wireguard_port", Udp, port)));
     }
     for (key, protocol, port) in ports {
         check(key, protocol, (Ipv4Addr::UNSPECIFIED, port).into())?;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use node_api::Severity;
-use node_api::config::{BgpPeer, Config, Encryption};
+use node_api::config::{BgpPeer, Config};
 use node_api::status::{
     BgpSession, EncryptionState, FastPathState, Peer, PolicyState, ServicesState, Status,
 };
@@ -26,7 +26,7 @@ fn complete_text() -> String {
         fast_path: Some(FastPathState::default()),
         bgp: vec![BgpSession::new(&BgpPeer::new([192, 0, 2, 1].into(), 64500))],
         encryption: Some(EncryptionState {
-            mode: Encryption::Required,
+            mode: node_api::status::EncryptionMode::Required,
             public_key: String::new(),
             received_bytes: 1,
             sent_bytes: 1,

@@ -13,7 +13,7 @@ use crate::core::settings_table;
 /// them can't talk to each other anyway.
 pub(super) fn of(config: &Config) -> SharedSettings {
     let mut keys = vec!["encryption", "multicast", "names"];
-    if config.encryption != Encryption::Off {
+    if config.has_tunnels() {
         keys.push("wireguard_port");
     }
     if config.encryption != Encryption::Required {

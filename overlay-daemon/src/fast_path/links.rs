@@ -44,6 +44,7 @@ pub struct Links {
     /// Without encryption, leftover WireGuard devices from an earlier configuration get no
     /// programs.
     encryption: Encryption,
+    has_tunnels: bool,
     /// See [`is_cautious`].
     is_cautious: bool,
     ingress_record: IngressRecord,
@@ -118,6 +119,7 @@ impl Links {
     ) -> netlink::Result<Self> {
         Ok(Self {
             bridge: config.bridge.clone(),
+            has_tunnels: config.has_tunnels(),
             encryption: config.encryption,
             is_cautious: is_cautious(config),
             ingress_record: IngressRecord::new(config),
@@ -162,7 +164,7 @@ impl Links {
         let mut wanted = BTreeMap::new();
         for link in self.read_links(&changed)? {
             let kind = kind_of(&link, uplink, bridge)
-                .filter(|kind| self.encryption != Encryption::Off || *kind != LinkKind::Wireguard);
+                .filter(|kind| self.has_tunnels || *kind != LinkKind::Wireguard);
             if let Some(kind) = kind {
                 wanted.insert(link.index, (link.name, kind));
             }
@@ -306,7 +308,7 @@ impl Links {
             }
         }
         // Pods that were created while the fast path was off stay slow.
-        if has_slow_pods && self.encryption != Encryption::Off {
+        if has_slow_pods && self.has_tunnels {
             obstacles.push(SLOW_PODS.to_owned());
         }
         obstacles

@@ -12,7 +12,7 @@ use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
 use netlink::{Handle, nft, xfrm};
 use nix::net::if_::if_indextoname;
-use node_api::config::{Config, Encryption};
+use node_api::config::Config;
 use node_api::names::DEVICES;
 
 use super::dns_clients::DnsClients;
@@ -135,7 +135,7 @@ impl ObstacleFinder {
             },
             qdiscs: Qdiscs::default(),
             vxlan_port: config.vxlan_port,
-            has_encryption: config.encryption != Encryption::Off,
+            has_encryption: config.has_tunnels(),
             is_cautious: super::is_cautious(config),
             pods_without_xdp: BTreeSet::new(),
             guarded_ports: config

@@ -128,8 +128,9 @@ impl Programs {
     /// If the kernel does not support them, or a capability is missing.
     pub fn load(config: &Config, flow_table: &SharedFlowTable) -> Result<(Self, Maps), Problem> {
         let vxlan_port = config.vxlan_port.to_be();
-        let relayed_ports = config.relayed_ports().map_or(0, |ports| ports.len());
-        let wireguard_ports = (config.wireguard_ports().len() + relayed_ports) as u16;
+        // The programs take the ports as a range, which starts at `wireguard_port`.
+        let last_port = config.relayed_port().or(config.tunnel_port());
+        let wireguard_ports = last_port.map_or(0, |last| last - config.wireguard_port + 1);
         let mut loader: EbpfLoader = ebpf::loader();
         // The programs compare the VXLAN port in network byte order. Passing `true` makes a missing
         // variable an error.
@@ -139,9 +140,10 @@ impl Programs {
             .override_global("wireguard_ports", &wireguard_ports, true)
             .load(OBJECT);
         let mut loaded = loaded.map_err(|error| load_problem(&error))?;
-        let pairs = match config.encryption {
-            Encryption::Off => &PROGRAMS[..PROGRAMS_WITHOUT_ENCRYPTION],
-            Encryption::Preferred | Encryption::Required => &PROGRAMS[..],
+        let pairs = if config.has_tunnels() {
+            &PROGRAMS[..]
+        } else {
+            &PROGRAMS[..PROGRAMS_WITHOUT_ENCRYPTION]
         };
         for name in pairs.iter().flat_map(|pair| [pair.caller, pair.called]) {
             let program = classifier(loaded.program_mut(name)).map_err(problem)?;
@@ -158,7 +160,7 @@ impl Programs {
         };
         let encrypted_cidrs = match config.encryption {
             Encryption::Required => config.cluster_cidrs.clone(),
-            Encryption::Off | Encryption::Preferred => Vec::new(),
+            Encryption::Auto => Vec::new(),
         };
         flow_table.set(flows, encrypted_cidrs).map_err(problem)?;
         let called = register_called_programs(&mut loaded, called, pairs)?;

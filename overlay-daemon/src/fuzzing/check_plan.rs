@@ -7,6 +7,7 @@ use ipnetwork::IpNetwork;
 use node_api::Node;
 use node_api::config::Config;
 use node_api::names::vtep_mac;
+use node_api::trust::Trust;
 use node_api::view::View;
 
 use crate::overlay::plan::plan;
@@ -45,7 +46,9 @@ pub fn check_plan<N: Into<Arc<Node>>>(nodes: Vec<N>) {
         confinement: None,
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),
+        trust: Trust::everywhere(),
         tunnels: None,
+        handovers: Default::default(),
     };
     let own = Node {
         name: config.node_name.clone(),
@@ -53,6 +56,7 @@ pub fn check_plan<N: Into<Arc<Node>>>(nodes: Vec<N>) {
         vtep_mac: vtep_mac(&config.node_name),
         pod_cidrs: config.cidrs_of_slot(0).into_iter().take(1).collect(),
         tunnel_keys: None,
+        is_trusting: false,
     };
     let desired = plan(
         &View::new(nodes, &config.cluster_cidrs),

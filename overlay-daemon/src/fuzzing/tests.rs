@@ -78,6 +78,7 @@ fn any_node() -> impl Strategy<Value = Node> {
         vtep_mac,
         pod_cidrs,
         tunnel_keys: None,
+        is_trusting: false,
     })
 }
 

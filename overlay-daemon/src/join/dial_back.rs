@@ -1,7 +1,7 @@
 //! Detects whether a new node is behind NAT or a firewall, and whether others can still dial it, by
 //! having the issuer send a datagram to each of its ports.
 //!
-//! `Config::relayed_ports` is `None` in a cluster without relays. `Admission::translated` is set if
+//! `Admission::translated` is set if
 //! a router has translated the source of the first connection to the issuer.
 
 use std::io;
@@ -86,7 +86,7 @@ async fn survey_firewall(
     config: &Config,
     issuer: IpAddr,
 ) -> Result<Option<PublicAddress>, Problem> {
-    let has_relays = config.relayed_ports().is_some();
+    let has_relays = config.supports_relays();
     if has_relays {
         let found = dial_back(token, &[issuer], &config.public_ports()).await;
         let is_filtered = found.is_some_and(|found| !found.closed.is_empty());
@@ -104,7 +104,7 @@ async fn survey_nat(
     admission: &Admission,
     config: &Config,
 ) -> Result<Option<PublicAddress>, Problem> {
-    let has_relays = config.relayed_ports().is_some();
+    let has_relays = config.supports_relays();
     let ports = config.public_ports();
     // If the host shares a site with an issuer behind NAT, only a connection to the issuer's public
     // address goes through the router.

@@ -1,7 +1,7 @@
 //! Chooses the addresses that a new node uses for the issuer and the electors when it lacks an
 //! address family or a route.
 //!
-//! The `electors` setting lists electors by name or address. `Config::relayed_ports` is `None` if
+//! The `electors` setting lists electors by name or address. `Config::relayed_port` is `None` if
 //! they do not relay.
 
 use std::io::{self, ErrorKind};
@@ -82,7 +82,7 @@ pub(super) fn check_electors(config: &Config) -> Result<(), Problem> {
         .map(|(ip, _)| ip)
         .filter(|ip| !has_route(*ip))
         .collect_vec();
-    let needed = match config.relayed_ports() {
+    let needed = match config.relayed_port() {
         Some(_) => 1,
         None => config.electors.len() / 2 + 1,
     };

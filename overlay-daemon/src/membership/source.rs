@@ -158,7 +158,9 @@ pub enum Command {
 pub struct OwnNode {
     /// This node's underlay addresses.
     pub endpoints: watch::Sender<Vec<IpAddr>>,
-    /// The keys of its WireGuard devices; `None` if encryption is off.
+    /// See [`Node::is_trusting`]. It is set before `endpoints`.
+    pub is_trusting: watch::Sender<bool>,
+    /// The key of its WireGuard devices; `None` if it has no tunnels.
     pub tunnel_keys: watch::Sender<Option<TunnelKeys>>,
     /// The key with which it authenticates itself to other nodes. It is set once; with gossip, only
     /// when the source has started.

@@ -563,6 +563,7 @@ async fn all_nodes_reach_the_members() {
         vtep_mac: [2; 6],
         pod_cidrs: vec![cidr(2)],
         tunnel_keys: None,
+        is_trusting: false,
     };
     let membership = node.state.output::<Membership>();
     membership.send_modify(|membership| membership.nodes.push(Arc::new(peer)));

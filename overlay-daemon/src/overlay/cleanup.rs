@@ -27,7 +27,7 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
         "unreachable routes to the node's subnets",
         rejecting.map(|count| count > 0),
     );
-    wireguard::cleanup(config, cleanup);
+    wireguard::cleanup(cleanup);
     cleanup.record(
         format!("nftables table inet {}", TABLE.name),
         delete_table(TABLE),

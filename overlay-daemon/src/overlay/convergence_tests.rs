@@ -10,12 +10,14 @@ use netlink::link::VxlanInfo;
 use node_api::Node;
 use node_api::config::Config;
 use node_api::names::vtep_mac;
+use node_api::trust::Trust;
 use node_api::view::View;
 use proptest::prelude::*;
 
 use crate::overlay::diff::{self, Change};
 use crate::overlay::observed::{Observed, ObservedDevice};
 use crate::overlay::plan::{AffectedKeys, Desired, Plan, plan};
+use crate::overlay::stale::StaleObjects;
 use crate::overlay::underlay::{Underlay, UplinkRoute};
 
 /// The interface indices of the VXLAN devices.
@@ -62,6 +64,7 @@ fn node() -> impl Strategy<Value = Node> {
             endpoints,
             pod_cidrs,
             tunnel_keys: None,
+            is_trusting: false,
         }
     })
 }
@@ -111,7 +114,9 @@ fn underlay() -> Underlay {
         confinement: None,
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),
+        trust: Trust::everywhere(),
         tunnels: None,
+        handovers: Default::default(),
     }
 }
 
@@ -125,6 +130,7 @@ fn own() -> Node {
             "fd32:0:0:9::/64".parse().unwrap(),
         ],
         tunnel_keys: None,
+        is_trusting: false,
     }
 }
 
@@ -147,7 +153,7 @@ fn pass(
     is_complete: bool,
     affected: Option<&AffectedKeys>,
 ) {
-    for change in diff::devices(desired, kernel) {
+    for change in diff::devices(desired, kernel, StaleObjects::Delete) {
         apply(kernel, desired, &change);
     }
     let mut changes = diff::missing(desired, kernel, UPLINK, affected);
@@ -258,7 +264,7 @@ fn apply(kernel: &mut Observed, desired: &Desired, change: &Change) {
 }
 
 fn is_in_sync(kernel: &Observed, desired: &Desired) -> bool {
-    diff::devices(desired, kernel).is_empty()
+    diff::devices(desired, kernel, StaleObjects::Delete).is_empty()
         && diff::missing(desired, kernel, UPLINK, None).is_empty()
         && diff::stale(desired, kernel, None).is_empty()
 }

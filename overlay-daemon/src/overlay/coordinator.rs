@@ -2,7 +2,6 @@
 //! to the membership source.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,12 +10,11 @@ use node_api::Node;
 use node_api::config::{Config, MembershipKind};
 use node_api::names::vtep_mac;
 use node_api::view::ViewTracker;
-use tokio::sync::watch;
 use tracing::debug;
 
 use super::detours::Detours;
 use super::underlay::ProbeFindings;
-use super::wireguard::devices::OwnKeys;
+use super::wireguard::devices::OwnKey;
 use super::worker::Inbox;
 use super::{OverlayReport, ReconcilerInput};
 use crate::core::{State, publish};
@@ -26,11 +24,11 @@ use crate::membership::{Membership, OwnNode};
 /// view: the membership source needs the addresses that the first pass reads.
 pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infallible {
     let mut membership = state.watch::<Membership>();
-    let mut tunnel_keys = state.watch::<Option<OwnKeys>>();
+    let mut tunnel_key = state.watch::<Option<OwnKey>>();
     let mut findings = state.watch::<Arc<ProbeFindings>>();
     let mut detours = state.watch::<Arc<Detours>>();
     let mut report = state.watch::<OverlayReport>();
-    let endpoints = state.shared::<OwnNode>().endpoints;
+    let own = state.shared::<OwnNode>();
     let grace = Duration::from_secs(config.grace_seconds);
     let mut views = ViewTracker::new(config.cluster_cidrs.clone(), grace);
     let vtep_mac = vtep_mac(&config.node_name);
@@ -39,12 +37,12 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
     loop {
         tokio::select! {
             Ok(()) = membership.changed() => {}
-            Ok(()) = tunnel_keys.changed() => {}
+            Ok(()) = tunnel_key.changed() => {}
             Ok(()) = findings.changed() => {}
             Ok(()) = detours.changed() => {}
             () = ticks::until(view_expiry) => {}
             Ok(()) = report.changed() => {
-                publish_endpoints(&config, &report.borrow_and_update(), &membership.borrow(), &endpoints);
+                publish_endpoints(&config, &report.borrow_and_update(), &membership.borrow(), &own);
                 // A report means that a pass just finished, so use the idle time to copy the view
                 // for the next change.
                 views.prepare();
@@ -73,6 +71,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
                 vtep_mac,
                 pod_cidrs: membership.own_cidrs.clone(),
                 tunnel_keys: None,
+                is_trusting: false,
             },
             known_addresses: membership.known_addresses.clone(),
             view,
@@ -84,20 +83,20 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
             }),
             transit: membership.transit.clone(),
             detours: Arc::clone(&detours.borrow_and_update()),
-            tunnel_keys: tunnel_keys.borrow_and_update().clone(),
+            tunnel_key: tunnel_key.borrow_and_update().clone(),
         });
         revision += 1;
     }
 }
 
-/// Reports this node's underlay addresses to the membership source. The previous addresses stay
+/// Reports this node's underlay addresses and trust to the membership source. The previous ones stay
 /// published while there is no uplink, and until a pass has taken the source's current
 /// `known_addresses` into account.
 fn publish_endpoints(
     config: &Config,
     report: &OverlayReport,
     membership: &Membership,
-    endpoints: &watch::Sender<Vec<IpAddr>>,
+    own: &OwnNode,
 ) {
     // On Kubernetes, the Node object's addresses select the uplink, so a choice made before we have
     // seen the Node may be wrong.
@@ -106,6 +105,8 @@ fn publish_endpoints(
         && !awaits_node
         && report.known_addresses == membership.known_addresses
     {
-        publish(endpoints, underlay.endpoints.clone());
+        // The source must never see addresses without the trust that belongs to them.
+        publish(&own.is_trusting, underlay.trust.is_trusting());
+        publish(&own.endpoints, underlay.endpoints.clone());
     }
 }

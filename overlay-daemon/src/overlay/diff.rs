@@ -13,6 +13,7 @@ use node_api::names::{DEVICES, PROTOCOL};
 
 use crate::overlay::observed::{Observed, ObservedDevice};
 use crate::overlay::plan::{AffectedKeys, Desired, Device, Interface, PeerNexthop, PeerRoute};
+use crate::overlay::stale::StaleObjects;
 
 /// A change to one kernel object.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,7 +55,7 @@ pub struct DeviceId {
 /// Returns the changes to the VXLAN devices themselves. Deleting a device that is merely unused is
 /// left to [`stale`]. These changes can delete other objects, so the caller must reread the kernel
 /// state afterwards.
-pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
+pub fn devices(desired: &Desired, observed: &Observed, stale: StaleObjects) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut creations = Vec::new();
     for (number, name) in DEVICES.into_iter().enumerate() {
@@ -70,7 +71,10 @@ pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
             if !is_reusable {
                 changes.push(Change::DeleteDevice(id));
             } else if let Some(wanted) = wanted {
-                changes.extend(device_settings(wanted, link, id));
+                // A peer that is not known yet may be using the device.
+                let is_up =
+                    desired.firewall.admits_vxlan() || (link.up && stale == StaleObjects::Keep);
+                changes.extend(device_settings(wanted, is_up, link, id));
                 continue;
             }
         }
@@ -83,20 +87,22 @@ pub fn devices(desired: &Desired, observed: &Observed) -> Vec<Change> {
     changes
 }
 
-fn device_settings(wanted: &Device, link: &Link, id: DeviceId) -> Vec<Change> {
+fn device_settings(wanted: &Device, is_up: bool, link: &Link, id: DeviceId) -> Vec<Change> {
     let mut changes = Vec::new();
     let has_other_mac = link.mac != Some(wanted.mac);
-    if has_other_mac {
-        // Take the device down, or it keeps the link-local address derived from its old MAC. On a
-        // cloned and renamed node, that address is also the gateway to the original node, and the
-        // kernel rejects a nexthop whose gateway is local.
+    // A device that stays up keeps the link-local address derived from its old MAC. On a cloned and
+    // renamed node, that address is also the gateway to the original node, and the kernel rejects a
+    // nexthop whose gateway is local.
+    if has_other_mac || (link.up && !is_up) {
         changes.push(Change::SetDown(id));
+    }
+    if has_other_mac {
         changes.push(Change::SetMac(id, wanted.mac));
     }
     if link.mtu != wanted.mtu {
         changes.push(Change::SetMtu(id, wanted.mtu));
     }
-    if has_other_mac || !link.up {
+    if is_up && (has_other_mac || !link.up) {
         changes.push(Change::SetUp(id));
     }
     changes

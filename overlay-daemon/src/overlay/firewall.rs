@@ -40,7 +40,7 @@ use netlink::nft::{Chain, Element, Expr, Handle, Hook, IpFamily, Key, Op, Transa
 use node_api::channel::Kind;
 use node_api::config::{Config, Encryption};
 use node_api::names::MULTICAST_VNI_BIT;
-use node_api::{Guard, Node};
+use node_api::{Guard, Node, contains};
 use node_host::tables::TABLE;
 
 use self::rules::FirewallRules;
@@ -100,8 +100,8 @@ pub struct Firewall {
     has_multicast: bool,
     /// The UDP ports that the guard [`overlay_ports`] protects.
     ports: Vec<u16>,
-    /// The subset of `ports` that WireGuard uses on the underlay.
-    tunnel_ports: Vec<u16>,
+    /// The one of `ports` that WireGuard uses on the underlay.
+    tunnel_port: Option<u16>,
     /// The underlay address at which most VXLAN packets arrive.
     endpoint: Option<IpAddr>,
     bridge: String,
@@ -111,8 +111,8 @@ pub struct Firewall {
     probe_port: u16,
     /// The port of the status API; `None` if there is none.
     status_port: Option<u16>,
-    /// Whether some peers send encrypted packets, and others unencrypted ones.
-    is_encryption_optional: bool,
+    /// Whether only `detoured` peers may send packets with pod addresses on the uplink.
+    is_uplink_untrusted: bool,
     /// The maximum number of connections per pod.
     connection_limit: Option<u32>,
     has_relays: bool,
@@ -124,16 +124,25 @@ pub struct Firewall {
     log_group: u16,
     /// A hash of the rules. Tables that differ only in `peers` and `detoured` have the same id.
     rules_id: String,
+    /// The underlay addresses of the plain peers.
     peers: BTreeSet<IpAddr>,
-    /// Pod CIDRs of peers on this node's segment that are falling back to VXLAN until their direct
-    /// path works again.
+    /// Pod CIDRs of peers that may use a direct path although this node does not, or should not.
     pub(super) detoured: BTreeSet<IpNetwork>,
 }
 
 impl Firewall {
     /// Creates the table's contents, with no peers yet.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
+        // The operator or another network may route a part of the ranges through the uplink.
+        let has_foreign_pods = underlay.routes.iter().any(|route| {
+            let mut ranges = config.cluster_cidrs.iter();
+            ranges.any(|range| contains(*range, route.dst))
+        });
         let firewall = Self {
+            // With required encryption, the barrier drops these packets.
+            is_uplink_untrusted: config.encryption == Encryption::Auto
+                && !underlay.trust.is_trusting()
+                && !has_foreign_pods,
             local_vxlan_port: underlay.vxlan_port,
             endpoint: underlay.endpoints.first().copied(),
             confinement: underlay.confinement.clone(),
@@ -177,14 +186,13 @@ impl Firewall {
             vni: config.vni,
             has_multicast: config.multicast,
             ports: ports.map(|(_, port)| port).collect(),
-            tunnel_ports: config.wireguard_ports(),
+            tunnel_port: config.tunnel_port(),
             bridge: config.bridge.clone(),
             uplink: uplink.to_owned(),
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
-            is_encryption_optional: config.encryption == Encryption::Preferred,
             connection_limit: config.connection_limit(),
-            has_relays: config.relayed_ports().is_some(),
+            has_relays: config.relayed_port().is_some(),
             has_forward_rules: config.forward_rules,
             has_services: config.services,
             has_egress: config.has_egress(),
@@ -212,6 +220,12 @@ impl Firewall {
 
     pub fn accepts(&self, endpoint: &IpAddr) -> bool {
         self.peers.contains(endpoint)
+    }
+
+    /// Whether the VXLAN devices may be up. A node with tunnels and no plain peer keeps them down,
+    /// so that it admits no VXLAN packet even if the table is deleted.
+    pub fn admits_vxlan(&self) -> bool {
+        self.tunnel_port.is_none() || !self.peers.is_empty()
     }
 
     /// Adds the sets, chains and rules to a new table. Uses `peers` rather than `self.peers`.

@@ -13,7 +13,7 @@ pub struct Observed {
     /// The VXLAN devices, in the order of [`DEVICES`].
     pub devices: [ObservedDevice; 2],
     /// The interface indices of the WireGuard devices; `None` for missing ones.
-    pub tunnels: [Option<u32>; 4],
+    pub tunnels: [Option<u32>; 2],
     /// Our nexthop objects by id.
     pub nexthops: BTreeMap<u32, Nexthop>,
     /// Our routes by destination.

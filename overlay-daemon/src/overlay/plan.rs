@@ -14,6 +14,7 @@
 mod affected;
 mod incremental;
 mod peers;
+mod protection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,8 +23,7 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 use netlink::link::VxlanInfo;
-use netlink::wireguard::PublicKey;
-use node_api::config::{Config, Encryption, Routing};
+use node_api::config::{Config, Routing};
 use node_api::names::{DEVICES, TUNNEL, nexthop_id, vtep_gateway, vtep_mac};
 use node_api::view::View;
 use node_api::{Node, overlap};
@@ -31,12 +31,13 @@ use node_api::{Node, overlap};
 pub use self::affected::AffectedKeys;
 pub use self::incremental::Plan;
 pub use self::peers::{Path, PeerChange, PeerPaths, Peers, changed_peers};
+use self::protection::Protection;
 use crate::overlay::firewall::Firewall;
 use crate::overlay::underlay::{Underlay, Vtep};
-use crate::overlay::wireguard::pairs::{Pair, TunnelDevice};
-use crate::overlay::wireguard::state::{TunnelPeer, TunnelState};
+use crate::overlay::wireguard::state::TunnelPeer;
+use crate::overlay::wireguard::tunnel_device::TunnelDevice;
 
-const MISSING_KEY: &str = "it has no WireGuard key, but \"encryption\" is \"required\": set \"encryption\" to \"preferred\" on it first";
+const NO_RELAY: &str = "both nodes are behind NAT, and no elector can relay between them";
 const COPIED_KEY: &str = "its WireGuard key is also this node's: delete wireguard.key in its \"state_dir\", and restart its daemon";
 
 /// The complete desired state. Any of our objects that aren't listed here are deleted.
@@ -48,6 +49,8 @@ pub struct Desired {
     pub nexthops: BTreeMap<u32, PeerNexthop>,
     /// The peers of the WireGuard devices, by name.
     pub tunnel_peers: BTreeMap<String, TunnelPeer>,
+    /// The pod CIDRs of the peers that need encryption, by name.
+    pub untrusted_subnets: BTreeMap<String, BTreeSet<IpNetwork>>,
     /// Routes by destination: the pod CIDRs of peers, and transit addresses.
     pub routes: BTreeMap<IpNetwork, PeerRoute>,
     /// Whether to append our routes, so that existing routes through `previous_devices` take
@@ -111,6 +114,7 @@ pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> De
             .collect(),
         nexthops: BTreeMap::new(),
         tunnel_peers: BTreeMap::new(),
+        untrusted_subnets: BTreeMap::new(),
         routes: BTreeMap::new(),
         appends_routes: !config.previous_devices.is_empty(),
         firewall: Firewall::new(own, underlay, config),
@@ -185,31 +189,47 @@ impl Desired {
             ));
             return paths;
         }
-        if config.encryption == Encryption::Required && peer.tunnel_keys.is_none() {
-            // A new Kubernetes Node has neither a key nor a pod CIDR until its daemon starts.
-            if !peer.pod_cidrs.is_empty() {
-                paths.fail(MISSING_KEY.to_owned());
+        let protection = Protection::new(peer, vtep, underlay, config);
+        paths.encryption_cause = protection.cause;
+        paths.pending_encryption = protection.pending_encryption();
+        let mut subnets = BTreeSet::new();
+        for &cidr in &peer.pod_cidrs {
+            if let Some(conflict) = conflict_with_own(cidr, own, underlay) {
+                paths.fail(conflict);
+            } else {
+                subnets.insert(cidr);
+            }
+        }
+        // A new Kubernetes Node has neither a key nor a pod CIDR until its daemon starts.
+        let is_running = peer.tunnel_keys.is_some() || !peer.pod_cidrs.is_empty();
+        if protection.cause.is_some() && is_running {
+            self.untrusted_subnets
+                .insert(peer.name.clone(), subnets.clone());
+        }
+        if let Some(problem) = protection.missing_key_problem() {
+            if is_running {
+                paths.fail(problem);
             }
             return paths;
         }
-        let tunnel_state = underlay.tunnels.as_deref();
         let mut tunnel_peer = None;
-        if let Some(state) = tunnel_state
+        if let Some(state) = underlay.tunnels.as_deref()
             && let Some(keys) = peer.tunnel_keys
         {
             // The kernel ignores a peer that has the device's own key, so every pass would try to
             // add it again.
-            if keys.keys.iter().any(|key| state.own.keys.contains(key)) {
+            if keys.key() != state.own {
+                tunnel_peer = state.peer(&peer.name, keys.key(), paths.endpoint);
+            } else if protection.sends_encrypted() {
                 paths.fail(COPIED_KEY.to_owned());
                 return paths;
             }
-            tunnel_peer = state.peer(&peer.name, keys, paths.endpoint);
         }
-        self.firewall.accept(&peer.endpoints);
-        if let Some(state) = tunnel_state
-            && let Some(tunnel_peer) = &tunnel_peer
+        self.firewall.accept(&protection.plain_endpoints);
+        if let Some(tunnel_peer) = &tunnel_peer
+            && protection.sends_encrypted()
         {
-            paths.tunnel = usable_tunnel(state, tunnel_peer, config);
+            paths.tunnel = Some((tunnel_peer.device, tunnel_peer.key));
             paths.relay = tunnel_peer.relay_in_use();
         }
         // A direct path is filtered if the underlay drops packets with pod addresses on it. Only
@@ -224,35 +244,27 @@ impl Desired {
             peer,
             underlay,
             config,
+            protection: &protection,
             vtep,
             tunnel_device: paths.tunnel.map(|(device, _)| device),
             tunnel_endpoint: tunnel_peer.as_ref().and_then(TunnelPeer::dialed),
             is_filtered: paths.is_filtered,
         };
-        // Allow these CIDRs in WireGuard even before our routes use it, so that it accepts the
-        // peer's packets.
-        let mut allowed_ips = BTreeSet::new();
-        for &cidr in &peer.pod_cidrs {
-            if let Some(conflict) = conflict_with_own(cidr, own, underlay) {
-                paths.fail(conflict);
-                continue;
-            }
-            allowed_ips.insert(cidr);
+        for &cidr in &subnets {
             self.add_route(cidr, &ways, &mut paths);
         }
-        paths.paths.sort_by_key(|(cidr, _)| *cidr);
 
-        if let Some(state) = tunnel_state
-            && let Some(mut tunnel_peer) = tunnel_peer
-        {
-            tunnel_peer.pod_cidrs = allowed_ips;
+        if let Some(mut tunnel_peer) = tunnel_peer {
+            // WireGuard accepts the peer's packets even while our routes don't use it.
+            tunnel_peer.pod_cidrs = subnets;
+            tunnel_peer.needs_encryption = protection.cause.is_some();
             // The MTU of a relayed peer says nothing about its direct path.
-            let mtu = if tunnel_peer.pair == Pair::Direct {
+            let mtu = if tunnel_peer.device == TunnelDevice::Direct {
                 underlay.findings.transit_mtu(&peer.name)
             } else {
                 None
             };
-            self.add_transit_routes(peer, &tunnel_peer, state, mtu);
+            self.add_transit_routes(peer, &tunnel_peer, mtu);
             self.tunnel_peers.insert(peer.name.clone(), tunnel_peer);
         }
         paths
@@ -266,6 +278,16 @@ impl Desired {
         // accepting its pods' packets on the uplink.
         if ways.is_detoured(cidr) {
             self.firewall.detoured.insert(cidr);
+        }
+        // During a handover, the peer may still or already send plain packets.
+        if ways.protection.handover.is_some() {
+            if ways.uplink_gateway(cidr).is_some() {
+                self.firewall.detoured.insert(cidr);
+            } else if let Some(vtep) = ways.vtep {
+                // The entry keeps the VXLAN device in existence.
+                let fdb = &mut self.devices[vtep.device].fdb;
+                fdb.insert(peer.vtep_mac.into(), vtep.address);
+            }
         }
         let nexthop = match self.choose_nexthop(cidr, ways) {
             Ok(nexthop) => nexthop,
@@ -289,7 +311,7 @@ impl Desired {
         );
     }
 
-    /// The nexthop for a pod CIDR: WireGuard if it is usable, else the uplink, else VXLAN. For
+    /// The nexthop for a pod CIDR: WireGuard if the pair uses it, else the uplink, else VXLAN. For
     /// VXLAN, this adds the FDB entry and the neighbour.
     fn choose_nexthop(
         &mut self,
@@ -329,6 +351,12 @@ impl Desired {
                 interface: Interface::Tunnel(device),
             });
         }
+        if ways.protection.cause.is_some() && ways.protection.sends_encrypted() {
+            return Err(NoPath(match ways.vtep {
+                Some(_) => NO_RELAY.to_owned(),
+                None => missing_family(&underlay.endpoints),
+            }));
+        }
         if let Some(gateway) = ways.uplink_gateway(cidr) {
             return Ok(PeerNexthop {
                 gateway,
@@ -357,22 +385,13 @@ impl Desired {
 
     /// Adds routes with this MTU to the transit addresses that are reached through the peer's
     /// direct tunnel.
-    fn add_transit_routes(
-        &mut self,
-        node: &Node,
-        peer: &TunnelPeer,
-        state: &TunnelState,
-        mtu: Option<u32>,
-    ) {
-        if peer.transit_ips.is_empty() {
+    fn add_transit_routes(&mut self, node: &Node, peer: &TunnelPeer, mtu: Option<u32>) {
+        if peer.transit_ips.is_empty() || peer.endpoint(TunnelDevice::Direct).is_none() {
             return;
         }
-        let Some(device) = state.device(Pair::Direct, peer) else {
-            return;
-        };
         let nexthop = PeerNexthop {
             gateway: vtep_gateway(node.vtep_mac.into()).into(),
-            interface: Interface::Tunnel(device),
+            interface: Interface::Tunnel(TunnelDevice::Direct),
         };
         let id = self.add_nexthop(&node.name, "transit", nexthop);
         for range in &peer.transit_ips {
@@ -418,6 +437,7 @@ struct PossiblePaths<'a> {
     peer: &'a Node,
     underlay: &'a Underlay,
     config: &'a Config,
+    protection: &'a Protection,
     /// The peer's VXLAN endpoint, or `None` if the two nodes share no address family.
     vtep: Option<Vtep>,
     /// The WireGuard device that carries the packets; `None` if they are not encrypted.
@@ -436,13 +456,12 @@ impl PossiblePaths<'_> {
     }
 
     /// The [endpoint](Self::endpoint) for `cidr`, if pod packets may be sent there unencapsulated:
-    /// encryption isn't required, and the address isn't a NAT router's.
+    /// the pair allows plain packets, and the address isn't a NAT router's.
     fn plain_endpoint(&self, cidr: IpNetwork) -> Option<IpAddr> {
-        if self.config.encryption == Encryption::Required {
-            return None;
-        }
-        self.endpoint(cidr)
-            .filter(|ip| !self.underlay.findings.translated.contains(ip))
+        self.endpoint(cidr).filter(|ip| {
+            self.protection.plain_endpoints.contains(ip)
+                && !self.underlay.findings.translated.contains(ip)
+        })
     }
 
     /// Whether probes found that the direct path to this underlay address loses packets.
@@ -498,9 +517,7 @@ impl PossiblePaths<'_> {
                     .and_then(|endpoint| underlay.path_mtu(endpoint));
                 Some(path_mtu.map_or(overlay_mtu, |mtu| mtu.min(overlay_mtu)))
             }
-            Interface::Tunnel(device) if device.pair == Pair::Relayed => {
-                Some(underlay.relayed_mtu())
-            }
+            Interface::Tunnel(TunnelDevice::Relayed) => Some(underlay.relayed_mtu()),
             Interface::Tunnel(_) => underlay.tunnel_path_mtu(self.tunnel_endpoint?),
             Interface::Vxlan(_) => underlay.overlay_path_mtu(self.vtep?.address),
         }
@@ -510,23 +527,11 @@ impl PossiblePaths<'_> {
     fn interface_mtu(&self, interface: Interface) -> u32 {
         let overlay_mtu = self.underlay.overlay_mtu();
         match interface {
-            Interface::Uplink | Interface::Tunnel(_) => overlay_mtu,
+            Interface::Uplink => overlay_mtu,
+            Interface::Tunnel(_) => overlay_mtu.min(self.underlay.tunnel_mtu()),
             Interface::Vxlan(device) => overlay_mtu.min(self.underlay.device_mtu(device)),
         }
     }
-}
-
-/// Returns the WireGuard device to use for a peer, and the peer's key on that device. If encryption
-/// is optional, returns `None` until the first handshake.
-fn usable_tunnel(
-    state: &TunnelState,
-    peer: &TunnelPeer,
-    config: &Config,
-) -> Option<(TunnelDevice, PublicKey)> {
-    let device = state.device(peer.pair, peer)?;
-    let is_usable =
-        config.encryption == Encryption::Required || state.is_established(device, &peer.keys);
-    is_usable.then(|| (device, device.public_key(&peer.keys)))
 }
 
 /// Returns a reason if routing the peer's `cidr` would divert some of this node's own addresses.

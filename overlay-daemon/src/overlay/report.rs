@@ -11,7 +11,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use super::detours::Detours;
 use super::plan::Peers;
 use super::underlay::{ProbeFindings, Underlay};
-use super::wireguard::devices::OwnKeys;
+use super::wireguard::devices::OwnKey;
 use super::wireguard::encryption::TunnelSummary;
 use crate::membership::sites::Transit;
 
@@ -38,8 +38,8 @@ pub struct ReconcilerInput {
     /// `None` if the cluster has no relays.
     pub transit: Option<Arc<Transit>>,
     pub detours: Arc<Detours>,
-    /// The keys of this node's WireGuard devices; `None` if encryption is off.
-    pub tunnel_keys: Option<OwnKeys>,
+    /// The key of this node's WireGuard devices; `None` if it has no tunnels.
+    pub tunnel_key: Option<OwnKey>,
 }
 
 /// The result of the passes so far.
@@ -51,8 +51,10 @@ pub struct OverlayReport {
     pub known_addresses: KnownAddresses,
     /// How each peer is reached, by name.
     pub peers: Arc<Peers>,
-    /// The WireGuard devices in the last pass; `None` if encryption is off.
+    /// The WireGuard devices in the last pass; `None` if the node has no tunnels.
     pub tunnels: Option<TunnelSummary>,
+    /// Whether a peer needs encryption.
+    pub has_untrusted_peers: bool,
     /// What prevented the last pass from reaching the desired state.
     pub problems: Vec<Problem>,
     /// See [`Underlay::small_mtu`].

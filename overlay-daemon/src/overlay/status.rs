@@ -2,12 +2,13 @@
 
 use itertools::Itertools;
 use node_api::Severity;
-use node_api::status::{About, Peer, PeerPath, PeerState, Status, Warning};
+use node_api::status::{About, Peer, PeerPath, PeerState, Status, TrustState, Warning};
 
 use super::OverlayReport;
 use super::plan::{Path, PeerPaths};
 use super::underlay::Underlay;
 use super::wireguard::counters::TunnelCounters;
+use super::wireguard::demand::MissingTunnels;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Metrics, State};
 use crate::membership::source::Outage;
@@ -87,12 +88,17 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         status.underlay = Some(underlay.name.clone());
         status.vpn = underlay.vpn.as_ref().map(|vpn| vpn.name.clone());
         status.endpoints.clone_from(&underlay.endpoints);
+        status.trust = Some(TrustState {
+            networks: underlay.trust.networks.clone(),
+            exposure: underlay.trust.exposure.map(|cause| cause.to_string()),
+            obstacle: state.watch::<MissingTunnels>().borrow().0.clone(),
+        });
     }
     status.mtu = report.underlay.as_ref().map(Underlay::overlay_mtu);
     status.encryption = report
         .tunnels
         .as_ref()
-        .map(|tunnels| counters.encryption_state(state, tunnels.own_keys, tunnels.keys_hash));
+        .map(|tunnels| counters.encryption_state(tunnels));
     status.passes = report.passes;
     status.writes = report.writes;
     let changes = report.changes.iter();
@@ -133,6 +139,8 @@ fn peer(paths: &PeerPaths, liveness: PeerLiveness, counters: &TunnelCounters) ->
         reason: paths.problem.clone(),
         is_direct_path_filtered: paths.is_filtered,
         tunnel: paths.tunnel.map(|tunnel| counters.tunnel(tunnel)),
+        encryption_reason: paths.encryption_cause.map(|cause| cause.to_string()),
+        pending_encryption: paths.pending_encryption,
         ..Peer::default()
     }
 }

@@ -9,14 +9,15 @@ use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::sysctl::Tree;
 use netlink::{Handle, RouteFilter};
-use node_api::config::{Config, Encryption, MembershipKind, Routing};
-use node_api::names::{DEVICES, PROTOCOL};
+use node_api::config::{Config, MembershipKind, Routing};
+use node_api::names::{DEVICES, PROTOCOL, TUNNEL};
+use node_api::trust::{AddressPair, Trust};
 use node_api::{KnownAddresses, Node, Problem};
 use tracing::debug;
 
 use super::confinement::Confinement;
 use super::uplink;
-use super::wireguard::pairs::Pair;
+use super::wireguard::handovers::Handovers;
 use super::wireguard::state::TunnelState;
 use crate::system::vpn::Vpn;
 
@@ -43,8 +44,10 @@ pub struct Underlay {
     /// Whether IPv6 is enabled on each VXLAN device.
     pub is_ipv6_enabled: [bool; 2],
     pub findings: Arc<ProbeFindings>,
-    /// The state of the WireGuard devices; `None` if encryption is off.
+    pub trust: Trust,
+    /// The state of the WireGuard devices; `None` if the node has no tunnels.
     pub tunnels: Option<Arc<TunnelState>>,
+    pub handovers: Arc<Handovers>,
 }
 
 /// Peer underlay addresses that need special handling.
@@ -123,8 +126,8 @@ impl Underlay {
     }
 
     /// Chooses the uplink as [`uplink`] describes, and reads its properties. The VXLAN port, the
-    /// findings and the state of the tunnels get defaults, which the reconciler replaces before it
-    /// plans.
+    /// findings, the state of the tunnels and the handovers get defaults, which the reconciler
+    /// replaces before it plans.
     pub(super) fn select(
         handle: &mut Handle,
         config: &Config,
@@ -155,7 +158,10 @@ impl Underlay {
             Some(vpn) => Confinement::read(handle, config, vpn.ranges())?,
             None => None,
         };
+        let vpn_ranges = vpn.as_ref().map(Vpn::ranges).unwrap_or_default();
         Ok(Self {
+            trust: Trust::new(config, &endpoints, &vpn_ranges),
+            handovers: Arc::default(),
             vpn,
             confinement,
             index: link.index,
@@ -167,17 +173,20 @@ impl Underlay {
             uses_vxlan: config.routing != Routing::Native,
             is_ipv6_enabled: DEVICES.map(|device| is_ipv6_enabled(config, device)),
             findings: Arc::default(),
-            tunnels: (config.encryption != Encryption::Off).then(Arc::default),
+            tunnels: config.has_tunnels().then(Arc::default),
         })
     }
 
-    /// The pod MTU in bytes. This is the WireGuard devices' MTU if encryption is on, otherwise the
-    /// first VXLAN device's (which is higher), or the uplink's if neither is used.
+    /// The pod MTU in bytes. This is the WireGuard devices' MTU on an exposed node, otherwise the
+    /// first VXLAN device's (which is higher), or the uplink's if neither is used. A trusting node
+    /// keeps its MTU when it gains an encrypted peer.
     pub fn overlay_mtu(&self) -> u32 {
-        match self.tunnels {
-            Some(_) => self.tunnel_mtu(),
-            None if self.uses_vxlan => self.device_mtu(0),
-            None => self.mtu,
+        if self.tunnels.is_some() && !self.trust.is_trusting() {
+            self.tunnel_mtu()
+        } else if self.uses_vxlan {
+            self.device_mtu(0)
+        } else {
+            self.mtu
         }
     }
 
@@ -241,13 +250,17 @@ impl Underlay {
         self.is_ipv6_enabled.get(device) == Some(&true) && self.device_mtu(device) >= MIN_IPV6_MTU
     }
 
-    /// Whether both WireGuard devices for direct packets can have IPv6 addresses.
+    /// Whether the WireGuard device for direct packets can have IPv6 addresses.
     pub fn tunnels_have_ipv6(&self, config: &Config) -> bool {
-        self.tunnel_mtu() >= MIN_IPV6_MTU
-            && Pair::Direct
-                .devices()
-                .iter()
-                .all(|device| is_ipv6_enabled(config, device.name()))
+        self.tunnel_mtu() >= MIN_IPV6_MTU && is_ipv6_enabled(config, TUNNEL)
+    }
+
+    /// The addresses between which the packets to a peer's `vtep` travel.
+    pub fn addresses_for(&self, vtep: Vtep) -> AddressPair {
+        AddressPair {
+            own: self.endpoints[vtep.device],
+            peer: vtep.address,
+        }
     }
 
     /// Returns the peer's underlay address to use for VXLAN, plus its other address if both nodes

@@ -1,28 +1,28 @@
 //! Encrypts the overlay with WireGuard: manages the devices and keys, and blocks unencrypted
 //! packets.
 //!
-//! The *barriers* are the routes and the nftables table that drop unencrypted packets when
-//! encryption is required. When it isn't, applying the barriers removes any that an earlier
-//! configuration left behind.
+//! [`node_api::trust`] decides which peers need encryption; the others are *plain*. The *barriers*
+//! are the routes and the nftables table that drop the unencrypted packets of the former.
 
 pub(super) mod counters;
+pub mod demand;
 pub mod devices;
 pub(super) mod encryption;
 pub mod fail_closed;
 mod first_handshakes;
+pub mod handovers;
 pub(super) mod ingress_record;
 pub mod keys;
-pub mod pairs;
-mod removals;
 mod silent_peers;
 pub mod state;
+pub mod tunnel_device;
 
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Router, extract};
 use netlink::Handle;
 use node_api::Problem;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Encryption, MembershipKind};
 use node_api::status::Status;
 use tokio::sync::mpsc::error::TrySendError;
 use tracing::warn;
@@ -31,59 +31,43 @@ use self::keys::RotateKey;
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Metrics, State};
 
-produces!(super::Overlay: Option<Encryption>, Option<devices::OwnKeys>, Option<encryption::TunnelSummary>, counters::TunnelCounters, RotateKey);
+produces!(super::Overlay: Option<devices::OwnKey>, counters::TunnelCounters, demand::MissingTunnels, RotateKey);
 
-/// Sets up the barriers first. Then, if encryption is on, publishes the keys and starts the tasks
-/// for counters, silent peers and key rotation.
+/// Sets up the barriers first. Then, if the node has tunnels, publishes the key and starts the
+/// tasks for counters, silent peers and key rotation.
 pub(super) fn start(context: &mut Context) -> Result<(), Error> {
-    if let Err(error) = fail_closed::apply_at_start(&context.config) {
-        if context.config.encryption == Encryption::Required {
-            return Err(Error::Host(error.into()));
-        }
-        warn!(%error, "cannot remove the rules that block unencrypted packets");
-    }
-    check_kernel(&mut context.config).map_err(Error::Configuration)?;
     let config = context.config.clone();
     let state = context.state.clone();
-    let Some(own) = keys::load_keys(&config)? else {
+    let is_required = config.encryption == Encryption::Required;
+    if let Err(error) = fail_closed::apply_at_start(&config) {
+        if is_required {
+            return Err(Error::Host(error.into()));
+        }
+        // The reconciler tries again, and reports a failure that persists.
+        warn!(%error, "cannot update the rules that block unencrypted packets");
+    }
+    if !is_required {
+        context.spawn_endless(demand::run(config.clone(), state.clone()));
+    } else if !demand::has_wireguard() {
+        let problem = Problem::new("\"encryption\"", demand::NO_WIREGUARD).with_remedy(
+            "run `modprobe wireguard`, or use a kernel with CONFIG_WIREGUARD (Linux 5.6 or later)",
+        );
+        return Err(Error::Configuration(problem));
+    }
+    if !config.has_tunnels() {
         return Ok(());
-    };
-    keys::publish(&state, &own);
-    state.output().send_replace(Some(config.encryption));
+    }
+    keys::publish(&state, &keys::load_key(&config)?);
     context.spawn_endless(counters::run(state.output()));
     // This task watches hidden nodes, which only exist in clusters with relays.
-    if config.relayed_ports().is_some() {
+    if config.relayed_port().is_some() {
         context.spawn_endless(silent_peers::run(state.clone()));
     }
     // With a static `nodes_file`, peers cannot learn a new key from this node.
     if config.membership != MembershipKind::Static {
         let commands = state.open_queue(1);
-        context.spawn_endless(keys::replace_keys(config, state, own, commands));
+        context.spawn_endless(keys::replace_keys(config, state, commands));
     }
-    Ok(())
-}
-
-/// Checks that the kernel supports WireGuard. Without it, `encryption = "preferred"` is changed to
-/// `"off"`.
-///
-/// # Errors
-/// If encryption is required, but not supported.
-fn check_kernel(config: &mut Config) -> Result<(), Problem> {
-    if config.encryption == Encryption::Off {
-        return Ok(());
-    }
-    let supported = Handle::new().and_then(|mut handle| handle.supports_link_kind("wireguard"));
-    if supported? {
-        return Ok(());
-    }
-    let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard").with_remedy(
-        "run `modprobe wireguard`, or use a kernel with CONFIG_WIREGUARD (Linux 5.6 or later)",
-    );
-    if config.encryption == Encryption::Required {
-        return Err(problem);
-    }
-    warn!("{problem}: packets are not encrypted");
-    config.encryption = Encryption::Off;
     Ok(())
 }
 
@@ -120,15 +104,8 @@ async fn rotate_key(extract::State(state): extract::State<State>) -> StatusCode 
 }
 
 /// Deletes the devices, and then the barriers, so that no packet is sent unencrypted in between.
-pub(super) fn cleanup(config: &Config, cleanup: &mut Cleanup) {
-    let devices = Handle::new().and_then(|mut handle| devices::delete(&mut handle));
+pub(super) fn cleanup(cleanup: &mut Cleanup) {
+    let devices = Handle::new().and_then(|mut handle| devices::delete_all(&mut handle));
     cleanup.record("WireGuard devices", devices);
-    let open = Config {
-        encryption: Encryption::Off,
-        ..config.clone()
-    };
-    cleanup.record(
-        "barriers for unencrypted packets",
-        fail_closed::apply_at_start(&open),
-    );
+    cleanup.record("barriers for unencrypted packets", fail_closed::remove());
 }

@@ -2,7 +2,8 @@
 //!
 //! - `schedule` decides when a pass is due
 //! - `inbox` and `kernel_events` wake the thread
-//! - `passes` compares and writes, with `changes` and `vxlan_port`, unless the node is on `standby`
+//! - `passes` compares and writes, with `changes`, `untrusted` and `vxlan_port`, unless the node is
+//!   on `standby`
 //! - `reporter` publishes the results
 
 mod changes;
@@ -14,6 +15,7 @@ mod schedule;
 mod standby;
 #[cfg(test)]
 mod tests;
+mod untrusted;
 mod vxlan_port;
 
 use std::time::{Duration, Instant};

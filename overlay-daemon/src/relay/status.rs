@@ -30,7 +30,6 @@ pub(super) fn fill(state: &State, status: &mut Status) {
     let Some(transit) = &tunnels.transit else {
         return;
     };
-    let is_rotating = tunnels.has_rotating_peer || tunnels.own_keys.is_rotating();
     for (name, peer) in &mut status.peers {
         let Some(node) = transit.peers.get(name) else {
             continue;
@@ -40,14 +39,8 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         };
         let cause = if !transit.share_family(transit.own.id, node.id) {
             RelayCause::Families
-        } else if let Some(cause) = causes.by_peer.get(&node.id) {
-            *cause
-        } else if is_rotating {
-            // The probes have chosen no relay, but the overlay gives two hidden nodes one during a
-            // key rotation.
-            RelayCause::KeyRotation
         } else {
-            RelayCause::default()
+            causes.by_peer.get(&node.id).copied().unwrap_or_default()
         };
         let relay = paths.relay.and_then(|relay| transit.relays.get(&relay));
         let dialed = if node.is_hidden { "this node" } else { name };
@@ -81,9 +74,6 @@ fn reason(cause: RelayCause, port: u16, dialed: &str) -> String {
         }
         RelayCause::Families => "one node has only IPv4, and the other only IPv6".into(),
         RelayCause::SmallMtu => "the direct path has a smaller MTU, and loses large packets".into(),
-        RelayCause::KeyRotation => {
-            "both nodes are behind NAT, and one replaces its WireGuard key".into()
-        }
     }
 }
 

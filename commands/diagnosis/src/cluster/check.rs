@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 use node_api::channel::summary::{Losses, Summary};
-use node_api::config::{Config, Encryption, Routing};
+use node_api::config::{Config, Routing};
 use node_api::status::Status;
 use serde::Serialize;
 
@@ -85,11 +85,8 @@ pub fn check(status: &Status, config: &Config, nodes: &[Node]) -> Connectivity {
 /// The UDP port for tunnelled traffic between segments, or `None` if routers carry the traffic
 /// natively.
 fn tunnel_port(config: &Config) -> Option<u16> {
-    match (config.encryption, config.routing) {
-        (Encryption::Preferred | Encryption::Required, _) => Some(config.wireguard_port),
-        (Encryption::Off, Routing::Native) => None,
-        (Encryption::Off, Routing::Auto | Routing::Vxlan) => Some(config.vxlan_port),
-    }
+    let vxlan_port = (config.routing != Routing::Native).then_some(config.vxlan_port);
+    config.tunnel_port().or(vxlan_port)
 }
 
 /// The pod CIDRs of this node and its peers, keyed by node name.

@@ -5,14 +5,12 @@
 use itertools::Itertools;
 use node_api::config::{Encryption, MembershipKind};
 use node_api::names::PROTOCOL;
-use node_api::status::PeerPath;
 use node_host::tables::ENCRYPTION_TABLE;
 use overlay_daemon::inspect;
 use overlay_daemon::inspect::key_age_days;
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::exposure::has_plain_public_traffic;
 
 const SUBJECT: &str = "this node";
 const RESTORED: &str = "heddle status: a running daemon restores it within a second";
@@ -20,18 +18,8 @@ const RESTORED: &str = "heddle status: a running daemon restores it within a sec
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems = Vec::new();
     match context.config.encryption {
-        Encryption::Off => {
-            if !has_plain_public_traffic(context.config, context.daemon_status()) {
-                return None;
-            }
-            problems.push(NodeProblem::warning(
-                SUBJECT,
-                "traffic between public addresses is unencrypted, so others can read and forge the containers' traffic",
-                "run `heddle config set encryption preferred` on all nodes, then the same command with `required`; for a new cluster, use `heddle init --encrypt`",
-            ));
-            return Some(problems);
-        }
-        Encryption::Preferred => problems.extend(unencrypted_peers(context)),
+        Encryption::Auto if !context.config.has_tunnels() => return None,
+        Encryption::Auto => problems.extend(unencrypted_peers(context)),
         Encryption::Required => {
             // Both the table and the routes must exist, because each is the safety net for the
             // other.
@@ -51,7 +39,7 @@ fn unencrypted_peers(context: &Context) -> Option<NodeProblem> {
         .daemon_status()?
         .peers
         .iter()
-        .filter(|(_, peer)| !matches!(peer.path, PeerPath::Wireguard | PeerPath::None))
+        .filter(|(_, peer)| peer.pending_encryption.is_some())
         .map(|(name, _)| name)
         .join(", ");
     if names.is_empty() {

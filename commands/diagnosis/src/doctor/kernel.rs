@@ -137,12 +137,7 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
             Severity::Error,
             "the daemon does not start",
         ),
-        Encryption::Preferred => add(
-            features::WIREGUARD,
-            Severity::Warning,
-            "packets are not encrypted",
-        ),
-        Encryption::Off => {}
+        Encryption::Auto => {}
     }
     add(
         features::CONNTRACK_NETLINK,

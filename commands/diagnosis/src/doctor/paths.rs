@@ -156,11 +156,9 @@ fn relayed(name: &str, relay: &Relay) -> NodeProblem {
             NodeProblem::warning(name, text, "open this port and the next one on the path")
         }
         RelayCause::SmallMtu => NodeProblem::warning(name, text, RAISE_MTU),
-        RelayCause::Untested
-        | RelayCause::Nat
-        | RelayCause::RandomNat
-        | RelayCause::Families
-        | RelayCause::KeyRotation => NodeProblem::ok(name, text),
+        RelayCause::Untested | RelayCause::Nat | RelayCause::RandomNat | RelayCause::Families => {
+            NodeProblem::ok(name, text)
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! What else the operator has to do after a setting has changed.
 
-use node_api::config::{Config, Encryption, SettingKey};
+use node_api::config::{Config, SettingKey};
 use overlay_daemon::commands::CLUSTER_KEYS;
 
 pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'static str> {
@@ -10,9 +10,6 @@ pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'stati
         return is_shared.then_some("`heddle join` takes this setting from the cluster instead");
     }
     Some(match name {
-        "encryption" if new.encryption == Encryption::Preferred => {
-            "set the same value on all other hosts. To finish turning encryption on, wait until `heddle peers` shows the path wireguard everywhere, then set \"required\""
-        }
         "routing" => {
             "set the same value on all other hosts. While the values differ, traffic within a LAN can stop for 25 s, unless all hosts have uplink_source in disabled_guards"
         }

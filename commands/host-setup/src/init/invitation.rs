@@ -37,9 +37,8 @@ pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
         ),
     };
     let encryption = match (config.encryption, vpn) {
-        (Encryption::Off, Some(vpn)) => &format!("relies on the VPN {vpn} for encryption"),
-        (Encryption::Off, None) => "is not encrypted (see the \"encryption\" setting)",
-        (Encryption::Preferred, _) => "is encrypted if both nodes have encryption on",
+        (Encryption::Auto, Some(vpn)) => &format!("relies on the VPN {vpn} for encryption"),
+        (Encryption::Auto, None) => "is encrypted unless both nodes are in a trusted network",
         (Encryption::Required, _) => "is encrypted",
     };
     // Only openings without `from` are for other nodes. The rest are for pod addresses.

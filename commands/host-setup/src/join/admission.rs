@@ -48,7 +48,8 @@ pub fn keep_encryption(own: &Config, admission: &mut Admission) {
     let Some(offered) = admission.settings.get(ENCRYPTION).cloned() else {
         return;
     };
-    let is_sufficient = |level: Encryption| level >= own.encryption;
+    let is_sufficient =
+        |level: Encryption| level == Encryption::Required || level == own.encryption;
     if !offered.clone().try_into().is_ok_and(is_sufficient) {
         admission.settings.remove(ENCRYPTION);
         print_error(&format!(

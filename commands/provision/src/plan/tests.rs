@@ -39,7 +39,7 @@ fn apply(facts: &mut Facts, word: &str) {
             some(&mut facts.cluster).standing = serde_json::from_value(value.into()).unwrap()
         }
         "etcd" => some(&mut facts.cluster).membership = MembershipKind::Etcd,
-        "encrypted" => some(&mut facts.cluster).encryption = Encryption::Required,
+        "encrypted" => some(&mut facts.cluster).encryption = EncryptionMode::Required,
         "hidden" => some(&mut facts.cluster).hidden = true,
         "public" => some(&mut facts.cluster).public_address = Some(value.into()),
         "unconfigured" => facts.cluster = None,
@@ -71,7 +71,7 @@ fn make_member(facts: &mut Facts) {
         standing: Some(MembershipState::Member),
         key_fingerprints: vec!["a".into()],
         cidrs: cidrs("10.32.0.0/12"),
-        encryption: Encryption::Off,
+        encryption: EncryptionMode::Off,
         public_address: None,
         hidden: false,
     });

@@ -3,7 +3,8 @@
 
 use cli_common::output::{counted, label, readiness, wrapped_line};
 use node_api::Severity;
-use node_api::config::{Encryption, MembershipKind};
+use node_api::config::MembershipKind;
+use node_api::status::EncryptionMode;
 use node_api::status::{PeerState, Status};
 
 /// Three lines: the verdict with its label, the state of encryption, and the next command.
@@ -85,7 +86,7 @@ fn encryption(status: &Status) -> String {
     let mode = status
         .encryption
         .as_ref()
-        .map_or(Encryption::Off, |state| state.mode);
+        .map_or(EncryptionMode::Off, |state| state.mode);
     let all = status.peers.len();
     // A peer has a `tunnel` only if its packets pass WireGuard.
     let encrypted = status
@@ -95,17 +96,17 @@ fn encryption(status: &Status) -> String {
         .count();
     let plain_peers = format!("{} of {}", all - encrypted, counted(all, "peer"));
     match (mode, &status.vpn) {
-        (Encryption::Off, None) => "traffic between nodes is not encrypted".to_owned(),
-        (Encryption::Off, Some(vpn)) => {
+        (EncryptionMode::Off, None) => "traffic between nodes is not encrypted".to_owned(),
+        (EncryptionMode::Off, Some(vpn)) => {
             format!("traffic between nodes relies on the VPN {vpn} for encryption")
         }
-        (Encryption::Preferred, None) if encrypted < all => {
+        (EncryptionMode::Preferred, None) if encrypted < all => {
             format!("traffic is not encrypted to {plain_peers}")
         }
-        (Encryption::Preferred, Some(vpn)) if encrypted < all => {
+        (EncryptionMode::Preferred, Some(vpn)) if encrypted < all => {
             format!("traffic to {plain_peers} relies on the VPN {vpn} for encryption")
         }
-        (Encryption::Preferred | Encryption::Required, _) => {
+        (EncryptionMode::Preferred | EncryptionMode::Required, _) => {
             "traffic between nodes is encrypted with WireGuard".to_owned()
         }
     }
@@ -162,7 +163,7 @@ mod tests {
     fn preferred_encryption_counts_the_peers_without_it() {
         let mut status = with_peer(PeerState::Established);
         status.encryption = Some(EncryptionState {
-            mode: Encryption::Preferred,
+            mode: EncryptionMode::Preferred,
             public_key: String::new(),
             received_bytes: 0,
             sent_bytes: 0,

@@ -63,8 +63,7 @@ impl Config {
         if self.membership == MembershipKind::Gossip {
             ports.push(("gossip_port", self.gossip_port));
         }
-        let wireguard = self.wireguard_ports().into_iter();
-        ports.extend(wireguard.map(|port| ("wireguard_port", port)));
+        ports.extend(self.tunnel_port().map(|port| ("wireguard_port", port)));
         ports
     }
 }

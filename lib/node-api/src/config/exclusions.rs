@@ -36,10 +36,10 @@ pub struct Setting {
 pub const EXCLUSIONS: &[Exclusion] = &[
     Exclusion {
         key: "encryption",
-        setting: ENCRYPTION,
+        setting: REQUIRED_ENCRYPTION,
         excludes: ETCD,
         cause: r#""membership" is "etcd", where nodes do not publish WireGuard keys"#,
-        remedy: r#"use another membership source, or "off""#,
+        remedy: r#"use another membership source, or "auto""#,
     },
     Exclusion {
         key: "encryption",
@@ -53,7 +53,7 @@ pub const EXCLUSIONS: &[Exclusion] = &[
         setting: REQUIRED_ENCRYPTION,
         excludes: PREVIOUS_DEVICES,
         cause: r#""previous_devices" contains overlays that do not encrypt"#,
-        remedy: r#"set "encryption" to "preferred" until the migration is complete"#,
+        remedy: r#"set "encryption" to "auto" until the migration is complete"#,
     },
     Exclusion {
         key: "public_address",
@@ -84,12 +84,9 @@ pub const EXCLUSIONS: &[Exclusion] = &[
             text: r#"`public_address = "none"`"#,
             condition: Key("public_address", Is("none")),
         },
-        excludes: Setting {
-            text: r#"`encryption` other than `"required"`"#,
-            condition: Key("encryption", IsNot("required")),
-        },
-        cause: r#"it is "none", but only WireGuard passes NAT without a forwarded port"#,
-        remedy: r#"set "encryption" to "required" on all nodes"#,
+        excludes: MULTICAST,
+        cause: r#"it is "none", which requires WireGuard, but "multicast" is true, and multicast is not encrypted"#,
+        remedy: r#"set "multicast" to false"#,
     },
     Exclusion {
         key: "network_policy",
@@ -138,9 +135,9 @@ pub const EXCLUSIONS: &[Exclusion] = &[
     Exclusion {
         key: "load_balancer.egress",
         setting: EGRESS,
-        excludes: ENCRYPTION,
-        cause: r#"it is true, but "encryption" is not "off", and packets reach the holder of an egress address unencrypted"#,
-        remedy: r#"set "load_balancer.egress" to false, or set "encryption" to "off""#,
+        excludes: REQUIRED_ENCRYPTION,
+        cause: r#"it is true, but "encryption" is "required", and packets reach the holder of an egress address unencrypted"#,
+        remedy: r#"set "load_balancer.egress" to false, or set "encryption" to "auto""#,
     },
     Exclusion {
         key: "load_balancer.egress",
@@ -215,9 +212,9 @@ pub const EXCLUSIONS: &[Exclusion] = &[
     Exclusion {
         key: "multicast",
         setting: MULTICAST,
-        excludes: ENCRYPTION,
-        cause: r#"it is true, but "encryption" is not "off", and multicast is not encrypted"#,
-        remedy: r#"set "multicast" to false, or set "encryption" to "off""#,
+        excludes: REQUIRED_ENCRYPTION,
+        cause: r#"it is true, but "encryption" is "required", and multicast is not encrypted"#,
+        remedy: r#"set "multicast" to false, or set "encryption" to "auto""#,
     },
     Exclusion {
         key: "multicast",
@@ -278,10 +275,6 @@ pub const EXCLUSIONS: &[Exclusion] = &[
 const NO_API_SERVER: &str =
     r#"Services come from the API server, but "membership" is not "kubernetes""#;
 
-const ENCRYPTION: Setting = Setting {
-    text: r#"`encryption` other than `"off"`"#,
-    condition: Key("encryption", IsNot("off")),
-};
 const REQUIRED_ENCRYPTION: Setting = Setting {
     text: r#"`encryption = "required"`"#,
     condition: Key("encryption", Is("required")),

@@ -5,6 +5,8 @@
 //! - 0.1.0 had other names for two keys and for two values. They remain valid in the environment,
 //!   and `heddle config check` prints them for the scripts that read its output.
 //! - `heddle join` of 0.4.0 did not mark a `node_name` that it had generated.
+//! - Up to 0.6.0, `encryption` could be `"off"` or `"preferred"`. These values stay in the file,
+//!   because that release cannot read `"auto"`: see [`encryption_overrides`].
 
 use std::path::Path;
 
@@ -47,6 +49,19 @@ pub(super) fn migrate(text: &str, file: &Path) -> Result<String, Problem> {
         assignment.mark(&mut text, GENERATED);
     }
     Ok(text)
+}
+
+/// The settings, as TOML, that a former value of `encryption` stands for. `written` has the merged
+/// values of all sources. With `"preferred"`, a LAN was encrypted too, and it stays so until the
+/// operator lists trusted networks.
+pub(super) fn encryption_overrides(written: &serde_json::Value) -> Option<&'static str> {
+    match written["encryption"].as_str()? {
+        "preferred" if written["trusted_networks"].is_null() => {
+            Some("encryption = 'auto'\ntrusted_networks = []")
+        }
+        "off" | "preferred" => Some("encryption = 'auto'"),
+        _ => None,
+    }
 }
 
 /// Saved output of `heddle config check` has both names. The former one then becomes a comment.

@@ -27,16 +27,15 @@ impl Config {
         if port == 0 {
             return Err(invalid(KEY, "0 is not a valid port", "write 1 to 65535"));
         }
-        let wireguard = self.wireguard_ports().into_iter();
         let mut others = [
             ("vxlan_port", Some(self.vxlan_port)),
             ("gossip_port", Some(self.gossip_port)),
             ("probe_port", Some(self.probe_port)),
             ("metrics_port", self.metrics_port),
             ("http", self.http.map(|address| address.port())),
+            ("wireguard_port", self.tunnel_port()),
         ]
-        .into_iter()
-        .chain(wireguard.map(|port| ("wireguard_port", Some(port))));
+        .into_iter();
         match others.find(|(_, other)| *other == Some(port)) {
             Some((other, _)) => {
                 let cause = format!("{port} is also used for \"{other}\"");

@@ -17,6 +17,9 @@ use super::{Config, Encryption, MembershipKind};
 use crate::view::is_host;
 use crate::{Problem, overlap};
 
+/// The distance from `wireguard_port` to the port for relayed packets. Peers rely on it.
+pub const RELAYED_PORT_OFFSET: u16 = 2;
+
 /// Where hosts of other sites reach a node behind NAT.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -82,36 +85,35 @@ impl fmt::Display for PublicAddress {
 }
 
 impl Config {
-    /// The UDP ports of the WireGuard devices for relayed packets; `None` if the cluster has no
-    /// relays. A configuration that uses these ports or the transit addresses for something else is
-    /// still valid, but disables relays.
-    pub fn relayed_ports(&self) -> Option<[u16; 2]> {
-        // The two ports for direct packets come first.
-        let ports = [
-            self.wireguard_port.checked_add(2)?,
-            self.wireguard_port.checked_add(3)?,
-        ];
+    /// The UDP port of the WireGuard device for relayed packets; `None` if this node has no tunnels
+    /// or the cluster cannot have relays.
+    pub fn relayed_port(&self) -> Option<u16> {
+        let is_in_use = self.has_tunnels() && self.supports_relays();
+        is_in_use.then(|| self.wireguard_port + RELAYED_PORT_OFFSET)
+    }
+
+    /// Whether nodes with this configuration can use relays once they have tunnels. A configuration
+    /// that uses the relayed port or the transit addresses for something else is still valid.
+    pub fn supports_relays(&self) -> bool {
         let others = [
             self.vxlan_port,
             self.gossip_port,
             self.probe_port,
             self.names_port,
         ];
-        let has_relays = self.membership == MembershipKind::Gossip
-            && self.encryption == Encryption::Required
-            && !ports.iter().any(|port| others.contains(port))
+        let port = self.wireguard_port.checked_add(RELAYED_PORT_OFFSET);
+        self.membership == MembershipKind::Gossip
+            && port.is_some_and(|port| !others.contains(&port))
             && !self
                 .cluster_cidrs
                 .iter()
-                .any(|range| overlap(*range, TRANSIT_PREFIX));
-        has_relays.then_some(ports)
+                .any(|range| overlap(*range, TRANSIT_PREFIX))
     }
 
     /// The UDP ports that a router has to forward to a node with a public address.
     pub fn public_ports(&self) -> Vec<u16> {
-        let mut ports = vec![self.gossip_port];
-        ports.extend(self.wireguard_ports());
-        // VXLAN carries only unencrypted packets, so it isn't needed if encryption is required.
+        let mut ports = vec![self.gossip_port, self.wireguard_port];
+        // The router may connect two trusted networks.
         if self.encryption != Encryption::Required {
             ports.push(self.vxlan_port);
         }
@@ -130,9 +132,9 @@ impl Config {
                     "write the address of this node's router",
                 ))
             }
-            Some(PublicAddress::Hidden) if self.relayed_ports().is_none() => {
+            Some(PublicAddress::Hidden) if !self.supports_relays() => {
                 let cause = format!(
-                    r#""none" requires relays, which use the three ports after "wireguard_port" and {}"#,
+                    r#""none" requires relays, which use the second port after "wireguard_port" and {}"#,
                     TRANSIT_PREFIX
                 );
                 Err(invalid(KEY, cause, "give the other keys other values"))

@@ -11,6 +11,7 @@ use toml::de::{DeTable, DeValue, Deserializer, Error};
 use super::Config;
 use super::environment::Variable;
 use super::messages::{Origin, syntax_error, value_error};
+use super::migration::encryption_overrides;
 use super::schema::Step;
 use crate::Problem;
 
@@ -33,6 +34,11 @@ pub(super) fn merge(
 
     // If this fails, so does the next step, which reports the error.
     let written = Value::deserialize(Deserializer::from(merged.clone())).unwrap_or_default();
+    if let Some(current) = encryption_overrides(&written) {
+        let current = DeTable::parse(current)
+            .map_err(|error| Problem::new("\"encryption\"", error.message()))?;
+        overlay(merged.get_mut(), current.into_inner());
+    }
     match serde_path_to_error::deserialize(Deserializer::from(merged)) {
         Ok(config) => Ok((config, written)),
         Err(error) => {

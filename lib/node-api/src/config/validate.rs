@@ -159,15 +159,7 @@ impl Config {
         ];
         // Check a feature's ports only if it is enabled. Otherwise its default port could
         // invalidate configurations that predate the feature.
-        if let [first, second] = self.wireguard_ports()[..] {
-            // The second port has wrapped around to 0 if the first is 65535.
-            if second == 0 || ports.iter().any(|(_, port)| *port == second) {
-                let cause =
-                    format!("the port after {first} is used as well, but it is not available");
-                return Err(invalid("wireguard_port", cause, "write another port"));
-            }
-            ports.push(("wireguard_port", first));
-        }
+        ports.extend(self.tunnel_port().map(|port| ("wireguard_port", port)));
         for (index, (key, port)) in ports.iter().enumerate() {
             if *port == 0 {
                 return Err(invalid(key, "0 is not a valid port", "write 1 to 65535"));

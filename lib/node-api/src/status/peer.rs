@@ -40,6 +40,13 @@ pub struct Peer {
     pub unreachable_endpoint: Option<IpAddr>,
     /// The encrypted connection; null if packets to this peer are not encrypted.
     pub tunnel: Option<Tunnel>,
+    /// Why packets to this peer must be encrypted. Omitted if both nodes trust the path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption_reason: Option<String>,
+    /// Set while the pair stays unencrypted until its first handshake: what that is waiting for.
+    /// Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_encryption: Option<PendingEncryption>,
     /// Whether the peer is hidden: behind NAT, and unable to accept incoming connections.
     pub is_hidden: bool,
     /// The relay that carries the packets; null if they travel directly.
@@ -54,6 +61,19 @@ pub struct Peer {
     /// With `ipv6_problem`: whether IPv6 has worked since the daemon started. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub has_had_ipv6: Option<bool>,
+}
+
+/// What keeps an unencrypted pair from switching to WireGuard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum PendingEncryption {
+    /// This node runs no WireGuard.
+    OwnKey,
+    /// The peer publishes no key.
+    PeerKey,
+    /// Both nodes have keys, but no handshake has succeeded.
+    Handshake,
 }
 
 /// The relay to a peer.
@@ -75,6 +95,7 @@ pub struct Relay {
 pub enum RelayCause {
     /// The direct path has not been tested yet.
     #[default]
+    #[serde(alias = "key_rotation")]
     Untested,
     /// Both nodes are hidden behind NAT, and no packet has made it through their routers.
     Nat,
@@ -85,8 +106,6 @@ pub enum RelayCause {
     Blocked,
     /// Only small packets get through.
     SmallMtu,
-    /// Both nodes are hidden behind NAT, and one is rotating its WireGuard key.
-    KeyRotation,
     /// One node has only IPv4 on the underlay, and the other only IPv6.
     Families,
 }

@@ -7,14 +7,14 @@ use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::config::{BgpPeer, Encryption, PeerAddress};
+use crate::config::{BgpPeer, Config, Encryption, PeerAddress};
 
 /// The encryption of packets between pods.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct EncryptionState {
-    /// The value of `encryption`.
-    pub mode: Encryption,
+    /// Which traffic WireGuard carries.
+    pub mode: EncryptionMode,
     /// This node's public key.
     pub public_key: String,
     /// Received bytes.
@@ -28,6 +28,42 @@ pub struct EncryptionState {
     /// Changes with the key of any node, and with relays. Events are derived from it.
     #[serde(skip)]
     pub keys_hash: u64,
+}
+
+/// Which traffic WireGuard carries on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum EncryptionMode {
+    /// None: `encryption` is `"auto"`, and the node runs no WireGuard.
+    Off,
+    /// The traffic to the peers that need it: `encryption` is `"auto"`.
+    Preferred,
+    /// All: `encryption` is `"required"`.
+    Required,
+}
+
+impl EncryptionMode {
+    pub fn of(config: &Config) -> Self {
+        match config.encryption {
+            Encryption::Required => Self::Required,
+            Encryption::Auto if config.has_tunnels() => Self::Preferred,
+            Encryption::Auto => Self::Off,
+        }
+    }
+}
+
+/// Where this node may send unencrypted packets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+pub struct TrustState {
+    /// The value of `trusted_networks`, or its default on this node.
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
+    pub networks: Vec<IpNetwork>,
+    /// Why the traffic to every peer must be encrypted; null if that depends on the peer.
+    pub exposure: Option<String>,
+    /// Why this node runs no WireGuard although it needs it; null otherwise.
+    pub obstacle: Option<String>,
 }
 
 /// The state of the fast path.

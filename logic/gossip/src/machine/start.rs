@@ -208,6 +208,7 @@ fn first_record(
             vtep_mac: settings.vtep_mac,
             pod_cidrs: settings.pod_cidrs.clone(),
             tunnel_keys: settings.tunnel_keys,
+            is_trusting: false,
         },
         address: gossip_address(settings, NodeId::of(key)),
         instance: state.instance,

@@ -37,6 +37,7 @@ fn record() -> impl Strategy<Value = Record> {
             vtep_mac,
             pod_cidrs,
             tunnel_keys: None,
+            is_trusting: false,
         });
     let slot = proptest::option::of(prop_oneof![Just(u32::MAX), 0..20_u32]);
     let numbers = (number(), number(), any::<u32>(), number());

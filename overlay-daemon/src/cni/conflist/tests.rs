@@ -44,10 +44,9 @@ fn encrypted_nodes_leave_the_ingress_qdisc_to_other_plugins() {
     let own = json!({"type": "heddle-tuning"});
     for (encryption, fast_path, plugin, expected) in [
         (Encryption::Required, FastPath::Auto, &limit, false),
-        (Encryption::Preferred, FastPath::Auto, &limit, false),
         (Encryption::Required, FastPath::Auto, &own, true),
         (Encryption::Required, FastPath::On, &limit, true),
-        (Encryption::Off, FastPath::Auto, &limit, true),
+        (Encryption::Auto, FastPath::Auto, &limit, true),
     ] {
         let configured = vec![plugin.as_object().unwrap().clone()];
         let appended = json!({"plugins": [plugin]});

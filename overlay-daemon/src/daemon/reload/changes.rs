@@ -54,12 +54,8 @@ const ELECTORS: Harm = Harm {
     remedy: "change them with `heddle electors set`",
 };
 const ENCRYPTION: Harm = Harm {
-    reason: "the other nodes do not all use the same path",
-    remedy: "set it to \"preferred\" on all nodes first, and wait until `heddle peers` shows the path wireguard",
-};
-const RELAYS: Harm = Harm {
-    reason: "relays and nodes behind NAT need \"required\"",
-    remedy: "give these nodes a direct path first",
+    reason: "the traffic to some peers is not encrypted yet",
+    remedy: "set \"trusted_networks\" to [] first, and wait until `heddle peers` shows the path wireguard",
 };
 const NO_WIREGUARD: Harm = Harm {
     reason: "this kernel has no WireGuard",
@@ -144,6 +140,8 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
         // Running containers stay connected whatever these are set to.
         previous_devices: _,
         key_rotation_days: _,
+        trusted_networks: _,
+        has_automatic_tunnels: _,
         fast_path: _,
         automatic_electors: _,
         quarantine_seconds: _,
@@ -225,21 +223,12 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
     refuse!(vxlan_port, SHARED, uses_vxlan);
     refuse!(wireguard_port, SHARED, uses(PeerPath::Wireguard));
 
-    let mut peers = usage.peers.iter();
-    let has_relays = peers.any(|peer| peer.is_hidden || peer.relay.is_some());
-    // Without going through "preferred", this node and a peer would use different paths. So only
-    // accept "required" once every peer that has a path is reached through WireGuard.
-    let skips_preferred = match (old.encryption, *encryption) {
-        (Encryption::Required, Encryption::Off) => has_peers,
-        (_, Encryption::Required) => {
-            let mut paths = usage.peers.iter().map(|peer| peer.path);
-            paths.any(|path| !matches!(path, PeerPath::Wireguard | PeerPath::None))
-        }
-        _ => false,
-    };
+    // Unlike a change of `trusted_networks`, "required" ends a plain path at once.
+    let mut paths = usage.peers.iter().map(|peer| peer.path);
+    let has_plain_peers = paths.any(|path| !matches!(path, PeerPath::Wireguard | PeerPath::None));
+    let is_required = *encryption == Encryption::Required;
     refuse!(encryption, NO_WIREGUARD, usage.lacks_wireguard);
-    refuse!(encryption, RELAYS, has_relays);
-    refuse!(encryption, ENCRYPTION, skips_preferred);
+    refuse!(encryption, ENCRYPTION, is_required && has_plain_peers);
 
     let is_native = *routing == Routing::Native;
     refuse!(routing, SHARED, uses_routers);

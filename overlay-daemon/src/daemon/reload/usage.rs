@@ -15,6 +15,7 @@ use tracing::debug;
 use crate::core::State;
 use crate::membership::source::AppliedGossip;
 use crate::overlay::underlay::Underlay;
+use crate::overlay::wireguard::demand::has_wireguard;
 
 /// What a configuration change could disrupt. Anything that can't be read counts as a reason to
 /// refuse.
@@ -97,15 +98,6 @@ fn nodes_file_content(config: &Config) -> Option<Vec<u8>> {
     files::read_up_to(&config.nodes_file, Limit::Nodes)
         .inspect_err(|error| debug!(%error, "cannot read \"nodes_file\""))
         .ok()
-}
-
-/// Whether the kernel is known to support WireGuard.
-fn has_wireguard() -> bool {
-    let supported = Handle::new().and_then(|mut handle| handle.supports_link_kind("wireguard"));
-    supported.unwrap_or_else(|error| {
-        debug!(%error, "cannot find out whether the kernel has WireGuard");
-        false
-    })
 }
 
 /// Whether a peer may still be working, that is, it isn't known to be unreachable, down or failed.

@@ -155,6 +155,7 @@ impl EtcdRecords {
             let pod_cidrs = claims.remove(&(name.as_str(), record.instance.as_str()));
             nodes.push(Arc::new(Node {
                 tunnel_keys: None,
+                is_trusting: false,
                 name: name.clone(),
                 endpoints: record.endpoints.clone(),
                 vtep_mac: vtep_mac(name),

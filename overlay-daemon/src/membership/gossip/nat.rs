@@ -27,10 +27,10 @@ pub(super) fn destination(
 ) -> Option<SocketAddr> {
     let on_lane = |id: NodeId, lane: &Lane| SocketAddr::new(id.address(*lane), to.port());
     // The state machine does not choose a transit address's lane, so fill it in here.
-    // `relayed_ports` is `None` without relays.
+    // `relayed_port` is `None` without relays.
     if let Some((_, id)) = transit::split(to.ip()) {
         return config
-            .relayed_ports()
+            .relayed_port()
             .map(|_| on_lane(id, lanes.get(&id).unwrap_or(&Lane::DIRECT)));
     }
     if lanes.is_empty() {

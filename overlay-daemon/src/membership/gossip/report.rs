@@ -88,9 +88,9 @@ pub(super) fn membership(
         now,
         &mut membership,
     );
-    // Only a cluster with relays has `relayed_ports`. This step needs the peers, so it is last.
+    // Only a cluster with relays has `relayed_port`. This step needs the peers, so it is last.
     membership.transit = config
-        .relayed_ports()
+        .relayed_port()
         .map(|_| Arc::new(nat::transit(gossip, &electors, &membership)));
     membership
 }

@@ -111,6 +111,7 @@ impl NodeData {
                 pod_cidrs: pod_cidrs(object),
                 endpoints,
                 tunnel_keys: annotation(WIREGUARD_KEYS).and_then(|keys| decode_keys(&keys)),
+                is_trusting: false,
             }),
             addresses,
             invalid,

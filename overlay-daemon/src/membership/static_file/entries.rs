@@ -106,10 +106,8 @@ impl NodeEntry {
         Ok(Node {
             // Both WireGuard devices of a node have the same key except during a rotation, which a
             // file does not support.
-            tunnel_keys: key.transpose()?.map(|key| TunnelKeys {
-                keys: [key, key],
-                uses_second: false,
-            }),
+            tunnel_keys: key.transpose()?.map(TunnelKeys::new),
+            is_trusting: false,
             vtep_mac: vtep_mac(&self.name),
             endpoints: endpoints.try_collect()?,
             pod_cidrs: pod_cidrs.try_collect()?,

@@ -183,6 +183,7 @@ fn node(number: u8) -> Node {
         vtep_mac: [number; 6],
         pod_cidrs: vec![cidr(number)],
         tunnel_keys: None,
+        is_trusting: false,
     }
 }
 

@@ -59,7 +59,7 @@ impl Firewall {
     /// Adds the rules that drop datagrams from pods to this node's guarded ports.
     fn add_receiver_rules(&self, rules: &mut FirewallRules) {
         // Accept early the WireGuard packets that no rule below would drop.
-        for &port in &self.tunnel_ports {
+        if let Some(port) = self.tunnel_port {
             let addresses = self.pod_ranges().iter().copied().map(Expr::surely_avoids);
             let of_hosts = addresses
                 .fold(Expr::source_port(port, Op::Equal), Expr::then)

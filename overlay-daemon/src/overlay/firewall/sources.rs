@@ -1,7 +1,7 @@
 //! The `vxlan_source` and `uplink_source` guards, and the rules that exempt VXLAN packets from
 //! connection tracking.
 //!
-//! VXLAN packets are only accepted from peers, and only on the interface that leads to the peer.
+//! VXLAN packets are only accepted from plain peers, and only on the interface that leads to the peer.
 //! Packets with a pod's source address are only accepted on the uplink if the route to that pod
 //! uses the uplink. The number of rules doesn't grow with the number of peers or pods.
 //!
@@ -60,8 +60,7 @@ impl Firewall {
                 .then(self.on_uplink())
                 .then(from_peer(IpFamily::of(own)))
                 .then(Expr::destination_address(own));
-            let has_encryption = !self.tunnel_ports.is_empty();
-            let chain = if has_encryption {
+            let chain = if self.tunnel_port.is_some() {
                 UNUSUAL
             } else {
                 SOURCE_CHECK
@@ -70,9 +69,12 @@ impl Firewall {
         }
         let ports = [self.vxlan_port, self.probe_port].map(Expr::destination_port);
         let forged = self.cluster_cidrs.iter().map(|cidr| {
-            Expr::may_come_from(*cidr)
-                .then(self.on_uplink())
-                .then(Expr::return_route_missing())
+            let from_pods = Expr::may_come_from(*cidr).then(self.on_uplink());
+            if self.is_uplink_untrusted {
+                from_pods
+            } else {
+                from_pods.then(Expr::return_route_missing())
+            }
         });
         for packets in ports.into_iter().chain(forged) {
             rules.add(SOURCE_CHECK, packets, Expr::goto(UNUSUAL));
@@ -109,6 +111,12 @@ impl Firewall {
         for cidr in &self.cluster_cidrs {
             let forged = Expr::source(*cidr, Op::Equal).then(Expr::return_route_missing());
             rules.add(FROM_UPLINK, forged, Expr::jump(FORGED));
+            if self.is_uplink_untrusted {
+                // The default route lets an address that belongs to no node pass the check above.
+                let inside =
+                    Expr::source(*cidr, Op::Equal).then(Expr::destination(*cidr, Op::Equal));
+                rules.add(FROM_UPLINK, inside, Expr::jump(FORGED));
+            }
         }
         rules.add(FROM_UPLINK, Expr::default(), Expr::accept());
         // Direct-path probes arrive on the uplink while the routes still use VXLAN. The `detoured`
@@ -116,12 +124,6 @@ impl Firewall {
         let test = self.direct_test().then(Expr::destination_is_local());
         rules.add(FORGED, test, Expr::accept());
         rules.add(FORGED, Expr::default(), Expr::jump(detoured::CHAIN));
-        if self.is_encryption_optional {
-            // A peer in the same layer 2 segment sends unencrypted packets until it has completed a
-            // handshake too.
-            let early = Expr::return_route_uses_prefix(TUNNEL);
-            rules.add(FORGED, early, Expr::accept());
-        }
         rules.drop(FORGED, Expr::default(), Guard::UplinkSource);
     }
 

@@ -114,6 +114,10 @@ impl Desired {
             self.firewall.detoured.remove(cidr);
         }
         self.tunnel_peers.remove(&peer.name);
+        self.untrusted_subnets.remove(&peer.name);
+        for device in &mut self.devices {
+            device.fdb.remove(&peer.vtep_mac.into());
+        }
         let paths = self.peers.remove(peer.name.as_str()).unwrap_or_default();
         for cidr in paths.cidrs() {
             let Some(route) = self.routes.remove(cidr) else {
@@ -124,9 +128,7 @@ impl Desired {
                 continue;
             };
             if let Interface::Vxlan(number) = nexthop.interface {
-                let device = &mut self.devices[number];
-                device.neighbours.remove(&nexthop.gateway);
-                device.fdb.remove(&peer.vtep_mac.into());
+                self.devices[number].neighbours.remove(&nexthop.gateway);
             }
         }
     }

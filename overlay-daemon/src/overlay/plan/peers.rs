@@ -8,8 +8,10 @@ use std::sync::Arc;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::wireguard::PublicKey;
+use node_api::status::PendingEncryption;
+use node_api::trust::EncryptionCause;
 
-use crate::overlay::wireguard::pairs::TunnelDevice;
+use crate::overlay::wireguard::tunnel_device::TunnelDevice;
 
 /// The peers by name. Entries are shared between copies of the map, because the reconciler
 /// publishes a copy on every change.
@@ -48,6 +50,10 @@ pub struct PeerPaths {
     /// The WireGuard device that carries the packets, and the peer's key; `None` if they are not
     /// encrypted.
     pub tunnel: Option<(TunnelDevice, PublicKey)>,
+    /// `None` if both nodes trust the path.
+    pub encryption_cause: Option<EncryptionCause>,
+    /// Set while a pair that needs encryption stays plain until its first handshake.
+    pub pending_encryption: Option<PendingEncryption>,
     /// The relay that carries the packets.
     pub relay: Option<gossip::NodeId>,
 }

@@ -1,6 +1,10 @@
 //! Nodes whose underlay addresses have different families.
 
+use node_api::trust::Trust;
+
 use super::*;
+
+mod encryption;
 use crate::overlay::underlay::{ProbeFindings, UplinkRoute};
 
 const V4: [&str; 3] = ["192.0.1.11", "192.0.2.12", "192.0.2.13"];
@@ -18,6 +22,7 @@ fn node(number: usize, endpoints: &[&str]) -> Node {
             format!("fd32:0:0:{number}::/64").parse().unwrap(),
         ],
         tunnel_keys: None,
+        is_trusting: false,
     }
 }
 
@@ -34,7 +39,9 @@ fn underlay(own: &Node) -> Underlay {
         confinement: None,
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),
+        trust: Trust::everywhere(),
         tunnels: None,
+        handovers: Default::default(),
     }
 }
 
@@ -189,95 +196,4 @@ fn native_routes_lead_to_the_router_and_have_the_mtu_of_the_uplink() {
             .unwrap()
             .contains("no route through eth0 to an IPv6 address")
     );
-}
-
-/// The path to a peer with keys, for this configuration and after handshakes on these devices.
-fn path_with(
-    encryption: Encryption,
-    established: &[usize],
-    uses_second: bool,
-) -> Option<Interface> {
-    let own = node(1, &[V4[0]]);
-    let keys = node_api::TunnelKeys {
-        keys: [[1; 32], [2; 32]],
-        uses_second,
-    };
-    let peer = Node {
-        tunnel_keys: Some(keys),
-        ..node(2, &[V4[1]])
-    };
-    let mut state = TunnelState {
-        has_ipv6: true,
-        ..TunnelState::default()
-    };
-    for device in established {
-        state.established[*device].insert(keys.keys[*device]);
-    }
-    let mut underlay = underlay(&own);
-    underlay.tunnels = Some(state.into());
-    let config = Config {
-        encryption,
-        ..Config::default()
-    };
-    let view = View::new([peer.clone()], &[]);
-    let desired = plan(&view, &own, &underlay, &config);
-    assert_eq!(desired.tunnel_peers["n2"].pod_cidrs.len(), 2);
-    let route = desired.routes.get(&peer.pod_cidrs[0])?;
-    Some(desired.nexthops[&route.nexthop].interface)
-}
-
-#[test]
-fn packets_are_encrypted_after_a_handshake() {
-    use Encryption::{Preferred, Required};
-    use Interface::{Tunnel, Vxlan};
-    let [first, second] = Pair::Direct.devices().map(Tunnel);
-    for (encryption, established, uses_second, expected) in [
-        (Preferred, &[][..], false, Vxlan(0)),
-        (Preferred, &[0], false, first),
-        (Preferred, &[0], true, first),
-        (Preferred, &[0, 1], true, second),
-        (Required, &[], false, first),
-        (Required, &[1], false, second),
-        (Required, &[0, 1], false, first),
-        (Required, &[], true, second),
-    ] {
-        let path = path_with(encryption, established, uses_second);
-        assert_eq!(path, Some(expected), "{encryption:?} {established:?}");
-    }
-}
-
-#[test]
-fn a_peer_without_a_key_is_not_reached_if_encryption_is_required() {
-    let own = node(1, &[V4[0]]);
-    let peer = node(2, &[V4[1]]);
-    let config = Config {
-        encryption: Encryption::Required,
-        ..Config::default()
-    };
-    let new = Node {
-        pod_cidrs: Vec::new(),
-        ..node(3, &[])
-    };
-    let view = View::new([peer, new], &[]);
-    let mut underlay = underlay(&own);
-    underlay.tunnels = Some(Default::default());
-    let desired = plan(&view, &own, &underlay, &config);
-    assert!(desired.routes.is_empty() && desired.devices[0].fdb.is_empty());
-    assert_eq!(desired.peers["n2"].problem.as_deref(), Some(MISSING_KEY));
-    assert_eq!(desired.peers["n3"].problem, None);
-}
-
-#[test]
-fn a_peer_with_the_key_of_this_node_is_rejected() {
-    let own = node(1, &[V4[0]]);
-    let state = TunnelState::default();
-    let peer = Node {
-        tunnel_keys: Some(state.own),
-        ..node(2, &[V4[1]])
-    };
-    let mut underlay = underlay(&own);
-    underlay.tunnels = Some(state.into());
-    let desired = plan_of(&underlay, &own, &[&peer]);
-    assert!(desired.routes.is_empty() && desired.tunnel_peers.is_empty());
-    assert_eq!(desired.peers["n2"].problem.as_deref(), Some(COPIED_KEY));
 }

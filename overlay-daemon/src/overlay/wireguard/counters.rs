@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use netlink::wireguard::{self, Peer, PublicKey};
 use netlink::{Handle, nft};
-use node_api::TunnelKeys;
-use node_api::config::Encryption;
 use node_api::names::TUNNELS;
 use node_api::status::{EncryptionState, Tunnel};
 use node_api::tunnel_keys::encode_key;
@@ -16,9 +14,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::core::State;
+use crate::overlay::wireguard::encryption::TunnelSummary;
 use crate::overlay::wireguard::fail_closed;
-use crate::overlay::wireguard::pairs::{Pair, TunnelDevice};
+use crate::overlay::wireguard::tunnel_device::TunnelDevice;
 use crate::system::clocks::wall_time;
 
 const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -29,7 +27,7 @@ const READ_INTERVAL_PER_PEER: Duration = Duration::from_millis(30);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TunnelCounters {
     /// The peers of each device by public key.
-    peers: [BTreeMap<PublicKey, Peer>; 4],
+    peers: [BTreeMap<PublicKey, Peer>; 2],
     /// Dropped packets as (sent, received). See [`fail_closed::unencrypted_drops`].
     dropped: (u64, u64),
 }
@@ -46,28 +44,18 @@ impl TunnelCounters {
     }
 
     /// Builds the status document's encryption section.
-    pub fn encryption_state(
-        &self,
-        state: &State,
-        keys: TunnelKeys,
-        keys_hash: u64,
-    ) -> EncryptionState {
-        // Count only the direct pair, since relayed packets pass through it too.
-        let direct = Pair::Direct
-            .devices()
-            .map(|device| &self.peers[device.position()]);
-        let peers = || direct.into_iter().flat_map(BTreeMap::values);
+    pub fn encryption_state(&self, tunnels: &TunnelSummary) -> EncryptionState {
+        // Count only the direct device, since relayed packets pass through it too.
+        let peers = || self.peers[TunnelDevice::Direct.position()].values();
         let (dropped_sent, dropped_received) = self.dropped;
-        let key_in_use = &keys.keys[usize::from(keys.uses_second)];
-        let mode = *state.watch::<Option<Encryption>>().borrow();
         EncryptionState {
-            mode: mode.unwrap_or(Encryption::Off),
-            public_key: encode_key(key_in_use),
+            mode: tunnels.mode,
+            public_key: encode_key(&tunnels.own_key),
             received_bytes: peers().map(|peer| peer.received).sum(),
             sent_bytes: peers().map(|peer| peer.sent).sum(),
             dropped_sent,
             dropped_received,
-            keys_hash,
+            keys_hash: tunnels.keys_hash,
         }
     }
 }
@@ -82,7 +70,7 @@ pub(super) async fn run(out: watch::Sender<TunnelCounters>) -> Infallible {
             Ok(Err(error)) => debug!(%error, "cannot read the WireGuard devices"),
             Err(error) => debug!(%error, "reading the WireGuard devices was interrupted"),
         }
-        let count = out.borrow().peers[TunnelDevice::FIRST_DIRECT.position()].len();
+        let count = out.borrow().peers[TunnelDevice::Direct.position()].len();
         let peers = u32::try_from(count).unwrap_or(u32::MAX);
         sleep(MIN_READ_INTERVAL.max(READ_INTERVAL_PER_PEER * peers)).await;
     }

@@ -1,16 +1,11 @@
-//! Creates and configures the WireGuard devices. They come in pairs, so that one can carry the
-//! traffic while the other's key is replaced.
-//!
-//! Traffic to a peer moves to a device after that device's first handshake with the peer, which
-//! proves that both nodes know each other's keys.
+//! Creates and configures the WireGuard devices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use base::Protocol;
 use curve25519_dalek::MontgomeryPoint;
-use gossip::TunnelKeys;
 use ipnetwork::IpNetwork;
 use netlink::link::{self, Wireguard};
 use netlink::wireguard::{self, DeviceChange, DeviceConfig, Peer, PrivateKey, PublicKey};
@@ -24,42 +19,32 @@ use crate::overlay::stale::StaleObjects;
 use crate::overlay::sysctls;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
 use crate::overlay::wireguard::ingress_record::IngressRecord;
-use crate::overlay::wireguard::pairs::{Pair, TunnelDevice};
-use crate::overlay::wireguard::removals::Removals;
 use crate::overlay::wireguard::state::{Endpoint, TunnelPeer, TunnelState};
+use crate::overlay::wireguard::tunnel_device::TunnelDevice;
 use crate::system::ebpf::lacks_tcx;
 use crate::system::port_holder::port_holder;
 
 const KIND: &str = "wireguard";
-/// Some NAT routers drop a mapping after 30 s, and only the node behind the router can reopen it.
+/// NAT routers and stateful firewalls may forget a flow after 30 s. Only a packet from the inside
+/// reopens it, so both ends of a pair send keepalives.
 pub(super) const KEEPALIVE_SECONDS: u16 = 20;
+/// The devices on which the previous release rotates its keys.
+const SPARE_DEVICES: [&str; 2] = ["wg.heddle2", "wg.heddle4"];
 
-/// The private keys of this node's WireGuard devices.
+/// The private key of this node's WireGuard devices.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OwnKeys {
-    /// The key of each device; usually the same one.
-    pub private: [PrivateKey; 2],
-    /// See [`TunnelKeys::uses_second`].
-    pub uses_second: bool,
-}
+pub struct OwnKey(pub PrivateKey);
 
-impl OwnKeys {
-    pub fn public(&self) -> TunnelKeys {
-        TunnelKeys {
-            keys: self.private.each_ref().map(public_key),
-            uses_second: self.uses_second,
-        }
+impl OwnKey {
+    pub fn public(&self) -> PublicKey {
+        MontgomeryPoint::mul_base_clamped(self.0.0).to_bytes()
     }
-}
-
-fn public_key(private: &PrivateKey) -> PublicKey {
-    MontgomeryPoint::mul_base_clamped(private.0).to_bytes()
 }
 
 #[derive(Debug)]
 pub struct DesiredTunnels<'a> {
     pub config: &'a Config,
-    pub keys: &'a OwnKeys,
+    pub key: &'a OwnKey,
     /// The state on which the plan is based.
     pub state: &'a TunnelState,
     /// The peers by name.
@@ -67,42 +52,29 @@ pub struct DesiredTunnels<'a> {
     /// The devices' addresses. They match the VXLAN device's, so that peers see the same source
     /// address on either path.
     pub addresses: Option<&'a BTreeSet<IpNetwork>>,
-    /// The MTU in bytes of the devices for direct packets.
+    /// The MTU in bytes of the device for direct packets.
     pub mtu: u32,
-    /// The MTU in bytes of the devices for relayed packets.
+    /// The MTU in bytes of the device for relayed packets.
     pub relayed_mtu: u32,
     /// Whether to remove peers that aren't in `peers`.
     pub stale: StaleObjects,
 }
 
 impl DesiredTunnels<'_> {
-    /// A device's UDP port. The devices use consecutive ports, starting at the configured one.
-    fn port(&self, device: TunnelDevice) -> u16 {
-        self.config
-            .wireguard_port
-            .wrapping_add(device.position() as u16)
-    }
-
     fn mtu(&self, device: TunnelDevice) -> u32 {
-        match device.pair {
-            Pair::Direct => self.mtu,
-            Pair::Relayed => self.relayed_mtu,
+        match device {
+            TunnelDevice::Direct => self.mtu,
+            TunnelDevice::Relayed => self.relayed_mtu,
         }
     }
+}
 
-    /// The keepalive interval in seconds for a peer on `device`, or 0 for none. Only a hidden node
-    /// sends keepalives, to keep its router's NAT mapping open.
-    fn keepalive(&self, device: TunnelDevice, peer: &TunnelPeer) -> u16 {
-        let is_hidden = self
-            .state
-            .transit
-            .as_ref()
-            .is_some_and(|transit| transit.own.is_hidden);
-        if is_hidden && device.pair == Pair::Direct && self.state.needs(device, &peer.keys) {
-            KEEPALIVE_SECONDS
-        } else {
-            0
-        }
+/// The keepalive interval in seconds for a peer on `device`, or 0 for none.
+fn keepalive(device: TunnelDevice, peer: &TunnelPeer) -> u16 {
+    if device == TunnelDevice::Direct && peer.needs_encryption {
+        KEEPALIVE_SECONDS
+    } else {
+        0
     }
 }
 
@@ -110,12 +82,10 @@ impl DesiredTunnels<'_> {
 #[derive(Debug)]
 pub struct Tunnels {
     handle: wireguard::Handle,
-    observed: [Option<ObservedTunnel>; 4],
-    first_handshakes: [FirstHandshakes; 4],
-    removals: [Removals; 4],
-    removal_delay: Duration,
+    observed: [Option<ObservedTunnel>; 2],
+    first_handshakes: [FirstHandshakes; 2],
     /// For each device, why it isn't using its configured port, if it isn't.
-    port_conflicts: [Option<String>; 4],
+    port_conflicts: [Option<String>; 2],
 }
 
 #[derive(Debug)]
@@ -126,17 +96,15 @@ struct ObservedTunnel {
 }
 
 impl Tunnels {
-    /// Opens the WireGuard netlink socket. Stale peers are kept for `removal_delay`.
+    /// Opens the WireGuard netlink socket.
     ///
     /// # Errors
     /// If the kernel does not support WireGuard.
-    pub fn new(removal_delay: Duration) -> netlink::Result<Self> {
+    pub fn new() -> netlink::Result<Self> {
         Ok(Self {
             handle: wireguard::Handle::new()?,
             observed: Default::default(),
             first_handshakes: Default::default(),
-            removals: Default::default(),
-            removal_delay,
             port_conflicts: Default::default(),
         })
     }
@@ -168,7 +136,7 @@ impl Tunnels {
     }
 
     /// The interface indices; `None` for missing devices.
-    pub fn indices(&self) -> [Option<u32>; 4] {
+    pub fn indices(&self) -> [Option<u32>; 2] {
         let index = |observed: &Option<ObservedTunnel>| Some(observed.as_ref()?.link.index);
         self.observed.each_ref().map(index)
     }
@@ -178,16 +146,11 @@ impl Tunnels {
         self.port_conflicts.iter().flatten()
     }
 
-    /// When the next stale peer has to be removed.
-    pub fn next_removal(&self) -> Option<Instant> {
-        self.removals.iter().filter_map(Removals::deadline).min()
-    }
-
     /// Computes [`TunnelState::established`] as of the last [`Self::refresh`]. Handshakes on a
     /// device whose key is about to change don't count.
-    pub fn established(&self, own: &TunnelKeys) -> [BTreeSet<PublicKey>; 4] {
+    pub fn established(&self, own: PublicKey) -> [BTreeSet<PublicKey>; 2] {
         TunnelDevice::ALL.map(|device| match &self.observed[device.position()] {
-            Some(found) if found.device.public_key == Some(device.public_key(own)) => {
+            Some(found) if found.device.public_key == Some(own) => {
                 let peers = found.device.peers.iter();
                 peers
                     .filter(|(_, peer)| peer.last_handshake.is_some())
@@ -206,8 +169,8 @@ impl Tunnels {
     ) -> netlink::Result<usize> {
         let mut count = 0;
         for device in TunnelDevice::ALL {
-            // The devices for relayed packets are created when the first peer has a relay.
-            let is_unneeded = device.pair == Pair::Relayed
+            // The device for relayed packets is created when the first peer has a relay.
+            let is_unneeded = device == TunnelDevice::Relayed
                 && self.observed[device.position()].is_none()
                 && desired.peers.values().all(|peer| peer.relay.is_none());
             if is_unneeded {
@@ -267,8 +230,6 @@ impl Tunnels {
         let index = observed.link.index;
         let requests = link_changes(&observed, device, desired);
         let mut changes = changes(&observed.device, device, desired);
-        // The removal of a stale peer is held back for a while, because packets may still use it.
-        self.removals[device.position()].postpone(&mut changes, Instant::now(), self.removal_delay);
         // A first handshake fails if both nodes start it at the same time. Retry it by re-adding
         // the peer, in a pass that has no other changes.
         let handshakes = &mut self.first_handshakes[device.position()];
@@ -277,7 +238,7 @@ impl Tunnels {
         } else {
             handshakes.record(&changes, Instant::now());
         }
-        let has_new_port = self.set_port(device, &observed, desired.port(device))?;
+        let has_new_port = self.set_port(device, &observed, device.port(desired.config))?;
         self.observed[device.position()] = Some(observed);
         let count = usize::from(has_new_port) + requests.len() + changes.len();
         if !requests.is_empty() {
@@ -340,10 +301,19 @@ fn prepare_for_fast_path(route: &mut Handle, link: &Link) {
     }
 }
 
-/// Deletes any devices left over from an earlier configuration. Returns whether there were any.
-pub fn delete(route: &mut Handle) -> netlink::Result<bool> {
+/// Deletes all WireGuard devices. Returns whether there were any.
+pub fn delete_all(route: &mut Handle) -> netlink::Result<bool> {
+    delete(route, &[TUNNELS, SPARE_DEVICES].concat())
+}
+
+/// Deletes the devices that only the previous release uses.
+pub fn delete_spares(route: &mut Handle) -> netlink::Result<bool> {
+    delete(route, &SPARE_DEVICES)
+}
+
+fn delete(route: &mut Handle, names: &[&str]) -> netlink::Result<bool> {
     let mut requests = Vec::new();
-    for name in TUNNELS {
+    for name in names {
         let link = route.link(name)?;
         requests.extend(link.map(|link| link::delete(link.index)));
     }
@@ -369,7 +339,7 @@ fn link_changes(
         requests.push(link::set_up(index));
     }
     let mut wanted = desired.addresses.cloned().unwrap_or_default();
-    if device.pair == Pair::Direct {
+    if device == TunnelDevice::Direct {
         wanted.extend(desired.state.transit_addresses());
     }
     wanted.retain(|address| address.is_ipv4() || desired.state.has_ipv6);
@@ -391,16 +361,12 @@ fn changes(
     device: TunnelDevice,
     desired: &DesiredTunnels,
 ) -> Vec<DeviceChange> {
-    let DesiredTunnels {
-        keys, state, peers, ..
-    } = desired;
+    let DesiredTunnels { state, peers, .. } = desired;
     let mut changes = Vec::new();
     // If the device gets a new key, treat it as having no peers.
-    let gets_new_key = observed.public_key != Some(device.public_key(&state.own));
+    let gets_new_key = observed.public_key != Some(state.own);
     if gets_new_key {
-        changes.push(DeviceChange::SetKey(
-            keys.private[device.key.position()].clone(),
-        ));
+        changes.push(DeviceChange::SetKey(desired.key.0.clone()));
     }
     let mut wanted = BTreeSet::new();
     for peer in peers.values() {
@@ -408,7 +374,7 @@ fn changes(
         let Some(endpoint) = peer.endpoint(device) else {
             continue;
         };
-        let key = device.public_key(&peer.keys);
+        let key = peer.key;
         wanted.insert(key);
         let found = if gets_new_key {
             None
@@ -421,7 +387,7 @@ fn changes(
             // `Tunnels::set_port`.
             Endpoint::Host(ip) => current
                 .filter(|current| current.ip() == ip)
-                .or(Some(SocketAddr::new(ip, desired.port(device)))),
+                .or(Some(SocketAddr::new(ip, device.port(desired.config)))),
             // A hidden peer is reached at the source of its last packet. A hole-punching attempt
             // overrides that address. Once the attempt has succeeded, the punched address is only
             // the initial value.
@@ -429,17 +395,13 @@ fn changes(
             Endpoint::Attempt(address) => Some(address),
             Endpoint::Punched(address) => current.or(Some(address)),
         };
-        // A pair's second device only gets a peer during a key rotation, but the peer is kept up to
-        // date afterwards.
-        if found.is_some() || state.needs(device, &peer.keys) {
-            let settings = Peer {
-                endpoint,
-                allowed_ips: peer.allowed_ips(device),
-                keepalive: desired.keepalive(device, peer),
-                ..Peer::default()
-            };
-            changes.extend(peer_changes(key, found, settings));
-        }
+        let settings = Peer {
+            endpoint,
+            allowed_ips: peer.allowed_ips(device),
+            keepalive: keepalive(device, peer),
+            ..Peer::default()
+        };
+        changes.extend(peer_changes(key, found, settings));
     }
     if !gets_new_key && desired.stale == StaleObjects::Delete {
         let stale = observed.peers.keys().filter(|key| !wanted.contains(*key));
@@ -493,6 +455,8 @@ fn peer_changes(key: PublicKey, found: Option<&Peer>, wanted: Peer) -> Vec<Devic
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

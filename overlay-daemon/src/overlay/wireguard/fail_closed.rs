@@ -1,14 +1,21 @@
-//! Enforces `encryption = "required"` by dropping unencrypted pod traffic, whatever state the
-//! WireGuard devices, their routes and the daemon are in.
+//! Drops unencrypted pod traffic for the peers that need encryption, whatever state the WireGuard
+//! devices, their routes and the daemon are in.
 //!
-//! There are two independent barriers. Reject routes catch packets to the cluster CIDRs that match
-//! no peer's route. An nftables table drops pod packets on all interfaces except the pod bridge and
-//! the WireGuard devices. Both stay in place when the daemon exits.
+//! Reject routes catch the packets that match no peer's route. They also make the `uplink_source`
+//! guard refuse unencrypted packets from those addresses. With `encryption = "auto"`, they cover
+//! only the subnets of these peers, so that the host still reaches a site that overlaps the rest of
+//! the cluster CIDRs.
 //!
-//! The table also confines the transit addresses to the tunnels, and to the node ports that need
-//! them.
+//! With `"required"`, the routes cover the whole cluster CIDRs, and there is a second barrier: an
+//! nftables table drops pod packets on all interfaces except the pod bridge and the WireGuard
+//! devices. Both barriers stay in place when the daemon exits.
+//!
+//! In either mode, the table confines the transit addresses to the tunnels, and to the node ports
+//! that need them.
 //!
 //! A *prefilter* is a cheap rule that lets most packets skip the full checks.
+
+use std::collections::BTreeSet;
 
 use gossip::transit;
 use ipnetwork::IpNetwork;
@@ -19,6 +26,7 @@ use node_api::names::{BARRIER_METRIC, TUNNEL};
 use node_host::tables::ENCRYPTION_TABLE;
 use tracing::info;
 
+use super::handovers::UntrustedPeers;
 use crate::nft::{KernelTable, ManagedTable};
 use crate::overlay::reject_routes;
 use crate::overlay::rule_comment::rule_comment;
@@ -34,30 +42,25 @@ const RECEIVED: &str = "received";
 const TRANSIT: &str = "transit";
 const LOOPBACK: &str = "lo";
 
-/// Like [`apply`], but opens its own handles. Used at daemon startup and when no daemon is running.
+/// Writes the barriers for the peers that the last daemon knew, and removes those that the
+/// configuration does not need. Returns whether anything changed.
 pub fn apply_at_start(config: &Config) -> netlink::Result<bool> {
+    let subnets = UntrustedPeers::load(config).subnets;
+    let has_changed_routes = apply_routes(&mut Handle::new()?, config, &subnets)?;
     let mut table = KernelTable::unmonitored(ENCRYPTION_TABLE)?;
-    apply(&mut Handle::new()?, &mut table, config)
+    let has_changed_rules = apply_rules(&mut table, config)?;
+    Ok(has_changed_routes || has_changed_rules)
 }
 
-/// Creates the barriers if encryption is required, and removes them otherwise. Returns whether
-/// anything changed.
-pub fn apply(
-    route: &mut Handle,
-    table: &mut impl ManagedTable,
-    config: &Config,
-) -> netlink::Result<bool> {
-    let has_changed_routes = apply_routes(route, config)?;
-    let has_changed_rules = apply_rules(table, config)?;
-    let has_changed = has_changed_routes || has_changed_rules;
-    if has_changed {
-        let is_required = config.encryption == Encryption::Required;
-        info!(
-            is_required,
-            "updated the rules that block unencrypted packets"
-        );
-    }
-    Ok(has_changed)
+/// Removes all barriers. Returns whether there were any.
+pub fn remove() -> netlink::Result<bool> {
+    let routes = reject_routes::replace(&mut Handle::new()?, &[], BARRIER_METRIC)?;
+    let had_table = KernelTable::unmonitored(ENCRYPTION_TABLE)?.delete()?;
+    Ok(routes > 0 || had_table)
+}
+
+pub(super) fn needs_table(config: &Config) -> bool {
+    config.encryption == Encryption::Required || config.relayed_port().is_some()
 }
 
 /// Returns how many unencrypted packets the nftables table has dropped since it was created, as
@@ -70,52 +73,66 @@ pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
     Ok((count(SENT)?, count(RECEIVED)?))
 }
 
-/// Writes or removes the routes that reject unencrypted packets. Returns whether anything changed.
-fn apply_routes(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
-    let is_required = config.encryption == Encryption::Required;
-    let mut cidrs = if is_required {
-        config.cluster_cidrs.clone()
-    } else {
-        Vec::new()
+/// Writes or removes the routes that reject unencrypted packets. `subnets` belong to the peers that
+/// need encryption. Returns whether anything changed.
+pub(super) fn apply_routes(
+    route: &mut Handle,
+    config: &Config,
+    subnets: &BTreeSet<IpNetwork>,
+) -> netlink::Result<bool> {
+    let mut cidrs = match config.encryption {
+        Encryption::Required => config.cluster_cidrs.clone(),
+        Encryption::Auto => subnets.iter().copied().collect(),
     };
-    // A kernel without IPv6 rejects this route, but can't send to transit addresses either. If the
-    // check itself fails, try the route anyway and let that report any error.
-    let has_ipv6 = std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true);
-    if has_ipv6 && config.relayed_ports().is_some() {
-        cidrs.push(transit::PREFIX);
+    cidrs.extend(config.relayed_port().map(|_| transit::PREFIX));
+    // A kernel without IPv6 rejects such routes, but can't send to their addresses either. If the
+    // check itself fails, try the routes anyway and let that report any error.
+    if !std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true) {
+        cidrs.retain(IpNetwork::is_ipv4);
     }
-    let changed_routes = reject_routes::replace(route, &cidrs, BARRIER_METRIC)?;
-    Ok(changed_routes > 0)
+    let count = reject_routes::replace(route, &cidrs, BARRIER_METRIC)?;
+    if count > 0 {
+        info!(count, "updated the routes that block unencrypted packets");
+    }
+    Ok(count > 0)
 }
 
-/// Writes or removes the table that drops unencrypted packets. Returns whether anything changed.
-fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Result<bool> {
-    if config.encryption != Encryption::Required {
-        return table.delete();
+/// Writes or removes the table. Returns whether anything changed.
+pub fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Result<bool> {
+    let has_changed = if needs_table(config) {
+        !table.is_intact() && table.verify_or_replace(|transaction| fill(transaction, config))?
+    } else {
+        table.delete()?
+    };
+    if has_changed {
+        info!("updated the rules that block unencrypted packets");
     }
-    if table.is_intact() {
-        return Ok(false);
-    }
-    table.verify_or_replace(|transaction| fill(transaction, config))
+    Ok(has_changed)
 }
 
 fn fill(transaction: &mut Transaction, config: &Config) {
-    transaction.add_base_chain(POSTROUTING, Hook::LAST_POSTROUTING);
+    // A base chain costs time even if it is empty.
+    if config.encryption == Encryption::Required {
+        transaction.add_base_chain(POSTROUTING, Hook::LAST_POSTROUTING);
+    }
     transaction.add_base_chain(PREROUTING, Hook::EARLY_RAW_PREROUTING);
     for chain in [TO_PODS, FROM_PODS, SENT, RECEIVED] {
         transaction.add_regular_chain(chain);
     }
-    if config.relayed_ports().is_some() {
+    if config.relayed_port().is_some() {
         transaction.add_regular_chain(TRANSIT);
     }
-    let rules = rules(config);
+    let rules = match config.encryption {
+        Encryption::Required => rules(config),
+        Encryption::Auto => [transit_prefilters(config), transit_rules(config)].concat(),
+    };
     let comment = rule_comment(&rules);
     for (chain, rule) in rules {
         transaction.add_rule(chain, rule, Some(&comment));
     }
 }
 
-/// All rules of the table with their chains, in order.
+/// All rules for required encryption with their chains, in order.
 fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
@@ -180,34 +197,41 @@ fn sent_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
 fn received_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
     let (ipv4, ipv6): (Vec<IpNetwork>, Vec<IpNetwork>) =
         config.cluster_cidrs.iter().partition(|cidr| cidr.is_ipv4());
-    let mut prefilters = Vec::new();
+    let prefilter = |packets: Expr, target| (PREROUTING, packets.then(Expr::goto(target)));
+    let mut rules = Vec::new();
     for cidr in ipv4 {
         let from_pods = Expr::may_come_from(cidr).then(Expr::may_be_of(IpFamily::Ipv4));
-        prefilters.push((from_pods, FROM_PODS));
+        rules.push(prefilter(from_pods, FROM_PODS));
     }
-    prefilters.push((Expr::destination_port(config.vxlan_port), RECEIVED));
-    if config.relayed_ports().is_some() {
-        prefilters.push((Expr::may_go_to(transit::PREFIX), RECEIVED));
-        prefilters.push((Expr::may_come_from(transit::PREFIX), RECEIVED));
-    }
+    rules.push(prefilter(
+        Expr::destination_port(config.vxlan_port),
+        RECEIVED,
+    ));
+    rules.extend(transit_prefilters(config));
     for cidr in ipv6 {
-        prefilters.push((Expr::may_come_from(cidr), FROM_PODS));
+        rules.push(prefilter(Expr::may_come_from(cidr), FROM_PODS));
     }
-
-    let mut rules: Vec<_> = prefilters
-        .into_iter()
-        .map(|(prefilter, target)| (PREROUTING, prefilter.then(Expr::goto(target))))
-        .collect();
     let exposed = Expr::input_interface_prefix(TUNNEL, Op::NotEqual).nor_named(&config.bridge);
     rules.push((FROM_PODS, exposed.then(Expr::goto(RECEIVED))));
     rules
+}
+
+/// The prefilters for the packets with a transit address, or none if there are no relays.
+fn transit_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
+    if config.relayed_port().is_none() {
+        return Vec::new();
+    }
+    let packets = [Expr::may_go_to, Expr::may_come_from].map(|may| may(transit::PREFIX));
+    packets
+        .map(|packets| (PREROUTING, packets.then(Expr::goto(RECEIVED))))
+        .into()
 }
 
 /// Returns the rules that confine the transit addresses, or none if there are no relays. A relay
 /// can send from any address on its lane, so packets from those addresses must not reach pods or
 /// the host's other services.
 fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
-    let Some(ports) = config.relayed_ports() else {
+    let Some(relayed_port) = config.relayed_port() else {
         return Vec::new();
     };
     // These rules have no counters, so `unencrypted_drops` does not include their packets.
@@ -233,12 +257,9 @@ fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
             Expr::destination_is_remote(Op::Equal).then(Expr::notrack()),
         ),
     ];
-    // Only the WireGuard devices for relayed packets, gossip and probes use transit addresses.
-    let ports = ports
+    // Only the WireGuard device for relayed packets, gossip and probes use transit addresses.
+    let accepted = [relayed_port, config.gossip_port, config.probe_port]
         .into_iter()
-        .chain([config.gossip_port, config.probe_port]);
-
-    let accepted = ports
         .map(Expr::udp_destination_port)
         .chain([Expr::packet_too_big()]);
     rules.extend(accepted.map(|packets| (TRANSIT, packets.then(Expr::accept()))));

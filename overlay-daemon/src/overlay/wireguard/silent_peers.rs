@@ -12,17 +12,15 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use itertools::izip;
 use netlink::Handle;
-use netlink::wireguard::{self, DeviceConfig};
-use node_api::TunnelKeys;
+use netlink::wireguard::{self, DeviceConfig, PublicKey};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
 use super::devices::KEEPALIVE_SECONDS;
 use super::first_handshakes::renewal;
-use super::pairs::Pair;
+use super::tunnel_device::TunnelDevice;
 use crate::core::State;
 use crate::membership::{Membership, OwnNode};
 
@@ -34,7 +32,7 @@ type Suspects = BTreeMap<String, Suspect>;
 
 #[derive(Clone, Debug)]
 struct Suspect {
-    keys: TunnelKeys,
+    key: PublicKey,
     /// The peer's received-bytes counter at the first observation, and the time of that
     /// observation.
     received: Option<(u64, Instant)>,
@@ -65,12 +63,12 @@ pub(super) async fn run(state: State) -> Infallible {
         } else {
             sleep(CHECK_INTERVAL).await;
         }
-        for (name, keys) in hidden_peers(&membership.borrow_and_update()) {
+        for (name, key) in hidden_peers(&membership.borrow_and_update()) {
             if !reachable.borrow().contains(name) {
                 let received = None;
                 suspects
                     .entry(name.clone())
-                    .or_insert(Suspect { keys, received });
+                    .or_insert(Suspect { key, received });
             }
         }
         if suspects.is_empty() {
@@ -88,14 +86,14 @@ pub(super) async fn run(state: State) -> Infallible {
 
 /// Returns the hidden peers' names and keys. Returns nothing if this node is hidden too, because
 /// two hidden nodes can both initiate through a relay.
-fn hidden_peers(membership: &Membership) -> impl Iterator<Item = (&String, TunnelKeys)> {
+fn hidden_peers(membership: &Membership) -> impl Iterator<Item = (&String, PublicKey)> {
     membership.nodes.iter().filter_map(|node| {
         let transit = membership.transit.as_ref()?;
         let is_hidden = transit.peers.get(&node.name)?.is_hidden;
         if !is_hidden || transit.own.is_hidden {
             return None;
         }
-        Some((&node.name, node.tunnel_keys?))
+        Some((&node.name, node.tunnel_keys?.key()))
     })
 }
 
@@ -103,19 +101,13 @@ fn hidden_peers(membership: &Membership) -> impl Iterator<Item = (&String, Tunne
 fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
     let mut route = Handle::new()?;
     let mut handle = wireguard::Handle::new()?;
-    let mut indices = Vec::new();
-    let mut devices = Vec::new();
-    // Stop at a missing device, so that positions in the lists still match the pair.
-    for device in Pair::Direct.devices() {
-        let Some(link) = route.link(device.name())? else {
-            break;
-        };
-        indices.push(link.index);
-        devices.push(handle.device(link.index)?.unwrap_or_default());
-    }
+    let Some(link) = route.link(TunnelDevice::Direct.name())? else {
+        return Ok(Suspects::new());
+    };
+    let device = handle.device(link.index)?.unwrap_or_default();
     let mut undecided = Suspects::new();
     for (name, mut suspect) in suspects {
-        match suspect.observe(&devices, Instant::now()) {
+        match suspect.observe(&device, Instant::now()) {
             Observation::Clear => {}
             Observation::Undecided => {
                 undecided.insert(name, suspect);
@@ -125,11 +117,8 @@ fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
                     peer = name,
                     "peer {name} is silent behind NAT, so its WireGuard handshake is reset"
                 );
-                for (device, config, index) in izip!(Pair::Direct.devices(), &devices, &indices) {
-                    let key = device.public_key(&suspect.keys);
-                    if let Some(peer) = config.peers.get(&key) {
-                        handle.change(*index, &renewal(key, peer))?;
-                    }
+                if let Some(peer) = device.peers.get(&suspect.key) {
+                    handle.change(link.index, &renewal(suspect.key, peer))?;
                 }
             }
         }
@@ -138,17 +127,14 @@ fn renew_silent(suspects: Suspects) -> netlink::Result<Suspects> {
 }
 
 impl Suspect {
-    /// Checks whether the direct `devices` have received anything from this peer since the first
+    /// Checks whether the direct `device` has received anything from this peer since the first
     /// call, which records the baseline.
-    fn observe(&mut self, devices: &[DeviceConfig], now: Instant) -> Observation {
-        let peers = || {
-            let configs = Pair::Direct.devices().into_iter().zip(devices);
-            configs.filter_map(|(device, config)| config.peers.get(&device.public_key(&self.keys)))
-        };
-        if peers().all(|peer| peer.last_handshake.is_none()) {
+    fn observe(&mut self, device: &DeviceConfig, now: Instant) -> Observation {
+        let peer = device.peers.get(&self.key);
+        let Some(peer) = peer.filter(|peer| peer.last_handshake.is_some()) else {
             return Observation::Clear;
-        }
-        let received = peers().map(|peer| peer.received).sum();
+        };
+        let received = peer.received;
         let (before, since) = *self.received.get_or_insert((received, now));
         if received != before {
             Observation::Clear
@@ -168,7 +154,7 @@ mod tests {
     fn only_a_peer_with_a_handshake_that_misses_a_keepalive_is_silent() {
         let verdicts = |last_handshake, counters: [u64; 2]| {
             let mut suspect = Suspect {
-                keys: TunnelKeys::default(),
+                key: [0; 32],
                 received: None,
             };
             let start = Instant::now();
@@ -182,7 +168,7 @@ mod tests {
                     peers: [([0; 32], peer)].into(),
                     ..DeviceConfig::default()
                 };
-                suspect.observe(&[device], start + step * SILENCE)
+                suspect.observe(&device, start + step * SILENCE)
             })
         };
         use Observation::{Clear, Silent, Undecided};

@@ -23,7 +23,7 @@ pub(super) struct OverlayLinks {
     pub uplink: Option<u32>,
     pub bridge: Option<u32>,
     pub vxlan: [Option<u32>; 2],
-    pub tunnels: [Option<u32>; 4],
+    pub tunnels: [Option<u32>; 2],
 }
 
 pub(super) struct KernelEvents {
@@ -138,7 +138,7 @@ mod tests {
         uplink: Some(2),
         bridge: Some(4),
         vxlan: [Some(3), None],
-        tunnels: [None; 4],
+        tunnels: [None; 2],
     };
 
     #[test]

@@ -16,7 +16,7 @@ use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::netlink_problem;
 use node_api::Problem;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 use node_api::view::View;
 use node_host::tables::TABLE;
 use tokio::sync::watch;
@@ -27,6 +27,7 @@ use super::kernel_events::{KernelEvents, OverlayLinks};
 use super::reporter::Reporter;
 use super::schedule::{PassOutcome, Resync};
 use super::standby;
+use super::untrusted::{Pass, Untrusted};
 use super::vxlan_port::VxlanPort;
 use super::{Host, Wakeup, changes};
 use crate::core::State;
@@ -65,6 +66,7 @@ pub(super) struct KernelHost {
     forwarding: HostForwarding<KernelTable>,
     own_cidrs: OwnCidrRoutes,
     encryptor: Encryptor,
+    untrusted: Untrusted,
     vxlan_port: VxlanPort,
     role: watch::Receiver<Role>,
     /// The kernel state from the last resync plus all writes since. `None` after a problem.
@@ -97,6 +99,7 @@ impl KernelHost {
         let monitor = &state.shared::<Monitor>();
         Ok(Self {
             encryptor: Encryptor::new(&config, monitor, inbox.on_drift())?,
+            untrusted: Untrusted::new(&config, state),
             route: Handle::new()?,
             cache: state.shared(),
             events: KernelEvents::new(&config)?,
@@ -165,16 +168,14 @@ impl Host for KernelHost {
             return PassOutcome::Incomplete;
         }
         self.reporter.finish_pass(input, start);
-        let delay = self.encryptor.check_delay();
-        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
+        self.outcome()
     }
 
     fn resync(&mut self, input: &ReconcilerInput, resync: Resync) -> PassOutcome {
         let _span = debug_span!("pass", kind = "resync", revision = input.revision).entered();
         let start = Instant::now();
         let reason = resync.reason;
-        let maintained = self.encryptor.maintain(&mut self.route, &self.config);
-        self.note_error(maintained);
+        self.write_barriers();
         self.reporter.draft.known_addresses = input.known_addresses.clone();
         match Underlay::select(&mut self.route, &self.config, &input.known_addresses) {
             Ok(underlay) => {
@@ -202,8 +203,8 @@ impl Host for KernelHost {
         if problems > 0 {
             return PassOutcome::Incomplete;
         }
-        let delay = self.encryptor.back_off_checks();
-        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
+        self.encryptor.back_off_checks();
+        self.outcome()
     }
 
     fn adapt_to_host(&mut self) {
@@ -223,6 +224,21 @@ impl Host for KernelHost {
 }
 
 impl KernelHost {
+    /// The outcome of a pass without problems.
+    fn outcome(&self) -> PassOutcome {
+        let delays = [self.encryptor.check_delay(), self.untrusted.check_delay()];
+        let delay = delays.into_iter().flatten().min();
+        delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
+    }
+
+    fn write_barriers(&mut self) {
+        let subnets = self.untrusted.subnets();
+        let written = self
+            .encryptor
+            .write_barriers(&mut self.route, &self.config, subnets);
+        self.note_error(written);
+    }
+
     /// Writes the state that depends on other programs: FORWARD rules, the redirect and forwarding
     /// sysctls, and routing rules.
     fn write_for_host(&mut self, firewall: &Firewall) -> Result<(), Problem> {
@@ -348,8 +364,7 @@ impl KernelHost {
         }
         // Keep the old view alive, so that it is freed after the netlink writes.
         let _previous = self.plan.as_ref().map(Plan::view);
-        let previous = self.plan.take();
-        let plan = Plan::update(previous, view, &input.own, &state.underlay, &self.config);
+        let plan = self.update_plan(input, view, &mut state);
         let stale = if input.is_complete {
             StaleObjects::Delete
         } else {
@@ -365,6 +380,8 @@ impl KernelHost {
         self.stale = stale;
         let written = self.write(input, plan.desired(), &mut state, affected);
         self.note_error(written);
+        let deleted = self.encryptor.delete_leftovers(&mut self.route, stale);
+        self.note_error(deleted);
 
         // The remaining steps don't touch any cached objects, so their problems don't invalidate
         // the cached kernel state.
@@ -377,6 +394,7 @@ impl KernelHost {
             self.reporter.problems.extend(written.err());
         }
         self.reporter.set_peers(&plan.desired().peers);
+        self.reporter.draft.has_untrusted_peers = !plan.desired().untrusted_subnets.is_empty();
         self.reporter.draft.small_mtu = state
             .underlay
             .small_mtu(&input.own.pod_cidrs, self.config.membership);
@@ -387,6 +405,39 @@ impl KernelHost {
         }
         self.cached = is_in_sync.then_some(state);
         self.plan = Some(plan);
+    }
+
+    /// Plans for the input, advances the handovers, and blocks the subnets of newly untrusted peers.
+    fn update_plan(
+        &mut self,
+        input: &ReconcilerInput,
+        view: &Arc<View>,
+        state: &mut KernelState,
+    ) -> Plan {
+        let Self {
+            config, untrusted, ..
+        } = self;
+        let own = &input.own;
+        state.underlay.handovers = untrusted.handovers();
+        let mut plan = Plan::update(self.plan.take(), view, own, &state.underlay, config);
+        let pass = Pass {
+            config,
+            own,
+            view,
+            desired: plan.desired(),
+            underlay: &state.underlay,
+            observed: &state.observed,
+        };
+        let has_new_handovers = untrusted.advance(pass);
+        let has_new_subnets = untrusted.remember(pass);
+        if has_new_handovers {
+            state.underlay.handovers = untrusted.handovers();
+            plan = Plan::update(None, view, own, &state.underlay, config);
+        }
+        if has_new_subnets {
+            self.write_barriers();
+        }
+        plan
     }
 
     /// Fills in the plan's other inputs in `underlay`: the VXLAN port, the probe findings and the
@@ -402,9 +453,9 @@ impl KernelHost {
         }
         underlay.vxlan_port = self.vxlan_port.current();
         underlay.findings = Arc::clone(&input.findings);
-        if let Some(keys) = &input.tunnel_keys {
+        if let Some(key) = &input.tunnel_key {
             let state = TunnelState {
-                own: keys.public(),
+                own: key.public(),
                 has_ipv6: underlay.tunnels_have_ipv6(&self.config),
                 transit: input.transit.clone(),
                 detours: Arc::clone(&input.detours),
@@ -412,6 +463,7 @@ impl KernelHost {
             };
             let state = self.encryptor.with_handshakes(&mut self.route, state)?;
             underlay.tunnels = Some(Arc::new(state));
+            observed.tunnels = self.encryptor.indices();
         }
         Ok(())
     }
@@ -425,8 +477,13 @@ impl KernelHost {
         KernelState { underlay, observed }: &mut KernelState,
         mut affected: Option<&AffectedKeys>,
     ) -> netlink::Result<()> {
-        let changes = diff::devices(desired, observed);
+        let changes = diff::devices(desired, observed, self.stale);
         if !changes.is_empty() {
+            // A VXLAN device accepts packets from anybody, so the guards come first.
+            if !standby::yields_to_rival(&mut self.route, desired, &self.config) {
+                let count = self.table.write(&desired.firewall, self.stale)?;
+                self.reporter.count_writes(NFTABLES, count);
+            }
             // The result can be ignored: `execute` records failures as problems, and the dump below
             // shows what was written.
             self.execute(&changes, desired);
@@ -469,7 +526,7 @@ impl KernelHost {
         Ok(())
     }
 
-    /// Writes the WireGuard devices, if encryption is on, and records their indices in `observed`.
+    /// Writes the WireGuard devices, if the node has tunnels, and records their indices in `observed`.
     fn write_tunnels(
         &mut self,
         input: &ReconcilerInput,
@@ -477,13 +534,12 @@ impl KernelHost {
         underlay: &Underlay,
         observed: &mut Observed,
     ) -> netlink::Result<()> {
-        let Some((keys, state)) = input.tunnel_keys.as_ref().zip(underlay.tunnels.as_deref())
-        else {
+        let Some((key, state)) = input.tunnel_key.as_ref().zip(underlay.tunnels.as_deref()) else {
             return Ok(());
         };
         let tunnels = DesiredTunnels {
             config: &self.config,
-            keys,
+            key,
             state,
             peers: &desired.tunnel_peers,
             addresses: desired.devices.first().map(|device| &device.addresses),
@@ -546,7 +602,7 @@ impl KernelHost {
         } else {
             let result = changes::execute(&mut self.route, changes, desired);
             // A cached path must not stay unencrypted after its peer has moved to WireGuard.
-            if self.config.encryption != Encryption::Off && changes.iter().any(moves_traffic) {
+            if self.config.has_tunnels() && changes.iter().any(moves_traffic) {
                 self.cache.flush();
             }
             result

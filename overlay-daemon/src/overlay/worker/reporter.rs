@@ -8,7 +8,6 @@ use tokio::sync::watch;
 
 use crate::core::State;
 use crate::overlay::plan::{Peers, changed_peers};
-use crate::overlay::wireguard::encryption::TunnelSummary;
 use crate::overlay::{OverlayReport, ReconcilerInput};
 
 #[derive(Debug)]
@@ -18,8 +17,6 @@ pub(super) struct Reporter {
     /// Problems found during the current pass.
     pub problems: Vec<Problem>,
     reports: watch::Sender<OverlayReport>,
-    /// The state of the WireGuard devices, watched by the key rotation.
-    tunnels: watch::Sender<Option<TunnelSummary>>,
 }
 
 impl Reporter {
@@ -28,7 +25,6 @@ impl Reporter {
             draft: OverlayReport::default(),
             problems: Vec::new(),
             reports: state.output(),
-            tunnels: state.output(),
         }
     }
 
@@ -61,7 +57,6 @@ impl Reporter {
     }
 
     pub fn publish(&self) {
-        self.tunnels.send_replace(self.draft.tunnels.clone());
         self.reports.send_replace(self.draft.clone());
     }
 }

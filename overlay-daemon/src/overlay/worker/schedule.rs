@@ -61,7 +61,7 @@ pub(super) enum ResyncReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PassOutcome {
     InSync,
-    /// In sync, but WireGuard handshakes are outstanding or stale WireGuard peers remain. The
+    /// In sync, but WireGuard handshakes are outstanding or a pair is changing its path. The
     /// kernel sends no events for either, so resync after this delay.
     AwaitsTunnels(Duration),
     Incomplete,
@@ -167,7 +167,7 @@ impl fmt::Display for ResyncReason {
             Self::Input => "the cached kernel state does not suffice for the input",
             Self::KernelEvent => "kernel event",
             Self::Interval => "interval",
-            Self::Tunnels => "WireGuard lacks handshakes or has stale peers",
+            Self::Tunnels => "WireGuard lacks handshakes or a pair is changing its path",
             Self::Retry => "the last resync was incomplete",
         })
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use node_api::Node;
 use node_api::config::Config;
 use node_api::names::vtep_mac;
+use node_api::trust::Trust;
 use node_api::view::View;
 use node_host::tables::TABLE;
 
@@ -181,6 +182,7 @@ fn node(number: u8) -> Node {
         pod_cidrs: vec![format!("10.32.{number}.0/24").parse().unwrap()],
         vtep_mac: vtep_mac(&name),
         tunnel_keys: None,
+        is_trusting: false,
         name,
     }
 }
@@ -195,7 +197,7 @@ fn input(peers: u8) -> ReconcilerInput {
         detours: Arc::default(),
         is_complete: true,
         findings: Arc::default(),
-        tunnel_keys: None,
+        tunnel_key: None,
     }
 }
 
@@ -212,7 +214,9 @@ fn underlay() -> Underlay {
         confinement: None,
         is_ipv6_enabled: [true; 2],
         findings: Arc::default(),
+        trust: Trust::everywhere(),
         tunnels: None,
+        handovers: Default::default(),
     }
 }
 

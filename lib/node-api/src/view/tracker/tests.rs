@@ -12,6 +12,7 @@ fn node(name: &str, host: u8, index: u8) -> Arc<Node> {
         vtep_mac: vtep_mac(name),
         pod_cidrs: vec![format!("10.32.{index}.0/24").parse().unwrap()],
         tunnel_keys: None,
+        is_trusting: false,
     })
 }
 

@@ -15,6 +15,7 @@ fn node(endpoint: &str, cidr: &str) -> Arc<Node> {
         vtep_mac: vtep_mac("n"),
         pod_cidrs: vec![cidr.parse().unwrap()],
         tunnel_keys: None,
+        is_trusting: false,
     })
 }
 

@@ -1,0 +1,78 @@
+//! The setting `encryption`, and whether the node runs WireGuard.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Config, MembershipKind};
+use crate::state_files::WIREGUARD_IN_USE;
+use crate::trust::configured_exposure;
+
+/// Which traffic between nodes is encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Encryption {
+    /// All traffic, unless both nodes are in `trusted_networks`.
+    Auto,
+    /// All traffic.
+    Required,
+}
+
+/// A setting that keeps a node from starting WireGuard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TunnelObstacle {
+    #[error(r#""membership" is "etcd", where nodes do not publish WireGuard keys"#)]
+    Etcd,
+    #[error(r#""wireguard_port" is {0}, which "{1}" uses too"#)]
+    Port(u16, &'static str),
+    #[error(r#""multicast" is true, and multicast cannot be encrypted"#)]
+    Multicast,
+    #[error(
+        r#""load_balancer.egress" is true, and packets for an egress address cannot be encrypted"#
+    )]
+    Egress,
+}
+
+impl Config {
+    /// Whether the node has WireGuard devices.
+    pub fn has_tunnels(&self) -> bool {
+        self.encryption == Encryption::Required || self.has_automatic_tunnels
+    }
+
+    /// The UDP port of WireGuard on the underlay; `None` if the node has no tunnels.
+    pub fn tunnel_port(&self) -> Option<u16> {
+        self.has_tunnels().then_some(self.wireguard_port)
+    }
+
+    /// The setting, if any, that keeps this node from starting WireGuard. Multicast and egress
+    /// addresses need unencrypted pairs, so tunnels would end them on a node that is not trusting.
+    pub fn tunnel_obstacle(&self, is_trusting: bool) -> Option<TunnelObstacle> {
+        let port = self.wireguard_port;
+        let other_ports = [
+            ("vxlan_port", self.vxlan_port),
+            ("gossip_port", self.gossip_port),
+            ("probe_port", self.probe_port),
+        ];
+        let names_port = self.names.then_some(("names_port", self.names_port));
+        let mut other_ports = other_ports.into_iter().chain(names_port);
+        if self.membership == MembershipKind::Etcd {
+            Some(TunnelObstacle::Etcd)
+        } else if let Some((key, _)) = other_ports.find(|(_, other)| *other == port) {
+            Some(TunnelObstacle::Port(port, key))
+        } else if is_trusting {
+            None
+        } else if self.multicast {
+            Some(TunnelObstacle::Multicast)
+        } else {
+            self.has_egress().then_some(TunnelObstacle::Egress)
+        }
+    }
+
+    /// Sets [`Self::has_automatic_tunnels`] as far as the settings and the daemon's marker tell.
+    pub(super) fn add_automatic_tunnels(&mut self) {
+        self.has_automatic_tunnels = if WIREGUARD_IN_USE.path(&self.state_dir).exists() {
+            // Tunnels that are in use stay, even if multicast has been enabled since.
+            self.tunnel_obstacle(true).is_none()
+        } else {
+            configured_exposure(self).is_some() && self.tunnel_obstacle(false).is_none()
+        };
+    }
+}

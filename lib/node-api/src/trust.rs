@@ -1,0 +1,168 @@
+//! Decides whether the traffic between two nodes may be unencrypted, or *plain*.
+//!
+//! A node is *trusting* if its own place in the network allows plain traffic at all, and *exposed*
+//! otherwise. Each node publishes that one bit, so that both ends of a pair reach the same result.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use base::with_prefix;
+use ipnetwork::IpNetwork;
+use serde::{Deserialize, Serialize};
+
+use crate::Node;
+use crate::config::{Config, Encryption, PublicAddress, Routing};
+
+/// RFC 1918 and RFC 4193. 100.64.0.0/10 is missing, because a provider shares it among its
+/// customers.
+const PRIVATE_RANGES: [(IpAddr, u8); 4] = [
+    (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 0)), 8),
+    (IpAddr::V4(Ipv4Addr::new(172, 16, 0, 0)), 12),
+    (IpAddr::V4(Ipv4Addr::new(192, 168, 0, 0)), 16),
+    (IpAddr::V6(Ipv6Addr::new(0xfc00, 0, 0, 0, 0, 0, 0, 0)), 7),
+];
+const ALL_ADDRESSES: [(IpAddr, u8); 2] = [
+    (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
+    (IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
+];
+
+/// Where one node may send plain packets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Trust {
+    /// The value of `trusted_networks`, or its default on this node.
+    pub networks: Vec<IpNetwork>,
+    /// Why this node is exposed; `None` if it is trusting.
+    pub exposure: Option<EncryptionCause>,
+}
+
+/// The underlay addresses between which two nodes send their packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressPair {
+    pub own: IpAddr,
+    pub peer: IpAddr,
+}
+
+/// Why the traffic to a peer must be encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EncryptionCause {
+    Required,
+    Hidden,
+    NoTrustedNetworks,
+    OwnAddress(IpAddr),
+    PeerAddress(IpAddr),
+    PeerIsExposed,
+}
+
+impl Trust {
+    /// `endpoints` are this node's underlay addresses, IPv4 first. `vpn_ranges` is empty unless the
+    /// uplink belongs to a VPN.
+    pub fn new(config: &Config, endpoints: &[IpAddr], vpn_ranges: &[IpNetwork]) -> Self {
+        let first = endpoints.first().copied();
+        let networks = match &config.trusted_networks {
+            Some(networks) => networks.clone(),
+            None => default_networks(config, first, vpn_ranges),
+        };
+        let untrusted = first.filter(|ip| !is_in(&networks, *ip));
+        let exposure = configured_exposure(config).or(untrusted.map(EncryptionCause::OwnAddress));
+        Self { networks, exposure }
+    }
+
+    /// A trusting node that covers all addresses.
+    pub fn everywhere() -> Self {
+        Self {
+            networks: ALL_ADDRESSES.map(network).into(),
+            exposure: None,
+        }
+    }
+
+    pub fn is_trusting(&self) -> bool {
+        self.exposure.is_none()
+    }
+
+    pub fn covers(&self, ip: IpAddr) -> bool {
+        is_in(&self.networks, ip)
+    }
+
+    /// Why the traffic to `peer` must be encrypted, or `None` if it is plain. `addresses` is `None`
+    /// if the nodes share no address family, so that no plain packet can pass between them anyway.
+    pub fn encryption_cause(
+        &self,
+        peer: &Node,
+        addresses: Option<AddressPair>,
+    ) -> Option<EncryptionCause> {
+        if self.exposure.is_some() {
+            return self.exposure;
+        }
+        if let Some(AddressPair { own, peer }) = addresses {
+            if !self.covers(peer) {
+                return Some(EncryptionCause::PeerAddress(peer));
+            }
+            if !self.covers(own) {
+                return Some(EncryptionCause::OwnAddress(own));
+            }
+        }
+        // A peer without a key cannot encrypt, and may predate the bit.
+        let is_exposed = !peer.is_trusting && peer.tunnel_keys.is_some();
+        is_exposed.then_some(EncryptionCause::PeerIsExposed)
+    }
+}
+
+/// Why a node with this configuration is exposed whatever its addresses are, if it is.
+pub fn configured_exposure(config: &Config) -> Option<EncryptionCause> {
+    if config.encryption == Encryption::Required {
+        Some(EncryptionCause::Required)
+    } else if config.public_address == Some(PublicAddress::Hidden) {
+        Some(EncryptionCause::Hidden)
+    } else if config.trusted_networks.as_ref().is_some_and(Vec::is_empty) {
+        Some(EncryptionCause::NoTrustedNetworks)
+    } else {
+        None
+    }
+}
+
+fn default_networks(
+    config: &Config,
+    first_address: Option<IpAddr>,
+    vpn_ranges: &[IpNetwork],
+) -> Vec<IpNetwork> {
+    // The operator has arranged for the routers to carry the pods' addresses.
+    if config.routing == Routing::Native {
+        return Trust::everywhere().networks;
+    }
+    let mut networks = Vec::from(PRIVATE_RANGES.map(network));
+    // Such a VPN does not lead to the private ranges, so packets for them would leave it.
+    if !vpn_ranges.is_empty() && first_address.is_some_and(|ip| !is_in(&networks, ip)) {
+        networks.clear();
+    }
+    for range in vpn_ranges {
+        if !is_in(&networks, range.ip()) {
+            networks.push(*range);
+        }
+    }
+    networks
+}
+
+fn network((address, prefix): (IpAddr, u8)) -> IpNetwork {
+    with_prefix(address, prefix)
+}
+
+fn is_in(networks: &[IpNetwork], ip: IpAddr) -> bool {
+    networks.iter().any(|network| network.contains(ip))
+}
+
+impl fmt::Display for EncryptionCause {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        const UNTRUSTED: &str = r#"is not in "trusted_networks""#;
+        match self {
+            Self::Required => f.write_str(r#""encryption" is "required""#),
+            Self::Hidden => f.write_str("this node is behind NAT"),
+            Self::NoTrustedNetworks => f.write_str(r#""trusted_networks" is empty"#),
+            Self::OwnAddress(ip) => write!(f, "this node's address {ip} {UNTRUSTED}"),
+            Self::PeerAddress(ip) => write!(f, "the peer's address {ip} {UNTRUSTED}"),
+            Self::PeerIsExposed => f.write_str("the peer encrypts all its traffic"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

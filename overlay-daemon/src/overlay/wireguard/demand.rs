@@ -1,0 +1,166 @@
+//! Starts WireGuard when this node needs it, and stops it when it no longer does.
+//!
+//! Several features depend on whether there are tunnels, and a node without them pays nothing for
+//! encryption. So the decision holds for the life of the process: to change it, the daemon saves or
+//! deletes a marker, and reloads itself.
+
+use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use async_util::ticks;
+use netlink::Handle;
+use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::state_files::WIREGUARD_IN_USE;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::core::{State, publish, state_files};
+use crate::membership::Membership;
+use crate::overlay::OverlayReport;
+use crate::overlay::underlay::Underlay;
+
+/// How long the tunnels stay after the last peer has stopped needing them.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+/// How often a node that cannot start WireGuard tries again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const NO_WIREGUARD: &str = "this kernel has no WireGuard";
+
+/// Why this node runs no WireGuard although it needs it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MissingTunnels(pub Option<String>);
+
+/// Decides whether this process has tunnels. Must run before any feature starts.
+pub fn decide(config: &mut Config) {
+    if config.encryption == Encryption::Auto {
+        let is_wanted = config.has_automatic_tunnels || starts_exposed(config);
+        config.has_automatic_tunnels = is_wanted && has_wireguard();
+    }
+    if let Err(error) = write_marker(config, config.has_tunnels()) {
+        warn!("{error}");
+    }
+}
+
+/// On Kubernetes, the uplink is not known yet: the Node's addresses select it.
+fn starts_exposed(config: &Config) -> bool {
+    if config.membership == MembershipKind::Kubernetes || config.tunnel_obstacle(false).is_some() {
+        return false;
+    }
+    // Without an uplink, `run` decides later.
+    let underlay = Handle::new()
+        .ok()
+        .and_then(|mut handle| Underlay::find(&mut handle, config).ok());
+    underlay.is_some_and(|underlay| !underlay.trust.is_trusting())
+}
+
+/// Whether the kernel is known to support WireGuard. Asking loads the module.
+pub fn has_wireguard() -> bool {
+    let supported = Handle::new().and_then(|mut handle| handle.supports_link_kind("wireguard"));
+    supported.unwrap_or_else(|error| {
+        warn!(%error, "cannot find out whether the kernel has WireGuard");
+        false
+    })
+}
+
+fn write_marker(config: &Config, exists: bool) -> Result<(), String> {
+    let path = WIREGUARD_IN_USE.path(&config.state_dir);
+    let written = if exists {
+        if path.exists() {
+            return Ok(());
+        }
+        state_files::write_blocking(&path, &[])
+    } else {
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    };
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+/// Reloads the daemon when its need for tunnels has changed.
+pub(super) async fn run(config: Config, state: State) -> Infallible {
+    let mut reports = state.watch::<OverlayReport>();
+    let membership = state.watch::<Membership>();
+    let missing = state.output::<MissingTunnels>();
+    let delay = if config.has_tunnels() {
+        IDLE_TIME
+    } else {
+        Duration::ZERO
+    };
+    let mut next_attempt = None;
+    loop {
+        tokio::select! {
+            Ok(()) = reports.changed() => {}
+            () = ticks::until(next_attempt) => {}
+        }
+        let need = Need::of(&reports.borrow_and_update(), &membership.borrow());
+        let is_trusting = match need {
+            Need::Tunnels { is_trusting } if !config.has_tunnels() => is_trusting,
+            Need::Nothing if config.has_tunnels() => true,
+            _ => {
+                next_attempt = None;
+                publish(&missing, MissingTunnels(None));
+                continue;
+            }
+        };
+        let now = Instant::now();
+        if now < *next_attempt.get_or_insert(now + delay) {
+            continue;
+        }
+        next_attempt = Some(now + RETRY_INTERVAL);
+        let current = config.clone();
+        let switched = spawn_blocking(move || switch(&current, is_trusting)).await;
+        match switched.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(()) => state.request_reload(),
+            Err(obstacle) if config.has_tunnels() => warn!("WireGuard stays on: {obstacle}"),
+            Err(obstacle) => {
+                publish(&missing, MissingTunnels(Some(obstacle)));
+            }
+        }
+    }
+}
+
+/// Prepares the next daemon to run with tunnels if this one has none, and the reverse.
+fn switch(config: &Config, is_trusting: bool) -> Result<(), String> {
+    if config.has_tunnels() {
+        write_marker(config, false)?;
+        info!("reloading without WireGuard, which no peer needs any more");
+        return Ok(());
+    }
+    if let Some(obstacle) = config.tunnel_obstacle(is_trusting) {
+        return Err(obstacle.to_string());
+    }
+    if !has_wireguard() {
+        return Err(NO_WIREGUARD.to_owned());
+    }
+    write_marker(config, true)?;
+    info!("reloading with WireGuard; containers keep their connectivity");
+    Ok(())
+}
+
+enum Need {
+    Unknown,
+    Nothing,
+    Tunnels { is_trusting: bool },
+}
+
+impl Need {
+    fn of(report: &OverlayReport, membership: &Membership) -> Self {
+        // The uplink is only certain once the source's addresses have selected it.
+        let is_selected =
+            membership.is_known && report.known_addresses == membership.known_addresses;
+        let Some(underlay) = report.underlay.as_ref().filter(|_| is_selected) else {
+            return Self::Unknown;
+        };
+        let is_trusting = underlay.trust.is_trusting();
+        if !is_trusting || report.has_untrusted_peers {
+            Self::Tunnels { is_trusting }
+        } else if membership.is_settled {
+            Self::Nothing
+        } else {
+            Self::Unknown
+        }
+    }
+}
