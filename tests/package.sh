@@ -35,7 +35,7 @@ follow() {
         section && block && $0 !~ except' "${3:-README.md}" >/tmp/commands
     test -s /tmp/commands
     # The reader chooses a secret, and this node as the only elector.
-    sed -i 's/echo SECRET/echo 0123456789abcdefghijklmnopqrstuv/; s/ electors [0-9.,]* / electors 192.0.2.1 /' /tmp/commands
+    sed -i 's/echo SECRET/echo 0123456789abcdefghijklmnopqrstuv/; s/ electors [0-9.,]* / electors 192.168.2.1 /' /tmp/commands
     sh -eux /tmp/commands
 }
 
@@ -100,10 +100,10 @@ check_cargo() {
 # The uplink.
 ip link set lo up
 ip link add eth0 type veth peer name router
-ip address add 192.0.2.1/24 dev eth0
+ip address add 192.168.2.1/24 dev eth0
 ip link set eth0 up
 ip link set router up
-ip route add default via 192.0.2.254
+ip route add default via 192.168.2.254
 echo "127.0.0.1 $(uname -n)" >>/etc/hosts # For sudo.
 # Creates /run/netns.
 ip netns add web

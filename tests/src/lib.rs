@@ -32,6 +32,7 @@
 //! - [`chain`], [`whole_chain`], [`leases`]: a chained plugin, the chain of a cluster, many leases
 //! - [`overlay`], `busy`, [`shipped`], [`drill`]: nodes with a daemon, their load, its
 //!   capabilities, diagnosis of injected faults
+//! - [`trust`]: the addresses between which the daemons do not encrypt
 //! - [`probe`], [`failure`]: packets between namespaces, and why they do not arrive
 //! - [`inspect`], [`snapshot`]: the state of a namespace, read by `ip`, `tc` and `nft`
 //! - [`podman`], [`kubernetes`], [`ipvs`], [`oci`]: container runtimes, a Kubernetes cluster, its
@@ -96,6 +97,7 @@ mod space;
 pub mod system_bus;
 pub mod systemd;
 mod time_limit;
+pub mod trust;
 pub mod tutorial;
 pub mod vpn;
 pub mod wait;
@@ -122,6 +124,7 @@ pub use programs::build_programs;
 pub use random::Random;
 pub use snapshot::Snapshot;
 pub use space::{Command, Disk, Output, Space};
+pub use trust::Trust;
 pub use xtask::oci;
 
 #[cfg(doctest)]

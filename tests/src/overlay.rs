@@ -16,7 +16,9 @@ pub use machine::{Machine, Place};
 
 use crate::busy::BusyConnection;
 use crate::probe::ping;
-use crate::{Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, find, shipped, wait};
+use crate::{
+    Command, Daemon, Fabric, Need, Node, Plugins, Pod, Result, Trust, find, shipped, wait,
+};
 
 /// The requirements of every case with a daemon.
 pub const NEEDS: [Need; 6] = [
@@ -60,9 +62,11 @@ pub struct Placed {
 
 impl Member {
     /// A node with host number `host` on switch `switch`. Its `heddle.toml` has the node's name,
-    /// [`CLUSTER`] and `config`. The daemon is not started.
+    /// [`CLUSTER`] and `config`. The daemon is not started. It trusts all addresses, unless `config`
+    /// has `trusted_networks` or `"preferred"`.
     pub fn new(fabric: &Fabric, name: &str, switch: u8, host: u8, config: &str) -> Result<Member> {
         let node = Node::new(name)?;
+        node.space().set_trust(Trust::for_config(config));
         fabric.join(&node, switch, host)?;
         let plugins = Plugins::heddle(&node)?;
         let text = format!("node_name = \"{name}\"\ncluster_cidrs = {CLUSTER:?}\n{config}\n");

@@ -6,14 +6,14 @@ pub(crate) mod mounts;
 
 use std::fs::File;
 use std::panic::resume_unwind;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use anyhow::Context;
 use netlink::link;
 use nix::sched::{CloneFlags, setns, unshare};
 
-use crate::Result;
+use crate::{Result, Trust};
 
 pub use command::{Command, Output};
 pub use disk::Disk;
@@ -28,6 +28,7 @@ pub struct Space {
     name: Arc<str>,
     net: Arc<File>,
     mnt: Option<Arc<File>>,
+    trust: Arc<Mutex<Trust>>,
 }
 
 impl Space {
@@ -44,6 +45,7 @@ impl Space {
             name: name.into(),
             net: Arc::new(net),
             mnt: None,
+            trust: Arc::default(),
         };
         space.set_loopback_up()?;
         keep::register(&space);
@@ -71,6 +73,7 @@ impl Space {
             name: name.into(),
             net: Arc::new(net),
             mnt: Some(Arc::new(mnt)),
+            trust: Arc::default(),
         };
         space.set_loopback_up()?;
         keep::register(&space);
@@ -83,12 +86,22 @@ impl Space {
             name: name.into(),
             net: Arc::new(net),
             mnt: self.mnt.clone(),
+            trust: self.trust.clone(),
         }
     }
 
     /// Its name in messages and of its threads.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Applies to the commands and daemons that are created afterwards.
+    pub fn set_trust(&self, trust: Trust) {
+        *self.trust.lock().unwrap() = trust;
+    }
+
+    pub(crate) fn trust(&self) -> Trust {
+        *self.trust.lock().unwrap()
     }
 
     /// The network namespace, for example as the other end of a veth pair.

@@ -8,7 +8,9 @@ use nix::sys::signal::SIGKILL;
 
 use crate::cgroups::Cgroups;
 use crate::processes::{JOIN_CGROUPS, child};
-use crate::{Command, Daemon, Disk, Fabric, Need, Node, Processes, Result, Space, wait};
+use crate::{
+    Command, Daemon, Disk, Fabric, Need, Node, Processes, Result, Space, Trust, trust, wait,
+};
 
 /// The variable with the directory of the system, which `tests/fresh.sh systemd` creates.
 const SYSTEM: &str = "HEDDLE_SYSTEM";
@@ -29,6 +31,7 @@ pub struct Machine {
     /// Switch and host number.
     port: (u8, u8),
     disk: Disk,
+    trust: Trust,
     running: Option<Running>,
 }
 
@@ -64,6 +67,7 @@ impl Machine {
             fabric: fabric.clone(),
             port: (switch, host),
             disk: Disk::new()?,
+            trust: Trust::default(),
             running: None,
         };
         machine.boot()?;
@@ -73,6 +77,7 @@ impl Machine {
     /// Switches it on, and waits until systemd has no more jobs.
     pub fn boot(&mut self) -> Result {
         let node = Node::on_disk(&self.name, &self.disk)?;
+        node.space().set_trust(self.trust);
         // The kernel removes the link of the previous boot asynchronously.
         wait::until(TIMEOUT, "free switch port", || {
             self.fabric.join(&node, self.port.0, self.port.1)
@@ -113,6 +118,13 @@ impl Machine {
         })
     }
 
+    /// Reboots it with this trust for its services and logins.
+    pub fn set_trust(&mut self, trust: Trust) -> Result {
+        self.trust = trust;
+        self.power_off()?;
+        self.boot()
+    }
+
     /// Shuts it down as `systemctl poweroff` does. Its files remain.
     pub fn power_off(&mut self) -> Result {
         // The shutdown can kill the command before it exits.
@@ -129,6 +141,8 @@ impl Machine {
         let running = self.running()?;
         let mut command = running.node.command("nsenter");
         command.args(["--all", "--target", &running.systemd, "env", "-i"]);
+        let networks = self.trust.value();
+        command.args(networks.map(|list| format!("{}={list}", trust::VARIABLE)));
         command.args([
             "HOME=/root",
             "PATH=/usr/local/bin:/usr/sbin:/usr/bin",

@@ -18,7 +18,7 @@ use ipnetwork::IpNetwork;
 use lab::overlay::{Cluster, Member, Placed};
 use lab::probe::{Capture, LossMeter, TcpEcho, UdpEcho, exchange, ping, uninterrupted};
 use lab::report::{Picture, Table, time};
-use lab::{Fabric, Need, Result, snapshot, tutorial, wait};
+use lab::{Fabric, Need, Result, Trust, snapshot, tutorial, wait};
 use netlink::RouteFilter;
 use netlink::nft::{self, Family};
 use nix::mount::{MsFlags, mount};
@@ -94,6 +94,7 @@ fn create_cluster(cluster: &mut Cluster) -> Result {
     for (index, member) in cluster.members.iter_mut().enumerate() {
         member.node.run(|| fs::remove_dir_all("/etc/heddle"))?;
         member.node.run(hide_firmware)?;
+        member.node.space().set_trust(Trust::AsConfigured);
         let name = member.node.name().to_owned();
         let words = format!("{command} --no-install --node-name {name}");
         // A Docker or ufw in this machine's PATH is not part of the virtual node.

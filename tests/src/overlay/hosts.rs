@@ -7,12 +7,14 @@ use anyhow::ensure;
 use super::Member;
 use crate::inspect::sh;
 use crate::nat::{FIRST_HOST, Nat, Site};
-use crate::{Fabric, Result};
+use crate::{Fabric, Result, Trust};
 
 /// Servers on switch 1, and the routers of sites on switch 2.
 #[derive(Debug)]
 pub struct Internet {
     pub fabric: Fabric,
+    /// That of the hosts that are added afterwards.
+    pub trust: Trust,
 }
 
 impl Internet {
@@ -21,18 +23,27 @@ impl Internet {
         let fabric = Fabric::new()?;
         fabric.switch(1)?;
         fabric.switch(2)?;
-        Ok(Internet { fabric })
+        Ok(Internet {
+            fabric,
+            trust: Trust::default(),
+        })
     }
 
     /// A host at 192.0.1.`number`.
     pub fn server(&self, name: &str, number: u8) -> Result<Member> {
-        Member::unconfigured(&self.fabric, name, number)
+        self.host(&self.fabric, name, number)
     }
 
     /// A site at 192.0.2.`number`, and its first host.
     pub fn home(&self, name: &str, number: u8, nat: Nat) -> Result<(Member, Site)> {
         let site = Site::new(&self.fabric, number, nat)?;
-        Ok((Member::unconfigured(&site.fabric, name, FIRST_HOST)?, site))
+        Ok((self.host(&site.fabric, name, FIRST_HOST)?, site))
+    }
+
+    fn host(&self, fabric: &Fabric, name: &str, number: u8) -> Result<Member> {
+        let member = Member::unconfigured(fabric, name, number)?;
+        member.node.space().set_trust(self.trust);
+        Ok(member)
     }
 }
 

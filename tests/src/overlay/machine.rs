@@ -9,7 +9,7 @@ use nix::sys::signal::{SIGKILL, SIGTERM};
 use super::{Member, PROGRAM};
 use crate::inspect::sh;
 use crate::network::{get, next_mac};
-use crate::{Disk, Fabric, Node, Plugins, Result, find};
+use crate::{Disk, Fabric, Node, Plugins, Result, Trust, find};
 
 /// The directories that a disk image of a node contains.
 const IMAGE: &str = "etc/heddle etc/cni var/lib/heddle var/lib/cni";
@@ -32,6 +32,7 @@ pub struct Machine {
     fabric: Fabric,
     place: Place,
     mac: Mac,
+    trust: Trust,
     /// `None` until the first boot with a new disk.
     disk: Option<Disk>,
     /// `None` without power.
@@ -48,10 +49,16 @@ impl Machine {
             fabric: fabric.clone(),
             place,
             mac: next_mac(),
+            trust: Trust::default(),
             disk: None,
             member: None,
             earlier_logs: String::new(),
         }
+    }
+
+    /// Applies from the next boot on.
+    pub fn set_trust(&mut self, trust: Trust) {
+        self.trust = trust;
     }
 
     /// Its name, also that of its port on the switch.
@@ -95,6 +102,7 @@ impl Machine {
         let is_new = self.disk.is_none();
         let disk = self.disk.take().map_or_else(Disk::new, Ok)?;
         let node = Node::on_disk(&self.name, self.disk.insert(disk))?;
+        node.space().set_trust(self.trust);
         if is_new {
             let script = "rm -rf /etc/heddle /var/lib/heddle /etc/resolv.conf
                 echo nameserver 127.0.0.1 >/etc/resolv.conf";

@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::{Result, Space};
+use crate::{Result, Space, trust};
 
 /// How long a program may run unless [`Command::deadline`] is called.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
@@ -47,6 +47,10 @@ impl Command {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+        match space.trust().value() {
+            Some(networks) => inner.env(trust::VARIABLE, networks),
+            None => inner.env_remove(trust::VARIABLE),
+        };
         Command {
             space,
             inner,

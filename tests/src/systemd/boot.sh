@@ -8,6 +8,13 @@ cd "$2/root"
 echo "$3" >etc/hostname
 echo "127.0.0.1 localhost $3" >etc/hosts
 
+# The lab's trusted networks, if it has set them, for services, SSH logins and sudo.
+trust=${HEDDLE_TRUSTED_NETWORKS:+HEDDLE_TRUSTED_NETWORKS=$HEDDLE_TRUSTED_NETWORKS}
+mkdir -p etc/systemd/system.conf.d
+printf '[Manager]\nDefaultEnvironment=%s\n' "$trust" >etc/systemd/system.conf.d/lab.conf
+echo "$trust" >etc/environment
+echo 'Defaults env_file=/etc/environment' >etc/sudoers.d/lab
+
 # Only the settings of the network namespace are writable, and no device of the host exists.
 mount -t proc proc proc
 mount --bind proc/sys/net proc/sys/net
