@@ -11,7 +11,7 @@ use super::certificates::kubeconfig;
 use super::image::{self, BUSYBOX};
 use super::{CLUSTER_CIDRS, CONFIG_DIR, Programs};
 use crate::cgroups::Cgroups;
-use crate::{Command, Daemon, Disk, Fabric, Node, Processes, Result, Space, find, wait};
+use crate::{Command, Daemon, Disk, Fabric, Node, Processes, Result, Space, Trust, find, wait};
 
 const CONTAINERD_CONFIG: &str = r#"
 version = 3
@@ -25,6 +25,9 @@ disabled_plugins = ["io.containerd.snapshotter.v1.blockfile", "io.containerd.sna
   [plugins."io.containerd.cri.v1.runtime".cni]
     bin_dirs = ["/opt/cni/bin"]
     conf_dir = "/etc/cni/net.d"
+  [plugins."io.containerd.cri.v1.runtime".containerd.runtimes.runc]
+    runtime_type = "io.containerd.runc.v2"
+    options = { BinaryName = "/etc/kubernetes/runc" }
 "#;
 
 /// The same for containerd 1, which Debian has.
@@ -39,6 +42,9 @@ disabled_plugins = ["io.containerd.snapshotter.v1.aufs", "io.containerd.snapshot
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/opt/cni/bin"
     conf_dir = "/etc/cni/net.d"
+  [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+    runtime_type = "io.containerd.runc.v2"
+    options = { BinaryName = "/etc/kubernetes/runc" }
 "#;
 
 const KUBELET_CONFIG: &str = r#"
@@ -99,6 +105,7 @@ pub struct Worker {
     programs: Programs,
     disk: Disk,
     has_kube_proxy: bool,
+    trust: Trust,
     /// The command line that runs kubelet, if it is not the lab's own.
     kubelet_service: Option<Vec<String>>,
     running: Option<Running>,
@@ -140,9 +147,12 @@ impl Worker {
                 ("containerd.toml", containerd),
                 ("kubelet.yaml", KUBELET_CONFIG),
                 ("proxy.yaml", KUBE_PROXY_CONFIG),
+                ("runc", include_str!("runc.sh")),
             ] {
                 fs::write(format!("{CONFIG_DIR}/{file}"), text)?;
             }
+            let executable = fs::Permissions::from_mode(0o755);
+            fs::set_permissions(format!("{CONFIG_DIR}/runc"), executable)?;
             image::write_busybox(format!("{CONFIG_DIR}/busybox.tar").as_ref())
         })?;
         Ok(Worker {
@@ -152,6 +162,7 @@ impl Worker {
             programs: programs.clone(),
             disk,
             has_kube_proxy: true,
+            trust: Trust::default(),
             kubelet_service: None,
             running: None,
         })
@@ -161,6 +172,7 @@ impl Worker {
     /// containerd, kubelet and kube-proxy.
     pub fn boot(&mut self) -> Result {
         let node = Node::on_disk(&self.name, &self.disk)?;
+        node.space().set_trust(self.trust);
         let (switch, host) = self.port;
         // The kernel removes network namespaces asynchronously: the link from before the last
         // power-off may still exist.
@@ -212,6 +224,11 @@ impl Worker {
     /// Runs kubelet by this command line from the next boot on.
     pub(super) fn set_kubelet_service(&mut self, words: Vec<String>) {
         self.kubelet_service = Some(words);
+    }
+
+    /// Applies to the node and its pods from the next boot on.
+    pub fn set_trust(&mut self, trust: Trust) {
+        self.trust = trust;
     }
 
     /// Changes the switch port, and with it the node's address, from the next boot on.
