@@ -52,8 +52,8 @@ const ABSOLUTE_LIMITS: [(&str, f64); 1] = [("egress.failover", 3000.0)];
 /// The highest ratio to the previous release, for all rows of `packet` and for [`SINGLE_ADDS`].
 const REGRESSION_LIMIT: f64 = 1.02;
 const SINGLE_ADDS: [&str; 4] = ["pod.add.v4", "pod.add.dual", "pod.add.masq", "chain.add"];
-/// The same for [`OTHER_CALLS`], which vary more.
-const CALL_REGRESSION_LIMIT: f64 = 1.03;
+/// The same for [`OTHER_CALLS`], which vary more, and for the rows between encrypting pods.
+const WIDER_REGRESSION_LIMIT: f64 = 1.03;
 const OTHER_CALLS: [&str; 6] = [
     "pod.del.v4",
     "pod.del.dual",
@@ -108,8 +108,9 @@ fn comparison(row: &Row) -> Option<(&str, f64)> {
 fn highest_ratio(row: &Row) -> Option<f64> {
     let id = row.id.as_str();
     if row.peer_name.as_deref() == Some(RELEASE) {
-        if OTHER_CALLS.contains(&id) {
-            return Some(CALL_REGRESSION_LIMIT);
+        let is_encrypted = id.starts_with("encryption.") && !id.starts_with("encryption.outside");
+        if is_encrypted || OTHER_CALLS.contains(&id) {
+            return Some(WIDER_REGRESSION_LIMIT);
         }
         let has_goal = id.starts_with("packet.") || SINGLE_ADDS.contains(&id);
         return has_goal.then_some(REGRESSION_LIMIT);

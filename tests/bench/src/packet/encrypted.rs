@@ -35,12 +35,15 @@ pub fn run() -> Result<Findings> {
     if let Some(why) = missing() {
         return Ok(Findings::skipped(format!("encryption: {why}")));
     }
-    let contest = Contest::with_flannel(Backend::Wireguard, &[Settings::Init, Settings::Plain])?;
     let mut findings = Findings::default();
     findings.skipped.extend(flannel::caveat());
-    findings.rows = contest.measure(&BETWEEN_NODES, &WORKS)?;
-    for way in [WITHIN_NODE, TO_OUTSIDE] {
-        findings.rows.extend(contest.measure(&way, &SMALL_WORKS)?);
+    for contest in Contest::requested(Backend::Wireguard, &[Settings::Init, Settings::Plain])? {
+        findings
+            .rows
+            .extend(contest.measure(&BETWEEN_NODES, &WORKS)?);
+        for way in [WITHIN_NODE, TO_OUTSIDE] {
+            findings.rows.extend(contest.measure(&way, &SMALL_WORKS)?);
+        }
     }
     Ok(findings)
 }

@@ -172,10 +172,7 @@ fn greet(internet: &Internet, relay: &Member) -> Result {
             reach: Reach::Hidden,
             discovers_address: false,
             pod_cidrs: config.cidrs_of_slot(slot),
-            tunnel_keys: Some(TunnelKeys {
-                keys: [[number; 32]; 2],
-                uses_second: false,
-            }),
+            tunnel_keys: Some(TunnelKeys::new([number; 32])),
             electors: vec![SocketAddr::from(([192, 0, 1, 11], config.gossip_port))],
             written_electors: Vec::new(),
             has_automatic_electors: false,

@@ -16,14 +16,15 @@ use super::{TestPath, flannel};
 use crate::flanneld::Backend;
 use crate::policy::pair::add_pod;
 use crate::progress;
-use crate::release::Programs;
+use crate::release::{self, Programs, RELEASE};
 use crate::row::Row;
 
 /// Fits every backend of both products.
 const POD_MTU: u16 = 1420;
-/// The second node's uplink addresses, which [`paths::cable`] assigns.
-const SECOND_NODE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 1, 12));
-const SECOND_NODE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, 0x12));
+/// Further addresses on the second node's uplink. They are not its underlay addresses, so they stand
+/// for a host outside the cluster.
+const OUTSIDE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 1, 99));
+const OUTSIDE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, 0x99));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Settings {
@@ -66,7 +67,7 @@ impl Settings {
 pub enum Destination {
     SameNode,
     OtherNode,
-    /// On the other node itself, so the connection is masqueraded and bypasses the tunnel.
+    /// At an extra address of the other node, so the connection is masqueraded and bypasses the tunnel.
     Outside,
 }
 
@@ -158,6 +159,11 @@ impl Side {
                 &format!("ip link set eth0 mtu {POD_MTU}"),
             )?;
         }
+        // A deprecated address is never chosen as a source.
+        let outside = format!(
+            "ip address add {OUTSIDE_V4}/24 dev eth0; ip address add {OUTSIDE_V6}/64 dev eth0 nodad preferred_lft 0"
+        );
+        sh(pods[2].pod.node().space(), &outside)?;
         for &address in pods[1..].iter().flat_map(|server| &server.addresses) {
             wait::until(wait::TIMEOUT, "an echo", || {
                 ping(pods[0].pod.space(), address)
@@ -195,7 +201,7 @@ impl Side {
             Destination::OtherNode => to_pod(far),
             Destination::Outside => TestPath {
                 to: far.pod.node().space().clone(),
-                address: family.choose(SECOND_NODE_V4, SECOND_NODE_V6),
+                address: family.choose(OUTSIDE_V4, OUTSIDE_V6),
                 ..to_pod(far)
             },
         }
@@ -218,6 +224,22 @@ pub struct Contest {
 }
 
 impl Contest {
+    /// One contest with flannel, or with `PEER=release` one with that release for each of `settings`.
+    pub fn requested(backend: Backend, settings: &[Settings]) -> Result<Vec<Self>> {
+        if !release::is_only_peer() {
+            return Ok(vec![Self::with_flannel(backend, settings)?]);
+        }
+        let released = Programs::released()?;
+        let contests = settings.iter().map(|&settings| {
+            Ok(Self {
+                peer: Side::new(settings, backend, Some(&released))?,
+                peer_name: RELEASE,
+                sides: vec![Side::new(settings, backend, None)?],
+            })
+        });
+        contests.collect()
+    }
+
     /// A second pair with flannel is the control.
     pub fn with_flannel(backend: Backend, settings: &[Settings]) -> Result<Self> {
         let side = |&settings| Side::new(settings, backend, None);

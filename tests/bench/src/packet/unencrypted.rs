@@ -6,7 +6,6 @@ use super::paths::Families;
 use super::sides::{Contest, Destination, Settings, Side, Way};
 use super::turns::Work;
 use crate::flanneld::Backend;
-use crate::release::{self, Programs, RELEASE};
 use crate::row::Findings;
 
 const SETTINGS: [Settings; 6] = [
@@ -53,7 +52,7 @@ pub fn run() -> Result<Findings> {
             between_nodes("packet.direct.segmented", "on a direct route, segmented"),
         ),
     ] {
-        for contest in contests(backend)? {
+        for contest in Contest::requested(backend, &SETTINGS)? {
             for way in &ways {
                 findings.rows.extend(contest.measure(way, &WORKS)?);
             }
@@ -65,19 +64,4 @@ pub fn run() -> Result<Findings> {
         }
     }
     Ok(findings)
-}
-
-fn contests(backend: Backend) -> Result<Vec<Contest>> {
-    if release::is_only_peer() {
-        let released = Programs::released()?;
-        let contests = SETTINGS.into_iter().map(|settings| {
-            Ok(Contest {
-                peer: Side::new(settings, backend, Some(&released))?,
-                peer_name: RELEASE,
-                sides: vec![Side::new(settings, backend, None)?],
-            })
-        });
-        return contests.collect();
-    }
-    Ok(vec![Contest::with_flannel(backend, &SETTINGS)?])
 }
