@@ -30,6 +30,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         "Encryption and NAT",
         &[
             "encryption",
+            "trusted_networks",
             "wireguard_port",
             "key_rotation_days",
             "public_address",
