@@ -62,7 +62,6 @@ fn harmful_changes_are_refused_only_while_the_node_is_in_use() {
         ("", "vxlan_port = 4789", Vxlan),
         (required, "wireguard_port = 1", Wireguard),
         ("", required, Vxlan),
-        (required, r#"encryption = "off""#, Wireguard),
         ("", r#"routing = "native""#, Vxlan),
         (r#"routing = "native""#, r#"routing = "auto""#, Native),
         ("", "masquerade = false", Vxlan),
@@ -96,7 +95,7 @@ fn renaming_needs_no_cleanup_with_gossip() {
 #[test]
 fn documented_steps_are_accepted() {
     use PeerPath::{Direct, Vxlan, Wireguard};
-    let (required, preferred) = (r#"encryption = "required""#, r#"encryption = "preferred""#);
+    let (required, distrust) = (r#"encryption = "required""#, "trusted_networks = []");
     for (before, change, path) in [
         ("", "grace_seconds = 400", Vxlan),
         (
@@ -112,10 +111,10 @@ fn documented_steps_are_accepted() {
         ("", r#"electors = ["192.0.2.1", "192.0.2.2"]"#, Vxlan),
         ("", r#"keys = ["first", "second"]"#, Vxlan),
         ("", "vni = 2", Direct),
-        ("", preferred, Vxlan),
-        (preferred, required, Wireguard),
-        (required, preferred, Wireguard),
-        (preferred, r#"encryption = "off""#, Wireguard),
+        ("", distrust, Vxlan),
+        (distrust, required, Wireguard),
+        (required, r#"encryption = "auto""#, Wireguard),
+        (distrust, r#"trusted_networks = ["10.0.0.0/8"]"#, Wireguard),
         (
             "",
             "routing = \"native\"\n[bgp]\nasn = 64512\npeers = []",
@@ -143,14 +142,6 @@ fn new_keys_are_compared_with_the_applied_keys() {
     );
     assert!(!is_refused(before, r#"keys = ["second", "first"]"#, &both));
     assert!(is_refused(before, r#"keys = ["second"]"#, &both));
-}
-
-#[test]
-fn relay_keeps_requiring_encryption() {
-    let mut usage = in_use(PeerPath::Wireguard);
-    usage.peers[0].is_hidden = true;
-    let (before, change) = (r#"encryption = "required""#, r#"encryption = "preferred""#);
-    assert!(is_refused(before, change, &usage));
 }
 
 #[test]
