@@ -23,6 +23,7 @@ fn settings() -> Settings {
         vtep_mac: [2, 0, 0, 0, 0, 9],
         pod_cidrs: Vec::new(),
         tunnel_keys: None,
+        is_trusting: false,
         reach: Reach::Local,
         discovers_address: true,
         has_automatic_electors: true,

@@ -27,6 +27,8 @@ pub struct Settings {
     pub listen_port: u16,
     /// Underlay addresses of this node; the first one receives gossip.
     pub endpoints: Vec<IpAddr>,
+    /// See [`Node::is_trusting`].
+    pub is_trusting: bool,
     /// How other sites reach this node.
     pub reach: Reach,
     /// Whether the address at which peers see this node becomes its public address.
@@ -224,8 +226,11 @@ pub enum Input {
     /// The names of the peers that the overlay's probes confirm to be up. Gossip slows down while
     /// this set matches the running peers.
     SetConfirmed(BTreeSet<String>),
-    /// The underlay addresses of this node changed.
-    SetEndpoints(Vec<IpAddr>),
+    /// The underlay addresses of this node changed, or [`Node::is_trusting`], which depends on them.
+    SetEndpoints {
+        endpoints: Vec<IpAddr>,
+        is_trusting: bool,
+    },
     /// The node CIDRs that correspond to the owned slot.
     SetPodCidrs(Vec<IpNetwork>),
     /// The public keys of this node's WireGuard devices changed.

@@ -146,7 +146,13 @@ impl Machine {
                     .set_confirmed(names, &self.roster, &mut self.swim, now);
                 self.send_swim(messages);
             }
-            Input::SetEndpoints(endpoints) => self.set_endpoints(endpoints, now),
+            Input::SetEndpoints {
+                endpoints,
+                is_trusting,
+            } => {
+                self.settings.is_trusting = is_trusting;
+                self.set_endpoints(endpoints, now);
+            }
             Input::SetPodCidrs(cidrs) => {
                 self.roster.change_own(|own| own.node.pod_cidrs = cidrs);
             }

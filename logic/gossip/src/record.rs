@@ -11,10 +11,14 @@ use crate::transit::{self, NodeId};
 /// Number of buckets into which records are hashed for comparison.
 pub const BUCKETS: usize = 64;
 
-/// The first [`Record::version`] of a session. A record can't gain a signed field, because peers
-/// would fail to decode it, so the version also shows what its node supports. A lower version marks
-/// an [outdated](Record::is_outdated) node, and every higher one is accepted.
+/// The lowest accepted [`Record::version`]. A record can't gain a signed field, because peers would
+/// fail to decode it, so the version also shows what its node supports. A lower version marks an
+/// [outdated](Record::is_outdated) node, and every higher one is accepted.
 pub const FIRST_VERSION: u32 = 1 << 28;
+/// From this version on, the lowest bit is [`Record::is_trusting`].
+const FIRST_VERSION_WITH_TRUST: u32 = 1 << 29;
+/// Skips the lowest bit, so that the version increases whichever way that bit changes.
+pub const VERSION_STEP: u32 = 2;
 /// Below this version, a record's address says nothing about its [`Record::reach`]. State files may
 /// hold such records, and their signatures rule out a migration.
 const FIRST_VERSION_WITH_REACH: u32 = 3 << 26;
@@ -62,6 +66,15 @@ impl Record {
     /// with. The node may have been upgraded since.
     pub fn is_outdated(&self) -> bool {
         self.version < FIRST_VERSION
+    }
+
+    /// See [`Node::is_trusting`], which is unset in [`Record::node`].
+    pub fn is_trusting(&self) -> bool {
+        self.version >= FIRST_VERSION_WITH_TRUST && self.version & 1 == 1
+    }
+
+    pub(crate) fn set_trusting(&mut self, is_trusting: bool) {
+        self.version = (self.version & !1) | u32::from(is_trusting);
     }
 
     pub fn id(&self) -> NodeId {
@@ -144,6 +157,11 @@ impl Record {
     pub fn bucket(&self) -> usize {
         (name_hash(&self.node.name) % BUCKETS as u64) as usize
     }
+}
+
+/// The [`Record::version`] with which a session starts.
+pub fn first_version(is_trusting: bool) -> u32 {
+    FIRST_VERSION_WITH_TRUST | u32::from(is_trusting)
 }
 
 /// SWIM's identity for one run of a node.

@@ -11,7 +11,7 @@ use rand::{Rng, RngExt};
 
 use crate::encoding::encoded_size;
 use crate::limits::MAX_PAYLOAD;
-use crate::record::{BUCKETS, Record};
+use crate::record::{BUCKETS, Record, VERSION_STEP};
 use crate::signature::PrivateKey;
 use crate::wire::{Buckets, Message};
 
@@ -111,7 +111,7 @@ impl RecordStore {
         // For a new session, the caller has already set the initial version, and the higher session
         // makes the record newer anyway.
         if new.session == self.own.session {
-            new.version = new.version.saturating_add(1);
+            new.version = new.version.saturating_add(VERSION_STEP);
         }
         new.sign(&self.private_key);
         // XOR takes the old hash out of the bucket, and puts the new one in.

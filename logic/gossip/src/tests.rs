@@ -9,6 +9,7 @@ mod migration;
 mod nat;
 mod outdated;
 mod rest;
+mod trust;
 mod untrusted_input;
 mod wire_format;
 
@@ -35,6 +36,7 @@ fn settings(node: u8, keys: &[&str]) -> Settings {
         vtep_mac: [2, 0, 0, 0, 0, node],
         pod_cidrs: Vec::new(),
         tunnel_keys: None,
+        is_trusting: false,
         reach: Reach::Local,
         discovers_address: false,
         has_automatic_electors: false,

@@ -1,6 +1,7 @@
 //! Caches the node list on disk, so that a rebooted node can forward traffic even if the membership
 //! source is unreachable.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -20,6 +21,20 @@ pub(super) struct Cached {
     pub known_addresses: KnownAddresses,
     /// The other nodes.
     pub nodes: Vec<Arc<Node>>,
+    /// The names of the trusting nodes, because a [`Node`] is serialized without that bit.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    trusting: BTreeSet<String>,
+}
+
+impl Cached {
+    fn with_trust_restored(mut self) -> Self {
+        for node in &mut self.nodes {
+            if self.trusting.contains(&node.name) {
+                Arc::make_mut(node).is_trusting = true;
+            }
+        }
+        self
+    }
 }
 
 /// Returns the cached nodes, and a future that saves each complete node list. The caller must poll
@@ -30,7 +45,7 @@ pub(super) fn open(
 ) -> (Option<Cached>, impl Future<Output = ()> + use<>) {
     let consequence = "after a reboot, peers are unknown until the membership source is reachable";
     let cache = Cache::<Cached>::new(state, path, consequence);
-    let loaded = cache.load();
+    let loaded = cache.load().map(Cached::with_trust_restored);
     let stored = Arc::new(Mutex::new(loaded.clone()));
     let mut membership = state.watch::<Membership>();
     let storing = async move {
@@ -56,9 +71,36 @@ pub(super) fn open(
 
 /// The data to cache for `membership`, or `None` while its node list is incomplete.
 fn complete(membership: &Membership) -> Option<Cached> {
+    let trusting = membership.nodes.iter().filter(|node| node.is_trusting);
     membership.is_settled.then(|| Cached {
         own_cidrs: membership.own_cidrs.clone(),
         known_addresses: membership.known_addresses.clone(),
         nodes: membership.nodes.clone(),
+        trusting: trusting.map(|node| node.name.clone()).collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trust_survives_the_file() {
+        let node = |name: &str, is_trusting| Node {
+            name: name.into(),
+            endpoints: Vec::new(),
+            vtep_mac: [2; 6],
+            pod_cidrs: Vec::new(),
+            tunnel_keys: None,
+            is_trusting,
+        };
+        let membership = Membership {
+            is_settled: true,
+            nodes: vec![node("n1", true).into(), node("n2", false).into()],
+            ..Membership::default()
+        };
+        let text = serde_json::to_string(&complete(&membership)).unwrap();
+        let loaded: Cached = serde_json::from_str(&text).unwrap();
+        assert_eq!(loaded.with_trust_restored().nodes, membership.nodes);
+    }
 }

@@ -103,6 +103,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         config,
         state: daemon,
         mut endpoints,
+        is_trusting,
         tunnel_keys,
         reachable,
         commands,
@@ -133,6 +134,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
             }
         }
     };
+    settings.is_trusting = *is_trusting.borrow();
     if let Some(claim) = state.as_ref().and_then(|state| state.claim) {
         settings.pod_cidrs = config.cidrs_of_slot(claim.slot);
     }
@@ -161,6 +163,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
     };
     let events = GossipEvents {
         endpoints,
+        is_trusting,
         tunnel_keys,
         electors,
         reach,
@@ -199,8 +202,8 @@ async fn bind(port: u16) -> Result<UdpSocket, Problem> {
     })
 }
 
-/// Builds the state machine's settings, without pod CIDRs. Fails if a configured hostname does not
-/// resolve.
+/// Builds the state machine's settings, without pod CIDRs and trust. Fails if a configured hostname
+/// does not resolve.
 async fn settings(
     config: &Config,
     state: Option<&PersistentState>,
@@ -218,6 +221,7 @@ async fn settings(
         name: config.node_name.clone(),
         listen_port: config.gossip_port,
         endpoints,
+        is_trusting: false,
         reach: reach_at_start(config, state).await?,
         discovers_address: config.public_address == Some(PublicAddress::Auto),
         has_automatic_electors: config.automatic_electors,
@@ -279,6 +283,7 @@ struct GossipDriver {
 /// Sources of events, except the socket and the timer.
 struct GossipEvents {
     endpoints: watch::Receiver<Vec<IpAddr>>,
+    is_trusting: watch::Receiver<bool>,
     tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     electors: watch::Receiver<Vec<SocketAddr>>,
     reach: watch::Receiver<Reach>,
@@ -308,14 +313,18 @@ impl GossipDriver {
                     Err(_) => continue,
                 },
                 () = tokio::time::sleep(due) => Input::Tick,
-                changed = events.endpoints.changed() => {
-                    let current = events.endpoints.borrow_and_update().clone();
-                    // Don't publish a brief loss of the address. The channel closes only when the
-                    // daemon exits.
-                    if changed.is_err() || current.is_empty() {
+                Ok(()) = events.endpoints.changed() => {
+                    let endpoints = events.endpoints.borrow_and_update().clone();
+                    // Don't publish a brief loss of the address.
+                    if endpoints.is_empty() {
                         continue;
                     }
-                    Input::SetEndpoints(current)
+                    let is_trusting = *events.is_trusting.borrow_and_update();
+                    Input::SetEndpoints { endpoints, is_trusting }
+                }
+                Ok(()) = events.is_trusting.changed() => {
+                    events.endpoints.mark_changed();
+                    continue;
                 }
                 Ok(()) = events.tunnel_keys.changed() => {
                     Input::SetTunnelKeys(*events.tunnel_keys.borrow_and_update())

@@ -17,6 +17,7 @@ mod daemon_set;
 pub mod facts;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
+mod key_annotation;
 mod labels;
 mod node_set;
 mod publish;
@@ -68,6 +69,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         key,
         tunnel_keys,
         endpoints,
+        is_trusting,
         out,
         ..
     } = inputs;
@@ -84,6 +86,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         key,
         tunnel_keys,
         endpoints,
+        is_trusting,
         published,
     };
     let publishing = publish::run(&client, &state, &config, inputs, error_sender);

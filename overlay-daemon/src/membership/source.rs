@@ -179,9 +179,11 @@ pub struct SourceInputs {
     pub state: State,
     /// The key that the source publishes for this node.
     pub key: Option<PublicKey>,
-    /// The keys of this node's WireGuard devices; `None` if encryption is off.
+    /// The key of this node's WireGuard devices; `None` if it has no tunnels.
     pub tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     pub endpoints: watch::Receiver<Vec<IpAddr>>,
+    /// Read it after `endpoints`, so that it is never older than they are.
+    pub is_trusting: watch::Receiver<bool>,
     /// Names of the peers that answer probes through the overlay.
     pub reachable: watch::Receiver<BTreeSet<String>>,
     pub commands: mpsc::Receiver<Command>,
@@ -200,6 +202,7 @@ impl SourceInputs {
             key,
             tunnel_keys: own.tunnel_keys.subscribe(),
             endpoints: own.endpoints.subscribe(),
+            is_trusting: own.is_trusting.subscribe(),
             reachable: own.reachable.subscribe(),
             commands: state.open_queue(MAX_QUEUED_COMMANDS),
             gossip_counters: state.output(),

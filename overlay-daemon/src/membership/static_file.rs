@@ -127,6 +127,13 @@ fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membersh
     let (own, mut nodes): (Vec<_>, Vec<_>) =
         nodes.into_iter().partition(|node| &node.name == own_name);
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    // Two entries with keys use WireGuard. A peer can't encrypt for a node whose entry has no key,
+    // so there its own key doesn't mean that it is exposed.
+    if own.iter().all(|node| node.tunnel_keys.is_none()) {
+        for peer in nodes.iter_mut().filter(|peer| peer.tunnel_keys.is_some()) {
+            Arc::make_mut(peer).is_trusting = true;
+        }
+    }
     let own_cidrs = own.first().map_or(&[][..], |node| &node.pod_cidrs);
     let own_cidrs = own_cidrs
         .iter()
@@ -165,4 +172,32 @@ fn own_problem(own: &[Arc<Node>], path: &Path, config: &Config) -> Option<Proble
             .with_remedy("give each node its own name"),
     };
     Some(problem)
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::trust::Trust;
+    use node_api::tunnel_keys::encode_key;
+
+    use super::*;
+
+    #[test]
+    fn trusted_pair_is_encrypted_only_if_both_entries_have_keys() {
+        let entry = |n: u8| {
+            format!("[[node]]\nname = 'n{n}'\nendpoints = ['10.0.0.{n}']\npod_cidrs = []\n")
+        };
+        let with_key = |n| format!("{}wireguard_key = '{}'\n", entry(n), encode_key(&[n; 32]));
+        let text = [with_key(1), with_key(2), entry(3)].concat();
+        for (own, expected) in [("n1", vec!["n2"]), ("n2", vec!["n1"]), ("n3", vec![])] {
+            let config = Config {
+                node_name: own.into(),
+                ..Config::default()
+            };
+            let mut peers = parse(&text, Path::new("nodes.toml"), &config)
+                .unwrap()
+                .nodes;
+            peers.retain(|peer| Trust::everywhere().encryption_cause(peer, None).is_some());
+            assert_eq!(peers.iter().map(|peer| &peer.name).collect_vec(), expected);
+        }
+    }
 }

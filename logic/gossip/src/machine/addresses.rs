@@ -73,6 +73,7 @@ impl Machine {
         self.roster.change_own(|own| {
             own.node.endpoints = endpoints;
             own.address = address;
+            own.set_trusting(self.settings.is_trusting);
         });
         // First bind any seats that peers hold by address alone, so that this node doesn't take one
         // of them with its new address.

@@ -10,7 +10,7 @@ use crate::node::Liveness;
 use crate::parts::conflicts::Evidence;
 use crate::parts::nat::RecordAddresses;
 use crate::parts::sender::{Sender, is_accepted, is_moderately_ahead};
-use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
+use crate::record::{Identity, Record, first_version, name_hash};
 use crate::record_store::AnswerKind;
 use crate::wire::Buckets;
 
@@ -225,7 +225,7 @@ impl Machine {
         self.owner.start_session(session, now.monotonic);
         self.roster.change_own(|own| {
             own.session = session;
-            own.version = FIRST_VERSION;
+            own.version = first_version(own.is_trusting());
         });
         self.store(now);
     }

@@ -28,7 +28,7 @@ use crate::parts::outbox::Outbox;
 use crate::parts::outdated::OutdatedPeers;
 use crate::parts::roster::Roster;
 use crate::parts::rounds::Rounds;
-use crate::record::{FIRST_VERSION, Identity, Record, name_hash};
+use crate::record::{Identity, Record, first_version, name_hash};
 use crate::record_store::RecordStore;
 use crate::removals::Removals;
 use crate::signature::{PrivateKey, PublicKey, Signature};
@@ -213,7 +213,7 @@ fn first_record(
         address: gossip_address(settings, NodeId::of(key)),
         instance: state.instance,
         session,
-        version: FIRST_VERSION,
+        version: first_version(settings.is_trusting),
         generation: session,
         slot: state.claim.map(|claim| claim.slot),
         forgotten: false,

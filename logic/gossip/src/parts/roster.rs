@@ -13,7 +13,7 @@ use super::sender::{Sender, is_plausible};
 use crate::claim::Grant;
 use crate::election::Holders;
 use crate::interface::{Member, Time};
-use crate::node::Liveness;
+use crate::node::{Liveness, Node};
 use crate::record::{Record, name_hash};
 use crate::record_store::RecordStore;
 use crate::swim::Swim;
@@ -242,7 +242,10 @@ impl Roster {
         }
         let (state, since) = self.liveness_since(name, swim, now);
         Some(Member {
-            node: record.node.clone(),
+            node: Node {
+                is_trusting: record.is_trusting(),
+                ..record.node.clone()
+            },
             state,
             since,
             // `track_outage` fills this in.

@@ -87,7 +87,13 @@ fn change_address(world: &mut World, number: usize) {
     host.address = new;
     host.dialed.clear();
     if host.private.is_none() {
-        world.input(number, Input::SetEndpoints(vec![new.ip()]));
+        world.input(
+            number,
+            Input::SetEndpoints {
+                endpoints: vec![new.ip()],
+                is_trusting: false,
+            },
+        );
     }
 }
 

@@ -221,6 +221,7 @@ impl World {
             vtep_mac: [2, 0, 0, 0, (number >> 8) as u8, number as u8],
             pod_cidrs: Vec::new(),
             tunnel_keys: None,
+            is_trusting: false,
             electors: (0..self.cluster.electors).map(address).collect(),
             written_electors: Vec::new(),
             cluster: "simulation".into(),

@@ -11,7 +11,6 @@ use itertools::Itertools;
 use netlink::Mac;
 use node_api::config::{Config, PublicAddress};
 use node_api::names::vtep_mac;
-use node_api::tunnel_keys::decode_keys;
 use node_api::view::{InvalidNode, UniqueValue, validate_node};
 use node_api::{KnownAddresses, Node};
 
@@ -19,7 +18,7 @@ use super::api::{
     CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, NodeAvailability, PUBLIC_KEY, REGION,
     StatusCondition, VTEP_MAC, WIREGUARD_KEYS,
 };
-
+use super::key_annotation;
 use crate::membership::sites::from_other_site;
 
 mod update;
@@ -98,6 +97,7 @@ impl NodeData {
                 .iter()
                 .any(|own| own.is_ipv4() == ip.is_ipv4() && own != ip)
         };
+        let tunnel_keys = annotation(WIREGUARD_KEYS).unwrap_or_default();
         Self {
             public: external.map(|(_, ip)| ip).find(is_translated),
             region: object
@@ -110,8 +110,8 @@ impl NodeData {
                 vtep_mac: mac.map_or_else(|| vtep_mac(name), Mac::bytes),
                 pod_cidrs: pod_cidrs(object),
                 endpoints,
-                tunnel_keys: annotation(WIREGUARD_KEYS).and_then(|keys| decode_keys(&keys)),
-                is_trusting: false,
+                tunnel_keys: key_annotation::decode_keys(&tunnel_keys),
+                is_trusting: key_annotation::is_trusting(&tunnel_keys),
             }),
             addresses,
             invalid,

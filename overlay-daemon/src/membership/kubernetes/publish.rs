@@ -16,7 +16,6 @@ use k8s_client::{ApiError, Backoff, Client};
 use netlink::Mac;
 use node_api::config::Config;
 use node_api::names::vtep_mac;
-use node_api::tunnel_keys::encode_keys;
 use node_api::{Problem, TunnelKeys};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -27,7 +26,7 @@ use super::api::{
 };
 use super::published::{Annotations, Published};
 use super::role::{ConditionRule, Role};
-use super::{daemon_set, node_set};
+use super::{daemon_set, key_annotation, node_set};
 use crate::core::conditions::Impact;
 use crate::core::health::{Health, Verdict};
 use crate::core::{self, State};
@@ -44,6 +43,7 @@ pub(super) struct PublisherInputs {
     pub key: Option<PublicKey>,
     pub tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     pub endpoints: watch::Receiver<Vec<IpAddr>>,
+    pub is_trusting: watch::Receiver<bool>,
     /// As reported by the watch; `None` while there is no Node.
     pub published: watch::Receiver<Option<Published>>,
 }
@@ -137,6 +137,7 @@ impl Publisher<'_> {
                 Ok(()) = self.inputs.published.changed() => {}
                 Ok(()) = self.inputs.tunnel_keys.changed() => {}
                 Ok(()) = self.inputs.endpoints.changed() => {}
+                Ok(()) = self.inputs.is_trusting.changed() => {}
                 Ok(()) = self.health.changed() => {}
                 Ok(()) = self.role.changed() => {}
                 () = ticks::until(expiries.into_iter().flatten().min()) => {}
@@ -184,12 +185,13 @@ impl Publisher<'_> {
         let key = self.inputs.key.as_ref();
         let mut wanted = annotations(self.config, key, &self.inputs.endpoints.borrow_and_update());
         let keys = *self.inputs.tunnel_keys.borrow_and_update();
+        let is_trusting = *self.inputs.is_trusting.borrow_and_update();
         let has_keys = published.annotations.contains_key(WIREGUARD_KEYS);
         // `wanted` is empty while this node has no address, and then nothing is written.
         if !wanted.is_empty() && (keys.is_some() || has_keys) {
             // An empty value replaces the keys of a node that no longer encrypts.
-            let value = keys.as_ref().map(encode_keys).unwrap_or_default();
-            wanted.insert(WIREGUARD_KEYS.to_owned(), value);
+            let value = keys.map(|keys| key_annotation::encode(&keys.key(), is_trusting));
+            wanted.insert(WIREGUARD_KEYS.to_owned(), value.unwrap_or_default());
         }
         let current = self
             .annotations

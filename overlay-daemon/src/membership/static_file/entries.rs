@@ -104,8 +104,6 @@ impl NodeEntry {
             decode_key(text).ok_or_else(|| wrong("wireguard_key", "it is not a key".into(), remedy))
         });
         Ok(Node {
-            // Both WireGuard devices of a node have the same key except during a rotation, which a
-            // file does not support.
             tunnel_keys: key.transpose()?.map(TunnelKeys::new),
             is_trusting: false,
             vtep_mac: vtep_mac(&self.name),

@@ -165,6 +165,7 @@ fn greet(internet: &Internet, relay: &Member) -> Result {
     for (number, slot) in (1..=HIDDEN_NODES).zip(slots) {
         let name = format!("hidden-{number}");
         let settings = Settings {
+            is_trusting: false,
             vtep_mac: vtep_mac(&name),
             name,
             listen_port: config.gossip_port,

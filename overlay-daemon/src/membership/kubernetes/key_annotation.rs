@@ -1,0 +1,68 @@
+//! The value of [`WIREGUARD_KEYS`](super::api::WIREGUARD_KEYS): `KEY` for an exposed node, and
+//! `KEY,KEY` with the same key twice for a trusting one.
+//!
+//! The trust only matters for a node with a key, and peers must learn both at once. A daemon that
+//! doesn't know about trust reads both forms as one key, and replaces its own with the first form.
+//! So it never leaves a stale bit behind, as it would with a separate annotation.
+
+use node_api::TunnelKeys;
+use node_api::tunnel_keys::{decode_key, encode_key};
+
+pub(super) fn encode(key: &[u8; 32], is_trusting: bool) -> String {
+    let key = encode_key(key);
+    if is_trusting {
+        format!("{key},{key}")
+    } else {
+        key
+    }
+}
+
+/// Returns `None` if the value is invalid. Also reads the forms of a node with two devices.
+pub(super) fn decode_keys(value: &str) -> Option<TunnelKeys> {
+    let parts: Vec<&str> = value.split(',').collect();
+    let keys = match parts[..] {
+        [key] => [decode_key(key)?; 2],
+        [first, second] | [first, second, "second"] => [decode_key(first)?, decode_key(second)?],
+        _ => return None,
+    };
+    Some(TunnelKeys {
+        keys,
+        uses_second: parts.len() == 3,
+    })
+}
+
+pub(super) fn is_trusting(value: &str) -> bool {
+    value
+        .split_once(',')
+        .is_some_and(|(first, second)| first == second)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_and_trust_round_trip() {
+        for trust in [false, true] {
+            let value = encode(&[1; 32], trust);
+            assert_eq!(decode_keys(&value), Some(TunnelKeys::new([1; 32])));
+            assert_eq!(is_trusting(&value), trust);
+        }
+    }
+
+    #[test]
+    fn node_with_two_devices_is_exposed() {
+        let [a, b] = [[1; 32], [2; 32]].each_ref().map(encode_key);
+        for value in [format!("{a},{b}"), format!("{a},{a},second")] {
+            assert_eq!(decode_keys(&value).unwrap().key(), [1; 32]);
+            assert!(!is_trusting(&value));
+        }
+    }
+
+    #[test]
+    fn invalid_value_has_no_key() {
+        for value in ["", "AAAA", ",", "a,b,c,d"] {
+            assert_eq!(decode_keys(value), None, "{value}");
+        }
+    }
+}
