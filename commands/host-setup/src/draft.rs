@@ -5,20 +5,23 @@ use std::net::IpAddr;
 use cli_common::output::{Failure, Result, print};
 use diagnosis::api::is_daemon_running;
 use diagnosis::doctor::check_kernel_usable;
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
 use netlink::{Handle, features};
 use node_api::Problem;
-use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
+use node_api::config::{Config, ConfigText, Encryption, PublicAddress, SettingKey};
 use node_api::host::identity::StoredIdentity;
 use node_host::host_addresses;
 use overlay_daemon::commands::{CLUSTER_KEYS, VpnToIssuer};
 use overlay_daemon::inspect::{self, Uplink};
-use toml::Table;
+use toml::{Table, Value};
 
 use crate::launch::SetupOptions;
 use crate::settings::Settings;
 
 pub const PUBLIC_ADDRESS: &str = "public_address";
 pub const DIRECT_ACCESS: &str = "direct_access";
+pub const TRUSTED_NETWORKS: &str = "trusted_networks";
 pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";
 pub const PREFER_IPV4: &str = "prefer_ipv4";
 
@@ -33,6 +36,8 @@ pub struct Draft {
     pub node_name: String,
     /// Whether the operator has said how other nodes reach this host.
     has_chosen_path: bool,
+    /// The operator's list, which takes precedence over the cluster's.
+    trusted_networks: Option<Vec<IpNetwork>>,
     /// The underlay addresses, if the uplink can be determined without knowing an elector.
     pub endpoints: std::result::Result<Vec<IpAddr>, Problem>,
 }
@@ -50,6 +55,7 @@ impl Draft {
         let uplink = inspect::uplink(&mut Handle::new()?, &local);
         Ok(Self {
             has_chosen_path: local.underlay.is_some() || text.has_own(PUBLIC_ADDRESS),
+            trusted_networks: chosen_networks(start, &local),
             text,
             endpoints: uplink.map(|uplink| uplink.endpoints),
             node_name: local.node_name,
@@ -91,6 +97,9 @@ impl Draft {
         if !self.uplink(&values)?.endpoints.iter().any(IpAddr::is_ipv4) {
             values.remove(PREFER_IPV4);
         }
+        if let Some(networks) = &self.trusted_networks {
+            values.insert(TRUSTED_NETWORKS.into(), string_array(networks));
+        }
         self.text.set(&values)?;
         let config = self.text.parse(host_addresses)?;
         let mut handle = Handle::new()?;
@@ -121,12 +130,27 @@ pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config
     Ok(local)
 }
 
+/// The list from `--trusted-network`, or else from the environment. Both are saved in the file,
+/// because a service does not inherit the command's environment.
+pub fn chosen_networks(start: &SetupOptions, local: &Config) -> Option<Vec<IpNetwork>> {
+    if !start.trusted_networks.is_empty() {
+        return Some(start.trusted_networks.clone());
+    }
+    SettingKey::new(TRUSTED_NETWORKS).overriding_variable()?;
+    local.trusted_networks.clone()
+}
+
+pub fn string_array(values: &[impl ToString]) -> Value {
+    values.iter().map(ToString::to_string).collect_vec().into()
+}
+
 /// Whether `init` or `join` may write this key.
 pub fn is_written_by_setup(key: &str) -> bool {
     CLUSTER_KEYS.contains(&key)
         || [
             PUBLIC_ADDRESS,
             DIRECT_ACCESS,
+            TRUSTED_NETWORKS,
             AUTOMATIC_ELECTORS,
             PREFER_IPV4,
         ]
@@ -179,6 +203,7 @@ pub fn check_options_match_file(
     let in_file = Config::load(&settings.config, Table::new(), host_addresses)
         .map_err(Failure::configuration)?;
     let with_options = settings.load()?;
+    let trusted_in_file = in_file.trusted_networks.iter().flatten().sorted();
     let option = if let Some(option) = differing_option {
         option
     } else if with_options.node_name != in_file.node_name {
@@ -187,6 +212,10 @@ pub fn check_options_match_file(
         "--underlay"
     } else if start.public_address.is_some() && start.public_address != in_file.public_address {
         "--public-address"
+    } else if !start.trusted_networks.is_empty()
+        && !start.trusted_networks.iter().sorted().eq(trusted_in_file)
+    {
+        "--trusted-network"
     } else {
         return Ok(());
     };

@@ -8,17 +8,16 @@ use std::process::ExitCode;
 use clap::Args;
 use cli_common::output::{Failure, Result, print};
 use ipnetwork::IpNetwork;
-use itertools::Itertools;
 use netlink::Handle;
 use node_api::config::{Config, ConfigText, Encryption, MembershipKind, PublicAddress};
 use overlay_daemon::commands::resolve_reach;
 use overlay_daemon::inspect;
-use toml::{Table, Value};
+use toml::Table;
 
 use self::invitation::{conditions, invitation};
 use crate::draft::{
     AUTOMATIC_ELECTORS, DIRECT_ACCESS, Draft, PREFER_IPV4, check_options_match_file,
-    check_ports_free,
+    check_ports_free, string_array,
 };
 use crate::install::Documents;
 use crate::launch::{Launcher, SetupOptions};
@@ -193,10 +192,6 @@ fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary
         summary.warnings.extend(advice);
     }
     Ok(())
-}
-
-fn string_array(values: &[impl ToString]) -> Value {
-    values.iter().map(ToString::to_string).collect_vec().into()
 }
 
 /// Adds free ranges to `values`, leaving out IPv6 if the uplink's MTU is too small for it.

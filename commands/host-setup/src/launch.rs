@@ -36,6 +36,10 @@ pub struct SetupOptions {
     /// For a host behind NAT: the IP address or DNS name at which other sites can reach it
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) public_address: Option<PublicAddress>,
+    /// Do not encrypt traffic between nodes in this network; can be repeated, and replaces the
+    /// default [default: the cluster's list, or else the private ranges and a VPN's]
+    #[arg(long = "trusted-network", value_name = "CIDR", value_delimiter = ',')]
+    pub(crate) trusted_networks: Vec<IpNetwork>,
     /// Skip the installation; use this if the plugins and the systemd unit are already in place
     #[arg(long)]
     no_install: bool,

@@ -13,7 +13,9 @@ use node_api::socket::electors::ChangeState;
 use node_api::status::PeerState;
 use tokio::time::sleep;
 
-use crate::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS};
+use crate::draft::{
+    AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS, TRUSTED_NETWORKS,
+};
 use crate::settings::Settings;
 use crate::systemd::has_unit;
 use crate::{cleanup, electors, firewall, service};
@@ -79,6 +81,7 @@ impl Leave {
             text.unset(PUBLIC_ADDRESS)?;
             text.unset(AUTOMATIC_ELECTORS)?;
             text.unset(DIRECT_ACCESS)?;
+            text.unset(TRUSTED_NETWORKS)?;
             text.unset(PREFER_IPV4)?;
             text.write()?;
         }
