@@ -44,6 +44,17 @@ pub enum Opening {
 
 /// The packets that a node with this configuration must receive and forward.
 pub fn openings(config: &Config) -> Vec<Opening> {
+    // Hosts of other sites dial a node with a public address, and may use it as their relay. Its
+    // daemon then starts WireGuard, but cannot open the firewall.
+    let is_dialed = config.public_address.is_some() && config.tunnel_obstacle(true).is_none();
+    exact_openings(&Config {
+        has_automatic_tunnels: config.has_automatic_tunnels || is_dialed,
+        ..config.clone()
+    })
+}
+
+/// The openings for the tunnels that `config` has, without provision for later ones.
+fn exact_openings(config: &Config) -> Vec<Opening> {
     let mut openings = Vec::new();
 
     // From the hosts of other nodes.
@@ -113,7 +124,8 @@ fn open_ports(protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>) 
 /// The UDP ports to which other nodes and BGP routers send.
 fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
     let mut ports = Vec::from_iter(config.tunnel_port());
-    // With required encryption, the overlay uses only WireGuard, whose ports are listed above.
+    // Even an exposed node has plain pairs until their first handshake. The `vxlan_source` guard
+    // refuses all other senders.
     if config.encryption != Encryption::Required {
         ports.extend([config.vxlan_port, config.probe_port]);
     }
@@ -144,7 +156,7 @@ fn tcp_ports_of_underlay(config: &Config) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use itertools::Itertools;
-    use node_api::config::Routing;
+    use node_api::config::{PublicAddress, Routing};
 
     use super::*;
 
@@ -169,6 +181,14 @@ mod tests {
     }
 
     #[test]
+    fn public_address_opens_the_firewall_for_tunnels_that_start_later() {
+        let with_tunnels = described(|config| config.has_automatic_tunnels = true);
+        assert!(with_tunnels.starts_with("UDP ports 7946, 7947, 7950, 8472;"));
+        let public = described(|config| config.public_address = Some(PublicAddress::Auto));
+        assert_eq!(public, with_tunnels);
+    }
+
+    #[test]
     fn only_the_ports_of_the_configuration_are_opened() {
         assert_eq!(
             described(|config| config.names = true),
@@ -178,7 +198,7 @@ mod tests {
         let encrypted = described(|config| config.encryption = Encryption::Required);
         assert!(
             encrypted.starts_with(
-                "UDP ports 7946, 7950, 7951; TCP port 7946; UDP port 7947 from 10.32.0.0/12;"
+                "UDP ports 7946, 7950; TCP port 7946; UDP port 7947 from 10.32.0.0/12;"
             ),
             "{encrypted}"
         );
