@@ -55,6 +55,7 @@ pub fn cases() -> Vec<Case> {
         source_validation::masqueraded_vxlan_packets_are_dropped,
         source_validation::forged_pod_addresses_are_dropped,
         underlay::uplink_and_addresses_stay_while_they_work,
+        underlay::range_selects_the_address,
         underlay::route_to_a_larger_network_is_no_conflict,
         underlay::ipv4_pods_need_no_ipv6,
         underlay::vxlan_devices_of_other_programs_work,

@@ -179,10 +179,10 @@ impl Init {
 fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary) -> Result<()> {
     // The daemon reports a missing uplink.
     let uplink = inspect::uplink(&mut Handle::new()?, config).ok();
-    let vpn = config
-        .underlay
-        .as_deref()
-        .filter(|_| uplink.as_ref().is_some_and(|uplink| uplink.is_vpn));
+    let vpn = uplink
+        .as_ref()
+        .filter(|uplink| uplink.is_vpn && config.underlay.is_some())
+        .map(|uplink| uplink.name.as_str());
     summary.result.push(conditions(config, vpn));
     if config.public_address.is_none()
         && vpn.is_none()

@@ -24,7 +24,8 @@ pub struct Settings {
     #[arg(long, global = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_name: Option<String>,
-    /// Interface that connects to the other nodes (overrides the `underlay` setting)
+    /// Interface, address or range that connects to the other nodes (overrides the `underlay`
+    /// setting)
     #[arg(long, global = true)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub underlay: Option<String>,

@@ -44,8 +44,8 @@ upgraded one at a time, and the other hosts join their cluster. Exits with 0 if 
 binaries and reach each other. After a failure or an interruption, run the same command again.
 
 --underlay names the interface that the hosts use to reach each other, such as a VPN's wg0 or a \
-private LAN's eth1. It applies to every host that creates or joins the cluster, so the interface \
-must have the same name on all of them; existing nodes keep their setting. By default, each host \
+private LAN's eth1, or the range of their addresses, such as 192.168.0.0/16. It applies to every \
+host that creates or joins the cluster; existing nodes keep their setting. By default, each host \
 detects its interface. To create a cluster on hosts with public addresses, you need either \
 --encrypt, or --underlay with a network that you trust: --underlay itself encrypts nothing.
 

@@ -89,7 +89,7 @@ pub enum HostProblem {
     #[error("it is in a cluster already, whose settings differ from {0}: omit that option")]
     Differs(&'static str),
     #[error(
-        "it has no interface for reaching other hosts: name one that has an address with --underlay"
+        "it has no interface for reaching other hosts: name one that has an address, or a range that contains one, with --underlay"
     )]
     NoUplink,
     #[error("its kernel has no WireGuard, which encryption requires: install a kernel that has it")]

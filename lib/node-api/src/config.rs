@@ -78,8 +78,9 @@ pub struct Config {
     /// This node's name, which must be unique in the cluster. Default: the hostname; the node keeps
     /// its name if the hostname changes later.
     pub node_name: String,
-    /// Interface that connects to the other nodes. Default: the interface with the address that
-    /// they know this node by, or else the interface of the default route.
+    /// How this node connects to the others: an interface, one of its addresses, or a range that
+    /// contains that address. Default: the interface with the address that they know this node by,
+    /// or else the interface of the default route.
     pub underlay: Option<String>,
     /// The address at which other sites can reach this node if it is behind NAT: an IP address, a
     /// DNS name, `"auto"` or `"none"`; on Kubernetes, `"ExternalIP"`.

@@ -26,12 +26,11 @@ impl Confinement {
     pub(super) fn read(
         handle: &mut Handle,
         config: &Config,
+        uplink: &str,
         vpn_ranges: Vec<IpNetwork>,
     ) -> netlink::Result<Option<Self>> {
-        let Some(uplink) = &config.underlay else {
-            return Ok(None);
-        };
-        if config.membership == MembershipKind::Kubernetes
+        if config.underlay.is_none()
+            || config.membership == MembershipKind::Kubernetes
             || config.bgp.is_some()
             || !config.previous_devices.is_empty()
         {
@@ -48,7 +47,7 @@ impl Confinement {
             let Some(link) = handle.link_by_index(index)? else {
                 continue;
             };
-            if link.name == *uplink || link.name == config.bridge || is_overlay_device(&link.name) {
+            if link.name == uplink || link.name == config.bridge || is_overlay_device(&link.name) {
                 continue;
             }
             let through_link = routes.iter().filter(|route| route.dev == Some(index));

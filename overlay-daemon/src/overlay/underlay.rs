@@ -155,7 +155,7 @@ impl Underlay {
             .collect();
         let vpn = Vpn::of(handle, &link)?;
         let confinement = match &vpn {
-            Some(vpn) => Confinement::read(handle, config, vpn.ranges())?,
+            Some(vpn) => Confinement::read(handle, config, &link.name, vpn.ranges())?,
             None => None,
         };
         let vpn_ranges = vpn.as_ref().map(Vpn::ranges).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Chooses the uplink and this node's underlay addresses. The first rule that applies selects the
 //! interface:
 //!
-//! 1. the `underlay` setting
+//! 1. the `underlay` setting: an interface, or an address or range that selects one local address
 //! 2. the interface that has one of this node's addresses according to the membership source; with
 //!    gossip, an interface in an elector's subnet
 //! 3. the interface of a default route, which stays in use as long as it works, even if a better
@@ -13,10 +13,11 @@
 use std::net::{IpAddr, SocketAddr};
 
 use base::IpFamily;
+use ipnetwork::IpNetwork;
 use netlink::address::Address;
 use netlink::{Handle, Link, Route, RouteFilter};
 use node_api::config::{Config, MembershipKind};
-use node_api::names::DEVICES;
+use node_api::names::{DEVICES, is_overlay_device};
 use node_api::{KnownAddresses, Problem};
 
 use crate::system::vpn::is_vpn;
@@ -32,6 +33,16 @@ pub(super) fn select(
 ) -> Result<(Link, Vec<IpAddr>), Problem> {
     let current = current_endpoints(handle)?;
     let candidates = local_candidates(handle, config, known)?;
+    let preferred: Vec<_> = candidates
+        .iter()
+        .map(|address| address.network.ip())
+        .chain(known.preferred.iter().copied())
+        .collect();
+    let chosen = config
+        .underlay_network()
+        .map(|network| configured_address(handle, config, network, &preferred, &current))
+        .transpose()?;
+    let candidates = chosen.map_or(candidates, |address| vec![address]);
     // Collect the candidate interfaces for rule 2, and the addresses to choose endpoints from.
     let mut known_links = Vec::new();
     let mut addresses = Vec::new();
@@ -45,16 +56,18 @@ pub(super) fn select(
             known_links.push(link);
         }
     }
-    let link = match &config.underlay {
+    let link = match config.underlay_interface() {
         Some(name) => configured_link(handle, name)?,
         None => automatic_link(handle, known_links, &current)?,
     };
     addresses.extend(handle.addresses(Some(link.index))?);
-    let preferred: Vec<_> = candidates
-        .iter()
-        .map(|address| address.network.ip())
-        .chain(known.preferred.iter().copied())
-        .collect();
+    if let Some(chosen) = chosen {
+        // The interface's address of the other family may be the public one that the operator
+        // wants to avoid. But routers need an IPv6 next hop, which never takes precedence.
+        let needs_ipv6 = config.is_routed() && chosen.network.is_ipv4();
+        addresses.retain(|address| needs_ipv6 && address.network.is_ipv6());
+        addresses.push(chosen);
+    }
     let endpoints = endpoints(&addresses, &preferred, &current);
     if endpoints.is_empty() {
         let first_step = if is_vpn(&link) {
@@ -75,7 +88,55 @@ pub(super) fn select(
 fn configured_link(handle: &mut Handle, name: &str) -> Result<Link, Problem> {
     handle.link(name)?.ok_or_else(|| {
         Problem::new("\"underlay\"", format!("there is no interface {name}")).with_remedy(
-            "set it to an interface that `ip link` shows, or start the VPN that creates this one",
+            "set it to an interface that `ip link` shows, an address or a range, or start the VPN that creates this one",
+        )
+    })
+}
+
+/// Rule 1: the local address in `network`, the value of the setting `underlay`. A wide range may
+/// also contain the addresses of container bridges, so those come last.
+fn configured_address(
+    handle: &mut Handle,
+    config: &Config,
+    network: IpNetwork,
+    known: &[IpAddr],
+    current: &[IpAddr],
+) -> Result<Address, Problem> {
+    let defaults = default_devices(&handle.routes(RouteFilter::MAIN)?);
+    let mut ranked = Vec::new();
+    for address in handle.addresses(None)? {
+        let ip = address.network.ip();
+        if !network.contains(ip) || !is_usable(&address) {
+            continue;
+        }
+        // The link may have just been deleted.
+        let Some(link) = handle.link_by_index(address.index)? else {
+            continue;
+        };
+        if link.name == config.bridge || is_overlay_device(&link.name) {
+            continue;
+        }
+        let is_guest_network = matches!(link.kind.as_deref(), Some("bridge" | "veth"))
+            && !defaults.contains(&link.index);
+        let rank = (
+            ip != network.ip(),
+            !known.contains(&ip),
+            !current.contains(&ip),
+            is_guest_network,
+            !link.carrier,
+            drawbacks(&address),
+        );
+        ranked.push((rank, address));
+    }
+    let best = ranked.into_iter().min_by_key(|(rank, _)| *rank);
+    best.map(|(_, address)| address).ok_or_else(|| {
+        let cause = if is_single_host(network) {
+            format!("no interface has the address {}", network.ip())
+        } else {
+            format!("no interface has an address in {network}")
+        };
+        Problem::new("\"underlay\"", cause).with_remedy(
+            "set it to match an address that `ip address` shows, or start the network or VPN that has this one",
         )
     })
 }
@@ -192,30 +253,37 @@ fn default_link(
 }
 
 /// Picks at most one address per family, IPv4 first. Prefers a known address, then the current one
-/// if it is still usable, then one that is likely to be permanent. Floating addresses are usually
-/// secondary, or are a /32 or /128.
+/// if it is still usable, then one that is likely to be permanent.
 fn endpoints(addresses: &[Address], known: &[IpAddr], current: &[IpAddr]) -> Vec<IpAddr> {
-    // False sorts first, so each element is a reason against an address, the strongest first.
-    let drawbacks = |address: &&Address| {
+    let rank = |address: &&Address| {
         let ip = address.network.ip();
-        let is_single_host = address.network.prefix() == IpFamily::of(ip).bits();
-        [
+        (
             !known.contains(&ip),
             !current.contains(&ip),
-            address.deprecated,
-            address.secondary,
-            is_single_host,
-        ]
+            drawbacks(address),
+        )
     };
     let best = |family: IpFamily| {
         let usable = addresses
             .iter()
             .filter(|address| IpFamily::of(address.network.ip()) == family && is_usable(address));
-        usable
-            .min_by_key(drawbacks)
-            .map(|address| address.network.ip())
+        usable.min_by_key(rank).map(|address| address.network.ip())
     };
     IpFamily::ALL.into_iter().filter_map(best).collect()
+}
+
+/// The signs that an address is not permanent, the strongest first. False sorts first. Floating
+/// addresses are usually secondary, or are a /32 or /128.
+fn drawbacks(address: &Address) -> [bool; 3] {
+    [
+        address.deprecated,
+        address.secondary,
+        is_single_host(address.network),
+    ]
+}
+
+fn is_single_host(network: IpNetwork) -> bool {
+    network.prefix() == IpFamily::of(network.ip()).bits()
 }
 
 fn is_usable(address: &Address) -> bool {

@@ -3,7 +3,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
-use lab::overlay::{Cluster, Member, NODES};
+use lab::overlay::{Cluster, Internet, Member, NODES};
 use lab::probe::{LossMeter, UdpEcho, ping, uninterrupted};
 use lab::{Result, Space};
 
@@ -32,6 +32,38 @@ pub fn uplink_and_addresses_stay_while_they_work() -> Result {
     })?;
     for key in ["underlay", "endpoints"] {
         ensure!(after[key] == before[key], "{key}: {}", after[key]);
+    }
+    Ok(())
+}
+
+/// The uplink has a second address, and a container bridge has one in the same wide range.
+pub fn range_selects_the_address() -> Result {
+    let internet = Internet::new()?;
+    let mut first = internet.server("first", 11)?;
+    let mut second = internet.server("second", 12)?;
+    for (member, number) in [(&first, 11), (&second, 12)] {
+        let script = format!(
+            "ip link add guests up type bridge
+             ip address add 10.200.0.1/24 dev guests
+             ip address add 10.128.0.{number}/24 dev eth0"
+        );
+        sh(member.node.space(), &script)?;
+    }
+    let absent = "init --no-install --node-name first --underlay 172.16.0.0/12";
+    let cause = "no interface has an address in 172.16.0.0/12";
+    crate::join::expect_refusal(&first, absent, cause)?;
+    first.init("--underlay 10.128.0.0/9")?;
+    let join = format!("{} --underlay 10.128.0.12", second.join_command(&first)?);
+    second.heddle(&join).ok()?;
+    second.start()?;
+    for (member, address) in [(&first, "10.128.0.11"), (&second, "10.128.0.12")] {
+        let status = member.wait_ready(1)?;
+        assert_eq!(status["underlay"], "eth0");
+        assert_eq!(status["endpoints"], serde_json::json!([address]));
+    }
+    let (client, server) = (first.add_pod("client")?, second.add_pod("server")?);
+    for address in &server.addresses {
+        ping(client.pod.space(), *address)?;
     }
     Ok(())
 }

@@ -31,6 +31,17 @@ impl Config {
         configured.copied().chain(on_link)
     }
 
+    /// The value of `underlay` if it is an address or a range.
+    pub fn underlay_network(&self) -> Option<IpNetwork> {
+        self.underlay.as_ref()?.parse().ok()
+    }
+
+    /// The value of `underlay` if it is the name of an interface.
+    pub fn underlay_interface(&self) -> Option<&str> {
+        let value = self.underlay.as_deref();
+        value.filter(|_| self.underlay_network().is_none())
+    }
+
     /// Whether the underlay's routers have routes to the pods, so that outside hosts can reach
     /// them.
     pub fn is_routed(&self) -> bool {

@@ -7,13 +7,14 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use http::Uri;
+use ipnetwork::IpNetwork;
 
 use super::host::{self, Host};
 use super::validate::{check_interface_name, invalid};
 use super::{Config, MembershipKind, SOCKET};
-use crate::Problem;
 use crate::names::{DEVICES, TUNNELS};
 use crate::view::validate_pod_cidr;
+use crate::{Problem, contains};
 
 /// `NAME_MAX`, because the lease directory is named after the network.
 const MAX_NETWORK_LENGTH: usize = 255;
@@ -34,6 +35,7 @@ impl Config {
     }
 
     fn check_each_key(&self) -> Result<(), Problem> {
+        self.check_underlay()?;
         self.check_interfaces()?;
         self.check_ranges()?;
         self.check_limits()?;
@@ -46,13 +48,32 @@ impl Config {
         }
     }
 
+    /// Checks a value that is, or looks like, an address or a range.
+    fn check_underlay(&self) -> Result<(), Problem> {
+        let Some(value) = &self.underlay else {
+            return Ok(());
+        };
+        let is_for_pods = |network| self.cluster_cidrs.iter().any(|it| contains(*it, network));
+        let is_dotted_quad = value.starts_with(char::is_numeric) && value.matches('.').count() >= 3;
+        let looks_like_address = value.contains('/') || value.contains("::") || is_dotted_quad;
+        let cause = match self.underlay_network() {
+            None if looks_like_address => "is not a valid address or range",
+            Some(network) if !has_node_addresses(network) => "is not reachable for other nodes",
+            Some(network) if is_for_pods(network) => "is inside \"cluster_cidrs\"",
+            _ => return Ok(()),
+        };
+        let remedy = "use an interface or address that `ip address` shows, or a range such as 192.168.0.0/16";
+        Err(invalid("underlay", format!("{value:?} {cause}"), remedy))
+    }
+
     fn check_interfaces(&self) -> Result<(), Problem> {
-        let underlay = self.underlay.iter().map(|name| ("underlay", name));
+        let underlay = self.underlay_interface().map(|name| ("underlay", name));
         let previous = self
             .previous_devices
             .iter()
-            .map(|name| ("previous_devices", name));
-        for (key, name) in underlay.chain(previous).chain([("bridge", &self.bridge)]) {
+            .map(|name| ("previous_devices", name.as_str()));
+        let bridge = ("bridge", self.bridge.as_str());
+        for (key, name) in underlay.into_iter().chain(previous).chain([bridge]) {
             check_interface_name(key, name)?;
             let cause = if name.parse::<IpAddr>().is_ok() {
                 "is an address"
@@ -60,10 +81,10 @@ impl Config {
                 "is a list or a pattern"
             } else if name == "lo" {
                 "is the loopback interface"
-            } else if DEVICES.iter().chain(&TUNNELS).any(|own| own == name) {
+            } else if DEVICES.iter().chain(&TUNNELS).any(|own| *own == name) {
                 "is a device that the daemon creates"
             } else if key == "previous_devices"
-                && (*name == self.bridge || self.underlay.as_ref() == Some(name))
+                && (name == self.bridge || self.underlay_interface() == Some(name))
             {
                 "is not a VXLAN device, but the value of \"bridge\" or \"underlay\""
             } else {
@@ -314,4 +335,15 @@ fn not_absolute(key: &str, path: &Path) -> Problem {
         cause,
         "start it with \"/\", without \"~\" and variables",
     )
+}
+
+/// Whether a range can contain an address that other hosts reach. 0.0.0.0/0 and ::/0 can.
+fn has_node_addresses(network: IpNetwork) -> bool {
+    let ip = network.ip();
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    let is_special = ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_link_local;
+    network.prefix() == 0 || !is_special
 }

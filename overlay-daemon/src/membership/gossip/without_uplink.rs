@@ -57,9 +57,9 @@ pub(super) async fn use_kept_cidrs(
 }
 
 /// Whether the configured uplink is a tunnel device, or is missing, as it would be for a stopped
-/// VPN.
+/// VPN. An address or range doesn't reveal the kind of its interface.
 fn awaits_vpn(config: &Config) -> bool {
-    let Some(name) = &config.underlay else {
+    let Some(name) = config.underlay_interface() else {
         return false;
     };
     let link = Handle::new().and_then(|mut handle| handle.link(name));

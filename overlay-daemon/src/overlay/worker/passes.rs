@@ -53,6 +53,8 @@ use crate::system::poll::wait_readable;
 use crate::system::vpn::range_of;
 
 const NFTABLES: &str = "nftables";
+/// Stands in for the uplink's name while no interface has the address that `underlay` selects.
+const UNKNOWN_UPLINK: &str = "heddle-unknown";
 
 pub(super) struct KernelHost {
     config: Config,
@@ -340,7 +342,8 @@ impl KernelHost {
         // Any VXLAN devices at this point were created by a previous daemon.
         let endpoints = uplink::current_endpoints(&mut self.route)?;
         let vpn_ranges = endpoints.iter().filter_map(|ip| range_of((*ip).into()));
-        let confinement = Confinement::read(&mut self.route, &self.config, vpn_ranges.collect())?;
+        let confinement =
+            Confinement::read(&mut self.route, &self.config, name, vpn_ranges.collect())?;
         let firewall = Firewall::without_uplink(&input.own, name, confinement, &self.config);
         // Keep the previous daemon's table, if any: it was written while the uplink existed.
         if endpoints.is_empty() || is_table_missing() {
@@ -627,7 +630,8 @@ impl KernelHost {
 /// node whose uplink is missing.
 fn dispensable_uplink(config: &Config) -> Option<&str> {
     let is_kubernetes = config.membership == MembershipKind::Kubernetes;
-    config.underlay.as_deref().filter(|_| !is_kubernetes)
+    let name = config.underlay_interface().unwrap_or(UNKNOWN_UPLINK);
+    (config.underlay.is_some() && !is_kubernetes).then_some(name)
 }
 
 /// Returns false if the query fails.

@@ -42,7 +42,11 @@ electors = "192.0.2.1"                                   | a valid example is el
 electors = [192.0.2.1]                                   | straight quotes
 bridge = "my bridge"                                     | not a valid interface name
 bridge = "vxlan.heddle"                                  | the daemon creates
-underlay = "192.0.2.1"                                   | is an address
+bridge = "192.0.2.1"                                     | is an address
+underlay = "192.0.2.256"                                 | not a valid address or range
+underlay = "192.0.2.0/33"                                | not a valid address or range
+underlay = "127.0.0.1"                                   | not reachable for other nodes
+underlay = "fe80::/64"                                   | not reachable for other nodes
 underlay = "eth0,eth1"                                   | a list
 previous_devices = ["cbr0"]                              | not a VXLAN device
 cluster_cidrs = ["10.32.0.0"]                            | no prefix length
@@ -154,6 +158,8 @@ pub fn unusual_but_working_files_are_accepted() -> Result {
         r#"electors = ["2001:db8::1", "[2001:db8::2]", "[2001:db8::2]:1", "a_1.example.", "3a:1"]"#,
         r#"masquerade_exclude = ["192.0.2.7/32", "192.168.0.0/255.255.0.0", "::/0"]"#,
         "underlay = \"bond0.100\"",
+        "underlay = \"192.0.2.1\"",
+        "underlay = \"fd00:1::/64\"",
         STATIC,
         "membership = \"static\"\nnodes_file = \"/created/later\"",
     ] {
