@@ -2,7 +2,7 @@
 //!
 //! [`openings`] derives the requirements from the configuration. `syntax` formats them as rules for
 //! each firewall, and [`blockades`] checks them against the kernel's rules. If the nodes connect
-//! over a VPN, [`vpn_interface`] restricts the openings for other nodes to that interface.
+//! over a VPN, [`vpn_interfaces`] restricts the openings for other nodes to its interfaces.
 
 mod blockades;
 pub mod firewalld;
@@ -17,7 +17,7 @@ use node_api::ports::{BFD, BGP};
 
 pub use self::blockades::{Blockade, blockades};
 pub use self::syntax::{UFW_COMMENT, UFW_RULES};
-pub use self::vpn::{gateway_ranges, vpn_interface};
+pub use self::vpn::vpn_interfaces;
 
 /// Packets that the firewall has to accept.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ mod ufw;
 
 use cli_common::output::{Failure, Result, print};
 use diagnosis::api;
-use diagnosis::firewall::{openings, vpn_interface};
+use diagnosis::firewall::{openings, vpn_interfaces};
 use netlink::Handle;
 use node_api::config::Config;
 
@@ -30,7 +30,7 @@ pub async fn open(config: &Config) -> Result<()> {
 pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> {
     // Only a running daemon knows the node's CIDRs and its peers.
     let status = api::status(config).await.ok();
-    let vpn = vpn_interface(&mut Handle::new()?, config, status.as_ref());
+    let vpn = vpn_interfaces(&mut Handle::new()?, config, status.as_ref())?;
     let own_cidrs = status.map(|status| status.pod_cidrs).unwrap_or_default();
     let needed = openings(config);
     let remedy = |error: Failure| {
@@ -38,7 +38,7 @@ pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> 
             "{error}: fix that, or open the ports yourself and use --no-firewall"
         ))
     };
-    ufw::open(config, &needed, vpn.as_deref(), report).map_err(remedy)?;
+    ufw::open(&needed, vpn.as_deref(), report).map_err(remedy)?;
     firewalld::open(config, &needed, &own_cidrs, vpn.as_deref(), report).map_err(remedy)
 }
 
@@ -47,15 +47,17 @@ pub fn needs_update(old: &Config, new: &Config) -> bool {
     if openings(old) != openings(new) {
         return true;
     }
-    // `open` reports this error.
-    let Ok(mut route) = Handle::new() else {
-        return true;
-    };
-    let old_vpn = vpn_interface(&mut route, old, None);
-    let leaves_vpn = old_vpn.is_some() && old_vpn != vpn_interface(&mut route, new, None);
+    // `open` reports the error.
+    leaves_vpn_rules_behind(old, new).unwrap_or(true)
+}
+
+fn leaves_vpn_rules_behind(old: &Config, new: &Config) -> Result<bool> {
+    let mut route = Handle::new()?;
+    let old_vpn = vpn_interfaces(&mut route, old, None)?;
+    let leaves_vpn = old_vpn.is_some() && old_vpn != vpn_interfaces(&mut route, new, None)?;
     // Only our rules for the old VPN become outdated. If we have none, the ports are already open,
     // or the administrator manages them.
-    leaves_vpn && has_vpn_rules().unwrap_or(true)
+    Ok(leaves_vpn && has_vpn_rules()?)
 }
 
 /// Whether we have opened ports only for a VPN in an active firewall.

@@ -12,8 +12,7 @@ use node_api::names::{PROTOCOL, is_overlay_device};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confinement {
-    /// The VPN's address ranges. Peers outside these ranges stay reachable on other interfaces,
-    /// because a VPN gateway may have peers on its LAN.
+    /// The VPN's address ranges. Peers outside these ranges stay reachable on other interfaces.
     pub vpn_ranges: Vec<IpNetwork>,
     /// The interface and destination of other programs' routes that send part of the VPN or cluster
     /// ranges elsewhere, such as to a second tunnel or an overlapping network.

@@ -23,8 +23,10 @@ struct Firewall {
     settings: &'static str,
     /// Adds one of our rules for all interfaces.
     old_rule: &'static str,
-    /// Makes the host a gateway from its LAN into the VPN.
-    forward: &'static str,
+    /// Gives the tunnels `wg1` and `office` their own zones.
+    separate_tunnels: &'static str,
+    /// What `heddle init --verbose` prints when it opens the ports on `wg1`.
+    second_tunnel: &'static str,
 }
 
 const UFW: Firewall = Firewall {
@@ -32,14 +34,17 @@ const UFW: Firewall = Firewall {
     enable: "ufw --force enable",
     settings: "ufw show added",
     old_rule: "ufw allow 7946/tcp comment heddle",
-    forward: "ufw route allow in on eth0 out on wg0",
+    separate_tunnels: "true",
+    second_tunnel: "allow in on wg1",
 };
 const FIREWALLD: Firewall = Firewall {
     name: "firewalld",
     enable: "systemctl start firewalld; firewall-cmd --state",
     settings: "firewall-cmd --permanent --list-all-zones",
     old_rule: r#"firewall-cmd --add-rich-rule 'rule priority="176" port port="7946" protocol="tcp" accept'"#,
-    forward: "firewall-cmd --add-forward",
+    separate_tunnels: "firewall-cmd --zone=work --change-interface=wg1
+        firewall-cmd --zone=dmz --change-interface=office",
+    second_tunnel: "in the zone work",
 };
 
 pub fn cases() -> Vec<Case> {
@@ -48,11 +53,6 @@ pub fn cases() -> Vec<Case> {
         Case::new("firewalls::ufw_opens_only_the_vpn", || {
             opens_only_the_vpn(&UFW)
         })
-        .needs(needs.clone()),
-        Case::new(
-            "firewalls::ufw_recognises_a_tailscale_gateway",
-            recognises_a_tailscale_gateway,
-        )
         .needs(needs.clone()),
         Case::new("firewalls::firewalld_opens_only_the_vpn", || {
             opens_only_the_vpn(&FIREWALLD)
@@ -84,18 +84,20 @@ fn opens_only_the_vpn(firewall: &Firewall) -> Result {
     let findings = first.sh("heddle doctor --json || true")?;
     ensure!(!findings.contains(" or reject"), "{findings}");
 
-    // Hosts in a gateway's LAN reach its VPN address without entering the VPN.
-    let rules = first.sh(firewall.settings)?;
-    ensure!(!rules.contains("allow to 10.8."), "{rules}");
-    first.sh(firewall.forward)?;
-    first.sh("heddle init")?;
-    sh(stranger, "ip route add 10.8.0.1 via 192.0.1.11")?;
-    wait::until(TIMEOUT, "the gateway's port", || {
-        connect(stranger, "10.8.0.1:7946")
-    })?;
+    // A second tunnel with the same address belongs to the VPN, but an unrelated one does not.
+    sh(
+        first.space()?,
+        "ip tuntap add wg1 mode tun; ip address add 10.8.0.1/32 dev wg1
+        ip tuntap add office mode tun; ip address add 172.20.0.1/24 dev office",
+    )?;
+    first.sh(firewall.separate_tunnels)?;
+    let opened = first.sh("heddle init --verbose")?;
+    ensure!(opened.contains(firewall.second_tunnel), "{opened}");
+    ensure!(
+        !opened.contains("office") && !opened.contains("zone dmz"),
+        "{opened}"
+    );
     ensure!(connect(stranger, PUBLIC).is_err());
-    let repeated = first.sh("heddle init")?;
-    ensure!(!repeated.contains("opened"), "{repeated}");
 
     // Hosts outside the VPN can join a node that has a public address.
     first.sh("heddle config set --force public_address 192.0.1.11")?;
@@ -115,36 +117,6 @@ fn opens_only_the_vpn(firewall: &Firewall) -> Result {
     second.sh("heddle init --underlay wg0 --no-firewall")?;
     second.sh("heddle config set --force public_address 192.0.1.12")?;
     assert_eq!(second.sh(firewall.settings)?, settings);
-    Ok(())
-}
-
-/// The rules imitate tailscaled with and without `--snat-subnet-routes`, in both backends of
-/// iptables, and with `--netfilter-mode=off`.
-fn recognises_a_tailscale_gateway() -> Result {
-    let fabric = Fabric::new()?;
-    fabric.switch(1)?;
-    let vpn = Vpn::new(Client::Tailscale)?;
-    let host = machine(&fabric, &UFW, 3)?;
-    let _tunnel = vpn.connect(host.space()?, 1)?;
-    host.sh("iptables -I FORWARD -o tailscale0 -j ACCEPT; iptables -t nat -N ts-postrouting")?;
-    let no_rules = "iptables -D FORWARD -j ts-forward; iptables -F ts-forward
-        iptables -X ts-forward; iptables -t nat -X ts-postrouting";
-    let legacy = "iptables-legacy -N ts-forward; iptables-legacy -t nat -N ts-postrouting
-        iptables-legacy -t nat -A ts-postrouting -j MASQUERADE";
-    for (change, is_gateway) in [
-        ("iptables -t nat -A ts-postrouting -j MASQUERADE", false),
-        ("iptables -t nat -F ts-postrouting", true),
-        (no_rules, true),
-        (legacy, false),
-        ("iptables-legacy -t nat -F ts-postrouting", true),
-    ] {
-        host.sh(change)?;
-        host.sh("/root/heddle init --underlay tailscale0")?;
-        let rules = host.sh(UFW.settings)?;
-        let is_open = rules.contains("allow to 100.64.0.0/10 port 7946");
-        ensure!(is_open == is_gateway, "after {change}: {rules}");
-        host.sh("heddle leave --force")?;
-    }
     Ok(())
 }
 

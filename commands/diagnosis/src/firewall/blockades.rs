@@ -27,8 +27,8 @@ pub struct Blockade {
     pub openings: Vec<Opening>,
     /// False if a rule that we cannot evaluate might accept these packets.
     pub is_certain: bool,
-    /// See [`vpn::vpn_interface`].
-    vpn_interface: Option<String>,
+    /// See [`vpn::vpn_interfaces`].
+    vpn_interfaces: Option<Vec<String>>,
 }
 
 /// Finds the chains that refuse traffic that the node needs. `status` supplies the peers'
@@ -37,13 +37,13 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
     let mut route = Handle::new()?;
     let mut evaluation = Evaluation {
         nft: nft::Handle::new()?,
-        vpn_interface: vpn::vpn_interface(&mut route, config, status),
+        vpn_interfaces: vpn::vpn_interfaces(&mut route, config, status)?,
         found: Vec::new(),
     };
     // Without an uplink, the ports for other hosts are not evaluated. The daemon reports a missing
     // uplink.
     let from_nodes = match inspect::uplink(&mut route, config) {
-        Ok(uplink) => arrivals_from_nodes(&mut route, &uplink, config, status),
+        Ok(uplink) => arrivals_from_nodes(&mut route, &uplink, config, status)?,
         Err(_) => Vec::new(),
     };
     let from_peers = packet_filter::packets_from_peers(&mut route, config, status);
@@ -104,14 +104,14 @@ struct Arrival {
 }
 
 /// Builds sample arrivals for each of the uplink's address families: one on the uplink, and one for
-/// each interface that leads to nodes outside the VPN.
+/// each other interface that leads to nodes of a host in a VPN.
 fn arrivals_from_nodes(
     route: &mut Handle,
     uplink: &Uplink,
     config: &Config,
     status: Option<&Status>,
-) -> Vec<Arrival> {
-    let outside = vpn::nodes_outside(route, uplink, config, status);
+) -> netlink::Result<Vec<Arrival>> {
+    let others = vpn::nodes_on_other_interfaces(route, uplink, config, status)?;
     let mut arrivals = Vec::new();
     for &endpoint in &uplink.endpoints {
         let family = IpFamily::of(endpoint);
@@ -122,7 +122,7 @@ fn arrivals_from_nodes(
             family.unspecified()
         };
         let on_uplink = (peer_address(status, family), uplink.name.clone());
-        let elsewhere = outside.iter().filter(|(ip, _)| IpFamily::of(*ip) == family);
+        let elsewhere = others.iter().filter(|(ip, _)| IpFamily::of(*ip) == family);
         for (source, input) in iter::once(on_uplink).chain(elsewhere.cloned()) {
             arrivals.push(Arrival {
                 source,
@@ -131,7 +131,7 @@ fn arrivals_from_nodes(
             });
         }
     }
-    arrivals
+    Ok(arrivals)
 }
 
 /// The underlay address of some peer, or else the unspecified address, which stands for any source.
@@ -146,7 +146,7 @@ fn peer_address(status: Option<&Status>, family: IpFamily) -> IpAddr {
 /// Collects the blockades while the openings are evaluated one by one.
 struct Evaluation {
     nft: nft::Handle,
-    vpn_interface: Option<String>,
+    vpn_interfaces: Option<Vec<String>>,
     found: Vec<Blockade>,
 }
 
@@ -223,7 +223,7 @@ impl Evaluation {
                     chain,
                     openings: vec![opening.clone()],
                     is_certain,
-                    vpn_interface: self.vpn_interface.clone(),
+                    vpn_interfaces: self.vpn_interfaces.clone(),
                 }),
             }
         }
@@ -279,10 +279,11 @@ impl Blockade {
             }
         }
         let each = refused.iter();
-        let interface = self.vpn_interface.as_deref();
+        let interfaces = self.vpn_interfaces.as_deref();
         let commands = match self.chain.filter() {
             Filter::Ufw => each
-                .map(|opening| format!("ufw {}", opening.ufw_rule(interface)))
+                .flat_map(|opening| opening.ufw_rules(interfaces))
+                .map(|rule| format!("ufw {rule}"))
                 .collect(),
             Filter::Firewalld => firewalld::commands(&refused, config.direct_access.is_some()),
             Filter::Other(Program::Iptables(program)) => {

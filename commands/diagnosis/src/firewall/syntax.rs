@@ -27,24 +27,18 @@ impl Opening {
         }
     }
 
-    /// The `ufw` arguments that open the node-to-node ports on this host's addresses within
-    /// `range`. Returns `None` for other kinds of opening.
-    pub fn ufw_rule_to(&self, range: IpNetwork) -> Option<String> {
-        let Self::Ports {
-            protocol,
-            ports,
-            from: None,
-        } = self
-        else {
-            return None;
-        };
-        let (ports, protocol) = (ports.iter().join(","), protocol.keyword());
-        Some(format!("allow to {range} port {ports} proto {protocol}"))
+    /// The arguments of `ufw` for each rule, as `ufw show added` prints them. ufw accepts replies
+    /// by itself. With `interfaces`, the ports for other nodes are opened only there.
+    pub fn ufw_rules(&self, interfaces: Option<&[String]>) -> Vec<String> {
+        match (self, interfaces) {
+            (Self::Ports { from: None, .. }, Some(names)) => {
+                names.iter().map(|name| self.ufw_rule(Some(name))).collect()
+            }
+            _ => vec![self.ufw_rule(None)],
+        }
     }
 
-    /// The arguments of `ufw`, as `ufw show added` prints them. ufw accepts replies by itself.
-    /// With an `interface`, the ports for other nodes are opened only there.
-    pub fn ufw_rule(&self, interface: Option<&str>) -> String {
+    fn ufw_rule(&self, interface: Option<&str>) -> String {
         match self {
             Self::Ports {
                 protocol,

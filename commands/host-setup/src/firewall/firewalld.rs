@@ -3,6 +3,7 @@
 //!
 //! We recognise our rich rules by their priority. Zone sources can't carry such a mark.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use base::Protocol;
@@ -26,14 +27,14 @@ const ROOT: &str = "/org/fedoraproject/FirewallD1";
 
 /// Adds the missing rules and sources if firewalld runs.
 ///
-/// Ports are opened with rich rules in the uplink's zone, limited to the `vpn` interface's
-/// addresses if there is one. Forwarding is allowed by adding the cluster CIDR as a source of the
-/// trusted zone.
+/// Ports are opened with rich rules in the uplink's zone. With `vpn` interfaces, they are opened in
+/// the zone of each, but only on the VPN's addresses. Forwarding is allowed by adding the cluster
+/// CIDR as a source of the trusted zone.
 pub(super) fn open(
     config: &Config,
     needed: &[Opening],
     own_cidrs: &[IpNetwork],
-    vpn: Option<&str>,
+    vpn: Option<&[String]>,
     report: Report,
 ) -> Result<()> {
     let Some(mut firewalld) = Firewalld::connect()? else {
@@ -45,29 +46,36 @@ pub(super) fn open(
     let present = firewalld.list(&Zone::Running(uplink_zone.clone()), ZoneItem::RichRule)?;
     let is_open = present.iter().any(|rule| is_unrestricted_port_rule(rule));
     let destinations = (vpn.is_some() && !is_open).then(|| vpn_destinations(&uplink));
+    let mut port_zones = BTreeSet::from([uplink_zone]);
+    for interface in vpn.unwrap_or_default() {
+        port_zones.insert(firewalld.zone_of(interface)?);
+    }
+    let trusted = BTreeSet::from([TRUSTED_ZONE.to_owned()]);
     for opening in needed {
-        let (zone, item, values) = match opening {
-            Opening::Forwarding(range) => (TRUSTED_ZONE, ZoneItem::Source, vec![range.to_string()]),
+        let (zones, item, values) = match opening {
+            Opening::Forwarding(range) => (&trusted, ZoneItem::Source, vec![range.to_string()]),
             Opening::Ports {
                 protocol,
                 ports,
                 from: None,
             } => {
                 let rules = port_rules(*protocol, ports, destinations.as_deref());
-                (uplink_zone.as_str(), ZoneItem::RichRule, rules)
+                (&port_zones, ZoneItem::RichRule, rules)
             }
             // The trusted zone already covers these ports. `Access` needs a reload, so its commands
             // are only printed.
             Opening::Ports { .. } | Opening::Access { .. } => continue,
         };
-        let is_new = firewalld.add(zone, item, &values)?;
-        if is_new {
-            let restriction = match (opening, &destinations) {
-                (Opening::Ports { .. }, Some(_)) => format!(" on the addresses of {}", uplink.name),
-                _ => String::new(),
-            };
-            let rule = format!("{opening}{restriction}, in the zone {zone}");
-            report("firewalld", &rule)?;
+        let restriction = match (opening, &destinations) {
+            (Opening::Ports { .. }, Some(_)) => format!(" on the addresses of {}", uplink.name),
+            _ => String::new(),
+        };
+        for zone in zones {
+            let is_new = firewalld.add(zone, item, &values)?;
+            if is_new {
+                let rule = format!("{opening}{restriction}, in the zone {zone}");
+                report("firewalld", &rule)?;
+            }
         }
     }
     Ok(())

@@ -6,9 +6,7 @@ use std::process::Command;
 
 use base::IpFamily;
 use cli_common::output::{Failure, Result, print};
-use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES, gateway_ranges};
-use netlink::Handle;
-use node_api::config::Config;
+use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES};
 
 use super::Report;
 use crate::process::output_of;
@@ -17,14 +15,8 @@ use crate::process::output_of;
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
 /// If ufw is enabled, adds the missing rules and deletes our forwarding rules that are no longer
-/// needed. With a `vpn` interface, the ports for other nodes are opened only on that interface, and
-/// on a gateway also on its VPN addresses.
-pub(super) fn open(
-    config: &Config,
-    needed: &[Opening],
-    vpn: Option<&str>,
-    report: Report,
-) -> Result<()> {
+/// needed. With `vpn` interfaces, the ports for other nodes are opened only on those.
+pub(super) fn open(needed: &[Opening], vpn: Option<&[String]>, report: Report) -> Result<()> {
     if !is_enabled()? {
         return Ok(());
     }
@@ -34,17 +26,10 @@ pub(super) fn open(
         .filter(|opening| has_ipv6 || opening.family() != Some(IpFamily::Ipv6));
     let added = run_ufw("show added")?;
     let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
-    let interface = vpn.filter(|_| !has_unrestricted_ports(&added));
-    let mut ranges = match interface {
-        Some(name) => gateway_ranges(&mut Handle::new()?, config, name)?,
-        None => Vec::new(),
-    };
-    ranges.retain(|range| has_ipv6 || range.is_ipv4());
-    let mut wanted = Vec::new();
-    for opening in supported {
-        wanted.push(opening.ufw_rule(interface));
-        wanted.extend(ranges.iter().filter_map(|to| opening.ufw_rule_to(*to)));
-    }
+    let interfaces = vpn.filter(|_| !has_unrestricted_ports(&added));
+    let wanted: Vec<_> = supported
+        .flat_map(|opening| opening.ufw_rules(interfaces))
+        .collect();
     for rule in &wanted {
         // Keep an existing rule for the same packets regardless of its action, because adding ours
         // would replace the administrator's.
