@@ -23,7 +23,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} peers are unreachable"
-          description: "Pods on these nodes cannot communicate. Run `heddle peers` on the node to see the reason. Check that the VXLAN port is open between the nodes."
+          description: "Pods on these nodes cannot communicate. Run `heddle peers` on the node to see the reason. Check that the port of their path, VXLAN or WireGuard, is open between the nodes."
+      - alert: HeddleEncryptionPending
+        expr: heddle_peers_pending_encryption > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: traffic to {{ $value }} untrusted peers is not encrypted"
+          description: "Finish the upgrade of all nodes, and allow the WireGuard port between them. Run `heddle doctor` on the node to see the likely cause."
       - alert: HeddlePeersDown
         expr: sum by (instance) (heddle_peers{state=~"suspect|down"}) > 0
         for: 15m

@@ -62,6 +62,7 @@ pub mod firewall;
 mod forwarding;
 pub mod observed;
 mod offloads;
+mod overdue;
 pub mod overlap;
 mod own_cidrs;
 pub mod plan;
@@ -85,6 +86,7 @@ use node_api::config::Config;
 use node_api::status::Status;
 use node_host::tables::{ENCRYPTION_TABLE, TABLE};
 
+use self::overdue::OverduePeers;
 pub use self::report::{OverlayReport, ReconcilerInput};
 use self::roster::RoutedNodes;
 pub(crate) use self::route_cache::RouteCache;
@@ -95,7 +97,7 @@ use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::peers::Channel;
 
-produces!(Overlay: OverlayReport, RouteCache);
+produces!(Overlay: OverlayReport, OverduePeers, RouteCache);
 
 /// The entry point. Its output is the [`OverlayReport`].
 #[derive(Debug)]
@@ -112,6 +114,8 @@ impl Feature for Overlay {
         let roster = RoutedNodes::new(state.watch(), state.watch());
         state.shared::<Channel>().set_roster(roster);
         context.track::<OverlayReport>();
+        context.track::<OverduePeers>();
+        context.spawn_endless(overdue::run(state.watch(), state.output()));
         context.spawn_endless(coordinator::run(config, state, reconciler));
         Ok(())
     }

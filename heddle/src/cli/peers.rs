@@ -7,6 +7,9 @@ use cli_common::output::{Format, Result, exit_code, round_trip, table, wrapped_l
 use itertools::Itertools;
 use node_api::status::{Peer, PeerState, Status};
 
+/// More rows would push the verdict of `heddle status` off a terminal of 24 lines.
+pub const MAX_LISTED_PEERS: usize = 10;
+
 pub fn nodes(status: &Status, format: Format) -> Result {
     format.print(status, nodes_text)?;
     Ok(ExitCode::SUCCESS)
@@ -18,7 +21,7 @@ pub fn peers(status: &Status, format: Format) -> Result {
     Ok(exit_code(are_all_established))
 }
 
-/// Renders `heddle peers`: the peer table, the tunnel table if encryption is on, and the reasons
+/// Renders `heddle peers`: the peer table, the tunnel table if WireGuard runs, and the reasons
 /// for any problems.
 pub fn peers_text(status: &Status, columns: usize) -> String {
     let header = [
@@ -44,13 +47,17 @@ pub fn brief_text(status: &Status, columns: usize) -> String {
     table(columns, &rows) + &reasons(status, columns)
 }
 
-/// Why peers are not established, lose IPv6, or need a relay.
+/// Why peers are not established, lose IPv6, await encryption, or need a relay.
 fn reasons(status: &Status, columns: usize) -> String {
     let mut text = String::new();
     for (name, peer) in &status.peers {
         let head = format!("{name}: ");
         for reason in peer.reason.iter().chain(&peer.ipv6_problem) {
             text += &wrapped_line(columns, &head, reason);
+        }
+        if let Some(awaited) = peer.pending_encryption {
+            let reason = format!("not encrypted yet, because {awaited}");
+            text += &wrapped_line(columns, &head, &reason);
         }
         if let Some(relay) = &peer.relay {
             let reason = format!("through {}, because {}", relay.node, relay.reason);
@@ -65,7 +72,12 @@ fn tunnel_rows(status: &Status) -> Vec<[String; 5]> {
     let header = ["PEER", "LAST HANDSHAKE", "RECEIVED", "SENT", "ROUTE"].map(str::to_owned);
     let peers = status.peers.iter().map(|(name, peer)| {
         let Some(tunnel) = &peer.tunnel else {
-            return [name.as_str(), "not encrypted", "-", "-", "-"].map(str::to_owned);
+            let state = if peer.is_plain() {
+                "not encrypted"
+            } else {
+                "no path"
+            };
+            return [name.as_str(), state, "-", "-", "-"].map(str::to_owned);
         };
         let handshake = tunnel.handshake_s.map(|seconds| format!("{seconds} s ago"));
         [

@@ -16,7 +16,7 @@ use node_api::socket::events::{Event, EventDetails, EventKind};
 use node_api::status::BgpSession;
 use node_api::status::Received;
 use node_api::status::{About, Warning};
-use node_api::status::{ListedService, Peer, PeerPath, PeerState, Status};
+use node_api::status::{ListedService, Peer, PeerPath, PeerState, Status, TrustState};
 use serde_json::json;
 
 use super::{bgp, check, cluster, doctor, events, gc, peers, pods, services, status};
@@ -57,20 +57,10 @@ fn peer(host: u8) -> Peer {
         mtu: Some(1450),
         rtt_us: Some(412),
         loss_percent: Some(0),
-        reason: None,
         next_probe_s: Some(1),
-        down_since: None,
-        is_direct_path_filtered: false,
-        unreachable_endpoint: None,
-        tunnel: None,
-        encryption_reason: None,
-        pending_encryption: None,
-        is_hidden: false,
-        relay: None,
         received_ipv4: Some(Received::All),
         received_ipv6: Some(Received::All),
-        ipv6_problem: None,
-        has_had_ipv6: None,
+        ..Peer::default()
     }
 }
 
@@ -86,6 +76,10 @@ fn healthy_status() -> Status {
         conflist: Some("/etc/cni/net.d/10-heddle.conflist".into()),
         peers: [2, 3].map(|host| (format!("n{host}"), peer(host))).into(),
         shared_settings: Some([("encryption".into(), "required".into())].into()),
+        trust: Some(TrustState {
+            networks: vec!["192.0.2.0/24".parse().unwrap()],
+            ..TrustState::default()
+        }),
         passes: 17,
         writes: 12,
         ..Status::default()

@@ -1,5 +1,6 @@
 //! `heddle status`: the verdict, the facts about this node, and the peers of a small cluster.
 
+mod encryption;
 mod verdict;
 
 use std::time::{Duration, Instant};
@@ -10,15 +11,12 @@ use cli_common::output::{
 };
 use diagnosis::api;
 use node_api::config::{Config, MembershipKind};
-use node_api::status::EncryptionMode;
-use node_api::status::Status;
+use node_api::status::{EncryptionMode, Status};
 use tokio::time::sleep;
 
-use super::peers::{self, list_or_none};
+use super::peers::{self, MAX_LISTED_PEERS, list_or_none};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// More rows would push the verdict off a terminal of 24 lines.
-const MAX_LISTED_PEERS: usize = 10;
 
 /// Rendering options for the status.
 #[derive(Clone, Copy, Debug)]
@@ -76,6 +74,7 @@ impl StatusView {
         let mut text = verdict::text(status, self.membership, columns) + "\n";
         let mut lines = facts(status);
         if self.is_verbose {
+            lines.extend(encryption::reasons(status));
             lines.extend(internals(status));
         }
         lines.extend(remarks(status));
@@ -116,8 +115,7 @@ fn facts(status: &Status) -> Vec<Line> {
     ];
     if let Some(encryption) = &status.encryption {
         let mode = match encryption.mode {
-            EncryptionMode::Off => "off",
-            EncryptionMode::Preferred => "preferred",
+            EncryptionMode::Off | EncryptionMode::Preferred => "auto",
             EncryptionMode::Required => "required",
         };
         lines.push((

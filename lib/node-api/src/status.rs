@@ -112,6 +112,18 @@ impl Status {
             .map(|(name, _)| name)
     }
 
+    /// Whether this node encrypts the packets to all its peers, and to any future one.
+    pub fn encrypts_everything(&self) -> bool {
+        let trust = self.trust.as_ref();
+        let is_exposed = trust.is_some_and(|trust| trust.exposure.is_some());
+        is_exposed && self.encryption.is_some() && !self.peers.values().any(Peer::is_plain)
+    }
+
+    /// Why this node runs no WireGuard although it needs it.
+    pub fn tunnel_obstacle(&self) -> Option<&str> {
+        self.trust.as_ref()?.obstacle.as_deref()
+    }
+
     /// The number of addresses for pods in this node's IPv4 CIDRs. The network, gateway and
     /// broadcast addresses are not used. IPv6 CIDRs have practically unlimited addresses.
     pub fn ipv4_capacity(&self) -> u64 {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use itertools::{EitherOrBoth, Itertools};
 use node_api::Severity;
-use node_api::status::{Peer, PeerState, Status};
+use node_api::status::{About, Peer, PeerPath, PeerState, Status};
 
-use crate::core::events::{EventDetails, EventKind};
+use crate::core::events::{EventDetails, EventKind, of_warnings};
 
 /// If more peers than this change in the same way, they share a single event.
 const MAX_EVENTS_PER_CHANGE: usize = 8;
@@ -19,6 +19,7 @@ pub(super) fn between(old: &Status, new: &Status) -> Vec<EventDetails> {
     let mut events = node_events(old, new);
     events.extend(peer_events(old, new));
     events.extend(kernel_events(old, new));
+    events.extend(of_warnings(old, new, &About::HANDSHAKES, "encryption"));
     events
 }
 
@@ -184,13 +185,17 @@ fn has_same_node(old: &Status, new: &Status) -> bool {
         && keys_hash(old) == keys_hash(new)
 }
 
-/// Whether both documents have the same peers, with the same paths, addresses and pod CIDRs.
+/// Whether both documents have the same peers, with the same paths, addresses, pod CIDRs and
+/// protection.
 fn has_same_paths(old: &Status, new: &Status) -> bool {
     let is_same = |((old_name, old), (name, new)): ((&String, &Peer), (&String, &Peer))| {
         old_name == name
             && old.path == new.path
             && old.endpoint == new.endpoint
             && old.pod_cidrs == new.pod_cidrs
+            && old.encryption_reason == new.encryption_reason
+            && old.missing_key == new.missing_key
+            && old.is_in_handover == new.is_in_handover
     };
     old.peers.len() == new.peers.len() && old.peers.iter().zip(&new.peers).all(is_same)
 }
@@ -300,10 +305,15 @@ fn path_change<'a>(name: &'a str, old: &Peer, new: &Peer) -> Option<PeerEvent<'a
         return None;
     };
     let is_filtered = new.is_direct_path_filtered && !old.is_direct_path_filtered;
+    let starts_encryption = old.path != new.path && new.path == PeerPath::Wireguard;
     Some(PeerEvent {
         name,
         kind: EventKind::PeerPath,
-        severity: Severity::Warning,
+        severity: if starts_encryption {
+            Severity::Ok
+        } else {
+            Severity::Warning
+        },
         text,
         details: is_filtered
             .then(|| "packets with overlay addresses are lost on the direct path".to_owned()),
@@ -349,4 +359,36 @@ fn state_change<'a>(name: &'a str, old: Option<&Peer>, new: &Peer) -> Option<Pee
         details: new.reason.clone(),
         remedy,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn switch_to_wireguard_raises_no_alarm() {
+        let status = |passes, path, is_in_handover| {
+            let peer = Peer {
+                path,
+                is_in_handover,
+                ..Peer::default()
+            };
+            Status {
+                peers: [("n2".to_owned(), peer)].into(),
+                passes,
+                changes: [("nftables".to_owned(), passes)].into(),
+                ..Status::default()
+            }
+        };
+        let steps = [
+            status(1, PeerPath::Vxlan, true),
+            status(2, PeerPath::Wireguard, true),
+            status(3, PeerPath::Wireguard, false),
+        ];
+        let events = steps
+            .windows(2)
+            .flat_map(|pair| between(&pair[0], &pair[1]));
+        let severities = events.map(|event| event.severity).collect_vec();
+        assert_eq!(severities, [Severity::Ok; 3]);
+    }
 }

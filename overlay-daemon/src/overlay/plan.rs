@@ -192,6 +192,8 @@ impl Desired {
         let protection = Protection::new(peer, vtep, underlay, config);
         paths.encryption_cause = protection.cause;
         paths.pending_encryption = protection.pending_encryption();
+        paths.has_key = peer.tunnel_keys.is_some();
+        paths.is_in_handover = protection.handover.is_some();
         let mut subnets = BTreeSet::new();
         for &cidr in &peer.pod_cidrs {
             if let Some(conflict) = conflict_with_own(cidr, own, underlay) {
@@ -208,6 +210,7 @@ impl Desired {
         }
         if let Some(problem) = protection.missing_key_problem() {
             if is_running {
+                paths.missing_key = protection.missing_key;
                 paths.fail(problem);
             }
             return paths;

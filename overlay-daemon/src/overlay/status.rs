@@ -2,9 +2,12 @@
 
 use itertools::Itertools;
 use node_api::Severity;
-use node_api::status::{About, Peer, PeerPath, PeerState, Status, TrustState, Warning};
+use node_api::status::{
+    About, Peer, PeerPath, PeerState, PendingEncryption, Status, TrustState, Warning,
+};
 
 use super::OverlayReport;
+use super::overdue::OverduePeers;
 use super::plan::{Path, PeerPaths};
 use super::underlay::Underlay;
 use super::wireguard::counters::TunnelCounters;
@@ -25,6 +28,7 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     conditions.fail(Impact::NoTraffic, report.problems.iter().cloned());
     conditions.fail(Impact::NoNewPods, report.small_mtu.clone());
     conditions.warn(unknown_endpoints(&report));
+    conditions.warn(unencrypted_pairs(&report, &state.watch().borrow()));
     let tunnel_conflicts = report
         .tunnels
         .iter()
@@ -38,6 +42,26 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
             "stop that program and restart the daemon",
         )
     }));
+}
+
+/// One warning for each thing that plain pairs have long been waiting for. The text names no peers,
+/// or every step of a rolling upgrade would cause new events on every node.
+fn unencrypted_pairs(report: &OverlayReport, overdue: &OverduePeers) -> Vec<Warning> {
+    let is_awaited = |awaited: &PendingEncryption| {
+        let names = overdue.0.iter().filter(|(_, found)| *found == awaited);
+        let mut peers = names.filter_map(|(name, _)| report.peers.get(name));
+        peers.any(|paths| paths.pending_encryption == Some(*awaited))
+    };
+    let causes = PendingEncryption::ALL.into_iter().filter(is_awaited);
+    let warnings = causes.map(|awaited| {
+        Warning::new(
+            About::HANDSHAKES,
+            Severity::Warning,
+            format!("traffic to an untrusted peer is not encrypted yet, because {awaited}"),
+            "finish the upgrade of all nodes; `heddle doctor` names the peers and the likely cause",
+        )
+    });
+    warnings.collect()
 }
 
 /// Warns if the uplink has none of the addresses that other nodes use for this node. This is only a
@@ -70,15 +94,22 @@ pub(super) fn fill(state: &State, status: &mut Status) {
     let report = report.borrow();
     let membership = membership.borrow();
     let counters = counters.borrow();
-    let peers = || report.peers.iter();
-    let problems =
-        peers().filter_map(|(name, paths)| Some(format!("{name}: {}", paths.problem.as_ref()?)));
-    status.problems.extend(problems);
+    let overdue = state.watch::<OverduePeers>();
+    let overdue = overdue.borrow();
+    let obstacle = state.watch::<MissingTunnels>().borrow().0.clone();
+    let peers = report.peers.iter();
     // `collect` needs half the memory of repeated `insert`, which leaves the B-tree half empty.
-    status.peers = peers()
+    status.peers = peers
         .map(|(name, paths)| {
             let liveness = membership.states.get(&**name).copied().unwrap_or_default();
-            (name.to_string(), peer(paths, liveness, &counters))
+            // A missing key is only a problem once it is unlikely to come.
+            let is_starting =
+                paths.missing_key.is_some() && obstacle.is_none() && !overdue.0.contains_key(name);
+            let problem = paths.problem.as_ref().filter(|_| !is_starting);
+            if let Some(problem) = problem {
+                status.problems.push(format!("{name}: {problem}"));
+            }
+            (name.to_string(), peer(paths, problem, liveness, &counters))
         })
         .collect();
     for (name, outage) in &membership.outages {
@@ -91,7 +122,7 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         status.trust = Some(TrustState {
             networks: underlay.trust.networks.clone(),
             exposure: underlay.trust.exposure.map(|cause| cause.to_string()),
-            obstacle: state.watch::<MissingTunnels>().borrow().0.clone(),
+            obstacle,
         });
     }
     status.mtu = report.underlay.as_ref().map(Underlay::overlay_mtu);
@@ -124,23 +155,33 @@ fn add_outage(status: &mut Status, name: &str, outage: &Outage) {
 
 /// Builds a peer's status. A programmed peer shows as `probing` until the probe results are filled
 /// in.
-fn peer(paths: &PeerPaths, liveness: PeerLiveness, counters: &TunnelCounters) -> Peer {
+fn peer(
+    paths: &PeerPaths,
+    problem: Option<&String>,
+    liveness: PeerLiveness,
+    counters: &TunnelCounters,
+) -> Peer {
     Peer {
         state: match liveness {
-            _ if paths.problem.is_some() => PeerState::Failed,
+            _ if problem.is_some() => PeerState::Failed,
             PeerLiveness::Down => PeerState::Down,
             PeerLiveness::Suspect => PeerState::Suspect,
-            PeerLiveness::Up if paths.paths.is_empty() => PeerState::Waiting,
+            PeerLiveness::Up if paths.paths.is_empty() && paths.missing_key.is_none() => {
+                PeerState::Waiting
+            }
             PeerLiveness::Up => PeerState::Probing,
         },
         path: summarize_paths(paths),
         endpoint: paths.endpoint,
         pod_cidrs: paths.cidrs().copied().collect(),
-        reason: paths.problem.clone(),
+        reason: problem.cloned(),
         is_direct_path_filtered: paths.is_filtered,
         tunnel: paths.tunnel.map(|tunnel| counters.tunnel(tunnel)),
         encryption_reason: paths.encryption_cause.map(|cause| cause.to_string()),
         pending_encryption: paths.pending_encryption,
+        missing_key: paths.missing_key,
+        has_wireguard_key: paths.has_key,
+        is_in_handover: paths.is_in_handover,
         ..Peer::default()
     }
 }
@@ -178,6 +219,13 @@ pub(super) fn metrics(report: &OverlayReport, status: &Status, metrics: &mut Met
         ["state", "path"],
         peers,
     );
+    let peers = status.peers.values();
+    let pending = peers.filter(|peer| peer.pending_encryption.is_some());
+    metrics.gauge(
+        "peers_pending_encryption",
+        "Number of peers that need encryption, but are unencrypted until their first handshake",
+        pending.count(),
+    );
     metrics.counter("kernel_passes", "Passes of the reconciler", report.passes);
     let durations = report.pass_durations.0.clone();
     metrics.add(
@@ -192,4 +240,56 @@ pub(super) fn metrics(report: &OverlayReport, status: &Status, metrics: &mut Met
         "kind",
         writes,
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use node_api::config::Config;
+
+    use super::*;
+    use crate::overlay::Overlay;
+    use crate::overlay::events::between;
+
+    /// The status while n2 has these paths, and after it has become overdue.
+    fn before_and_after_deadline(paths: PeerPaths) -> [Status; 2] {
+        let state = State::new(&Config::default(), &[&Overlay]);
+        state.output().send_replace(OverlayReport {
+            peers: Arc::new([("n2".into(), Arc::new(paths))].into()),
+            programmed_cidrs: Some(Vec::new()),
+            ..OverlayReport::default()
+        });
+        let before = state.status();
+        let overdue = OverduePeers([("n2".into(), PendingEncryption::PeerKey)].into());
+        state.output().send_replace(overdue);
+        [before, state.status()]
+    }
+
+    #[test]
+    fn missing_key_raises_no_alarm_until_it_is_overdue() {
+        let [starting, stuck] = before_and_after_deadline(PeerPaths {
+            problem: Some("it has no key".into()),
+            missing_key: Some(PendingEncryption::PeerKey),
+            ..PeerPaths::default()
+        });
+        assert_eq!(starting.peers["n2"].state, PeerState::Probing);
+        assert_eq!(starting.problems, [""; 0]);
+        let events = between(&Status::default(), &starting);
+        assert!(events.iter().all(|event| event.severity == Severity::Ok));
+        assert_eq!(stuck.peers["n2"].state, PeerState::Failed);
+        assert_eq!(stuck.problems, ["n2: it has no key"]);
+    }
+
+    #[test]
+    fn overdue_handshake_is_a_warning_and_an_event_on_a_ready_node() {
+        let [starting, stuck] = before_and_after_deadline(PeerPaths {
+            pending_encryption: Some(PendingEncryption::PeerKey),
+            ..PeerPaths::default()
+        });
+        assert_eq!(starting.warnings, []);
+        assert!(stuck.ready && stuck.problems.is_empty());
+        let events = between(&starting, &stuck);
+        assert!(events[0].text.contains("not encrypted yet"), "{events:?}");
+    }
 }

@@ -4,15 +4,16 @@
 use cli_common::output::{counted, label, readiness, wrapped_line};
 use node_api::Severity;
 use node_api::config::MembershipKind;
-use node_api::status::EncryptionMode;
-use node_api::status::{PeerState, Status};
+use node_api::status::{Peer, PeerState, Status};
+
+use super::encryption;
 
 /// Three lines: the verdict with its label, the state of encryption, and the next command.
 pub fn text(status: &Status, membership: MembershipKind, columns: usize) -> String {
     let severity = severity(status);
     let head = format!("{:<5}", label(severity));
     let mut text = wrapped_line(columns, &head, &headline(status));
-    text += &wrapped_line(columns, "     ", &encryption(status));
+    text += &wrapped_line(columns, "     ", &encryption::sentence(status));
     text += &wrapped_line(
         columns,
         "     -> ",
@@ -33,9 +34,11 @@ fn severity(status: &Status) -> Severity {
         .warnings
         .iter()
         .any(|warning| warning.verdict == Severity::Error);
+    let is_well =
+        |peer: &Peer| peer.state == PeerState::Established && peer.pending_encryption.is_none();
     if !status.ready || has_lost_peer || has_error {
         Severity::Error
-    } else if count_remarks(status) > 0 || status.established_peers().count() < status.peers.len() {
+    } else if count_remarks(status) > 0 || !status.peers.values().all(is_well) {
         Severity::Warning
     } else {
         Severity::Ok
@@ -81,37 +84,6 @@ fn headline(status: &Status) -> String {
     )
 }
 
-/// One sentence about whether the traffic between nodes is encrypted.
-fn encryption(status: &Status) -> String {
-    let mode = status
-        .encryption
-        .as_ref()
-        .map_or(EncryptionMode::Off, |state| state.mode);
-    let all = status.peers.len();
-    // A peer has a `tunnel` only if its packets pass WireGuard.
-    let encrypted = status
-        .peers
-        .values()
-        .filter(|peer| peer.tunnel.is_some())
-        .count();
-    let plain_peers = format!("{} of {}", all - encrypted, counted(all, "peer"));
-    match (mode, &status.vpn) {
-        (EncryptionMode::Off, None) => "traffic between nodes is not encrypted".to_owned(),
-        (EncryptionMode::Off, Some(vpn)) => {
-            format!("traffic between nodes relies on the VPN {vpn} for encryption")
-        }
-        (EncryptionMode::Preferred, None) if encrypted < all => {
-            format!("traffic is not encrypted to {plain_peers}")
-        }
-        (EncryptionMode::Preferred, Some(vpn)) if encrypted < all => {
-            format!("traffic to {plain_peers} relies on the VPN {vpn} for encryption")
-        }
-        (EncryptionMode::Preferred | EncryptionMode::Required, _) => {
-            "traffic between nodes is encrypted with WireGuard".to_owned()
-        }
-    }
-}
-
 /// The command that the operator most likely needs next.
 fn next_step(status: &Status, severity: Severity, membership: MembershipKind) -> String {
     let program = if membership == MembershipKind::Kubernetes {
@@ -130,8 +102,6 @@ fn next_step(status: &Status, severity: Severity, membership: MembershipKind) ->
 
 #[cfg(test)]
 mod tests {
-    use node_api::status::{EncryptionState, Peer};
-
     use super::*;
 
     fn with_peer(state: PeerState) -> Status {
@@ -157,23 +127,5 @@ mod tests {
         );
         assert!(verdict.contains("`heddle doctor`"), "{verdict}");
         assert!(text(&status, MembershipKind::Kubernetes, 80).contains("`kubectl heddle doctor`"));
-    }
-
-    #[test]
-    fn preferred_encryption_counts_the_peers_without_it() {
-        let mut status = with_peer(PeerState::Established);
-        status.encryption = Some(EncryptionState {
-            mode: EncryptionMode::Preferred,
-            public_key: String::new(),
-            received_bytes: 0,
-            sent_bytes: 0,
-            dropped_sent: 0,
-            dropped_received: 0,
-            keys_hash: 0,
-        });
-        assert_eq!(
-            encryption(&status),
-            "traffic is not encrypted to 1 of 1 peer"
-        );
     }
 }

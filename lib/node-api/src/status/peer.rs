@@ -47,6 +47,16 @@ pub struct Peer {
     /// Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_encryption: Option<PendingEncryption>,
+    /// Set if the pair needs encryption and has no path, because a node has no WireGuard key.
+    /// Omitted otherwise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_key: Option<PendingEncryption>,
+    /// Whether the peer publishes a WireGuard key. Omitted if it does not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_wireguard_key: bool,
+    /// Whether the pair is moving to or from WireGuard. Events are derived from it.
+    #[serde(skip)]
+    pub is_in_handover: bool,
     /// Whether the peer is hidden: behind NAT, and unable to accept incoming connections.
     pub is_hidden: bool,
     /// The relay that carries the packets; null if they travel directly.
@@ -63,7 +73,7 @@ pub struct Peer {
     pub has_had_ipv6: Option<bool>,
 }
 
-/// What keeps an unencrypted pair from switching to WireGuard.
+/// What keeps a pair from using WireGuard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
@@ -178,6 +188,27 @@ pub enum Received {
     None,
     /// No packets yet, but the peer has only been known for a few seconds.
     Untested,
+}
+
+impl Peer {
+    /// Whether this node sends unencrypted packets to the peer.
+    pub fn is_plain(&self) -> bool {
+        !matches!(self.path, PeerPath::Wireguard | PeerPath::None)
+    }
+}
+
+impl PendingEncryption {
+    pub const ALL: [Self; 3] = [Self::OwnKey, Self::PeerKey, Self::Handshake];
+}
+
+impl fmt::Display for PendingEncryption {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str(match self {
+            Self::OwnKey => "this node runs no WireGuard",
+            Self::PeerKey => "the peer has no WireGuard key",
+            Self::Handshake => "no WireGuard handshake has succeeded",
+        })
+    }
 }
 
 impl PeerState {

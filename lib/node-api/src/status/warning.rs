@@ -50,6 +50,8 @@ impl About {
     pub const ADDRESSES: Self = Self::new("addresses");
     /// The paths to peers.
     pub const PATHS: Self = Self::new("paths");
+    /// Pairs that need encryption, but stay unencrypted until their first handshake.
+    pub const HANDSHAKES: Self = Self::new("handshakes");
 
     /// Defines a subject. Once released, its word must not change.
     pub const fn new(word: &'static str) -> Self {

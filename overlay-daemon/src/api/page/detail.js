@@ -44,10 +44,14 @@ function serviceList() {
 function session(peer) {
   return ['BGP peer', `${peer.address}: ${peer.state}${peer.bfd ? ', BFD ' + peer.bfd : ''}, announced ${peer.prefixes.join(', ') || 'nothing'}`];
 }
-function tunnel(state) {
-  if (!state) return 'not encrypted';
-  const handshake = has(state.handshake_s) ? `handshake ${state.handshake_s} s ago` : 'no handshake';
-  return `${handshake}, ${state.received_bytes} bytes received, ${state.sent_bytes} sent`;
+function encryption({ tunnel, path, pending_encryption }) {
+  if (pending_encryption) return 'not encrypted yet: no WireGuard handshake has succeeded';
+  if (!tunnel) return path === 'none' ? null : 'not encrypted within trusted networks';
+  const handshake = has(tunnel.handshake_s) ? `handshake ${tunnel.handshake_s} s ago` : 'no handshake';
+  return `${handshake}, ${tunnel.received_bytes} bytes received, ${tunnel.sent_bytes} sent`;
+}
+function encryptionSetting(state) {
+  return state ? `${state.mode === 'required' ? 'required' : 'auto'}, public key ${state.public_key}` : 'auto, WireGuard is not running';
 }
 let detailed = '';
 function detail() {
@@ -57,14 +61,14 @@ function detail() {
     ['path', `${peer.path}: ${PATHS[peer.path] || ''}`], ['endpoint', or(peer.endpoint)],
     ['RTT', rtt(peer.rtt_us)], ['loss', or(peer.loss_percent, ' %') + ' of the last ten probes'],
     ['MTU', or(peer.mtu, ' bytes')], [`${TERMS.cidr}s`, peer.pod_cidrs.join(', ') || 'none'],
-    ['encryption', status.encryption && tunnel(peer.tunnel)],
+    ['encryption', encryption(peer)], ['untrusted', peer.encryption_reason],
     ['route', peer.tunnel && (peer.relay ? `through ${peer.relay.node}: ${peer.relay.reason}` : 'direct')],
   ] : [
     ['state', status.ready ? 'ready' : 'not ready'], [`${TERMS.cidr}s`, status.pod_cidrs.join(', ') || 'none'],
     ['underlay', [status.underlay || 'none', ...status.endpoints].join(', ')], ['MTU', or(status.mtu, ' bytes')],
     ['conflist', status.conflist || 'not in place'], ['peers', Object.keys(status.peers).length],
     ['kernel', `${status.writes} changes since the start`], ['version', 'heddle ' + status.version],
-    ['encryption', status.encryption ? `${status.encryption.mode}, public key ${status.encryption.public_key}` : 'off'],
+    ['encryption', encryptionSetting(status.encryption)], ['trusted', status.trust && (status.trust.networks.join(', ') || 'none')],
     ['policies', policies(status.network_policy)], ['services', serviceCounts(status.services)],
     ...(status.bgp || []).map(session),
     ...Object.entries(status.drops || {}).map(([reason, count]) => ['dropped', `${count} packets in the last 10 seconds: ${reason}`]),

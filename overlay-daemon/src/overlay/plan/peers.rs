@@ -54,6 +54,12 @@ pub struct PeerPaths {
     pub encryption_cause: Option<EncryptionCause>,
     /// Set while a pair that needs encryption stays plain until its first handshake.
     pub pending_encryption: Option<PendingEncryption>,
+    /// Set if the pair needs encryption and has no path, because a node has no key.
+    pub missing_key: Option<PendingEncryption>,
+    /// Whether the peer publishes a WireGuard key.
+    pub has_key: bool,
+    /// Whether the pair is moving to or from WireGuard.
+    pub is_in_handover: bool,
     /// The relay that carries the packets.
     pub relay: Option<gossip::NodeId>,
 }

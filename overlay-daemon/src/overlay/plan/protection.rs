@@ -19,7 +19,7 @@ pub(super) struct Protection {
     /// The peer's underlay addresses that may exchange plain packets with this node.
     pub plain_endpoints: Vec<IpAddr>,
     /// Which node, if any, lacks a WireGuard key.
-    missing_key: Option<PendingEncryption>,
+    pub missing_key: Option<PendingEncryption>,
 }
 
 impl Protection {
