@@ -21,7 +21,7 @@ pub use crate::overlay::overlap::foreign_routes;
 pub use crate::overlay::underlay::MIN_IPV6_MTU;
 use crate::overlay::underlay::Underlay;
 pub use crate::overlay::wireguard::fail_closed::unencrypted_drops;
-pub use crate::overlay::wireguard::keys::key_age_days;
+pub use crate::overlay::wireguard::handovers::UntrustedPeers;
 pub use crate::services::{
     ClientOrigin, EndpointChoice, InstalledTable, Treatment, service_settings, stored_service_names,
 };

@@ -4,6 +4,7 @@ mod advice;
 mod check;
 mod cluster;
 mod diagnosis;
+mod encryption;
 mod first_steps;
 mod host_settings;
 mod neighbours;
@@ -57,6 +58,7 @@ pub fn cases() -> Vec<Case> {
         removal_of_a_running_node_needs_force,
         check::all_connections_are_tested_and_nothing_remains: [Need::BridgeNetfilter],
         cluster::lost_packets_are_reported_with_direction_and_family,
+        encryption::pending_encryption_fails_until_the_remedy_is_run,
         paths::node_that_is_cut_off_fails_right_after_its_start,
         paths::lost_ipv6_is_reported_on_both_nodes,
         paths::lost_ipv6_that_never_worked_fails_only_when_used,

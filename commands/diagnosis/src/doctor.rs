@@ -184,7 +184,7 @@ const CHECKS: &[Check] = &[
     Check {
         name: "encryption",
         run: encryption::check,
-        ok_text: "packets to all peers are encrypted",
+        ok_text: "no unencrypted packet leaves the trusted networks",
     },
     Check {
         name: "vpn",

@@ -14,6 +14,7 @@ use feature_types::members::TRANSIT_PREFIX;
 use ipnetwork::IpNetwork;
 use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::ports::{BFD, BGP};
+use node_api::status::{Peer, PeerState, PendingEncryption, RelayCause, Status};
 
 pub use self::blockades::{Blockade, blockades};
 pub use self::syntax::{UFW_COMMENT, UFW_RULES};
@@ -51,6 +52,32 @@ pub fn openings(config: &Config) -> Vec<Opening> {
         has_automatic_tunnels: config.has_automatic_tunnels || is_dialed,
         ..config.clone()
     })
+}
+
+/// The [`openings`] whose absence is worth reporting on a node in this state.
+fn expected_openings(config: &Config, status: Option<&Status>) -> Vec<Opening> {
+    let mut config = config.clone();
+    if let Some(status) = status
+        && let Some(trust) = &status.trust
+    {
+        if status.encrypts_everything() {
+            // Nothing arrives at the ports for plain pairs.
+            config.encryption = Encryption::Required;
+        } else if trust.exposure.is_none() {
+            // Nobody has opened the firewall for tunnels that started on demand. They work through
+            // a stateful one, because both ends send keepalives.
+            config.has_automatic_tunnels = status.peers.values().any(has_blocked_tunnel);
+        }
+    }
+    openings(&config)
+}
+
+/// Whether a firewall may be what keeps the tunnel to this peer from working.
+fn has_blocked_tunnel(peer: &Peer) -> bool {
+    let relay = peer.relay.as_ref();
+    peer.pending_encryption == Some(PendingEncryption::Handshake)
+        || (peer.tunnel.is_some() && peer.state == PeerState::Unreachable)
+        || relay.is_some_and(|relay| relay.cause == RelayCause::Blocked)
 }
 
 /// The openings for the tunnels that `config` has, without provision for later ones.
@@ -157,6 +184,7 @@ fn tcp_ports_of_underlay(config: &Config) -> Vec<u16> {
 mod tests {
     use itertools::Itertools;
     use node_api::config::{PublicAddress, Routing};
+    use node_api::status::{EncryptionMode, EncryptionState, PeerPath, TrustState, Tunnel};
 
     use super::*;
 
@@ -186,6 +214,53 @@ mod tests {
         assert!(with_tunnels.starts_with("UDP ports 7946, 7947, 7950, 8472;"));
         let public = described(|config| config.public_address = Some(PublicAddress::Auto));
         assert_eq!(public, with_tunnels);
+    }
+
+    #[test]
+    fn closed_ports_count_only_if_a_pair_may_need_them() {
+        let udp_ports = |exposure: Option<&str>, path, state| {
+            let config = Config {
+                has_automatic_tunnels: true,
+                ..Config::default()
+            };
+            let peer = Peer {
+                state,
+                path,
+                tunnel: (path == PeerPath::Wireguard).then(Tunnel::default),
+                ..Peer::default()
+            };
+            let status = Status {
+                trust: Some(TrustState {
+                    exposure: exposure.map(str::to_owned),
+                    ..TrustState::default()
+                }),
+                encryption: Some(EncryptionState {
+                    mode: EncryptionMode::Preferred,
+                    public_key: String::new(),
+                    received_bytes: 0,
+                    sent_bytes: 0,
+                    dropped_sent: 0,
+                    dropped_received: 0,
+                    keys_hash: 0,
+                }),
+                peers: [("n2".to_owned(), peer)].into(),
+                ..Status::default()
+            };
+            expected_openings(&config, Some(&status))[0].to_string()
+        };
+        use PeerPath::{Vxlan, Wireguard};
+        use PeerState::{Established, Unreachable};
+        for (exposure, path, state, expected) in [
+            (None, Wireguard, Established, "7946, 7947, 8472"),
+            (None, Wireguard, Unreachable, "7946, 7947, 7950, 8472"),
+            (Some("public"), Wireguard, Established, "7946, 7950"),
+            (Some("public"), Vxlan, Established, "7946, 7947, 7950, 8472"),
+        ] {
+            assert_eq!(
+                udp_ports(exposure, path, state),
+                format!("UDP ports {expected}")
+            );
+        }
     }
 
     #[test]

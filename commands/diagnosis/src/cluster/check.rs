@@ -8,8 +8,9 @@ use std::net::IpAddr;
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
+use itertools::Itertools;
 use node_api::channel::summary::{Losses, Summary};
-use node_api::config::{Config, Routing};
+use node_api::config::{Config, Encryption, Routing};
 use node_api::status::Status;
 use serde::Serialize;
 
@@ -71,7 +72,8 @@ type SendersByReceiver<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 /// Evaluates the summaries of all nodes. `status` is the local node's status.
 pub fn check(status: &Status, config: &Config, nodes: &[Node]) -> Connectivity {
     let checker = Checker {
-        tunnel_port: tunnel_port(config),
+        status,
+        config,
         cidrs: cidrs(status),
         reports: reports(nodes),
     };
@@ -80,13 +82,6 @@ pub fn check(status: &Status, config: &Config, nodes: &[Node]) -> Connectivity {
         paths: checker.count_paths(IpFamily::Ipv4) + checker.count_paths(IpFamily::Ipv6),
         problems: checker.problems(nodes),
     }
-}
-
-/// The UDP port for tunnelled traffic between segments, or `None` if routers carry the traffic
-/// natively.
-fn tunnel_port(config: &Config) -> Option<u16> {
-    let vxlan_port = (config.routing != Routing::Native).then_some(config.vxlan_port);
-    config.tunnel_port().or(vxlan_port)
 }
 
 /// The pod CIDRs of this node and its peers, keyed by node name.
@@ -122,8 +117,8 @@ fn silent_nodes(nodes: &[Node]) -> Option<PathProblem> {
 
 /// What we know about the nodes. Both maps are keyed by node name.
 struct Checker<'a> {
-    /// See [`tunnel_port`].
-    tunnel_port: Option<u16>,
+    status: &'a Status,
+    config: &'a Config,
     cidrs: BTreeMap<&'a str, &'a [IpNetwork]>,
     reports: BTreeMap<&'a str, &'a Summary>,
 }
@@ -301,11 +296,33 @@ impl<'a> Checker<'a> {
             return problem(cause, trace);
         }
         let cause = format!("no packets arrive: a firewall or a route {place} drops them");
-        let remedy = match self.tunnel_port {
-            Some(port) => format!("{trace}; allow UDP port {port} from {sender} to {receiver}"),
-            None => trace,
-        };
+        let ports = self.ports(sender, receiver).iter().join(" or ");
+        if ports.is_empty() {
+            return problem(cause, trace);
+        }
+        let remedy = format!("{trace}; allow UDP port {ports} from {sender} to {receiver}");
         problem(cause, remedy)
+    }
+
+    /// The UDP ports that the packets between two nodes may use. Reports do not include paths, so
+    /// for two other nodes this is inferred from this node's paths to them.
+    fn ports(&self, one: &str, other: &str) -> Vec<u16> {
+        let Self { status, config, .. } = self;
+        let peers = [one, other].map(|name| status.peers.get(name));
+        let mut known = peers.iter().flatten();
+        let is_encrypted = known.any(|peer| peer.tunnel.is_some() || peer.missing_key.is_some());
+        // An exposed node also encrypts the packets to two nodes that trust each other.
+        let is_unknown = config.encryption == Encryption::Auto
+            && status.encrypts_everything()
+            && peers.iter().all(Option::is_some);
+        let mut ports = Vec::new();
+        if is_encrypted {
+            ports.push(config.wireguard_port);
+        }
+        if (!is_encrypted || is_unknown) && config.routing != Routing::Native {
+            ports.push(config.vxlan_port);
+        }
+        ports
     }
 
     /// Lists the reasons why node `name`'s report might not show all lost packets.

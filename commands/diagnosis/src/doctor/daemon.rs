@@ -4,6 +4,8 @@
 //! warnings for one topic, and [`features`] takes the rest. If the daemon doesn't answer, only
 //! [`check`] reports it, and the others return `None`.
 
+use std::collections::BTreeSet;
+
 use node_api::config::MembershipKind;
 use node_api::status::{About, Warning};
 
@@ -23,10 +25,11 @@ const BGP: About = About::new("bgp");
 const MULTICAST: About = About::new("multicast");
 pub const SERVICES: About = About::new("services");
 /// The warning topics that have a dedicated check.
-const CHECKED: [About; 12] = [
+const CHECKED: [About; 13] = [
     About::PORTS,
     About::ADDRESSES,
     About::PATHS,
+    About::HANDSHAKES,
     KEYS,
     GOSSIP,
     CLOCK,
@@ -75,9 +78,17 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     };
     let remedy = "heddle events shows when it started, and how to fix it";
+    // The `encryption` check explains a missing key.
+    let explained: BTreeSet<String> = status
+        .peers
+        .iter()
+        .filter(|(_, peer)| peer.missing_key.is_some())
+        .filter_map(|(name, peer)| Some(format!("{name}: {}", peer.reason.as_ref()?)))
+        .collect();
     let problems = status
         .problems
         .iter()
+        .filter(|problem| !explained.contains(*problem))
         .map(|problem| NodeProblem::error(SUBJECT, problem.to_string(), remedy));
     Some(problems.collect())
 }

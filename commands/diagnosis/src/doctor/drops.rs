@@ -108,14 +108,14 @@ fn explain_guard(guard: Guard, count: u64, config: &Config) -> NodeProblem {
             "use other destination ports, or change the daemon's ports on all nodes",
         ),
         Guard::VxlanSource => (
-            "VXLAN packets from hosts that are not peers".to_owned(),
+            "VXLAN packets from hosts that are not peers, or that must encrypt".to_owned(),
             "heddle peers shows the known nodes; another overlay needs a different \"vni\"",
         ),
         Guard::UplinkSource => (
             format!(
                 "uplink packets with a {workload} source address that fail the reverse-path check"
             ),
-            "set \"routing\" to the same value on all nodes; if it already is, a host is spoofing addresses",
+            "give \"routing\" and \"trusted_networks\" the same values on all nodes; if they have, a host is spoofing addresses",
         ),
         Guard::DirectAccess => (
             "connections to containers from outside the cluster".to_owned(),

@@ -1,53 +1,58 @@
-//! Checks encryption between nodes. If encryption is preferred, the check lists the peers that get
-//! unencrypted packets. If it is required, the check looks for the rules and routes that drop
-//! unencrypted packets.
+//! Checks that no unencrypted packet leaves the trusted networks: every pair that needs a tunnel has
+//! one, and the routes and rules that stop unencrypted packets are in place.
 
-use itertools::Itertools;
-use node_api::config::{Encryption, MembershipKind};
+mod pairs;
+
+use std::collections::BTreeSet;
+
+use ipnetwork::IpNetwork;
+use node_api::Guard;
+use node_api::config::{Config, Encryption};
 use node_api::names::PROTOCOL;
 use node_host::tables::ENCRYPTION_TABLE;
-use overlay_daemon::inspect;
-use overlay_daemon::inspect::key_age_days;
+use overlay_daemon::inspect::{self, UntrustedPeers};
 
+pub use self::pairs::possible_mismatch;
 use super::context::Context;
 use super::problem::NodeProblem;
 
 const SUBJECT: &str = "this node";
 const RESTORED: &str = "heddle status: a running daemon restores it within a second";
 
+/// Returns `None` on a node that has nothing to encrypt.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
-    let mut problems = Vec::new();
-    match context.config.encryption {
-        Encryption::Auto if !context.config.has_tunnels() => return None,
-        Encryption::Auto => problems.extend(unencrypted_peers(context)),
-        Encryption::Required => {
-            // Both the table and the routes must exist, because each is the safety net for the
-            // other.
-            problems.extend(missing_table(context));
-            problems.extend(missing_reject_routes(context));
-            problems.extend(dropped_packets(context));
-        }
+    let config = context.config;
+    let mut problems = context.daemon_status().map_or_else(Vec::new, |status| {
+        pairs::problems(status, config, &context.blockades)
+    });
+    if config.encryption == Encryption::Required {
+        // Both the table and the routes must exist, because each is the safety net for the other.
+        problems.extend(missing_table(context));
+        problems.extend(missing_reject_routes(context, &config.cluster_cidrs));
+        problems.extend(dropped_packets(context));
+        return Some(problems);
     }
-    problems.extend(key_age(context));
-    Some(problems)
+    let subnets = Vec::from_iter(UntrustedPeers::load(config).subnets);
+    if !subnets.is_empty() {
+        problems.extend(missing_reject_routes(context, &subnets));
+        problems.extend(disabled_guards(config));
+    }
+    (config.has_tunnels() || !problems.is_empty()).then_some(problems)
 }
 
-/// Returns a single warning listing the peers that this node doesn't reach over WireGuard. A peer
-/// without any path gets no packets, so it is not listed.
-fn unencrypted_peers(context: &Context) -> Option<NodeProblem> {
-    let names = context
-        .daemon_status()?
-        .peers
-        .iter()
-        .filter(|(_, peer)| peer.pending_encryption.is_some())
-        .map(|(name, _)| name)
-        .join(", ");
-    if names.is_empty() {
-        return None;
-    }
-    let cause = format!("packets to {names} are not encrypted");
-    let remedy = "set \"encryption\" to \"preferred\" on these nodes, and open \"wireguard_port\" between all nodes";
-    Some(NodeProblem::warning(SUBJECT, cause, remedy))
+/// With `"auto"`, only these guards keep unencrypted packets from an encrypted peer's addresses out.
+fn disabled_guards(config: &Config) -> impl Iterator<Item = NodeProblem> {
+    [Guard::VxlanSource, Guard::UplinkSource]
+        .into_iter()
+        .filter(|guard| config.disabled_guards.contains(guard))
+        .map(|guard| {
+            let name = guard.name();
+            NodeProblem::error(
+                format!("guard {name}"),
+                "it is disabled, so any host can send unencrypted packets in the name of an encrypted peer",
+                format!("remove \"{name}\" from \"disabled_guards\""),
+            )
+        })
 }
 
 fn missing_table(context: &mut Context) -> Option<NodeProblem> {
@@ -61,26 +66,21 @@ fn missing_table(context: &mut Context) -> Option<NodeProblem> {
     }
 }
 
-/// Returns a problem for each cluster CIDR that lacks our reject route, which stops packets that
-/// have no tunnel.
-fn missing_reject_routes(context: &mut Context) -> Vec<NodeProblem> {
+/// An error if any of `cidrs` lacks our reject route, which stops packets that have no tunnel.
+fn missing_reject_routes(context: &mut Context, cidrs: &[IpNetwork]) -> Option<NodeProblem> {
     let routes = match context.route.reject_routes() {
         Ok(routes) => routes,
-        Err(error) => return vec![NodeProblem::unknown(SUBJECT, error)],
+        Err(error) => return Some(NodeProblem::unknown(SUBJECT, error)),
     };
-    let mut problems = Vec::new();
-    for cidr in &context.config.cluster_cidrs {
-        let has_route = routes
-            .iter()
-            .any(|route| route.dst == *cidr && route.protocol == PROTOCOL);
-        if !has_route {
-            let cause = format!(
-                "the route that rejects packets to {cidr} without an encrypted path is missing"
-            );
-            problems.push(NodeProblem::error(SUBJECT, cause, RESTORED));
-        }
-    }
-    problems
+    let ours = routes.iter().filter(|route| route.protocol == PROTOCOL);
+    let rejected: BTreeSet<IpNetwork> = ours.map(|route| route.dst).collect();
+    // A kernel without IPv6 can neither have such a route nor send such a packet.
+    let has_ipv6 = context.sysctl("net/ipv6/conf/all/forwarding").is_some();
+    let mut needed = cidrs.iter().filter(|cidr| cidr.is_ipv4() || has_ipv6);
+    let cidr = needed.find(|cidr| !rejected.contains(cidr))?;
+    let cause =
+        format!("the route that rejects packets to {cidr} without an encrypted path is missing");
+    Some(NodeProblem::error(SUBJECT, cause, RESTORED))
 }
 
 /// A warning if the table has dropped unencrypted packets since its creation.
@@ -92,24 +92,23 @@ fn dropped_packets(context: &mut Context) -> Option<NodeProblem> {
             format!(
                 "unencrypted packets were dropped: {sent} from this node, {received} from other hosts"
             ),
-            "if the counts keep growing, set \"encryption\" on the nodes that `heddle peers` shows without a key",
+            "if the counts keep growing, run `heddle doctor` on the nodes that `heddle peers` shows without a path",
         )),
         Err(error) => Some(NodeProblem::unknown(SUBJECT, error)),
     }
 }
 
-/// Reports the WireGuard key's age: as a warning if rotation is overdue, and otherwise as an `ok`
-/// line.
-fn key_age(context: &Context) -> Option<NodeProblem> {
-    let days = key_age_days(context.config)?;
-    let text = format!("the WireGuard key is {days} days old");
-    let limit = u64::from(context.config.key_rotation_days);
-    // A limit of 0 disables rotation. With a static node list, the daemon also keeps its key,
-    // because peers could not learn a new one.
-    let is_rotated = limit > 0 && context.config.membership != MembershipKind::Static;
-    if is_rotated && days > limit {
-        Some(NodeProblem::warning(SUBJECT, text, "heddle rotate-key"))
-    } else {
-        Some(NodeProblem::ok(SUBJECT, text))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_guards_against_unencrypted_packets_are_needed() {
+        let config = Config {
+            disabled_guards: [Guard::StatusRate, Guard::UplinkSource].into(),
+            ..Config::default()
+        };
+        let subjects: Vec<_> = disabled_guards(&config).map(|it| it.subject).collect();
+        assert_eq!(subjects, ["guard uplink_source"]);
     }
 }

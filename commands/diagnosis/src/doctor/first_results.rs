@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use node_api::status::{Peer, PeerState, Received, Status};
+use node_api::status::{About, Peer, PeerState, PendingEncryption, Received, Status};
 use tokio::time::{Instant, sleep};
 
 use crate::client;
@@ -28,19 +28,31 @@ pub async fn settled_status(run_dir: &Path) -> Result<Status, client::Error> {
 }
 
 async fn poll(run_dir: &Path, deadline: Instant) -> Result<Status, client::Error> {
-    loop {
-        let status = client::get(run_dir, "/status").await?;
-        if is_settled(&status) || Instant::now() >= deadline {
-            return Ok(status);
-        }
+    let mut response = Ok(client::get(run_dir, "/status").await?);
+    // Later requests fail while the daemon reloads to start its tunnels.
+    while !response.as_ref().is_ok_and(is_settled) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
+        response = client::get(run_dir, "/status").await;
     }
+    response
 }
 
 fn is_settled(status: &Status) -> bool {
     // A starting daemon may not know its peers yet.
     let is_starting = !status.ready && status.problems.is_empty();
-    !is_starting && status.peers.values().all(has_result)
+    !is_starting && !expects_handshake(status) && status.peers.values().all(has_result)
+}
+
+/// Whether a plain pair is about to switch to WireGuard. The daemon warns if that takes too long.
+fn expects_handshake(status: &Status) -> bool {
+    let is_under_way = |peer: &Peer| match peer.pending_encryption {
+        Some(PendingEncryption::OwnKey) => status.tunnel_obstacle().is_none(),
+        Some(PendingEncryption::Handshake) => true,
+        Some(PendingEncryption::PeerKey) | None => false,
+    };
+    let mut warnings = status.warnings.iter();
+    status.peers.values().any(is_under_way)
+        && !warnings.any(|warning| warning.about == About::HANDSHAKES)
 }
 
 fn has_result(peer: &Peer) -> bool {
@@ -53,6 +65,9 @@ fn has_result(peer: &Peer) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use node_api::Severity;
+    use node_api::status::Warning;
+
     use super::*;
 
     fn with_peer(state: PeerState, received_ipv6: Option<Received>) -> Status {
@@ -81,6 +96,17 @@ mod tests {
         ] {
             assert_eq!(is_settled(&with_peer(state, ipv6)), expected, "{state}");
         }
+    }
+
+    #[test]
+    fn first_handshake_is_waited_for_until_the_daemon_warns() {
+        let mut status = with_peer(PeerState::Established, None);
+        let peer = status.peers.get_mut("n2").unwrap();
+        peer.pending_encryption = Some(PendingEncryption::Handshake);
+        assert!(!is_settled(&status));
+        let warning = Warning::new(About::HANDSHAKES, Severity::Warning, "", "");
+        status.warnings.push(warning);
+        assert!(is_settled(&status));
     }
 
     #[test]

@@ -131,13 +131,13 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
             "NetworkPolicies cannot be enforced",
         );
     }
-    match config.encryption {
-        Encryption::Required => add(
+    // The probe loads the module, so otherwise the `encryption` check asks only when a peer needs it.
+    if config.encryption == Encryption::Required {
+        add(
             features::WIREGUARD,
             Severity::Error,
             "the daemon does not start",
-        ),
-        Encryption::Auto => {}
+        );
     }
     add(
         features::CONNTRACK_NETLINK,

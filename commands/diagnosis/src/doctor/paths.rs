@@ -16,6 +16,7 @@ use node_api::config::{Config, MembershipKind, PublicAddress};
 use node_api::status::{Peer, PeerState, Relay, RelayCause, Status};
 
 use super::context::Context;
+use super::encryption;
 use super::problem::NodeProblem;
 use crate::addresses::connect_udp;
 use crate::firewall::Blockade;
@@ -43,10 +44,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = context.daemon_status()?;
     // A hidden host opens all connections itself, so its closed ports don't explain a silent peer.
     let is_hidden = context.config.public_address == Some(PublicAddress::Hidden);
-    let own_blockade = context
-        .blockades
-        .iter()
-        .find(|blockade| !is_hidden && blockade.is_certain && blockade.separates_nodes());
+    let own_blockade = |peer| {
+        context.blockades.iter().find(|blockade| {
+            !is_hidden && blockade.is_certain && blockade.separates_from(peer, context.config)
+        })
+    };
     let mut probed = 0;
     let mut problems = Vec::new();
     for (name, peer) in &status.peers {
@@ -55,7 +57,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
             // The daemon reports a failed peer as a problem of its own.
             PeerState::Failed => {}
             PeerState::Unreachable | PeerState::Down => {
-                if let Some(blockade) = own_blockade {
+                if let Some(blockade) = own_blockade(peer) {
                     problems.push(blocked(context, name, peer, blockade));
                 } else if has_lost_its_routes(peer) {
                     // No probe is sent, because another host may have the peer's address.
@@ -152,9 +154,7 @@ fn has_lost_its_routes(peer: &Peer) -> bool {
 fn relayed(name: &str, relay: &Relay) -> NodeProblem {
     let text = format!("through {}, because {}", relay.node, relay.reason);
     match relay.cause {
-        RelayCause::Blocked => {
-            NodeProblem::warning(name, text, "open this port and the next one on the path")
-        }
+        RelayCause::Blocked => NodeProblem::warning(name, text, "open this port on the path"),
         RelayCause::SmallMtu => NodeProblem::warning(name, text, RAISE_MTU),
         RelayCause::Untested | RelayCause::Nat | RelayCause::RandomNat | RelayCause::Families => {
             NodeProblem::ok(name, text)
@@ -214,9 +214,11 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
     // Only suspect the path's UDP port if the peer isn't known to be down and there is no relay in
     // between.
     let suspects_port = *state == PeerState::Unreachable && peer.relay.is_none();
+    let mismatch = encryption::possible_mismatch(peer, config, status)
+        .map_or_else(String::new, |advice| format!("; {advice}"));
     let port_remedy = match peer.path.port(config) {
-        Some(port) if suspects_port => format!("; open UDP port {port} on the path"),
-        _ => String::new(),
+        Some(port) if suspects_port => format!("; open UDP port {port} on the path{mismatch}"),
+        _ => mismatch.clone(),
     };
     // With gossip, "unreachable" means that the peer's gossip still arrives, so its daemon is
     // running.
@@ -260,7 +262,10 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
             format!(
                 "{state}: no response from {endpoint}: the node is off, disconnected, or behind a firewall"
             ),
-            format!("ping {endpoint}{}", removal_advice(name, config, status)),
+            format!(
+                "ping {endpoint}{mismatch}{}",
+                removal_advice(name, config, status)
+            ),
         ),
     }
 }

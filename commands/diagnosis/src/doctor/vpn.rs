@@ -1,6 +1,7 @@
 //! Whether a node that relies on a VPN for encryption keeps its traffic inside that VPN.
 
 use node_api::config::Encryption;
+use node_api::status::Status;
 use overlay_daemon::inspect;
 
 use super::context::Context;
@@ -11,7 +12,11 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
     // The `daemon` check reports a missing uplink.
     let uplink = inspect::uplink(&mut context.route, config).ok()?;
-    if !uplink.is_vpn || config.encryption == Encryption::Required || context.has_kubernetes() {
+    let encrypts_everything = config.encryption == Encryption::Required
+        || context
+            .daemon_status()
+            .is_some_and(Status::encrypts_everything);
+    if !uplink.is_vpn || encrypts_everything || context.has_kubernetes() {
         return None;
     }
     if config.underlay.is_some() {

@@ -12,10 +12,10 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::{Handle, nft};
 use node_api::config::{Config, MembershipKind};
-use node_api::status::Status;
+use node_api::status::{Peer, PeerPath, Status};
 use overlay_daemon::inspect::{self, Uplink};
 
-use super::{Opening, firewalld, openings, vpn};
+use super::{Opening, expected_openings, firewalld, vpn};
 use crate::addresses::first_pod;
 use crate::packet_filter::{self, Filter, ForeignChain, Program};
 
@@ -49,7 +49,7 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
     let from_peers = packet_filter::packets_from_peers(&mut route, config, status);
     // A port with a source range is tested with a pod on the bridge, and any other port with a peer
     // on the uplink.
-    for opening in openings(config) {
+    for opening in expected_openings(config, status) {
         match &opening {
             Opening::Ports {
                 from: Some(range), ..
@@ -239,12 +239,30 @@ impl Blockade {
 
     /// Whether the chain refuses the UDP traffic between nodes.
     pub fn separates_nodes(&self) -> bool {
-        self.openings.iter().any(|opening| match opening {
-            Opening::Ports { protocol, from, .. } => {
-                *protocol == base::Protocol::Udp && from.is_none()
-            }
-            Opening::Forwarding(_) | Opening::Access { .. } => false,
-        })
+        !self.node_ports().is_empty()
+    }
+
+    /// Whether the chain refuses UDP traffic that the path to `peer` depends on.
+    pub fn separates_from(&self, peer: &Peer, config: &Config) -> bool {
+        let unused: &[u16] = if peer.path == PeerPath::Wireguard {
+            &[config.vxlan_port, config.probe_port]
+        } else {
+            &[config.wireguard_port]
+        };
+        self.node_ports().iter().any(|port| !unused.contains(port))
+    }
+
+    /// The UDP ports that the chain closes to other nodes.
+    pub fn node_ports(&self) -> &[u16] {
+        let ports = self.openings.iter().find_map(|opening| match opening {
+            Opening::Ports {
+                protocol: base::Protocol::Udp,
+                ports,
+                from: None,
+            } => Some(ports.as_slice()),
+            _ => None,
+        });
+        ports.unwrap_or_default()
     }
 
     /// Whether the chain refuses traffic between containers on different nodes.

@@ -83,13 +83,13 @@ impl Tracer<'_> {
     fn is_node(&mut self, nft: &mut nft::Handle, address: IpAddr) -> Step<bool> {
         let route = self.read_route(address)?;
         let is_own = route.is_some_and(|route| route.local);
-        let is_peer_in_overlay = self
-            .status
-            .iter()
-            .flat_map(|status| status.peers.values())
+        let peers = || self.status.iter().flat_map(|status| status.peers.values());
+        let is_peer_in_overlay = peers()
             .flat_map(|peer| &peer.pod_cidrs)
             .any(|cidr| node_addresses(*cidr).contains(&address));
-        if is_own || is_peer_in_overlay {
+        // The kernel's sets of peers lack the encrypted ones.
+        let is_endpoint = peers().any(|peer| peer.endpoint == Some(address));
+        if is_own || is_peer_in_overlay || is_endpoint {
             return Step::Continue(true);
         }
         let peers_in_underlay = self.require("node", "nftables", inspect::accepted_peers(nft))?;

@@ -19,15 +19,15 @@ pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
     let route = matching.min_by_key(|route| (Reverse(route.dst.prefix()), route.priority))?;
     let is_ours = route.protocol == PROTOCOL;
     let hop = Hop::new(place, format!("route {}", route.dst), "").with_ours(is_ours);
-    // The daemon adds such routes for its own pod CIDRs and, if encryption is required, for the
-    // cluster CIDRs. The metric tells the two kinds apart.
+    // The daemon adds such routes for its own pod CIDRs and for the addresses that need
+    // encryption. The metric tells the two kinds apart.
     if is_ours && route.priority == OWN_CIDR_METRIC {
         let reason = "it is in this node's subnet, but the node has no pods or containers";
         return Some(hop.lost(reason, "heddle pods shows the addresses in use"));
     }
     if is_ours {
-        let reason = "there is no encrypted path to it, and \"encryption\" is \"required\"";
-        let remedy = "heddle peers shows which peers lack a key";
+        let reason = "packets to it must be encrypted, but there is no tunnel to its node";
+        let remedy = "heddle doctor names the cause";
         return Some(hop.lost(reason, remedy));
     }
     Some(hop.lost(reason(&route), remedy(&route)))

@@ -1,7 +1,7 @@
 //! Which reports of the nodes lead to which problems.
 
 use node_api::channel::summary::LossesByPeer;
-use node_api::status::Peer;
+use node_api::status::{Peer, Tunnel};
 
 use super::*;
 
@@ -175,4 +175,20 @@ fn contradictory_and_hostile_reports_are_limited() {
         &nodes,
         &["n1 -> n3 IPv4,IPv6: the reports of the nodes contradict each other"],
     );
+}
+
+#[test]
+fn remedy_names_the_port_of_the_pair() {
+    let mut status = status();
+    status.peers.get_mut("n4").unwrap().tunnel = Some(Tunnel::default());
+    let config = Config {
+        has_automatic_tunnels: true,
+        ..Config::default()
+    };
+    for (from, to, port) in [("n1", "n2", 8472), ("n1", "n4", 7950), ("n4", "n3", 7950)] {
+        let mut nodes = nodes();
+        lose(&mut nodes, &[from], to, &IpFamily::ALL);
+        let remedy = &check(&status, &config, &nodes).problems[0].remedy;
+        assert!(remedy.contains(&format!("port {port} from")), "{remedy}");
+    }
 }
