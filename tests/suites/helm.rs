@@ -39,6 +39,7 @@ pub fn cases() -> Vec<Case> {
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
         values_for_services_reach_the_daemon_and_the_controller: [Need::Heddle],
+        encryption_values_reach_the_daemon: [Need::Heddle],
         usual_values_reach_the_pods,
         examples_render_valid_configurations: [Need::Heddle],
         directories_of_the_configuration_are_mounted,
@@ -374,6 +375,38 @@ fn values_for_services_reach_the_daemon_and_the_controller() -> Result {
     Ok(())
 }
 
+/// Former values stay as they are, because daemons of the previous release cannot read "auto".
+fn encryption_values_reach_the_daemon() -> Result {
+    for (options, expected) in [
+        ("--set config.encryption=null", None),
+        ("--set config.encryption=off", Some("encryption = \"off\"")),
+        (
+            "--set config.encryption=false",
+            Some("encryption = \"off\""),
+        ),
+        (
+            "--set config.encryption=preferred",
+            Some("encryption = \"preferred\""),
+        ),
+        (
+            "--set config.trusted_networks={}",
+            Some("trusted_networks = []"),
+        ),
+        (
+            "--set-json config.trusted_networks=[]",
+            Some("trusted_networks = []"),
+        ),
+    ] {
+        let objects = rendered(options)?;
+        let is_relevant =
+            |line: &&str| line.starts_with("encryption") || line.starts_with("trusted");
+        let line = configuration(&objects)?.lines().find(is_relevant);
+        assert_eq!(line, expected, "{options}");
+        checked_configuration(&objects).context(options)?;
+    }
+    Ok(())
+}
+
 /// An example is the end of a comment in `values.yaml`, and applies to the next key.
 fn examples_render_valid_configurations() -> Result {
     let values = fs::read_to_string(find::workspace().join("conf/helm/heddle/values.yaml"))?;
@@ -419,6 +452,8 @@ fn invalid_values_are_rejected() -> Result {
         ("services.enable=true", "enable"),
         ("loadBalancer.enabled=true", "loadBalancer.pools"),
         ("config.membership=gossip", "membership"),
+        ("config.encryption=true", "encryption"),
+        ("config.trusted_networks=10.0.0.0/8", "trusted_networks"),
         ("networkPolicy=null", "networkPolicy"),
         ("fastPath=null", "fastPath"),
     ] {

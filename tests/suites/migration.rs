@@ -41,6 +41,7 @@ pub fn cases() -> Vec<Case> {
         chain::attachment_added_by_the_reference_is_deleted_by_heddle: chain,
         chain::attachment_added_by_heddle_is_deleted_by_the_reference: chain,
         previous_overlay::old_routes_take_precedence_until_they_are_deleted: [Need::Heddle, Need::Link("vxlan")],
+        previous_overlay::switched_nodes_encrypt_and_reach_the_others: [Need::Heddle, Need::Link("vxlan"), Need::Link("wireguard")],
         previous_overlay::leases_of_existing_pods_are_kept: [Need::Heddle, Need::Link("vxlan")],
         weave::commands_replace_weave_net: [Need::Heddle, Need::Link("vxlan"), Need::Program("ipset")],
         guide::commands_replace_the_reference_plugins_of_running_pods: [

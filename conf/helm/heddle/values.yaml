@@ -81,6 +81,8 @@ metrics:
   podMonitor: false
 
 # Additional heddle.toml settings, for example {vni: 2}.
+# Traffic between nodes is encrypted unless both have private addresses. To trust others, list them, for example {trusted_networks: [203.0.113.0/24]}.
+# An empty list encrypts all traffic, for example {trusted_networks: []}.
 # Chained plugins go here too, for example {chained_plugins: [{type: heddle-tuning, txQLen: 2000}]}.
 # Write TOML tables as maps, for example {bgp: {asn: 4200000001, peers: [{address: 192.0.2.1, asn: 64500}]}}.
 config: {}

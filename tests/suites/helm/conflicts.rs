@@ -28,13 +28,12 @@ const MACROS: [(&str, &str); 5] = [
 #[rustfmt::skip]
 const REFUSED: &[(&str, &str)] = &[
     ("config.encryption=required,config.previous_devices={flannel.1}", "config.previous_devices=[\"flannel.1\"]"),
-    ("config.encryption=false", "with quotes"),
     ("config.public_address=none", "config.public_address=none"),
     ("config.names=true", "config.names=true"),
     ("config.ingress_policy=open", "networkPolicy=true"),
     ("EGRESS,config.routing=vxlan", "loadBalancer.egress=true cannot be combined with config.routing=vxlan"),
     ("EGRESS,config.direct_routing=never", "config.routing=vxlan"),
-    ("EGRESS,config.encryption=preferred", "config.encryption=preferred"),
+    ("EGRESS,config.encryption=required", "config.encryption=required"),
     ("EGRESS,networkPolicy=false", "networkPolicy=false: set loadBalancer.egress to false, or set networkPolicy to true"),
     ("EGRESS,FIRST.announce=none", "announce=layer2"),
     ("EGRESS,config.routing=vxlan,env[0].name=HEDDLE_LOG,env[0].value=debug", "config.routing=vxlan"),
@@ -49,8 +48,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("config.routing=auto,config.direct_routing=never", "remove config.direct_routing"),
     ("metrics.enabled=true,metrics.port=7948", "metrics.port=7948 cannot be combined with http.port=7948"),
     ("config.probe_port=7946", "config.gossip_port=7946"),
-    ("config.encryption=preferred,config.vxlan_port=7950", "config.wireguard_port=7950"),
-    ("config.encryption=preferred,config.vxlan_port=7951", "the next port"),
+    ("config.encryption=required,config.vxlan_port=7950", "config.wireguard_port=7950"),
     ("clusterCidrs={10.1.0.0/16,10.2.0.0/16}", "one range per address family"),
     ("clusterCidrs={fd00::/112}", "config.node_prefix_v6=64"),
     ("POOL,FIRST.announce=bgp", "config.bgp is not set"),
@@ -63,7 +61,8 @@ const REFUSED: &[(&str, &str)] = &[
 /// Close neighbours of the refused values.
 #[rustfmt::skip]
 const ACCEPTED: &[&str] = &[
-    "config.encryption=required,fastPath=true",
+    "config.encryption=required,fastPath=true,config.vxlan_port=7951",
+    "EGRESS,config.encryption=preferred,config.vxlan_port=7950",
     "config.encryption=off,config.names=false,config.multicast=false",
     "config.encryption=preferred,config.previous_devices={flannel.1},config.public_address=externalip",
     "EGRESS,config.routing=native,SECOND.name=b,SECOND.announce=none,SECOND.addresses={192.0.2.16-192.0.2.20,fd00::/120}",

@@ -17,7 +17,29 @@ const CONFIG: &str =
 /// Packets use the other overlay until a node deletes its routes. Pods are connected at each step,
 /// also with a strict reverse path filter on all nodes.
 pub fn old_routes_take_precedence_until_they_are_deleted() -> Result {
-    let mut cluster = Cluster::new(CONFIG)?;
+    switch_nodes(&start_beside_overlay(CONFIG)?, "vxlan.heddle")
+}
+
+/// The same between nodes that Heddle must encrypt, such as those with public addresses.
+pub fn switched_nodes_encrypt_and_reach_the_others() -> Result {
+    let cluster = start_beside_overlay(&format!("{CONFIG}\ntrusted_networks = []"))?;
+    let mut script = "sed -i".to_owned();
+    for member in &cluster.members {
+        let status = member.wait_for("a key", |status| status["encryption"].is_object())?;
+        let (name, key) = (member.node.name(), &status["encryption"]["public_key"]);
+        script += &format!(" -e '/^name = \"{name}\"/a wireguard_key = {key}'");
+    }
+    for member in &cluster.members {
+        sh(
+            member.node.space(),
+            &format!("{script} /etc/heddle/nodes.toml"),
+        )?;
+    }
+    switch_nodes(&cluster, "wg.heddle")
+}
+
+fn start_beside_overlay(config: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::new(config)?;
     cluster.write_nodes(&NODES)?;
     for (index, member) in cluster.members.iter().enumerate() {
         let script = format!(
@@ -27,6 +49,11 @@ pub fn old_routes_take_precedence_until_they_are_deleted() -> Result {
         sh(member.node.space(), &script)?;
     }
     cluster.start()?;
+    Ok(cluster)
+}
+
+/// Deletes the old routes node by node. A node then sends through `heddle_device`.
+fn switch_nodes(cluster: &Cluster, heddle_device: &str) -> Result {
     cluster.ready()?;
     let pods = cluster.pods()?;
     for switched in 0..=NODES.len() {
@@ -38,7 +65,7 @@ pub fn old_routes_take_precedence_until_they_are_deleted() -> Result {
         ensure!(!findings.contains("another program's route"), "{findings}");
         for (index, from) in pods.iter().enumerate() {
             let expected = if index < switched {
-                "vxlan.heddle"
+                heddle_device
             } else {
                 DEVICE
             };

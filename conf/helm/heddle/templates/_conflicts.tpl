@@ -49,16 +49,13 @@
 {{- define "heddle.checkPorts" -}}
 {{- $settings := . }}
 {{- $keys := list "vxlan_port" "gossip_port" "probe_port" }}
-{{- if has $settings.encryption (list "preferred" "required") }}{{ $keys = append $keys "wireguard_port" }}{{ end }}
+{{- if eq (toString $settings.encryption) "required" }}{{ $keys = append $keys "wireguard_port" }}{{ end }}
 {{- $users := dict }}
 {{- range $key := $keys }}
 {{- with get $settings $key | int }}
 {{- $user := printf "config.%s=%d" $key . }}
 {{- include "heddle.exclude" (list (get $users (toString .)) $user "choose different ports") }}
 {{- $_ := set $users (toString .) $user }}
-{{- if eq $key "wireguard_port" }}
-{{- include "heddle.exclude" (list (get $users (add1 . | toString)) (printf "%s, which also uses the next port" $user) "choose different ports") }}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- if and $settings.http (eq (int $settings.http) (int $settings.metrics_port)) }}

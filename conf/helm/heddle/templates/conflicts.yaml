@@ -34,9 +34,6 @@ daemon-rules.yaml. The checks of ports, ranges and pools mirror the validation i
 {{- end }}
 {{- end }}
 
-{{- /* YAML reads an unquoted off as a boolean. */}}
-{{- if eq (toString $settings.encryption) "false" }}{{ fail "config.encryption=false is not a mode of encryption: write \"off\" with quotes" }}{{ end }}
-
 {{- $table := $balancer.enabled | default false | ternary "loadBalancer" "config.load_balancer" }}
 {{- include "heddle.checkExclusions" (list $settings $rules.exclusions $table) }}
 {{- include "heddle.checkPorts" $settings }}
