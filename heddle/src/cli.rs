@@ -163,7 +163,7 @@ enum Command {
     /// Import the nodes' subnets from another network plugin
     #[command(subcommand)]
     Import(ImportCommand),
-    /// Rotate this node's WireGuard key without interrupting connections
+    /// Replace this node's WireGuard key, if all connected peers can learn the new one
     RotateKey,
     /// Block unencrypted pod traffic until the daemon starts, if encryption is required
     BlockUnencrypted,

@@ -97,6 +97,7 @@ impl Proof {
             | Kind::PathReply
             | Kind::SummaryQuery
             | Kind::SummaryReply
+            | Kind::KeyReply
             | Kind::Groups
             | Kind::Names => Self::PeerAddress,
             Kind::PodAddresses => Self::Signature,

@@ -1,14 +1,14 @@
 //! WireGuard between three nodes: no unencrypted packet with the address of a pod is on the
-//! underlay, whatever fails, and no packet is lost when encryption is enabled or a key is replaced.
+//! underlay, whatever fails, and no packet is lost when encryption is enabled.
 pub mod changes;
 mod faults;
 mod kubernetes;
 mod restarts;
+pub mod rotation;
 mod services;
 mod traffic;
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use ipnetwork::IpNetwork;
@@ -17,16 +17,6 @@ use lab::probe::{Capture, Packet};
 use lab::{Case, Need, Result, cases, wait};
 
 const KEY_FILE: &str = "/var/lib/heddle/wireguard.key";
-/// What the daemon logs at each step of a key rotation, and at its end.
-const ROTATION_STEPS: [&str; 4] = [
-    "replacing the WireGuard key",
-    "moving the traffic to the second",
-    "replacing the key of the first",
-    "moving the traffic to the first",
-];
-pub const ROTATED: &str = "the WireGuard key has been replaced";
-/// A rotation takes about 20 seconds.
-const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn cases() -> Vec<Case> {
     let needs = || {
@@ -52,11 +42,13 @@ pub fn cases() -> Vec<Case> {
         changes::encryption_is_enabled_without_loss,
         changes::tunnel_outlasts_a_withdrawn_key,
         changes::removed_addresses_interrupt_no_others,
-        changes::keys_are_replaced_without_loss,
-        changes::only_old_keys_are_replaced_automatically,
         restarts::booting_node_sends_no_clear_packets,
         restarts::daemon_is_killed_at_each_step_of_its_start: [Need::Program("strace")],
-        restarts::daemon_is_killed_at_each_step_of_a_rotation,
+        rotation::keys_are_replaced_with_a_short_gap,
+        rotation::key_stays_unless_all_connected_peers_can_learn_it,
+        rotation::only_old_keys_are_replaced_automatically,
+        rotation::daemon_is_killed_during_a_rotation,
+        rotation::keys_are_replaced_beside_the_previous_release: [Need::Release(lab::releases::PREVIOUS)],
         kubernetes::annotations_publish_the_keys,
     ]
 }
@@ -87,7 +79,7 @@ fn public_key(member: &Member) -> Result<String> {
 }
 
 pub fn wait_for_log(member: &Member, text: &str) -> Result {
-    wait::until(ROTATION_TIMEOUT, text, || {
+    wait::until(wait::TIMEOUT, text, || {
         let log = member.log();
         ensure!(log.contains(text), "{log}");
         Ok(())

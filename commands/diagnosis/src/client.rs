@@ -145,6 +145,15 @@ pub async fn request(
     request_within(RESPONSE_TIMEOUT, run_dir, method, path, None).await
 }
 
+/// Like [`request`], but waits up to a minute for the response.
+pub async fn request_slowly(
+    run_dir: &Path,
+    method: Method,
+    path: &str,
+) -> Result<(StatusCode, Bytes), Error> {
+    request_within(SLOW_RESPONSE_TIMEOUT, run_dir, method, path, None).await
+}
+
 pub async fn post(run_dir: &Path, path: &str, body: &Value) -> Result<(StatusCode, Bytes), Error> {
     request_within(RESPONSE_TIMEOUT, run_dir, Method::POST, path, Some(body)).await
 }
@@ -164,8 +173,7 @@ pub async fn daemon_process(run_dir: &Path) -> Option<Pid> {
 /// Fails if the daemon doesn't respond, returns an error, or sends a response that cannot be
 /// decoded.
 pub async fn get_slowly<T: DeserializeOwned>(run_dir: &Path, path: &str) -> Result<T, Error> {
-    let (status, body) =
-        request_within(SLOW_RESPONSE_TIMEOUT, run_dir, Method::GET, path, None).await?;
+    let (status, body) = request_slowly(run_dir, Method::GET, path).await?;
     if status.is_success() {
         return decode(run_dir, &body).await;
     }

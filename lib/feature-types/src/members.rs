@@ -39,8 +39,9 @@ pub struct Node {
     pub is_trusting: bool,
 }
 
-/// A node's public WireGuard key, in the form that signed records and annotations have. That form
-/// has room for a second device, which this release neither has nor uses on its peers.
+/// A node's public WireGuard key, in the form that signed records have. Peers use only the first
+/// key. The second one differs while the node prepares to replace its key, and `uses_second` is only
+/// set by daemons that have a second device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TunnelKeys {
     pub keys: [[u8; 32]; 2],
@@ -49,8 +50,12 @@ pub struct TunnelKeys {
 
 impl TunnelKeys {
     pub fn new(key: [u8; 32]) -> Self {
+        Self::with_next(key, key)
+    }
+
+    pub fn with_next(key: [u8; 32], next: [u8; 32]) -> Self {
         Self {
-            keys: [key; 2],
+            keys: [key, next],
             uses_second: false,
         }
     }

@@ -1,6 +1,7 @@
 //! The UDP datagrams that daemons and commands send to a daemon's `probe_port`. Each begins with
 //! the magic number of its [`Kind`].
 
+pub mod key_query;
 pub mod path_query;
 pub mod probe;
 pub mod summary;
@@ -44,10 +45,12 @@ pub enum Kind {
     LaneProbe,
     /// The reply to a [`Kind::LaneProbe`], with the same format and length.
     LaneReply,
+    /// The id of a [`key_query`] and a byte that tells whether the key is known follow.
+    KeyReply,
 }
 
 impl Kind {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::ProbeRequest,
         Self::ProbeReply,
         Self::OneWayProbe,
@@ -61,6 +64,7 @@ impl Kind {
         Self::Names,
         Self::LaneProbe,
         Self::LaneReply,
+        Self::KeyReply,
     ];
 
     /// The kind of a datagram. `None` if the datagram is too short, or has an unknown magic number.
@@ -86,6 +90,7 @@ impl Kind {
             Self::Names => feature_types::names::MAGIC,
             Self::LaneProbe => b"hdl(",
             Self::LaneReply => b"hdl)",
+            Self::KeyReply => b"hdlk",
         }
     }
 
@@ -110,7 +115,7 @@ mod tests {
 
     #[test]
     fn released_magic_numbers_keep_their_kinds() {
-        for (kind, last) in Kind::ALL.into_iter().zip("?!>=:;%&+*n()".chars()) {
+        for (kind, last) in Kind::ALL.into_iter().zip("?!>=:;%&+*n()k".chars()) {
             let datagram = format!("hdl{last}12345678");
             assert_eq!(Kind::of(datagram.as_bytes()), Some(kind));
             assert_eq!(Kind::of(&datagram.as_bytes()[..HEADER_LENGTH - 1]), None);

@@ -158,6 +158,7 @@ impl Machine {
             }
             Input::SetTunnelKeys(keys) => {
                 self.roster.change_own(|own| own.node.tunnel_keys = keys);
+                self.send_tunnel_keys();
             }
             Input::Forget(name) => self.expel(&name, now),
             Input::Examine(newcomer) => self.examine(&newcomer, now),

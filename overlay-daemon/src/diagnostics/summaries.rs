@@ -1,12 +1,13 @@
-//! Responds to other nodes with a [`Summary`] of the status.
+//! Responds to other nodes with a [`Summary`] of the status, and to their key queries.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use node_api::channel::Kind;
 use node_api::channel::summary::{self, Summary};
+use node_api::channel::{Kind, key_query};
 
 use crate::core::State;
+use crate::membership::Membership;
 use crate::peers::Channel;
 
 /// How long a summary is cached, to keep bursts of queries cheap.
@@ -24,6 +25,11 @@ pub(super) async fn run(state: State) -> Infallible {
         let Some(id) = summary::query_id(&query.bytes) else {
             continue;
         };
+        if let Some(key) = key_query::queried_key(&query.bytes) {
+            let reply = key_query::reply(id, is_known(&state, &key));
+            channel.send(None, query.from, &reply).await;
+            continue;
+        }
         if latest
             .as_ref()
             .is_some_and(|(time, _)| time.elapsed() >= MAX_AGE)
@@ -38,4 +44,12 @@ pub(super) async fn run(state: State) -> Infallible {
             .await;
     }
     std::future::pending().await
+}
+
+/// Whether a peer has published this WireGuard key, as its current or its next one.
+fn is_known(state: &State, key: &[u8; 32]) -> bool {
+    let membership = state.watch::<Membership>();
+    let membership = membership.borrow();
+    let mut published = membership.nodes.iter().filter_map(|node| node.tunnel_keys);
+    published.any(|published| published.keys.contains(key))
 }

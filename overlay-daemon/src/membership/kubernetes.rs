@@ -41,7 +41,7 @@ use node_api::{Problem, Severity, node_lists};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::api::{KubeNode, UP};
+use self::api::{KubeNode, UP, WIREGUARD_KEYS};
 use self::cluster_cidrs::Discovery;
 use self::facts::FactCollector;
 use self::labels::NodeLabels;
@@ -390,6 +390,9 @@ impl NodeWatcher<'_> {
     fn add_evaluation(&self, evaluation: &Evaluation, membership: &mut Membership) {
         self.add_own_cidrs(evaluation.own_cidrs.as_deref(), membership);
         self.add_own_addresses(membership);
+        let own = self.own.as_ref();
+        let keys = own.and_then(|own| own.annotations.get(WIREGUARD_KEYS));
+        membership.own_tunnel_keys = keys.and_then(|keys| key_annotation::decode_keys(keys));
         membership.is_cordoned = evaluation.availability.is_cordoned;
         membership.is_excluded_from_load_balancers = evaluation.availability.is_excluded;
         membership.is_shutting_down = evaluation.availability.is_shutting_down;

@@ -62,6 +62,8 @@ pub struct Membership {
     pub is_settled: bool,
     /// This node's CIDRs; empty until it owns one.
     pub own_cidrs: Vec<IpNetwork>,
+    /// This node's WireGuard keys as the source passes them on to the peers.
+    pub own_tunnel_keys: Option<TunnelKeys>,
     /// The addresses under which the source knows this node.
     pub known_addresses: KnownAddresses,
     /// The other nodes, including unreachable ones within the grace period.

@@ -12,22 +12,26 @@ pub mod fail_closed;
 mod first_handshakes;
 pub mod handovers;
 pub(super) mod ingress_record;
+mod key_survey;
 pub mod keys;
+mod rotation;
 mod silent_peers;
 pub mod state;
 pub mod tunnel_device;
 
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::routing::post;
 use axum::{Router, extract};
 use netlink::Handle;
 use node_api::Problem;
 use node_api::config::{Encryption, MembershipKind};
 use node_api::status::Status;
+use node_api::tunnel_keys::encode_key;
 use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::oneshot;
 use tracing::warn;
 
-use self::keys::RotateKey;
+use self::rotation::RotateKey;
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Metrics, State};
 
@@ -57,7 +61,8 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     if !config.has_tunnels() {
         return Ok(());
     }
-    keys::publish(&state, &keys::load_key(&config)?);
+    let key = keys::load_key(&config)?;
+    keys::publish(&state, &key);
     context.spawn_endless(counters::run(state.output()));
     // This task watches hidden nodes, which only exist in clusters with relays.
     if config.relayed_port().is_some() {
@@ -66,7 +71,7 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     // With a static `nodes_file`, peers cannot learn a new key from this node.
     if config.membership != MembershipKind::Static {
         let commands = state.open_queue(1);
-        context.spawn_endless(keys::replace_keys(config, state, commands));
+        context.spawn_endless(rotation::run(config, state, key, commands));
     }
     Ok(())
 }
@@ -94,12 +99,23 @@ pub(super) fn routes() -> Router<State> {
     Router::new().route("/rotate-key", post(rotate_key))
 }
 
-/// Starts a key rotation. A full queue means that one was already requested. Responds with 501 if
-/// this node can't rotate its key.
-async fn rotate_key(extract::State(state): extract::State<State>) -> StatusCode {
-    match state.queue().try_send(RotateKey) {
-        Ok(()) | Err(TrySendError::Full(_)) => StatusCode::ACCEPTED,
-        Err(TrySendError::Closed(_)) => StatusCode::NOT_IMPLEMENTED,
+/// Starts a key rotation, and responds with 202. With the query `wait`, responds at its end: with
+/// 200 and the new public key, or with 409 and the cause. 501 means that this node can't rotate.
+async fn rotate_key(
+    extract::State(state): extract::State<State>,
+    uri: Uri,
+) -> (StatusCode, String) {
+    let waits = uri.query() == Some("wait");
+    let (sender, reply) = oneshot::channel();
+    match state.queue().try_send(RotateKey(sender)) {
+        Err(TrySendError::Closed(_)) => (StatusCode::NOT_IMPLEMENTED, String::new()),
+        Ok(()) if waits => match reply.await {
+            Ok(Ok(key)) => (StatusCode::OK, encode_key(&key)),
+            Ok(Err(error)) => (StatusCode::CONFLICT, error.to_string()),
+            Err(_) => (StatusCode::SERVICE_UNAVAILABLE, String::new()),
+        },
+        // A full queue means that a rotation was already requested.
+        Ok(()) | Err(TrySendError::Full(_)) => (StatusCode::ACCEPTED, String::new()),
     }
 }
 

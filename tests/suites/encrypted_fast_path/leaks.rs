@@ -11,7 +11,8 @@ use netlink::wireguard::DeviceChange;
 use super::load::{FORGED, Forger, Load, PORT};
 use super::{REQUIRED, start_pair};
 use crate::encryption::changes::{set_encryption, with_tunnel};
-use crate::encryption::{ROTATED, clear_packets, wait_for_log, wait_for_path};
+use crate::encryption::rotation::rotate;
+use crate::encryption::{clear_packets, wait_for_path};
 
 /// The IPv4 and IPv6 addresses of n1 and n3, and of their routers.
 const NODES: [[&str; 2]; 2] = [["192.0.1.11", "fd00:1::11"], ["192.0.2.13", "fd00:2::13"]];
@@ -42,10 +43,7 @@ pub fn faults_leak_nothing() -> Result {
             load.outlast_cache()?;
             bypass_tunnel(cluster, &pods, 0, "delete")
         }),
-        ("a key rotation", &|cluster| {
-            cluster.members[0].heddle("rotate-key").ok()?;
-            wait_for_log(&cluster.members[0], ROTATED)
-        }),
+        ("a key rotation", &|cluster| rotate(&cluster.members[0])),
         ("a killed daemon", &|cluster| {
             cluster.members[0].stop(true)?;
             bypass_tunnel(cluster, &pods, 0, "add")?;

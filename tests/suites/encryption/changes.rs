@@ -12,10 +12,7 @@ use netlink::{Handle, wireguard};
 use nix::sys::signal::Signal;
 use node_api::names::TUNNEL;
 
-use crate::encryption::{
-    KEY_FILE, ROTATED, ROTATION_STEPS, cluster, expect_encrypted, public_key, wait_for_log,
-    wait_for_path,
-};
+use crate::encryption::{cluster, expect_encrypted, wait_for_path};
 
 /// The interval between datagrams.
 const INTERVAL: Duration = Duration::from_millis(1);
@@ -140,56 +137,6 @@ pub fn with_tunnel<T: Send>(
         let link = Handle::new()?.link(TUNNEL)?.context(TUNNEL)?;
         Ok(request(&mut wireguard::Handle::new()?, link.index)?)
     })
-}
-
-/// One node starts alone. The others get the command while it uses the second device, and then
-/// replace their keys at the same time.
-pub fn keys_are_replaced_without_loss() -> Result {
-    let cluster = cluster("required")?;
-    let pods = cluster.pods()?;
-    let before: Vec<_> = cluster
-        .members
-        .iter()
-        .map(public_key)
-        .collect::<Result<_>>()?;
-    let traffic = Traffic::start(&pods, 1)?;
-    for member in &cluster.members {
-        member.heddle("rotate-key").ok()?;
-        wait_for_log(&cluster.members[0], ROTATION_STEPS[1])?;
-    }
-    for (member, before) in cluster.members.iter().zip(before) {
-        wait_for_log(member, ROTATED)?;
-        ensure!(public_key(member)? != before, "the key is still {before}");
-        let file = member.node.run(|| fs::read_to_string(KEY_FILE))?;
-        ensure!(file.lines().count() == 1, "the devices have different keys");
-        let events = member.heddle("events --json").ok()?;
-        ensure!(
-            events.contains("new WireGuard key") && !events.contains("another program"),
-            "{events}"
-        );
-    }
-    traffic.expect_no_loss("replacement of the keys")
-}
-
-pub fn only_old_keys_are_replaced_automatically() -> Result {
-    let mut cluster = cluster("required")?;
-    for (member, days) in cluster.members.iter_mut().zip([29, 31]) {
-        member.stop(false)?;
-        sh(
-            member.node.space(),
-            &format!("touch -d '{days} days ago' {KEY_FILE}"),
-        )?;
-        member.start()?;
-    }
-    wait_for_log(&cluster.members[1], ROTATED)?;
-    for (member, days) in cluster.members.iter().zip([29, 0]) {
-        let findings = member.heddle("doctor --json").output()?.stdout;
-        ensure!(
-            findings.contains(&format!("key is {days} days old")),
-            "{findings}"
-        );
-    }
-    cluster.ready()
 }
 
 pub fn set_encryption(member: &Member, from: &str, to: &str) -> Result {

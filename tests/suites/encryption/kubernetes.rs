@@ -3,11 +3,11 @@ use std::net::SocketAddr;
 
 use lab::Result;
 use lab::kubernetes::{FakeApiServer, FakeObjects, node};
-use lab::overlay::{Cluster, NODES};
+use lab::overlay::{Cluster, NODES, ping_all};
 use lab::probe::Capture;
 
-use crate::encryption::changes::Traffic;
-use crate::encryption::{ROTATED, expect_encrypted, wait_for_log};
+use crate::encryption::expect_encrypted;
+use crate::encryption::rotation::rotate;
 
 /// The nodes have IPv4 pod CIDRs only. One of them replaces its key.
 pub fn annotations_publish_the_keys() -> Result {
@@ -33,9 +33,7 @@ pub fn annotations_publish_the_keys() -> Result {
     cluster.start()?;
     cluster.ready()?;
     let pods = cluster.pods()?;
-    let traffic = Traffic::start(&pods, 0)?;
-    cluster.members[0].heddle("rotate-key").ok()?;
-    wait_for_log(&cluster.members[0], ROTATED)?;
-    traffic.expect_no_loss("replacement of the key")?;
+    rotate(&cluster.members[0])?;
+    ping_all(&pods)?;
     expect_encrypted(capture, "Kubernetes")
 }

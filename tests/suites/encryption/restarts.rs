@@ -9,9 +9,7 @@ use lab::probe::{Capture, ping_within};
 use lab::{Result, find, wait};
 
 use crate::encryption::faults::{expect_repair, ping_others, send_to_all};
-use crate::encryption::{
-    ROTATED, ROTATION_STEPS, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
-};
+use crate::encryption::{clear_packets, cluster, expect_encrypted, public_key};
 
 /// The node gets new namespaces and its old files, and runs the commands of the systemd units.
 pub fn booting_node_sends_no_clear_packets() -> Result {
@@ -101,34 +99,4 @@ pub fn daemon_is_killed_at_each_step_of_its_start() -> Result {
         }
     }
     expect_encrypted(capture, "interrupted starts")
-}
-
-/// The next daemon completes the rotation.
-pub fn daemon_is_killed_at_each_step_of_a_rotation() -> Result {
-    let mut cluster = cluster("required")?;
-    let pods = cluster.pods()?;
-    let _traffic = send_to_all(&pods)?;
-    let capture = Capture::start(cluster.fabric.space(), None)?;
-    let member = &mut cluster.members[0];
-    for step in ROTATION_STEPS {
-        let before = public_key(member)?;
-        member.heddle("rotate-key").ok()?;
-        wait_for_log(member, step)?;
-        // The second restart empties the log.
-        for _ in 0..2 {
-            member.stop(true)?;
-            member.start()?;
-            member.wait_for("the first pass", |status| status["encryption"].is_object())?;
-            expect_repair(&pods, step)?;
-            if member.log().contains(ROTATION_STEPS[0]) {
-                wait_for_log(member, ROTATED)?;
-            }
-            member.wait_ready(2)?;
-        }
-        ensure!(
-            public_key(member)? != before,
-            "{step}: the key is still {before}"
-        );
-    }
-    expect_encrypted(capture, "interrupted rotations")
 }

@@ -69,11 +69,11 @@ impl Machine {
         }
     }
 
-    /// Sends this node's record directly to every node that it knew before the restart. If its
-    /// WireGuard key changed, they can't reach its pods until they have the record, and gossip
-    /// would take several rounds to deliver it.
+    /// Sends this node's record directly to every known node, after a restart or a new WireGuard
+    /// key. They can't reach its pods until they have that key, and gossip would take several
+    /// rounds to deliver it.
     pub(super) fn send_tunnel_keys(&mut self) {
-        if self.settings.tunnel_keys.is_none() {
+        if self.roster.own().node.tunnel_keys.is_none() {
             return;
         }
         let update = Message::Updates(vec![self.roster.own().clone()]);

@@ -58,6 +58,7 @@ pub(super) fn membership(
         is_known: true,
         is_settled: now.monotonic > SETTLE_TIME,
         own_cidrs: own_cidrs(gossip, config),
+        own_tunnel_keys: gossip.record().node.tunnel_keys,
         may_assign_addresses: gossip.may_assign_addresses(now) && state_file.is_claim_stored(),
         warnings: warnings(gossip, now),
         ..Membership::default()

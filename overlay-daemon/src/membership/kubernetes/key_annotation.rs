@@ -1,5 +1,6 @@
 //! The value of [`WIREGUARD_KEYS`](super::api::WIREGUARD_KEYS): `KEY` for an exposed node, and
-//! `KEY,KEY` with the same key twice for a trusting one.
+//! `KEY,KEY` with the same key twice for a trusting one. While the node prepares to replace its key,
+//! the forms are `KEY,NEXT` and, with a space, `KEY, NEXT`.
 //!
 //! The trust only matters for a node with a key, and peers must learn both at once. A daemon that
 //! doesn't know about trust reads both forms as one key, and replaces its own with the first form.
@@ -8,12 +9,12 @@
 use node_api::TunnelKeys;
 use node_api::tunnel_keys::{decode_key, encode_key};
 
-pub(super) fn encode(key: &[u8; 32], is_trusting: bool) -> String {
-    let key = encode_key(key);
-    if is_trusting {
-        format!("{key},{key}")
-    } else {
-        key
+pub(super) fn encode(keys: &TunnelKeys, is_trusting: bool) -> String {
+    let [key, next] = keys.keys.each_ref().map(encode_key);
+    match (is_trusting, key == next) {
+        (false, true) => key,
+        (true, false) => format!("{key}, {next}"),
+        _ => format!("{key},{next}"),
     }
 }
 
@@ -34,7 +35,7 @@ pub(super) fn decode_keys(value: &str) -> Option<TunnelKeys> {
 pub(super) fn is_trusting(value: &str) -> bool {
     value
         .split_once(',')
-        .is_some_and(|(first, second)| first == second)
+        .is_some_and(|(first, second)| first == second || second.starts_with(' '))
 }
 
 #[cfg(test)]
@@ -44,9 +45,12 @@ mod tests {
     #[test]
     fn key_and_trust_round_trip() {
         for trust in [false, true] {
-            let value = encode(&[1; 32], trust);
-            assert_eq!(decode_keys(&value), Some(TunnelKeys::new([1; 32])));
-            assert_eq!(is_trusting(&value), trust);
+            for next in [[1; 32], [2; 32]] {
+                let keys = TunnelKeys::with_next([1; 32], next);
+                let value = encode(&keys, trust);
+                assert_eq!(decode_keys(&value), Some(keys));
+                assert_eq!(is_trusting(&value), trust);
+            }
         }
     }
 

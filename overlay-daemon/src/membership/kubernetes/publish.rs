@@ -190,7 +190,7 @@ impl Publisher<'_> {
         // `wanted` is empty while this node has no address, and then nothing is written.
         if !wanted.is_empty() && (keys.is_some() || has_keys) {
             // An empty value replaces the keys of a node that no longer encrypts.
-            let value = keys.map(|keys| key_annotation::encode(&keys.key(), is_trusting));
+            let value = keys.map(|keys| key_annotation::encode(&keys, is_trusting));
             wanted.insert(WIREGUARD_KEYS.to_owned(), value.unwrap_or_default());
         }
         let current = self

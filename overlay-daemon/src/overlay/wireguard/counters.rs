@@ -43,6 +43,12 @@ impl TunnelCounters {
         })
     }
 
+    /// The bytes that all devices have received from the peer with this key.
+    pub(super) fn received_from(&self, key: &PublicKey) -> u64 {
+        let peers = self.peers.iter().filter_map(|peers| peers.get(key));
+        peers.map(|peer| peer.received).sum()
+    }
+
     /// Builds the status document's encryption section.
     pub fn encryption_state(&self, tunnels: &TunnelSummary) -> EncryptionState {
         // Count only the direct device, since relayed packets pass through it too.
@@ -76,7 +82,7 @@ pub(super) async fn run(out: watch::Sender<TunnelCounters>) -> Infallible {
     }
 }
 
-fn read() -> netlink::Result<TunnelCounters> {
+pub(super) fn read() -> netlink::Result<TunnelCounters> {
     let mut route = Handle::new()?;
     let mut wireguard = wireguard::Handle::new()?;
     let mut counters = TunnelCounters::default();

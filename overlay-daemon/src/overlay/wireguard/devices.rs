@@ -381,7 +381,7 @@ fn changes(
         } else {
             observed.peers.get(&key)
         };
-        let current = found.and_then(|found| found.endpoint);
+        let current = last_endpoint(observed, peer);
         let endpoint = match endpoint {
             // Keep the port of the peer's last packet, which may not be the configured one: see
             // `Tunnels::set_port`.
@@ -411,6 +411,20 @@ fn changes(
     // the sort is stable.
     changes.sort_by_key(|change| !matches!(change, DeviceChange::RemoveAllowedIps(_)));
     changes
+}
+
+/// Where the device has reached a peer so far. That stays valid when either node replaces its key,
+/// and is the only way to start the next handshake with a hidden peer.
+fn last_endpoint(observed: &DeviceConfig, peer: &TunnelPeer) -> Option<SocketAddr> {
+    if let Some(found) = observed.peers.get(&peer.key) {
+        return found.endpoint;
+    }
+    // Transit addresses derive from the node's signing key, which does not change.
+    let transit_ip = peer.transit_ips.first()?;
+    let mut peers = observed.peers.values();
+    peers
+        .find(|former| former.allowed_ips.contains(transit_ip))?
+        .endpoint
 }
 
 /// Returns the changes that give a peer the `wanted` settings. A peer that has completed a

@@ -1,9 +1,8 @@
-//! Stores this node's WireGuard key, and replaces it on command or when it is too old.
+//! Stores this node's WireGuard key.
 
-use std::convert::Infallible;
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::time::Duration;
+use std::path::PathBuf;
 
 use cni::files;
 use netlink::wireguard::PrivateKey;
@@ -15,17 +14,14 @@ use node_api::{Problem, TunnelKeys};
 use node_host::{host_addresses, state_file};
 use rand::TryRng;
 use rand::rngs::SysRng;
-use tokio::sync::mpsc;
-use tokio::time::sleep;
-use tracing::{debug, info, warn};
+use tokio::task::spawn_blocking;
+use tracing::debug;
 
 use super::devices::OwnKey;
 use crate::core::{State, state_files};
 use crate::membership::OwnNode;
 
 const FILE: StateFile = node_api::state_files::WIREGUARD_KEY;
-/// How often to check the key's age.
-const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const SECONDS_PER_DAY: u64 = 86_400;
 
 /// Loads the key, or creates it on first start. A damaged file is set aside and a new key
@@ -95,12 +91,6 @@ fn file_content(key: &OwnKey) -> String {
     encode_key(&key.0.0) + "\n"
 }
 
-async fn store(config: &Config, key: &OwnKey) -> Result<(), Problem> {
-    state_files::write(FILE.path(&config.state_dir), file_content(key).into())
-        .await
-        .map_err(|error| file_problem(config, &error))
-}
-
 fn file_problem(config: &Config, error: &io::Error) -> Problem {
     let path = FILE.path(&config.state_dir);
     Problem::new(
@@ -108,10 +98,6 @@ fn file_problem(config: &Config, error: &io::Error) -> Problem {
         format!("cannot read or write the key: {error}"),
     )
 }
-
-/// A request from `heddle rotate-key`.
-#[derive(Debug)]
-pub(super) struct RotateKey;
 
 /// Passes the key to the reconciler, and the public one to the membership source.
 pub(super) fn publish(state: &State, key: &OwnKey) {
@@ -122,40 +108,44 @@ pub(super) fn publish(state: &State, key: &OwnKey) {
         .send_replace(Some(TunnelKeys::new(key.public())));
 }
 
-/// Replaces the key on each command, and whenever it is `key_rotation_days` old.
-pub(super) async fn replace_keys(
-    config: Config,
-    state: State,
-    mut commands: mpsc::Receiver<RotateKey>,
-) -> Infallible {
-    loop {
-        tokio::select! {
-            Some(RotateKey) = commands.recv() => {}
-            () = wait_until_expired(&config) => {}
-        }
-        match replace_key(&config, &state).await {
-            Ok(()) => info!("the WireGuard key has been replaced"),
-            Err(problem) => warn!("the WireGuard key was not replaced: {problem}"),
-        }
+/// A new key that is on disk, but not yet the stored one. Dropping it deletes its file.
+pub(super) struct StagedKey {
+    pub key: OwnKey,
+    path: PathBuf,
+}
+
+impl StagedKey {
+    pub async fn create(config: &Config) -> Result<Self, Problem> {
+        let key = new_key(config)?;
+        let path = FILE.path(&config.state_dir).with_extension("key.new");
+        state_files::write(path.clone(), file_content(&key).into())
+            .await
+            .map_err(|error| file_problem(config, &error))?;
+        Ok(Self { key, path })
+    }
+
+    /// Replaces the stored key. This needs no free space.
+    pub async fn commit(self, config: &Config) -> Result<(), Problem> {
+        let directory = config.state_dir.clone();
+        let renamed = spawn_blocking(move || {
+            fs::rename(&self.path, FILE.path(&directory))?;
+            // The new key is in force either way: a power failure could only bring the old one back.
+            if let Err(error) = File::open(&directory).and_then(|file| file.sync_all()) {
+                debug!(%error, "cannot flush the directory of the WireGuard key");
+            }
+            Ok(())
+        });
+        renamed
+            .await
+            .unwrap_or_else(|panic| Err(panic.into()))
+            .map_err(|error| file_problem(config, &error))
     }
 }
 
-async fn replace_key(config: &Config, state: &State) -> Result<(), Problem> {
-    let key = new_key(config)?;
-    store(config, &key).await?;
-    publish(state, &key);
-    Ok(())
-}
-
-/// Waits until the key is `key_rotation_days` old. Never returns if that setting is 0, and keeps
-/// waiting while the age is unknown.
-async fn wait_until_expired(config: &Config) {
-    let limit = u64::from(config.key_rotation_days);
-    loop {
-        sleep(AGE_CHECK_INTERVAL).await;
-        if limit > 0 && key_age_days(config).is_some_and(|age| age >= limit) {
-            return;
-        }
+impl Drop for StagedKey {
+    fn drop(&mut self) {
+        // A file that stays is never read, and the next rotation overwrites it.
+        let _ = fs::remove_file(&self.path);
     }
 }
 
@@ -167,14 +157,42 @@ mod tests {
 
     const RELEASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/releases");
 
+    fn config(state_dir: &Path) -> Config {
+        Config {
+            membership: MembershipKind::Static,
+            state_dir: state_dir.into(),
+            ..Config::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn staged_key_is_only_loaded_after_its_commit() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let config = config(state_dir.path());
+        let old = load_key(&config).unwrap();
+        let abandoned = StagedKey::create(&config).await.unwrap();
+        assert_eq!(load_key(&config).unwrap(), old);
+        drop(abandoned);
+        assert_eq!(fs::read_dir(&state_dir).unwrap().count(), 1);
+        let staged = StagedKey::create(&config).await.unwrap();
+        let new = staged.key.clone();
+        staged.commit(&config).await.unwrap();
+        assert_eq!(load_key(&config).unwrap(), new);
+    }
+
+    #[test]
+    fn file_with_two_keys_yields_the_first() {
+        let state_dir = tempfile::tempdir().unwrap();
+        let keys = [[1; 32], [2; 32]].map(|key| OwnKey(PrivateKey(key)));
+        let text = keys.each_ref().map(file_content).concat();
+        fs::write(FILE.path(state_dir.path()), text).unwrap();
+        assert_eq!(load_key(&config(state_dir.path())).unwrap(), keys[0]);
+    }
+
     #[test]
     fn recorded_keys_are_loaded() {
-        let settings = "membership = \"static\"\ncluster_cidrs = [\"10.32.0.0/12\"]\n\
-                        encryption = \"required\"";
-        let file = Path::new("heddle.toml");
-        let mut config = Config::parse(settings, file, toml::Table::new(), host_addresses).unwrap();
         let state_dir = tempfile::tempdir().unwrap();
-        config.state_dir = state_dir.path().into();
+        let config = config(state_dir.path());
         let recordings = fs::read_dir(RELEASES).unwrap();
         let files = recordings.map(|recording| FILE.path(&recording.unwrap().path()));
         let files: Vec<_> = files.filter(|file| file.exists()).collect();
