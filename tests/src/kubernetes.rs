@@ -6,6 +6,7 @@
 //! nodes have no CNI plugin and no network configuration, like new nodes before `kubectl apply`.
 mod certificates;
 mod control_plane;
+mod daemon_pod;
 mod fake_api_server;
 mod fake_cluster;
 mod fake_objects;
@@ -22,6 +23,7 @@ use anyhow::Context;
 use serde_json::Value;
 
 pub use control_plane::ControlPlane;
+pub use daemon_pod::{DaemonPod, PodTemplate};
 pub use fake_api_server::{ApiResponse, FakeApiServer, RequestCounts, new_node, node};
 pub use fake_objects::{FakeObjects, ObjectRequest};
 pub use image::BUSYBOX;

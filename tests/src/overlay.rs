@@ -261,29 +261,33 @@ impl Member {
 
     /// Calls the plugins for a pod, with this value of `CNI_ARGS`. Returns its addresses.
     pub fn attach(&self, pod: &Pod, args: &str) -> Result<Vec<IpAddr>> {
-        let result = self
-            .cnitool("add", pod, args)
-            .with_context(|| format!("a pod on {}", self.node.name()))?;
-        let result: Value = serde_json::from_str(&result)?;
-        let ips = result["ips"].as_array().into_iter().flatten();
-        let text = ips.map(|ip| ip["address"].as_str().unwrap_or_default());
-        let addresses = text.map(|text| Ok(text.split('/').next().unwrap_or_default().parse()?));
-        addresses.collect()
+        attach(&self.node, pod, args)
     }
 
     pub fn delete_pod(&self, pod: &Pod) -> Result {
-        self.cnitool("del", pod, "").map(drop)
+        cnitool(&self.node, "del", pod, "").map(drop)
     }
+}
 
-    fn cnitool(&self, verb: &str, pod: &Pod, args: &str) -> Result<String> {
-        let netns = pod.netns().to_string_lossy().into_owned();
-        let mut command = self.node.command("/opt/cni/bin/heddle-cni");
-        command
-            .env("CNI_PATH", "/opt/cni/bin")
-            .env("CNI_ARGS", args)
-            .args(["cnitool", verb, "heddle", &netns])
-            .ok()
-    }
+/// Like [`Member::attach`], on any node that has Heddle's plugins and conflist.
+pub fn attach(node: &Node, pod: &Pod, args: &str) -> Result<Vec<IpAddr>> {
+    let result =
+        cnitool(node, "add", pod, args).with_context(|| format!("a pod on {}", node.name()))?;
+    let result: Value = serde_json::from_str(&result)?;
+    let ips = result["ips"].as_array().into_iter().flatten();
+    let text = ips.map(|ip| ip["address"].as_str().unwrap_or_default());
+    let addresses = text.map(|text| Ok(text.split('/').next().unwrap_or_default().parse()?));
+    addresses.collect()
+}
+
+fn cnitool(node: &Node, verb: &str, pod: &Pod, args: &str) -> Result<String> {
+    let netns = pod.netns().to_string_lossy().into_owned();
+    let mut command = node.command("/opt/cni/bin/heddle-cni");
+    command
+        .env("CNI_PATH", "/opt/cni/bin")
+        .env("CNI_ARGS", args)
+        .args(["cnitool", verb, "heddle", &netns])
+        .ok()
 }
 
 /// Whether a status is that of a ready node with `peers` established peers.

@@ -15,6 +15,7 @@ mod doctor;
 mod domain_names;
 mod egress;
 mod electors;
+mod encrypted_chart;
 mod encrypted_fast_path;
 mod encryption;
 mod etcd;
@@ -74,6 +75,7 @@ fn main() -> ::lab::Result<ExitCode> {
         ("domain_names", domain_names::cases()),
         ("egress", egress::cases()),
         ("electors", electors::cases()),
+        ("encrypted_chart", encrypted_chart::cases()),
         ("encrypted_fast_path", encrypted_fast_path::cases()),
         ("encryption", encryption::cases()),
         ("etcd", etcd::cases()),

@@ -1,5 +1,5 @@
 # The tests in real clusters.
-.PHONY: kubernetes kubernetes-deps test-k8s test-k8s-kernel conformance policy-conformance
+.PHONY: kubernetes kubernetes-deps test-k8s test-k8s-kernel test-encrypted-chart conformance policy-conformance
 
 POLICY_API := sigs.k8s.io/network-policy-api@v0.3.1
 POLICY_TESTS := $(TOOLS)/network-policy-api
@@ -25,6 +25,9 @@ test-k8s-kernel: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh
 test-k8s-kernel: kernel-deps kubernetes ## The same in a virtual machine with 8 GB and a kernel of Debian (KERNEL=6.1)
 	@KERNEL="$(KERNEL)" SUITES= tests/kernels/run.sh \
 	env $(LONG) HEDDLE_MEMORY=8G $(call run_kubernetes,$(CASE))
+
+test-encrypted-chart: kubernetes-deps ## Encryption from the chart with a real API server, on Linux 6.12
+	HEDDLE_K8S_BIN="$(K8S_BIN)" $(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES=encrypted_chart
 
 conformance: kubernetes ## The network tests of Kubernetes, with reports in target/conformance (FOCUS=regex: only those; PROXY=nftables or none)
 	$(LONG) HEDDLE_CONFORMANCE="$(or $(FOCUS),1)" $(PROXY:%=HEDDLE_PROXY_MODE=%) \
