@@ -7,7 +7,7 @@ use node_api::config::{Config, Encryption, MembershipKind};
 
 pub use crate::core::Cleanup;
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
-pub use crate::daemon::free_ports::check_ports;
+pub use crate::daemon::free_ports::{check_ports, check_tunnel_port};
 pub use crate::daemon::reload::check_change_offline;
 pub use crate::dns::keep_sockets;
 pub use crate::join::{

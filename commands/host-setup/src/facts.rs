@@ -8,13 +8,14 @@ use diagnosis::api;
 use diagnosis::client;
 use itertools::Itertools;
 use netlink::Handle;
-use node_api::config::{Config, MembershipKind, PublicAddress};
+use node_api::config::{Config, MembershipKind, PublicAddress, Routing};
 use node_api::state_files::UPGRADE;
 use node_api::status::EncryptionMode;
 use overlay_daemon::{commands, inspect};
 use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
 use crate::settings::Settings;
+use crate::upgrade::tunnels::local_obstacle;
 use crate::{VERSION, draft, location, old_release, process, ranges};
 
 pub async fn gather(settings: &Settings) -> Result<Facts> {
@@ -32,9 +33,13 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
     }
     let mut handle = Handle::new()?;
     let uplink = inspect::uplink(&mut handle, &config);
+    let (addresses, vpn_ranges) = uplink
+        .map(|uplink| (uplink.endpoints, uplink.vpn_ranges))
+        .unwrap_or_default();
+    let cluster = is_configured.then(|| cluster(&mut handle, &config));
     Ok(Facts {
         version: VERSION.into(),
-        cluster: is_configured.then(|| cluster(&config)),
+        cluster: cluster.transpose()?,
         installed: installed(),
         plugins_version: old_release::plugins_version(),
         daemon,
@@ -42,14 +47,16 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
         upgrade_unfinished: UPGRADE.path(&config.state_dir).exists(),
         systemd: installer::has_systemd(),
         wireguard: handle.supports_link_kind("wireguard").unwrap_or(false),
-        addresses: uplink.map(|uplink| uplink.endpoints).unwrap_or_default(),
+        addresses,
+        vpn_ranges,
         routes: inspect::foreign_routes(&mut handle, &config)?,
         default_cidrs: ranges::free_ranges().unwrap_or_default(),
+        trusted_networks: config.trusted_networks,
         node: config.node_name,
     })
 }
 
-fn cluster(config: &Config) -> Cluster {
+fn cluster(handle: &mut Handle, config: &Config) -> Result<Cluster> {
     let is_gossip = config.membership == MembershipKind::Gossip;
     let standing = is_gossip.then(|| match commands::installation_state(config) {
         commands::InstallationState::New => MembershipState::New,
@@ -63,15 +70,18 @@ fn cluster(config: &Config) -> Cluster {
     // Damaged state yields no keys; the standing reports the damage.
     let keys = configured.chain(inspect::applied_keys(config).unwrap_or_default());
     let fingerprints = keys.map(|key| format!("{:016x}", key.fingerprint()));
-    Cluster {
+    Ok(Cluster {
         membership: config.membership,
         standing,
         key_fingerprints: fingerprints.sorted().dedup().collect(),
         cidrs: config.cluster_cidrs.clone(),
         encryption: EncryptionMode::of(config),
+        tunnel_obstacle: local_obstacle(handle, config)?,
+        multicast: config.multicast,
+        native_routing: config.routing == Routing::Native,
         public_address: config.public_address.as_ref().map(ToString::to_string),
         hidden: config.public_address == Some(PublicAddress::Hidden),
-    }
+    })
 }
 
 fn installed() -> Option<Installed> {
@@ -93,9 +103,12 @@ async fn daemon(config: &Config) -> Option<Daemon> {
     // The full status of an unsupported release may be unreadable.
     let status = api::status(config).await.unwrap_or_default();
     let process = client::daemon_process(&config.run_dir).await;
+    let pending = status.pending_encryption();
     Some(Daemon {
         sha256: process.and_then(|process| sha256(&process::binary(process))),
         reached_peers: status.established_peers().cloned().collect(),
+        peer_addresses: status.peer_addresses().collect(),
+        pending_encryption: pending.map(|(name, step)| (name.clone(), step)).collect(),
         ready: status.ready,
         version,
     })

@@ -4,10 +4,15 @@
 //! `survey` gathers the host's facts, `plan` decides from them what to do, and this file does it.
 //! The command can therefore be killed and repeated. Only the `baseline` cannot be observed after
 //! the restart, so it is saved before the first change.
+//!
+//! `tunnels` checks that the node can encrypt where it must, and `networks` stores the operator's
+//! alternative to that.
 
 mod baseline;
+mod networks;
 mod plan;
 mod survey;
+pub mod tunnels;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -15,17 +20,23 @@ use std::time::Duration;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, counted, print, print_error, readiness};
-use node_api::config::Config;
+use diagnosis::api;
+use ipnetwork::IpNetwork;
+use node_api::config::{Config, Encryption};
 use node_api::status::Status;
 
 use self::baseline::Baseline;
+use self::networks::NewNetworks;
 use self::plan::{DaemonStep, Installation, Plan, plan};
 use self::survey::{is_running_this_binary, survey};
 use crate::install::{self, Documents};
 use crate::settings::Settings;
 use crate::systemd::{self, Unit, systemctl};
 use crate::verbosity::Verbosity;
-use crate::{VERSION, config, process};
+use crate::{VERSION, config, firewall, process};
+
+/// The number of unencrypted peers that the result names.
+const LISTED_PEERS: usize = 5;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -33,7 +44,11 @@ Run the new binary, with the new heddle-cni in the same directory. It checks the
 installs both binaries, restarts the daemon and the Docker driver, and succeeds once this node \
 reaches every peer that it reached before. Containers stay connected. If this binary is already \
 running, nothing changes. A stopped daemon stays stopped. After a failure or an interruption, run \
-the command again. For plugins in a directory of your own, also run `heddle install --bin-dir DIR`.")]
+the command again. For plugins in a directory of your own, also run `heddle install --bin-dir DIR`.
+
+If the node or a peer is outside the trusted networks, the command first checks that the node can \
+run WireGuard, and opens its port in ufw or firewalld. Each pair stays unencrypted until both of \
+its nodes are upgraded.")]
 pub struct Upgrade {
     /// Install this binary even if the host has a newer version
     #[arg(long)]
@@ -44,6 +59,13 @@ pub struct Upgrade {
     /// Succeed without reaching the peers, for example if they were shut down in the meantime
     #[arg(long)]
     no_peer_check: bool,
+    /// Do not encrypt traffic between nodes in this network; can be repeated, and replaces the
+    /// node's list. Use the same list on all nodes
+    #[arg(long = "trusted-network", value_name = "CIDR", value_delimiter = ',')]
+    trusted_networks: Option<Vec<IpNetwork>>,
+    /// Do not open ports in ufw or firewalld
+    #[arg(long)]
+    no_firewall: bool,
     #[command(flatten)]
     verbosity: Verbosity,
 }
@@ -54,19 +76,65 @@ impl Upgrade {
         let facts = survey(&config).await?;
         let plan = plan(&facts, self.force)
             .map_err(|refusal| Failure::new(format!("cannot upgrade: {refusal}")))?;
+        let is_running = facts.daemon.is_some_and(|daemon| daemon.is_this_binary);
+        let has_other_networks =
+            self.trusted_networks.is_some() && self.trusted_networks != config.trusted_networks;
+        let is_reconfigured = is_running && has_other_networks;
+        let networks = match self.trusted_networks.as_deref().map(NewNetworks::new) {
+            Some(networks) if is_reconfigured => {
+                networks.apply(settings, self.no_firewall).await?;
+                None
+            }
+            _ if is_running => None,
+            Some(networks) => Some(networks),
+            None => NewNetworks::of_environment(&config).await,
+        };
         match plan {
             Plan::Unchanged => {
                 restart_outdated_driver()?;
-                print(&format!(
-                    "unchanged: this build of Heddle {VERSION} is already running"
-                ))?;
+                if !is_reconfigured {
+                    print(&format!(
+                        "unchanged: this build of Heddle {VERSION} is already running"
+                    ))?;
+                }
             }
             Plan::Install(installation) => {
-                self.install(installation, settings, &config, documents)
+                if installation.checks_configuration {
+                    self.prepare(settings, networks.as_ref()).await?;
+                }
+                self.install(installation, settings, &config, networks, documents)
                     .await?;
             }
         }
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// Runs the checks of `heddle config check` and those for tunnels, and then opens the firewall
+    /// for the tunnels. Does nothing if the host isn't in a cluster.
+    async fn prepare(&self, settings: &Settings, networks: Option<&NewNetworks>) -> Result<()> {
+        if !settings.read_text()?.names_cluster() {
+            return Ok(());
+        }
+        let mut config = settings.load()?;
+        for warning in config::validate(&config, &settings.config).await? {
+            print_error(&format!("warning: {warning}"));
+        }
+        let status = api::status(&config).await.ok();
+        // A daemon that reports its trust already encrypts the same pairs as the new one will.
+        let has_same_trust =
+            networks.is_none() && status.as_ref().is_some_and(|status| status.trust.is_some());
+        if has_same_trust || config.encryption == Encryption::Required {
+            return Ok(());
+        }
+        if let Some(networks) = networks {
+            config = networks.configuration(settings)?;
+        }
+        // The new daemon has yet to write the marker from which a loaded configuration knows this.
+        config.has_automatic_tunnels |= tunnels::check(&config, status.as_ref())?;
+        if !self.no_firewall && (config.has_tunnels() || config.public_address.is_some()) {
+            firewall::open(&config).await?;
+        }
+        Ok(())
     }
 
     async fn install(
@@ -74,17 +142,18 @@ impl Upgrade {
         plan: Installation,
         settings: &Settings,
         config: &Config,
+        networks: Option<NewNetworks>,
         documents: Documents,
     ) -> Result<()> {
-        if plan.checks_configuration {
-            check_configuration(settings).await?;
-        }
         if let DaemonStep::Restart(baseline) | DaemonStep::AskForRestart(baseline) = &plan.daemon {
             baseline.save(config)?;
         }
         let installed = &plan.replaces.path;
         let plugins = plan.replaces.new_plugins;
         install::replace_node(settings, installed, plugins, documents, self.verbosity)?;
+        if let Some(networks) = networks {
+            networks.store(settings)?;
+        }
         if installer::has_systemd() {
             systemctl(&["daemon-reload"])?;
         }
@@ -118,11 +187,12 @@ impl Upgrade {
         }
         let timeout = Duration::from_secs(self.wait.into());
         let outcome = baseline.wait(config, timeout).await;
+        // Ask right away: the socket is briefly closed if a peer's upgrade makes the daemon reload.
+        let daemon = process::host_daemon(config).await;
         // The driver must match the daemon even if the node has lost its peers.
         restart_outdated_driver()?;
         let status = outcome?;
-        let daemon = process::host_daemon(config).await?;
-        if !daemon.is_some_and(is_running_this_binary) {
+        if !daemon?.is_some_and(is_running_this_binary) {
             return Err(Failure::new(format!(
                 "the daemon still runs another binary: make its service run {} (see `systemctl cat heddle`), then run this command again",
                 installed.display()
@@ -141,17 +211,13 @@ fn print_node(status: &Status) -> Result<()> {
         let peers = counted(status.peers.len(), "peer");
         print(&format!("connected to {reached} of {peers}"))?;
     }
-    Ok(())
-}
-
-/// Runs the checks of `heddle config check`, unless the host isn't in a cluster.
-async fn check_configuration(settings: &Settings) -> Result<()> {
-    let text = settings.read_text()?;
-    if !text.names_cluster() {
-        return Ok(());
-    }
-    for warning in config::validate(&settings.load()?, &settings.config).await? {
-        print_error(&format!("warning: {warning}"));
+    let pending = status.pending_encryption().map(|(name, _)| name);
+    let names = base::short_list(pending, LISTED_PEERS);
+    if !names.is_empty() {
+        print(&format!(
+            "not encrypted yet: the traffic to {names}\n\
+             each pair switches to WireGuard once both nodes are upgraded; `heddle doctor` fails until then"
+        ))?;
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! The output of `heddle facts`. The doc comments are the descriptions in its schema.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnetwork::IpNetwork;
 use node_api::config::MembershipKind;
-use node_api::status::EncryptionMode;
+use node_api::status::{EncryptionMode, PendingEncryption};
 use serde::{Deserialize, Serialize};
 
 /// What a provisioning tool needs to know about a host. It contains no secrets.
@@ -34,6 +35,14 @@ pub struct Facts {
     pub wireguard: bool,
     /// The uplink's addresses, IPv4 first; empty if there is no uplink.
     pub addresses: Vec<IpAddr>,
+    /// The address ranges of the uplink's VPN; empty if the uplink is not a VPN.
+    #[serde(default)]
+    #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
+    pub vpn_ranges: Vec<IpNetwork>,
+    /// The `trusted_networks` setting; null if it is not set.
+    #[serde(default)]
+    #[cfg_attr(feature = "schemas", schemars(with = "Option<Vec<String>>"))]
+    pub trusted_networks: Option<Vec<IpNetwork>>,
     /// The destinations of the host's routes, except Heddle's own.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub routes: Vec<IpNetwork>,
@@ -57,8 +66,18 @@ pub struct Cluster {
     /// The `cluster_cidrs` setting.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub cidrs: Vec<IpNetwork>,
-    /// The `encryption` setting.
+    /// Which traffic WireGuard carries.
     pub encryption: EncryptionMode,
+    /// What would keep the node from starting WireGuard even if its kernel has it, such as a port
+    /// that is in use; null if nothing does.
+    #[serde(default)]
+    pub tunnel_obstacle: Option<String>,
+    /// The `multicast` setting.
+    #[serde(default)]
+    pub multicast: bool,
+    /// Whether the `routing` setting is native.
+    #[serde(default)]
+    pub native_routing: bool,
     /// The `public_address` setting.
     pub public_address: Option<String>,
     /// Whether the host accepts no incoming connections, in which case no host can join with its
@@ -115,11 +134,29 @@ pub struct Daemon {
     pub ready: bool,
     /// The peers that reply to the daemon's probes.
     pub reached_peers: Vec<String>,
+    /// The underlay addresses of all peers.
+    #[serde(default)]
+    pub peer_addresses: Vec<IpAddr>,
+    /// The peers whose traffic must be encrypted but is not yet, and what each pair is waiting for.
+    #[serde(default)]
+    pub pending_encryption: BTreeMap<String, PendingEncryption>,
 }
 
 impl Facts {
     pub(crate) fn standing(&self) -> Option<MembershipState> {
         self.cluster.as_ref()?.standing
+    }
+
+    /// Whether the host could start WireGuard, should it need to.
+    pub(crate) fn can_encrypt(&self) -> bool {
+        let has_obstacle = |cluster: &Cluster| cluster.tunnel_obstacle.is_some();
+        self.wireguard && !self.cluster.iter().any(has_obstacle)
+    }
+
+    /// Whether all pairs that need encryption have it. A daemon that is reloading does not tell.
+    pub(crate) fn has_switched(&self) -> bool {
+        let daemon = self.daemon.as_ref();
+        daemon.is_some_and(|daemon| daemon.ready && daemon.pending_encryption.is_empty())
     }
 
     /// The installation, if it is a package.

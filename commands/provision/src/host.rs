@@ -1,5 +1,6 @@
 //! The commands that a run sends to a host.
 
+use std::net::IpAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -7,6 +8,7 @@ use cli_common::output::{Failure, Result};
 use itertools::Itertools;
 use serde::Deserialize;
 
+use crate::facts::MembershipState;
 use crate::shell::{Shell, quote};
 use crate::{Binaries, Destination, Facts, Options, report};
 
@@ -155,8 +157,17 @@ impl<'a> Host<'a> {
     }
 
     pub fn facts(&mut self) -> Result<Facts> {
-        let command = self.command_with_underlay(&["facts", "--json"]);
-        let output = self.shell.check(&command)?;
+        let words = ["facts", "--json"];
+        let facts = self.read_facts(&self.command(&words))?;
+        // A member keeps its uplink.
+        if self.options.underlay.is_none() || facts.standing() == Some(MembershipState::Member) {
+            return Ok(facts);
+        }
+        self.read_facts(&self.command_with_underlay(&words))
+    }
+
+    fn read_facts(&mut self, command: &str) -> Result<Facts> {
+        let output = self.shell.check(command)?;
         // Warnings may surround the JSON.
         let lines = output.lines();
         let json = lines.skip_while(|line| *line != "{").join("\n");
@@ -169,9 +180,36 @@ impl<'a> Host<'a> {
         self.shell.check(&command).map(drop)
     }
 
-    pub fn upgrade(&mut self) -> Result<()> {
-        let command = self.command(&["upgrade", &self.wait_option()]);
-        self.run_and_report(&command)
+    /// Returns the one of a peer's `other` addresses that answers a ping, unless its `first` does.
+    /// Finds none if this host has no `ping`, or a firewall drops them all.
+    pub fn find_detour(
+        &mut self,
+        first: Option<IpAddr>,
+        other: &[IpAddr],
+    ) -> Result<Option<IpAddr>> {
+        if other.is_empty() {
+            return Ok(None);
+        }
+        for &address in first.iter().chain(other) {
+            if self.reaches(address)? {
+                return Ok((Some(address) != first).then_some(address));
+            }
+        }
+        Ok(None)
+    }
+
+    fn reaches(&mut self, address: IpAddr) -> Result<bool> {
+        let reply = self.shell.run(&format!("ping -c 1 -w 3 {address}"))?;
+        Ok(reply.code == 0)
+    }
+
+    /// The previous release rejects `trusted_networks`, so only `heddle upgrade` can store it.
+    pub fn upgrade(&mut self, sets_networks: bool) -> Result<()> {
+        let mut words = vec!["upgrade".to_owned(), self.wait_option()];
+        if sets_networks {
+            words.extend(self.trust_options());
+        }
+        self.run_and_report(&self.command(&words))
     }
 
     pub fn init(&mut self) -> Result<()> {
@@ -188,6 +226,7 @@ impl<'a> Host<'a> {
         if let Some(address) = &self.options.public_address {
             words.push(format!("--public-address={address}"));
         }
+        words.extend(self.trust_options());
         let command = self.command_with_underlay(&words);
         self.run_and_report(&command)
     }
@@ -201,7 +240,9 @@ impl<'a> Host<'a> {
     }
 
     pub fn join(&mut self, token: &str) -> Result<()> {
-        let join = self.command_with_underlay(&["join", &self.wait_option(), "-"]);
+        let mut words = vec!["join".to_owned(), self.wait_option(), "-".into()];
+        words.extend(self.trust_options());
+        let join = self.command_with_underlay(&words);
         // `echo` is a shell builtin, so the token doesn't show up in any process's arguments.
         self.run_and_report(&format!("echo {} | {join}", quote(token)))
     }
@@ -224,6 +265,11 @@ impl<'a> Host<'a> {
         format!("--wait={}", self.options.wait)
     }
 
+    fn trust_options(&self) -> impl Iterator<Item = String> {
+        let networks = self.options.trusted_networks.iter().flatten();
+        networks.map(|network| format!("--trusted-network={network}"))
+    }
+
     fn command(&self, words: &[impl AsRef<str>]) -> String {
         let words = words.iter().map(|word| quote(word.as_ref())).join(" ");
         format!("{} {words}", quote(&self.heddle))
@@ -232,7 +278,7 @@ impl<'a> Host<'a> {
     fn command_with_underlay(&self, words: &[impl AsRef<str>]) -> String {
         let command = self.command(words);
         match &self.options.underlay {
-            Some(name) => format!("{command} --underlay={}", quote(name)),
+            Some(uplink) => format!("{command} --underlay={}", quote(uplink)),
             None => command,
         }
     }

@@ -10,6 +10,8 @@
 //! # Layout
 //! - `run`: the order of the steps, and the output
 //! - `plan`: what to do, as a pure function of the facts
+//! - `tunnels`: the part of the plan that checks the hosts for WireGuard
+//! - `pending`: the message for pairs that are still unencrypted at the end
 //! - `host`: the commands that run on a host
 //! - `shell`: the connection, and becoming root
 //! - `binaries`, `destination`: the local input
@@ -18,9 +20,11 @@ mod binaries;
 mod destination;
 pub mod facts;
 mod host;
+mod pending;
 mod plan;
 mod run;
 mod shell;
+mod tunnels;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -33,6 +37,7 @@ use ipnetwork::IpNetwork;
 use node_api::config::PublicAddress;
 use node_api::escape;
 pub use run::run;
+pub use tunnels::MissingTunnels;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -41,13 +46,13 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 Run this command on any Linux machine, without sudo. It uses your own ssh, and logs in as root or as \
 a user who may run sudo. All hosts are checked before any is changed. Then existing nodes are \
 upgraded one at a time, and the other hosts join their cluster. Exits with 0 if all hosts run these \
-binaries and reach each other. After a failure or an interruption, run the same command again.
+binaries, reach each other, and encrypt all traffic that leaves the trusted networks. After a \
+failure or an interruption, run the same command again.
 
---underlay names the interface that the hosts use to reach each other, such as a VPN's wg0 or a \
-private LAN's eth1, or the range of their addresses, such as 192.168.0.0/16. It applies to every \
-host that creates or joins the cluster; existing nodes keep their setting. By default, each host \
-detects its interface. To create a cluster on hosts with public addresses, you need either \
---encrypt, or --underlay with a network that you trust: --underlay itself encrypts nothing.
+--underlay selects how the hosts reach each other: an interface that has the same name on all of \
+them, such as a VPN's wg0, or a range that contains an address of each, such as 10.0.0.0/16. It \
+applies to every host that creates or joins the cluster; existing nodes keep their setting. By \
+default, each host detects its interface.
 
 Examples:
   # Create a cluster of three hosts
@@ -65,9 +70,14 @@ pub struct Options {
     /// Create a cluster on the first host, unless a listed host already belongs to a cluster
     #[arg(long)]
     init: bool,
-    /// Encrypt all traffic between containers on different nodes
+    /// Encrypt the traffic between nodes in trusted networks too
     #[arg(long, requires = "init")]
     encrypt: bool,
+    /// Do not encrypt traffic between nodes in this network; can be repeated, and replaces the list
+    /// on all listed hosts [default: HEDDLE_TRUSTED_NETWORKS, the cluster's list, or else the
+    /// private ranges and a VPN's]
+    #[arg(long = "trusted-network", value_name = "CIDR", value_delimiter = ',')]
+    pub trusted_networks: Option<Vec<IpNetwork>>,
     /// Address range for the containers; at most one each for IPv4 and IPv6 [default: ranges that
     /// the first host does not use]
     #[arg(long = "cidr", value_name = "CIDR", value_delimiter = ',')]

@@ -5,7 +5,6 @@ mod tests;
 
 use std::net::IpAddr;
 
-use gossip::transit::is_private;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
@@ -13,6 +12,7 @@ use node_api::release::{OLDEST_SUPPORTED, is_too_old};
 use node_api::status::EncryptionMode;
 
 use crate::facts::{Cluster, MembershipState};
+use crate::tunnels::{self, MissingTunnels};
 use crate::{Destination, Facts, Options, VERSION};
 
 /// A listed host, with the hashes of the binaries that it should run.
@@ -22,6 +22,8 @@ pub struct SurveyedHost {
     pub facts: Facts,
     pub heddle_sha256: String,
     pub plugins_sha256: String,
+    /// For a new host in another site: the issuer's address that responds in place of its first one.
+    pub detour: Option<IpAddr>,
 }
 
 /// Hosts are identified by their position in the list.
@@ -34,8 +36,12 @@ pub struct Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Upgrade,
+    /// Changes `trusted_networks` on a member that needs no upgrade.
+    Reconfigure,
     Create,
-    Join { issuer: usize },
+    Join {
+        issuer: usize,
+    },
 }
 
 /// Why a run refuses to make any changes.
@@ -92,16 +98,8 @@ pub enum HostProblem {
         "it has no interface for reaching other hosts: name one that has an address, or a range that contains one, with --underlay"
     )]
     NoUplink,
-    #[error("its kernel has no WireGuard, which encryption requires: install a kernel that has it")]
-    NoWireGuard,
-    #[error(
-        "it has the public address {0}, so others could read and forge its traffic: add --encrypt, or name a trusted network's interface with --underlay"
-    )]
-    Public(String),
-    #[error(
-        "it has the public address {address}, so others could read and forge its traffic: name a trusted network's interface with --underlay, or install a kernel with WireGuard on {hosts} and add --encrypt"
-    )]
-    PublicWithoutWireGuard { address: String, hosts: String },
+    #[error(transparent)]
+    Tunnels(MissingTunnels),
     #[error("it uses all the usual private ranges: choose one for the containers with --cidr")]
     NoFreeRange,
     #[error(
@@ -110,7 +108,7 @@ pub enum HostProblem {
     RangeInUse(String),
 }
 
-/// Returns the steps in order: upgrades, cluster creation, then joins.
+/// Returns the steps in order: upgrades, changes of settings, cluster creation, then joins.
 pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refusal> {
     for host in hosts {
         host.blame(check_host(host))?;
@@ -124,19 +122,26 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
         .sorted_by_key(|i| !hosts[*i].facts.upgrade_unfinished)
         .map(|host| Action::Upgrade.on(host))
         .collect_vec();
+    // An exposed node keeps its pairs encrypted, and so connected, until both ends have the list.
+    let reconfigured = members
+        .iter()
+        .copied()
+        .filter(|i| hosts[*i].is_current() && hosts[*i].has_other_networks(options))
+        .sorted_by_key(|i| tunnels::is_exposed(&hosts[*i]));
+    steps.extend(reconfigured.map(|host| Action::Reconfigure.on(host)));
 
     let issuer = match members.first() {
         Some(_) => choose_issuer(hosts, &members),
         None => choose_founder(hosts, options)?,
     };
     let first = &hosts[issuer];
-    let (cidrs, is_encrypted) = cluster_settings(hosts, first, options)?;
+    let cidrs = cluster_ranges(hosts, first, options)?;
     if !others.is_empty() && first.is_hidden() {
         return Err(Refusal::NoIssuer);
     }
     for index in others.into_iter().sorted_by_key(|i| *i != issuer) {
         let host = &hosts[index];
-        host.blame(check_newcomer(&host.facts, &cidrs, is_encrypted))?;
+        host.blame(check_newcomer(&host.facts, &cidrs))?;
         if index == issuer {
             steps.push(Action::Create.on(index));
         } else {
@@ -147,6 +152,7 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
             steps.push(Action::Upgrade.on(index));
         }
     }
+    tunnels::check(hosts, first, options)?;
     Ok(steps)
 }
 
@@ -238,24 +244,15 @@ fn choose_founder(hosts: &[SurveyedHost], options: &Options) -> Result<usize, Re
     Ok(begun.unwrap_or(0))
 }
 
-/// The cluster's ranges, and whether it requires encryption. `first` is its issuer or founder.
-fn cluster_settings(
+/// `first` is the cluster's issuer or founder.
+fn cluster_ranges(
     hosts: &[SurveyedHost],
     first: &SurveyedHost,
     options: &Options,
-) -> Result<(Vec<IpNetwork>, bool), Refusal> {
+) -> Result<Vec<IpNetwork>, Refusal> {
     if let Some(cluster) = &first.facts.cluster {
         first.blame(check_options(cluster, hosts, options))?;
-        let is_encrypted = cluster.encryption == EncryptionMode::Required;
-        return Ok((cluster.cidrs.clone(), is_encrypted));
-    }
-    if !options.encrypt && options.underlay.is_none() {
-        if let Some(address) = &options.public_address {
-            first.blame(Err(public_address_problem(address.to_string(), hosts)))?;
-        }
-        for host in hosts {
-            host.blame(check_private(&host.facts.addresses, hosts))?;
-        }
+        return Ok(cluster.cidrs.clone());
     }
     let cidrs = match &options.cidrs[..] {
         [] => &first.facts.default_cidrs[..],
@@ -264,7 +261,7 @@ fn cluster_settings(
     if cidrs.is_empty() {
         first.blame(Err(HostProblem::NoFreeRange))?;
     }
-    Ok((cidrs.to_vec(), options.encrypt))
+    Ok(cidrs.to_vec())
 }
 
 /// The options of `--init` cannot change an existing cluster, so they must agree with it.
@@ -292,43 +289,9 @@ fn check_options(
     Ok(())
 }
 
-/// Hosts in a LAN often have a global IPv6 address too, so only the first address counts.
-fn check_private(addresses: &[IpAddr], hosts: &[SurveyedHost]) -> Result<(), HostProblem> {
-    match addresses.first() {
-        Some(address) if !is_private(*address) => {
-            Err(public_address_problem(address.to_string(), hosts))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// `--encrypt` alone is a remedy only if every host's kernel has WireGuard.
-fn public_address_problem(address: String, hosts: &[SurveyedHost]) -> HostProblem {
-    let without_wireguard = hosts
-        .iter()
-        .filter(|host| !host.facts.wireguard)
-        .map(|host| &host.name)
-        .join(", ");
-    if without_wireguard.is_empty() {
-        HostProblem::Public(address)
-    } else {
-        HostProblem::PublicWithoutWireGuard {
-            address,
-            hosts: without_wireguard,
-        }
-    }
-}
-
-fn check_newcomer(
-    facts: &Facts,
-    cidrs: &[IpNetwork],
-    is_encrypted: bool,
-) -> Result<(), HostProblem> {
+fn check_newcomer(facts: &Facts, cidrs: &[IpNetwork]) -> Result<(), HostProblem> {
     if facts.addresses.is_empty() {
         return Err(HostProblem::NoUplink);
-    }
-    if is_encrypted && !facts.wireguard {
-        return Err(HostProblem::NoWireGuard);
     }
     let config = Config {
         cluster_cidrs: cidrs.to_vec(),
@@ -362,6 +325,12 @@ impl SurveyedHost {
             && !facts.upgrade_unfinished
     }
 
+    /// Whether the run changes the host's `trusted_networks`.
+    pub fn has_other_networks(&self, options: &Options) -> bool {
+        let wanted = &options.trusted_networks;
+        wanted.is_some() && *wanted != self.facts.trusted_networks
+    }
+
     /// The versions of the installed binary and of the daemon.
     fn versions(&self) -> impl Iterator<Item = &str> {
         let installed = self.facts.installed.iter();
@@ -375,7 +344,7 @@ impl SurveyedHost {
         self.facts.standing() == Some(MembershipState::Member)
     }
 
-    fn is_hidden(&self) -> bool {
+    pub fn is_hidden(&self) -> bool {
         self.facts.cluster.iter().any(|cluster| cluster.hidden)
     }
 
@@ -388,7 +357,7 @@ impl SurveyedHost {
         clusters.is_some_and(|(own, other)| own.shares_key_with(other))
     }
 
-    fn blame(&self, result: Result<(), HostProblem>) -> Result<(), Refusal> {
+    pub fn blame(&self, result: Result<(), HostProblem>) -> Result<(), Refusal> {
         result.map_err(|obstacle| Refusal::Host(self.name.clone(), obstacle))
     }
 }

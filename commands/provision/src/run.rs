@@ -1,5 +1,6 @@
 //! A run from the first connection to the summary.
 
+use std::net::{IpAddr, ToSocketAddrs};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -8,11 +9,13 @@ use cli_common::output::{
     Failure, Result, UNLIMITED_COLUMNS, exit_code, print, print_error, table,
 };
 use itertools::Itertools;
+use node_api::config::PublicAddress;
 
 use crate::host::{Host, POLL_INTERVAL};
 use crate::plan::{Action, Step, SurveyedHost, plan};
 use crate::shell::random_word;
-use crate::{Binaries, Destination, Options, report};
+use crate::tunnels::shared_family;
+use crate::{Binaries, Destination, Facts, Options, pending, report};
 
 /// A step that failed after the planning.
 struct FailedStep {
@@ -32,6 +35,7 @@ struct Run<'a> {
 /// Each host gets the first `binaries` for its architecture.
 pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
     let mut run = Run::survey(options, binaries)?;
+    run.find_detours(&plan(&run.surveys, options)?)?;
     let steps = plan(&run.surveys, options)?;
     for step in steps.iter().filter(|step| step.action == Action::Upgrade) {
         let host = &mut run.hosts[step.host];
@@ -81,6 +85,7 @@ impl<'a> Run<'a> {
                 name: host.name().clone(),
                 heddle_sha256: host.binaries.heddle.sha256.clone(),
                 plugins_sha256: host.binaries.plugins.sha256.clone(),
+                detour: None,
             });
         }
         Ok(Self {
@@ -90,12 +95,41 @@ impl<'a> Run<'a> {
         })
     }
 
+    /// Finds the new hosts that reach their issuer only over IPv6 or at its public address. Their
+    /// own addresses don't tell: routers may or may not connect two private networks.
+    fn find_detours(&mut self, steps: &[Step]) -> Result<()> {
+        if self.surveys.iter().all(|host| host.facts.can_encrypt()) {
+            return Ok(());
+        }
+        for &Step { host, action } in steps {
+            let Action::Join { issuer } = action else {
+                continue;
+            };
+            let mut addresses = self.surveys[issuer].facts.addresses.clone();
+            let first = shared_family(&self.surveys[host].facts.addresses, &addresses);
+            addresses.extend(public_address(&self.surveys[issuer].facts, self.options));
+            addresses.retain(|address| Some(*address) != first);
+            let detour = self.hosts[host].find_detour(first, &addresses);
+            let name = self.hosts[host].name();
+            self.surveys[host].detour =
+                detour.map_err(|cause| failure(name, "inspect it", &cause))?;
+        }
+        Ok(())
+    }
+
     fn apply(&mut self, Step { host, action }: Step) -> std::result::Result<(), FailedStep> {
         let name = &self.surveys[host].name;
+        let sets_networks = self.surveys[host].has_other_networks(self.options);
         match action {
             Action::Upgrade => {
                 report(name, "upgrading");
-                self.hosts[host].upgrade().map_err(stop(host, "upgrade"))?;
+                let upgraded = self.hosts[host].upgrade(sets_networks);
+                upgraded.map_err(stop(host, "upgrade"))?;
+            }
+            Action::Reconfigure => {
+                report(name, "changing the trusted networks");
+                let changed = self.hosts[host].upgrade(sets_networks);
+                changed.map_err(stop(host, "change the trusted networks"))?;
             }
             Action::Create => {
                 report(name, "creating the cluster");
@@ -118,7 +152,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Waits until each host works and reaches all other listed ones.
+    /// Waits until each host works, reaches all other listed ones, and encrypts where it must.
     fn verify(&mut self) -> std::result::Result<(), FailedStep> {
         let timeout = Duration::from_secs(self.options.wait.into());
         for host in 0..self.hosts.len() {
@@ -136,7 +170,28 @@ impl<'a> Run<'a> {
                 self.refresh(host)?;
             }
         }
+        self.await_encryption(Instant::now() + timeout)?;
         self.hosts[0].show_cluster().map_err(stop(0, "inspect it"))
+    }
+
+    fn await_encryption(&mut self, deadline: Instant) -> std::result::Result<(), FailedStep> {
+        let is_waiting = |survey: &SurveyedHost| !survey.facts.has_switched();
+        if let Some(survey) = self.surveys.iter().find(|survey| is_waiting(survey)) {
+            report(&survey.name, "waiting for WireGuard handshakes");
+        }
+        while let Some(first) = self.surveys.iter().position(is_waiting) {
+            if Instant::now() >= deadline {
+                let cause = pending::describe(self.surveys.iter().map(|survey| &survey.facts));
+                return Err(stop(first, "confirm the encryption")(Failure::new(cause)));
+            }
+            thread::sleep(POLL_INTERVAL);
+            for host in first..self.hosts.len() {
+                if is_waiting(&self.surveys[host]) {
+                    self.refresh(host)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn defect(&self, host: usize) -> Option<String> {
@@ -164,6 +219,20 @@ impl<'a> Run<'a> {
     }
 }
 
+/// The address at which other sites reach the issuer, if it is behind NAT.
+fn public_address(issuer: &Facts, options: &Options) -> Option<IpAddr> {
+    let address = match &issuer.cluster {
+        Some(cluster) => cluster.public_address.as_ref()?.parse().ok()?,
+        None => options.public_address.clone()?,
+    };
+    match address {
+        PublicAddress::Address(ip) => Some(ip),
+        // `heddle init` and `join` report a name that does not resolve.
+        PublicAddress::Name(name) => Some((name, 0).to_socket_addrs().ok()?.next()?.ip()),
+        _ => None,
+    }
+}
+
 fn first_action(steps: &[Step], host: usize) -> Option<Action> {
     let step = steps.iter().find(|step| step.host == host)?;
     Some(step.action)
@@ -173,6 +242,7 @@ fn planned(steps: &[Step], host: usize) -> &'static str {
     match first_action(steps, host) {
         None => "unchanged",
         Some(Action::Upgrade) => "would be upgraded",
+        Some(Action::Reconfigure) => "would be reconfigured",
         Some(Action::Create) => "would create the cluster",
         Some(Action::Join { .. }) => "would join",
     }
@@ -181,6 +251,7 @@ fn planned(steps: &[Step], host: usize) -> &'static str {
 fn outcome(steps: &[Step], done: &[Step], host: usize) -> &'static str {
     match first_action(done, host) {
         Some(Action::Upgrade) => "upgraded",
+        Some(Action::Reconfigure) => "reconfigured",
         Some(Action::Create) => "created",
         Some(Action::Join { .. }) => "joined",
         None if first_action(steps, host).is_some() => "not tried",

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 
 use cli_common::output::{Failure, Result};
 use host_setup::{Settings, UNIT_CONFIG, location};
+use ipnetwork::IpNetwork;
+use node_api::config::{ConfigText, SettingKey};
+use node_host::host_addresses;
 use provision::Binaries;
 pub use provision::Options;
 
@@ -16,7 +19,27 @@ pub fn run(mut options: Options, settings: &Settings) -> Result {
         ));
     }
     options.underlay.clone_from(&settings.underlay);
+    if options.trusted_networks.is_none() {
+        options.trusted_networks = networks_of_environment(settings)?;
+    }
     provision::run(&options, &read_binaries(&options.binaries)?)
+}
+
+/// The value of `HEDDLE_TRUSTED_NETWORKS`, which ssh would not pass on. This machine's own
+/// configuration file has no effect.
+fn networks_of_environment(settings: &Settings) -> Result<Option<Vec<IpNetwork>>> {
+    let Some(variable) = SettingKey::new("trusted_networks").overriding_variable() else {
+        return Ok(None);
+    };
+    let config = ConfigText::example(&settings.config)?
+        .load_with_placeholders(settings, host_addresses)
+        .map_err(Failure::configuration)?;
+    if config.trusted_networks.as_ref().is_some_and(Vec::is_empty) {
+        return Err(Failure::usage(format!(
+            "{variable} is empty: unset it, and encrypt all traffic with --init --encrypt, or with `heddle config set trusted_networks []` on each node"
+        )));
+    }
+    Ok(config.trusted_networks)
 }
 
 /// The binaries in the given directories, then this machine's own.

@@ -124,6 +124,17 @@ impl Status {
         self.trust.as_ref()?.obstacle.as_deref()
     }
 
+    /// The underlay addresses at which this node reaches its peers.
+    pub fn peer_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.peers.values().filter_map(|peer| peer.endpoint)
+    }
+
+    /// The peers whose traffic stays unencrypted until the first handshake.
+    pub fn pending_encryption(&self) -> impl Iterator<Item = (&String, PendingEncryption)> {
+        let peers = self.peers.iter();
+        peers.filter_map(|(name, peer)| Some((name, peer.pending_encryption?)))
+    }
+
     /// The number of addresses for pods in this node's IPv4 CIDRs. The network, gateway and
     /// broadcast addresses are not used. IPv6 CIDRs have practically unlimited addresses.
     pub fn ipv4_capacity(&self) -> u64 {

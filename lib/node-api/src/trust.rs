@@ -90,20 +90,32 @@ impl Trust {
         peer: &Node,
         addresses: Option<AddressPair>,
     ) -> Option<EncryptionCause> {
-        if self.exposure.is_some() {
-            return self.exposure;
-        }
-        if let Some(AddressPair { own, peer }) = addresses {
-            if !self.covers(peer) {
-                return Some(EncryptionCause::PeerAddress(peer));
-            }
-            if !self.covers(own) {
-                return Some(EncryptionCause::OwnAddress(own));
-            }
-        }
         // A peer without a key cannot encrypt, and may predate the bit.
         let is_exposed = !peer.is_trusting && peer.tunnel_keys.is_some();
-        is_exposed.then_some(EncryptionCause::PeerIsExposed)
+        self.exposure
+            .or_else(|| self.path_cause(addresses?))
+            .or(is_exposed.then_some(EncryptionCause::PeerIsExposed))
+    }
+
+    /// Why a node with these `endpoints` needs tunnels, as far as the addresses of its `peers` tell.
+    pub fn cause_among(
+        &self,
+        endpoints: &[IpAddr],
+        mut peers: impl Iterator<Item = IpAddr>,
+    ) -> Option<EncryptionCause> {
+        let cause = |peer: IpAddr| {
+            let own = *endpoints.iter().find(|ip| ip.is_ipv4() == peer.is_ipv4())?;
+            self.path_cause(AddressPair { own, peer })
+        };
+        self.exposure.or_else(|| peers.find_map(cause))
+    }
+
+    fn path_cause(&self, AddressPair { own, peer }: AddressPair) -> Option<EncryptionCause> {
+        if self.covers(peer) {
+            (!self.covers(own)).then_some(EncryptionCause::OwnAddress(own))
+        } else {
+            Some(EncryptionCause::PeerAddress(peer))
+        }
     }
 }
 

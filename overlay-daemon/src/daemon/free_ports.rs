@@ -45,10 +45,22 @@ pub fn check_ports(config: &Config) -> Result<(), Problem> {
         ports.extend(port.map(|port| ("wireguard_port", Udp, port)));
     }
     for (key, protocol, port) in ports {
-        check(key, protocol, (Ipv4Addr::UNSPECIFIED, port).into())?;
-        check(key, protocol, (Ipv6Addr::UNSPECIFIED, port).into())?;
+        check_wildcard(key, protocol, port)?;
     }
     Ok(())
+}
+
+/// Briefly binds WireGuard's port, for a running node that has no tunnels yet.
+///
+/// # Errors
+/// If another program holds the port.
+pub fn check_tunnel_port(config: &Config) -> Result<(), Problem> {
+    check_wildcard("wireguard_port", Udp, config.wireguard_port)
+}
+
+fn check_wildcard(key: &str, protocol: Protocol, port: u16) -> Result<(), Problem> {
+    check(key, protocol, (Ipv4Addr::UNSPECIFIED, port).into())?;
+    check(key, protocol, (Ipv6Addr::UNSPECIFIED, port).into())
 }
 
 fn check(key: &str, protocol: Protocol, address: SocketAddr) -> Result<(), Problem> {

@@ -28,6 +28,7 @@ pub fn cases() -> Vec<Case> {
         interruptions::killed_runs_finish_when_repeated,
         upgrades::previous_release_loses_no_packet: [Need::Release(PREVIOUS)],
         upgrades::host_without_peers_stops_each_run: [Need::Release(PREVIOUS)],
+        upgrades::public_hosts_need_tunnels_or_trusted_networks: [Need::Release(PREVIOUS)],
         fresh_hosts_become_a_cluster_once,
         reinstalled_first_host_rejoins,
         refusals_change_nothing,

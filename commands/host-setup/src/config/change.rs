@@ -31,10 +31,10 @@ pub type Edit = (SettingKey, Option<String>);
 pub struct ChangeOptions {
     /// Apply the change even if it can disconnect containers, and restart the daemon to apply it
     #[arg(long)]
-    force: bool,
+    pub(crate) force: bool,
     /// Do not open ports in ufw or firewalld
     #[arg(long)]
-    no_firewall: bool,
+    pub(crate) no_firewall: bool,
 }
 
 /// Edits the configuration file, and applies it to this host.

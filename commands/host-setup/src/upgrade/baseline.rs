@@ -106,6 +106,11 @@ impl Baseline {
             let problem = problem.map_or("run `heddle doctor`", String::as_str);
             return Some(format!("{node} is not ready: {problem}"));
         }
+        if is_about_to_reload(status) {
+            return Some(format!(
+                "{node} has not started WireGuard: run `heddle doctor`"
+            ));
+        }
         let reached = status.established_peers().cloned().collect();
         let lost = self.peers.difference(&reached).collect_vec();
         if lost.is_empty() {
@@ -118,9 +123,19 @@ impl Baseline {
     }
 }
 
+/// Whether the daemon will reload itself to start WireGuard. Only the peers that it reaches after
+/// that count.
+fn is_about_to_reload(status: &Status) -> bool {
+    let mut peers = status.peers.values();
+    status.ready
+        && status.encryption.is_none()
+        && status.tunnel_obstacle().is_none()
+        && peers.any(|peer| peer.encryption_reason.is_some())
+}
+
 #[cfg(test)]
 mod tests {
-    use node_api::status::{Peer, PeerState};
+    use node_api::status::{Peer, PeerState, TrustState};
 
     use super::*;
 
@@ -146,6 +161,22 @@ mod tests {
         let json = include_str!("../../../../tests/fixtures/releases/d0feab5c/upgrade.json");
         let baseline: Baseline = serde_json::from_str(json).unwrap();
         assert_eq!(serde_json::to_string(&baseline).unwrap(), json);
+    }
+
+    #[test]
+    fn upgrade_waits_for_the_reload_that_starts_wireguard() {
+        let mut status = status(true, &[("n2", PeerState::Established)]);
+        let baseline = Baseline::of(&status);
+        status.trust = Some(TrustState::default());
+        assert_eq!(baseline.shortfall(&status), None);
+
+        status.peers.get_mut("n2").unwrap().encryption_reason = Some("public".into());
+        let shortfall = baseline.shortfall(&status).unwrap();
+        assert!(shortfall.starts_with("n1 has not started WireGuard"));
+
+        // No reload will come.
+        status.trust.as_mut().unwrap().obstacle = Some("no module".into());
+        assert_eq!(baseline.shortfall(&status), None);
     }
 
     #[test]

@@ -13,14 +13,19 @@ fn host(number: usize, traits: &str) -> SurveyedHost {
         default_cidrs: cidrs("10.32.0.0/12"),
         ..Facts::default()
     };
+    let mut detour = None;
     for word in traits.split(' ') {
-        apply(&mut facts, word);
+        match word.strip_prefix("detour=") {
+            Some(address) => detour = Some(address.parse().unwrap()),
+            None => apply(&mut facts, word),
+        }
     }
     SurveyedHost {
         name: format!("h{number}").parse().unwrap(),
         facts,
         heddle_sha256: "heddle".into(),
         plugins_sha256: "plugins".into(),
+        detour,
     }
 }
 
@@ -60,6 +65,12 @@ fn apply(facts: &mut Facts, word: &str) {
         "no-wireguard" => facts.wireguard = false,
         "no-range" => facts.default_cidrs.clear(),
         "addresses" => facts.addresses = value.split(',').flat_map(str::parse).collect(),
+        "trusts" => facts.trusted_networks = Some(cidrs(value)),
+        "vpn" => facts.vpn_ranges = cidrs(value),
+        "peer" => some(&mut facts.daemon).peer_addresses = vec![value.parse().unwrap()],
+        "multicast" => some(&mut facts.cluster).multicast = true,
+        "native" => some(&mut facts.cluster).native_routing = true,
+        "obstacle" => some(&mut facts.cluster).tunnel_obstacle = Some(value.into()),
         "routes" => facts.routes = cidrs(value),
         _ => panic!("unknown trait {word}"),
     }
@@ -72,6 +83,9 @@ fn make_member(facts: &mut Facts) {
         key_fingerprints: vec!["a".into()],
         cidrs: cidrs("10.32.0.0/12"),
         encryption: EncryptionMode::Off,
+        tunnel_obstacle: None,
+        multicast: false,
+        native_routing: false,
         public_address: None,
         hidden: false,
     });
@@ -86,11 +100,14 @@ fn make_member(facts: &mut Facts) {
         sha256: Some("heddle".into()),
         ready: true,
         reached_peers: vec!["peer".into()],
+        ..Daemon::default()
     });
 }
 
 fn cidrs(list: &str) -> Vec<IpNetwork> {
-    list.split(',').map(|cidr| cidr.parse().unwrap()).collect()
+    list.split_terminator(',')
+        .map(|cidr| cidr.parse().unwrap())
+        .collect()
 }
 
 fn options(words: &str) -> Options {
@@ -101,6 +118,7 @@ fn options(words: &str) -> Options {
             "init" => options.init = true,
             "underlay" => options.underlay = Some(value.into()),
             "encrypt" => options.encrypt = true,
+            "trust" => options.trusted_networks = Some(cidrs(value)),
             "cidr" => options.cidrs = cidrs(value),
             "public" => options.public_address = Some(value.parse().unwrap()),
             _ => panic!("unknown option {word}"),
@@ -116,6 +134,7 @@ fn planned(option_words: &str, hosts: &str) -> Result<String, Refusal> {
     let steps = plan(&hosts.collect_vec(), &options(option_words))?;
     let text = |Step { host, action }| match action {
         Action::Upgrade => format!("upgrade h{}", host + 1),
+        Action::Reconfigure => format!("reconfigure h{}", host + 1),
         Action::Create => format!("create h{}", host + 1),
         Action::Join { issuer } => format!("join h{} via h{}", host + 1, issuer + 1),
     };
@@ -150,10 +169,12 @@ fn plan_upgrades_creates_and_joins_in_order() {
         ("init", "fresh node=pi | fresh node=pi", "create h1, join h2 via h1"),
         ("", "member old packaged | member packaged unconfigured stopped", "join h2 via h1"),
         ("", "member no-systemd", ""),
-        // Public addresses and ranges that an option settles.
-        ("init encrypt", "fresh addresses=203.0.113.1", "create h1"),
-        ("init underlay=eth0", "fresh addresses=203.0.113.1", "create h1"),
-        ("init", "fresh addresses=192.168.0.1,2001:db8::1", "create h1"),
+        // Public addresses need no option.
+        ("init", "addresses=203.0.113.1 | fresh", "create h1, join h2 via h1"),
+        ("init public=a.example", "fresh | detour=203.0.113.1", "create h1, join h2 via h1"),
+        // A new list reaches the exposed members last.
+        ("trust=0.0.0.0/0", "member addresses=203.0.113.1 | member | member old | member trusts=0.0.0.0/0 | fresh",
+            "upgrade h3, reconfigure h2, reconfigure h1, join h5 via h1"),
         ("init cidr=10.48.0.0/12", "no-range | routes=10.42.0.0/16", "create h1, join h2 via h1"),
     ];
     for (options, hosts, expected) in table {
@@ -192,12 +213,7 @@ fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
         ("init encrypt", "member", "h1: it is in a cluster already, whose settings differ from --encrypt"),
         ("init cidr=10.48.0.0/12", "member", "h1: it is in a cluster already, whose settings differ from --cidr"),
         ("init public=a.example", "member", "h1: it is in a cluster already, whose settings differ from --public"),
-        ("init", "fresh | addresses=203.0.113.1", "h2: it has the public address 203.0.113.1, so others could read and forge its traffic: add --encrypt"),
-        ("init", "no-wireguard | addresses=203.0.113.1", "h2: it has the public address 203.0.113.1, so others could read and forge its traffic: name a trusted network's interface with --underlay, or install a kernel with WireGuard on h1 and"),
-        ("init public=a.example", "fresh", "h1: it has the public address a.example"),
         ("init underlay=wg0", "fresh | addresses=", "h2: it has no interface"),
-        ("init encrypt", "fresh | no-wireguard", "h2: its kernel has no WireGuard"),
-        ("", "member encrypted | no-wireguard", "h2: its kernel has no WireGuard"),
         ("init", "no-range", "h1: it uses all the usual private ranges"),
         ("init", "fresh | routes=10.42.0.0/16", "h2: the cluster's range 10.32.0.0/12 contains 10.42.0.0/16"),
         ("", "member old | addresses=10.33.0.1", "h2: the cluster's range 10.32.0.0/12 contains"),
@@ -205,5 +221,64 @@ fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
     for (options, hosts, expected) in table {
         let refusal = planned(options, hosts).expect_err(hosts).to_string();
         assert!(refusal.starts_with(expected), "{hosts}: {refusal}");
+    }
+}
+
+#[test]
+fn trusted_pairs_need_no_wireguard() {
+    #[rustfmt::skip]
+    let table = [
+        ("init", "no-wireguard addresses=192.168.1.2,2001:db8:1::2 | no-wireguard addresses=192.168.2.2,2001:db8:2::2"),
+        ("init public=a.example", "no-wireguard | no-wireguard"),
+        ("init trust=203.0.113.0/24,192.168.0.0/16", "no-wireguard | no-wireguard addresses=203.0.113.2"),
+        ("init", "no-wireguard addresses=203.0.113.1 trusts=203.0.113.0/24 | no-wireguard addresses=203.0.113.2"),
+        ("trust=203.0.113.0/24", "member old no-wireguard multicast addresses=203.0.113.1 peer=203.0.113.2"),
+        ("", "member old no-wireguard native addresses=203.0.113.1 | no-wireguard addresses=203.0.113.2"),
+        ("", "member old no-wireguard obstacle=busy peer=192.168.0.2"),
+        ("init underlay=ts0", "no-wireguard addresses=100.64.0.1 vpn=100.64.0.0/10 | no-wireguard addresses=100.64.0.2 vpn=100.64.0.0/10"),
+        // `heddle join` selects the VPN by itself.
+        ("", "member no-wireguard addresses=100.64.0.1 vpn=100.64.0.0/10 | no-wireguard addresses=203.0.113.2"),
+    ];
+    for (options, hosts) in table {
+        let steps = planned(options, hosts);
+        assert!(steps.is_ok(), "{options}: {hosts}: {steps:?}");
+    }
+}
+
+#[test]
+fn hosts_that_need_wireguard_must_be_able_to_start_it() {
+    const MODULE: &str = "`modprobe wireguard`";
+    #[rustfmt::skip]
+    let table = [
+        ("init", "fresh | no-wireguard addresses=203.0.113.2", "h2", "this node's address 203.0.113.2", MODULE),
+        ("init underlay=eth0", "no-wireguard addresses=100.64.0.1", "h1", "this node's address 100.64.0.1", MODULE),
+        ("init trust=203.0.113.0/24", "no-wireguard | addresses=203.0.113.2", "h1", "this node's address 192.168.0.1", MODULE),
+        // A server that is added later, and one that is not listed.
+        ("", "member no-wireguard | addresses=203.0.113.2", "h1", "the peer's address 203.0.113.2", MODULE),
+        ("", "member peer=203.0.113.9 | no-wireguard", "h2", "the peer's address 203.0.113.9", MODULE),
+        ("", "member | member old no-wireguard peer=203.0.113.9", "h2", "the peer's address 203.0.113.9", MODULE),
+        // Private sites that meet over the internet.
+        ("init", "no-wireguard addresses=192.168.1.2,2001:db8:1::2 | addresses=192.168.2.2,2001:db8:2::2 detour=2001:db8:1::2", "h1", "2001:db8:1::2", MODULE),
+        ("init", "no-wireguard addresses=192.168.1.2,2001:db8:1::2 | addresses=2001:db8:2::2", "h1", "the peer's address 2001:db8:2::2", MODULE),
+        ("init public=a.example", "fresh | no-wireguard detour=203.0.113.1", "h2", "the peer's address 203.0.113.1", MODULE),
+        ("", "member no-wireguard | member hidden", "h1", "the peer encrypts all its traffic", MODULE),
+        ("", "member trusts= | no-wireguard", "h2", "is empty", MODULE),
+        ("", "member old obstacle=busy addresses=203.0.113.1", "h1", "203.0.113.1", "but busy"),
+        ("", "member multicast | addresses=203.0.113.2", "h2", "203.0.113.2", "multicast cannot be encrypted"),
+    ];
+    for (options, hosts, host, cause, obstacle) in table {
+        let refusal = planned(options, hosts).expect_err(hosts).to_string();
+        assert!(refusal.starts_with(host), "{hosts}: {refusal}");
+        for part in [cause, obstacle, "--trusted-network CIDR"] {
+            assert!(refusal.contains(part), "{hosts}: {refusal}");
+        }
+    }
+    for (options, hosts) in [
+        ("init encrypt", "fresh | no-wireguard"),
+        ("", "member encrypted | no-wireguard"),
+    ] {
+        let refusal = planned(options, hosts).expect_err(hosts).to_string();
+        assert!(refusal.starts_with("h2") && refusal.contains(MODULE));
+        assert!(!refusal.contains("--trusted-network"), "{refusal}");
     }
 }

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::systemd::Machine;
-use lab::{Fabric, Need, Output, Result, wait};
+use lab::{Fabric, Need, Output, Result, Trust, wait};
 
 use crate::compatibility::programs::Programs;
 use crate::systemd::host::TIMEOUT;
@@ -153,6 +153,18 @@ impl Site {
         Ok(())
     }
 
+    /// Reboots all machines with the fabric's public addresses, and with Heddle's default trust.
+    pub fn make_public(&mut self) -> Result {
+        self.laptop.set_trust(Trust::AsConfigured)?;
+        for (host, number) in self.hosts.iter_mut().zip(1..) {
+            host.set_trust(Trust::AsConfigured)?;
+            host.sh("systemctl start ssh")?;
+            let entry = format!("echo 192.0.{number}.11 host{number} >>/etc/hosts");
+            self.laptop.sh(&entry)?;
+        }
+        Ok(())
+    }
+
     pub fn host(&self, name: &str) -> Result<&Machine> {
         let number: usize = name.trim_start_matches("host").parse()?;
         self.hosts.get(number - 1).context("there is no such host")
@@ -170,7 +182,7 @@ pub fn results(output: &Output) -> Vec<&str> {
     rows.map(|(_, result)| result.trim()).collect()
 }
 
-/// The fabric's own addresses are public, and would require `--encrypt`.
+/// The fabric's own addresses are public.
 fn make_private(machine: &Machine, lan: u8, host: u8) -> Result {
     let script = format!(
         "ip -4 address flush dev eth0

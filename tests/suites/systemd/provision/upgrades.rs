@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use lab::probe::{LossMeter, UdpEcho};
 use lab::releases::PREVIOUS;
 use lab::{Result, tutorial, wait};
+use serde_json::{Value, json};
 
 use super::HOSTS;
 use super::site::{Site, results};
@@ -95,12 +96,50 @@ pub fn host_without_peers_stops_each_run() -> Result {
     site.expect(HOSTS, &["upgraded"; 3])
 }
 
+/// The nodes forward multicast, so they cannot start tunnels on any kernel.
+pub fn public_hosts_need_tunnels_or_trusted_networks() -> Result {
+    let mut site = Site::new(2)?;
+    site.make_public()?;
+    create_previous_cluster(&site, "--multicast")?;
+    let first = &site.hosts[0];
+    copy_binaries(&Programs::current()?, first, "/root/new")?;
+    let before = site.states()?;
+    let mut upgrade = first.command("/root/new/heddle")?;
+    let local = upgrade.arg("upgrade").output()?.stderr;
+    assert_eq!(site.states()?, before);
+    for refusal in [local, site.refusal("host1 host2")?] {
+        for part in ["192.0.1.11", "multicast", "--trusted-network CIDR"] {
+            assert!(refusal.contains(part), "{refusal}");
+        }
+    }
+
+    for (list, result) in [
+        ("192.0.0.0/16", "upgraded"),
+        ("192.0.0.0/16", "unchanged"),
+        ("192.0.0.0/22", "reconfigured"),
+    ] {
+        let command = format!("HEDDLE_TRUSTED_NETWORKS=[{list}] dist/heddle provision host1 host2");
+        let output = site.run(&command, &[])?;
+        assert_eq!(results(&output), [result; 2], "{output:#?}");
+        for host in &site.hosts {
+            let status: Value = serde_json::from_str(&host.sh("heddle status --json")?)?;
+            assert_eq!(status["trust"]["networks"], json!([list]));
+        }
+    }
+    Ok(())
+}
+
 fn previous_cluster() -> Result<Site> {
     let site = Site::new(3)?;
+    create_previous_cluster(&site, "")?;
+    Ok(site)
+}
+
+fn create_previous_cluster(site: &Site, options: &str) -> Result {
     for host in &site.hosts {
         copy_binaries(&Programs::of_release(PREVIOUS)?, host, "/root/old")?;
     }
-    let output = site.hosts[0].sh("/root/old/heddle init")?;
+    let output = site.hosts[0].sh(&format!("/root/old/heddle init {options}"))?;
     let token = tutorial::token(&output).context("no token")?;
     for host in &site.hosts[1..] {
         host.sh(&format!("/root/old/heddle join {token}"))?;
@@ -108,5 +147,5 @@ fn previous_cluster() -> Result<Site> {
     wait::until(TIMEOUT, "all paths", || {
         site.hosts[0].sh("heddle cluster status")
     })?;
-    Ok(site)
+    Ok(())
 }

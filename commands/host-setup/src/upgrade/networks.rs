@@ -1,0 +1,74 @@
+//! Sets `trusted_networks` as part of an upgrade. The previous release rejects that key, so the
+//! operator cannot set it beforehand.
+
+use std::ffi::OsStr;
+
+use cli_common::output::{Failure, Result, print};
+use diagnosis::client;
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use node_api::config::{Config, ConfigText, SettingKey};
+use node_host::host_addresses;
+use procfs::process::Process;
+
+use crate::config::{ChangeOptions, change};
+use crate::settings::Settings;
+
+const KEY: &str = "trusted_networks";
+
+/// A new value for the setting.
+pub struct NewNetworks {
+    /// In TOML.
+    value: String,
+}
+
+impl NewNetworks {
+    pub fn new(networks: &[IpNetwork]) -> Self {
+        let networks = networks.iter().map(ToString::to_string).collect_vec();
+        Self {
+            value: toml::Value::from(networks).to_string(),
+        }
+    }
+
+    /// The list in this command's environment, unless the daemon has that variable too, or is
+    /// stopped. The checks use the list, so the new daemon must get it.
+    pub async fn of_environment(config: &Config) -> Option<Self> {
+        let variable = SettingKey::new(KEY).overriding_variable()?;
+        let daemon = client::daemon_process(&config.run_dir).await?;
+        let variables = Process::new(daemon.as_raw()).ok()?.environ().ok()?;
+        if variables.contains_key(OsStr::new(&variable)) {
+            return None;
+        }
+        config.trusted_networks.as_deref().map(Self::new)
+    }
+
+    /// The configuration after [`Self::store`].
+    pub fn configuration(&self, settings: &Settings) -> Result<Config> {
+        self.edited_text(settings)?
+            .load_with_placeholders(settings, host_addresses)
+            .map_err(Failure::configuration)
+    }
+
+    /// Writes the file for the next daemon. The new binaries must be installed already.
+    pub fn store(&self, settings: &Settings) -> Result<()> {
+        self.edited_text(settings)?.write_keeping_permissions()?;
+        print(&format!("saved: {KEY} = {}", self.value))
+    }
+
+    /// Runs `heddle config set`, for a daemon that knows the key.
+    pub async fn apply(&self, settings: &Settings, no_firewall: bool) -> Result<()> {
+        let edit = (SettingKey::new(KEY), Some(self.value.clone()));
+        let options = ChangeOptions {
+            force: false,
+            no_firewall,
+        };
+        change(vec![edit], options, settings).await.map(drop)
+    }
+
+    fn edited_text(&self, settings: &Settings) -> Result<ConfigText> {
+        let mut text = settings.read_text()?;
+        text.assign(&SettingKey::new(KEY), &self.value)
+            .map_err(Failure::configuration)?;
+        Ok(text)
+    }
+}

@@ -1,0 +1,173 @@
+//! Predicts which hosts will need WireGuard after a run, and refuses if one could not start it.
+//!
+//! A host's facts do not show a NAT router in front of it, nor the kernel of a node that is not
+//! listed. `heddle join` finds the former, and the check at the end of the run the latter.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use node_api::config::{Config, Encryption, PublicAddress, Routing};
+use node_api::status::EncryptionMode;
+use node_api::trust::{EncryptionCause, Trust};
+
+use crate::plan::{HostProblem, Refusal, SurveyedHost};
+use crate::{Facts, Options};
+
+const NO_WIREGUARD: &str =
+    "this kernel has no WireGuard: run `modprobe wireguard`, or use a kernel that has that module";
+
+/// A node that needs WireGuard, and cannot start it.
+#[derive(Debug, thiserror::Error)]
+pub struct MissingTunnels {
+    cause: EncryptionCause,
+    obstacle: String,
+}
+
+impl MissingTunnels {
+    /// Checks a node that must encrypt because of `cause`. `local_obstacle` is the value of
+    /// [`crate::facts::Cluster::tunnel_obstacle`].
+    ///
+    /// # Errors
+    /// With the first obstacle.
+    pub fn check(
+        cause: EncryptionCause,
+        config: &Config,
+        trust: &Trust,
+        has_wireguard: bool,
+        local_obstacle: Option<String>,
+    ) -> Result<(), Self> {
+        let obstacle = match config.tunnel_obstacle(trust.is_trusting()) {
+            Some(setting) => Some(setting.to_string()),
+            None if !has_wireguard => Some(NO_WIREGUARD.to_owned()),
+            None => local_obstacle,
+        };
+        obstacle.map_or(Ok(()), |obstacle| Err(Self { cause, obstacle }))
+    }
+}
+
+impl fmt::Display for MissingTunnels {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        let Self { cause, obstacle } = self;
+        write!(
+            f,
+            "the traffic must be encrypted because {cause}, but {obstacle}"
+        )?;
+        if matches!(cause, EncryptionCause::Required | EncryptionCause::Hidden) {
+            return Ok(());
+        }
+        f.write_str(
+            "; to stay unencrypted, name each network that you trust with --trusted-network CIDR",
+        )
+    }
+}
+
+/// A listed host, with the settings that it will have.
+struct PlannedNode<'a> {
+    host: &'a SurveyedHost,
+    config: Config,
+    trust: Trust,
+}
+
+/// `issuer` is the host whose settings the new ones get, or the founder.
+pub(crate) fn check(
+    hosts: &[SurveyedHost],
+    issuer: &SurveyedHost,
+    options: &Options,
+) -> Result<(), Refusal> {
+    // `heddle join` may yet select the issuer's VPN as the uplink, whose address the facts lack.
+    let is_predictable = |host: &&SurveyedHost| {
+        host.facts.cluster.is_some()
+            || options.underlay.is_some()
+            || issuer.facts.vpn_ranges.is_empty()
+            || !host.facts.vpn_ranges.is_empty()
+    };
+    let nodes: Vec<_> = hosts
+        .iter()
+        .filter(is_predictable)
+        .map(|host| PlannedNode::new(host, &issuer.facts, options))
+        .collect();
+    for node in &nodes {
+        let Some(cause) = node.encryption_cause(&nodes, &issuer.facts) else {
+            continue;
+        };
+        let facts = &node.host.facts;
+        let cluster = facts.cluster.as_ref();
+        let obstacle = cluster.and_then(|cluster| cluster.tunnel_obstacle.clone());
+        let result =
+            MissingTunnels::check(cause, &node.config, &node.trust, facts.wireguard, obstacle);
+        node.host.blame(result.map_err(HostProblem::Tunnels))?;
+    }
+    Ok(())
+}
+
+/// Whether the host is exposed with the settings that it has before the run.
+pub(crate) fn is_exposed(host: &SurveyedHost) -> bool {
+    let node = PlannedNode::new(host, &host.facts, &Options::default());
+    !node.trust.is_trusting()
+}
+
+impl<'a> PlannedNode<'a> {
+    fn new(host: &'a SurveyedHost, issuer: &Facts, options: &Options) -> Self {
+        let facts = &host.facts;
+        let source = if facts.cluster.is_some() {
+            facts
+        } else {
+            issuer
+        };
+        let lists = [
+            &options.trusted_networks,
+            &facts.trusted_networks,
+            &source.trusted_networks,
+        ];
+        let mut config = Config {
+            trusted_networks: lists.into_iter().flatten().next().cloned(),
+            ..Config::default()
+        };
+        let mut is_required = options.encrypt;
+        if let Some(cluster) = &source.cluster {
+            is_required = cluster.encryption == EncryptionMode::Required;
+            config.multicast = cluster.multicast;
+            if cluster.native_routing {
+                config.routing = Routing::Native;
+            }
+        }
+        if is_required {
+            config.encryption = Encryption::Required;
+        }
+        if host.is_hidden() {
+            config.public_address = Some(PublicAddress::Hidden);
+        }
+        Self {
+            trust: Trust::new(&config, &facts.addresses, &facts.vpn_ranges),
+            host,
+            config,
+        }
+    }
+
+    /// Why this node needs tunnels, if it does. `nodes` includes it.
+    fn encryption_cause(&self, nodes: &[Self], issuer: &Facts) -> Option<EncryptionCause> {
+        let facts = &self.host.facts;
+        let others = nodes
+            .iter()
+            .filter(|other| other.host.name != self.host.name);
+        // A daemon also knows the nodes that are not listed, and the addresses that are in use.
+        let daemon = facts.daemon.as_ref().or(issuer.daemon.as_ref());
+        let in_use = daemon.iter().flat_map(|daemon| &daemon.peer_addresses);
+        let listed = others
+            .clone()
+            .filter_map(|other| shared_family(&facts.addresses, &other.host.facts.addresses));
+        // A host that takes a detour to the issuer is in another site, which all nodes must reach.
+        let detours = nodes.iter().filter_map(|node| node.host.detour);
+        let peers = listed.chain(in_use.copied()).chain(detours);
+        let has_exposed_peer = others.clone().any(|other| !other.trust.is_trusting());
+        self.trust
+            .cause_among(&facts.addresses, peers)
+            .or(has_exposed_peer.then_some(EncryptionCause::PeerIsExposed))
+    }
+}
+
+/// The peer's address that a host with the `own` addresses tries first.
+pub(crate) fn shared_family(own: &[IpAddr], peer: &[IpAddr]) -> Option<IpAddr> {
+    let is_shared = |ip: &IpAddr| own.iter().any(|own| own.is_ipv4() == ip.is_ipv4());
+    peer.iter().copied().find(is_shared)
+}
