@@ -35,7 +35,7 @@ pub fn pending_encryption_fails_until_the_remedy_is_run() -> Result {
     sh(n3.node.space(), distrust)?;
     n3.start()?;
     let finding = wait_for_finding(n3, "n1, n2: the traffic is not encrypted yet")?;
-    let status = ["warn n3 is ready", "2 untrusted peers", "until the first"];
+    let status = ["note n3 is ready", "2 untrusted peers", "until the first"];
     expect_output(n3, "status --verbose", true, &status)?;
     let metrics = metrics(n3)?;
     ensure!(
