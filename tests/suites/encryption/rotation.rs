@@ -88,9 +88,8 @@ pub fn only_old_keys_are_replaced_automatically() -> Result {
     cluster.members[2].start()?;
     wait_for_log(&cluster.members[1], ROTATED)?;
     for (member, days) in cluster.members.iter().zip([29, 0]) {
-        let findings = member.heddle("doctor --json").output()?.stdout;
-        let age = format!("key is {days} days old");
-        ensure!(findings.contains(&age), "{findings}");
+        let has_age = format!("find {KEY_FILE} -mtime {days} | grep .");
+        sh(member.node.space(), &has_age)?;
     }
     cluster.ready()
 }
