@@ -11,8 +11,8 @@ pub use crate::daemon::free_ports::{check_ports, check_tunnel_port};
 pub use crate::daemon::reload::check_change_offline;
 pub use crate::dns::keep_sockets;
 pub use crate::join::{
-    Admission, AdmittedAs, CLUSTER_KEYS, Introduction, InvalidToken, Token, VpnToIssuer,
-    find_public_address, request_admission, vpn_to_issuer,
+    Admission, AdmittedAs, CLUSTER_KEYS, Introduction, InvalidToken, Token, TunnelNeed,
+    VpnToIssuer, find_public_address, preview_admission, request_admission, vpn_to_issuer,
 };
 pub use crate::membership::etcd::{Imported, import_flannel};
 pub use crate::membership::gossip::{
@@ -20,6 +20,7 @@ pub use crate::membership::gossip::{
 };
 use crate::membership::{etcd, static_file};
 use crate::multicast;
+pub use crate::overlay::wireguard::demand::{has_wireguard, write_marker as write_tunnel_marker};
 use crate::overlay::wireguard::fail_closed;
 
 /// Checks the content of the files that the membership source reads.

@@ -15,6 +15,7 @@
 //! - `client`: the new node's side of the exchange
 //! - `dial_back`, `families`: whether the new node is behind NAT, and which addresses it uses to
 //!   reach the electors
+//! - `tunnels`: whether the new node needs WireGuard
 //! - `vpn`: whether the new node reaches the issuer through a VPN
 //! - `expiry`: token lifetimes
 //! - `messages`, `tls`, `token`: shared by both sides
@@ -37,16 +38,18 @@ mod routes;
 mod store;
 mod tls;
 mod token;
+mod tunnels;
 mod vpn;
 
 use axum::Router;
 use node_api::config::MembershipKind;
 
-pub use self::client::{Introduction, request_admission};
+pub use self::client::{Introduction, preview_admission, request_admission};
 pub use self::dial_back::find_public_address;
 use self::issuer::Issuer;
 pub use self::messages::{Admission, AdmittedAs, CLUSTER_KEYS};
 pub use self::token::{InvalidToken, Token};
+pub use self::tunnels::TunnelNeed;
 pub use self::vpn::{VpnToIssuer, vpn_to_issuer};
 use crate::core::produces;
 use crate::core::{Context, Error, Feature, State};

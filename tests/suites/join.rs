@@ -1,5 +1,8 @@
 //! `heddle init`, `join`, `token` and `leave` on nodes without systemd. The suites `install` and
 //! `systemd` run them with an installation.
+
+mod encryption;
+
 use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
@@ -24,6 +27,9 @@ pub fn cases() -> Vec<Case> {
         output_is_in_order_and_fits_80_columns,
         snap_and_other_service_managers_are_named,
         joining_node_inherits_encryption: [Need::Link("wireguard")],
+        encryption::host_that_cannot_encrypt_is_refused_before_it_uses_the_token,
+        encryption::former_values_say_what_they_mean,
+        encryption::server_takes_a_host_behind_nat_without_options: [Need::Link("wireguard")],
     ]
 }
 
@@ -237,18 +243,17 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
     n1.wait_ready(1).map(drop)
 }
 
-/// The result, the warning about the lab's public addresses, and the next step, before and after
-/// the daemon has started.
+/// The result and the next step, before and after the daemon has started.
 fn output_is_in_order_and_fits_80_columns() -> Result {
     let mut cluster = unconfigured()?;
     let [n1, n2, _] = &mut cluster.members[..] else {
         unreachable!()
     };
     let init = "init --no-install --node-name n1";
-    expect_layout(n1, init, &["range is", "caution: ", "next: ", "then: "])?;
+    expect_layout(n1, init, &["range is", "next: ", "then: "])?;
     n1.start()?;
     n1.wait_ready(0)?;
-    let parts = ["n1 is ready", "range is", "caution: ", "| heddle join -"];
+    let parts = ["n1 is ready", "range is", "| heddle join -"];
     expect_layout(n1, init, &parts)?;
     let tokens = || Result::<_>::Ok(n1.heddle("token list").ok()?.lines().count());
     let before = tokens()?;
@@ -256,14 +261,10 @@ fn output_is_in_order_and_fits_80_columns() -> Result {
     ensure!(!output.contains("join") && tokens()? == before, "{output}");
 
     let join = join(&token(n1, "")?, "n2");
-    expect_layout(n2, &join, &["wrote ", "caution: ", "next: "])?;
+    expect_layout(n2, &join, &["wrote ", "next: "])?;
     n2.start()?;
     n2.wait_ready(1)?;
-    expect_layout(
-        n2,
-        &join,
-        &["n2 is ready", "connected to 1 of 1 peer", "caution: "],
-    )
+    expect_layout(n2, &join, &["n2 is ready", "connected to 1 of 1 peer"])
 }
 
 /// Runs a command whose output must have these parts in this order. Only the indented lines, which

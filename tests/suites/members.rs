@@ -31,7 +31,7 @@ pub fn cases() -> Vec<Case> {
         mistakes::replacement_of_a_failed_host_is_told_how_to_get_its_name,
         mistakes::join_repairs_a_refused_edit,
         mistakes::join_repairs_an_unfinished_attempt_without_lowering_encryption,
-        mistakes::init_avoids_the_site_and_warns_of_public_addresses,
+        mistakes::init_avoids_the_site,
         fleet::ten_namesakes_join_and_leave_at_once,
         fleet::namesakes_of_two_releases_get_their_own_ranges: [Need::Release(PREVIOUS)],
         fleet::generated_name_evicts_no_host,

@@ -30,7 +30,6 @@
 //! - [`services`]: the Services that this node implements
 //! - [`cluster`]: the state of all nodes, and the connections between them
 //! - [`firewall`]: what a node needs from the host's firewall, and the rules that refuse it
-//! - [`exposure`]: unencrypted traffic between public addresses
 //! - [`gc`]: cleanup of what deleted pods left behind
 //! - [`report`]: an archive for bug reports
 //! - `inventory`, `packet_filter`: the leases and links of this node's pods, and other programs'
@@ -44,7 +43,6 @@ pub mod client;
 pub mod cluster;
 pub mod directory;
 pub mod doctor;
-pub mod exposure;
 pub mod firewall;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

@@ -2,14 +2,13 @@
 
 use std::net::IpAddr;
 
-use cli_common::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result, print_error};
 use diagnosis::api::is_daemon_running;
 use diagnosis::doctor::check_kernel_usable;
-use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::{Handle, features};
+use netlink::Handle;
 use node_api::Problem;
-use node_api::config::{Config, ConfigText, Encryption, PublicAddress, SettingKey};
+use node_api::config::{Config, ConfigText, EncryptionLevel, PublicAddress, SettingKey};
 use node_api::host::identity::StoredIdentity;
 use node_host::host_addresses;
 use overlay_daemon::commands::{CLUSTER_KEYS, VpnToIssuer};
@@ -18,10 +17,11 @@ use toml::{Table, Value};
 
 use crate::launch::SetupOptions;
 use crate::settings::Settings;
+use crate::systemd::{has_unit, sets_variable};
+use crate::tunnels::{self, ENCRYPTION, TRUSTED_NETWORKS};
 
 pub const PUBLIC_ADDRESS: &str = "public_address";
 pub const DIRECT_ACCESS: &str = "direct_access";
-pub const TRUSTED_NETWORKS: &str = "trusted_networks";
 pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";
 pub const PREFER_IPV4: &str = "prefer_ipv4";
 
@@ -30,14 +30,15 @@ pub const PREFER_IPV4: &str = "prefer_ipv4";
 const PLACEHOLDER_CIDR: &str = "10.32.0.0/12";
 
 /// A configuration that doesn't have the cluster's settings yet.
+#[derive(Clone)]
 pub struct Draft {
     text: ConfigText,
     /// The name that the daemon will use.
     pub node_name: String,
     /// Whether the operator has said how other nodes reach this host.
     has_chosen_path: bool,
-    /// The operator's list, which takes precedence over the cluster's.
-    trusted_networks: Option<Vec<IpNetwork>>,
+    /// Whether the operator has given `trusted_networks`, so that the cluster's list is ignored.
+    has_chosen_networks: bool,
     /// The underlay addresses, if the uplink can be determined without knowing an elector.
     pub endpoints: std::result::Result<Vec<IpAddr>, Problem>,
 }
@@ -52,10 +53,11 @@ impl Draft {
         text.forget_cluster()?;
         text.set(&Table::try_from(settings)?)?;
         set_public_address(&mut text, start.public_address.as_ref())?;
+        let has_chosen_networks = set_trusted_networks(&mut text, settings, start)?;
         let uplink = inspect::uplink(&mut Handle::new()?, &local);
         Ok(Self {
             has_chosen_path: local.underlay.is_some() || text.has_own(PUBLIC_ADDRESS),
-            trusted_networks: chosen_networks(start, &local),
+            has_chosen_networks,
             text,
             endpoints: uplink.map(|uplink| uplink.endpoints),
             node_name: local.node_name,
@@ -63,55 +65,60 @@ impl Draft {
     }
 
     /// Makes a VPN the `underlay` if the cluster runs over it, unless the operator has decided.
-    pub fn consider_vpn(&mut self, vpn: &VpnToIssuer) -> Result<()> {
+    /// Returns a remark for the operator.
+    pub fn consider_vpn(&mut self, vpn: &VpnToIssuer) -> Result<Option<String>> {
         if self.has_chosen_path {
-            return Ok(());
+            return Ok(None);
         }
         let name = &vpn.name;
         if !vpn.is_only_way {
-            return print(&format!(
+            return Ok(Some(format!(
                 "the token's issuer answers through the VPN {name}\nif this host has no other route to the cluster, it needs --underlay {name}"
-            ));
+            )));
         }
         self.text.set_detected_underlay(name)?;
-        print(&format!(
+        Ok(Some(format!(
             "this host reaches the cluster only over the VPN {name} (setting \"underlay\")"
-        ))
+        )))
     }
 
-    /// The uplink that the host would use with the cluster settings in `values`.
-    pub fn uplink(&self, values: &Table) -> std::result::Result<Uplink, Problem> {
+    /// The configuration and the uplink that the host would have with the cluster settings in
+    /// `values`.
+    pub fn predict(&self, values: &Table) -> std::result::Result<(Config, Uplink), Problem> {
+        let mut config = self.text_with(values)?.parse(host_addresses)?;
+        let uplink = tunnels::anticipate(&mut config)?;
+        Ok((config, uplink))
+    }
+
+    fn text_with(&self, values: &Table) -> std::result::Result<ConfigText, Problem> {
         let mut text = self.text.clone();
-        text.set(values)?;
-        inspect::uplink(&mut Handle::new()?, &text.parse(host_addresses)?)
+        let mut values = values.clone();
+        if self.has_chosen_networks {
+            values.remove(TRUSTED_NETWORKS);
+        }
+        // That is the default, and in a file its word would mislead.
+        if EncryptionLevel::in_settings(&values) == Some(EncryptionLevel::Off) {
+            values.remove(ENCRYPTION);
+            text.unset(ENCRYPTION)?;
+        }
+        text.set(&values)?;
+        Ok(text)
     }
 
     /// Adds the cluster settings in `values`, and returns the text and its parsed form. Fails if a
     /// daemon couldn't run with this configuration on this host.
-    pub fn complete(
-        mut self,
-        values: &Table,
-    ) -> std::result::Result<(ConfigText, Config), Problem> {
+    pub fn complete(&self, values: &Table) -> std::result::Result<(ConfigText, Config), Problem> {
         let mut values = values.clone();
+        let (_, uplink) = self.predict(&values)?;
         // Containers on a host without IPv4 reach other machines only over IPv6.
-        if !self.uplink(&values)?.endpoints.iter().any(IpAddr::is_ipv4) {
+        if !uplink.endpoints.iter().any(IpAddr::is_ipv4) {
             values.remove(PREFER_IPV4);
         }
-        if let Some(networks) = &self.trusted_networks {
-            values.insert(TRUSTED_NETWORKS.into(), string_array(networks));
-        }
-        self.text.set(&values)?;
-        let config = self.text.parse(host_addresses)?;
-        let mut handle = Handle::new()?;
-        let uplink = inspect::uplink(&mut handle, &config)?;
-        let foreign_routes = inspect::foreign_routes(&mut handle, &config)?;
+        let (config, uplink) = self.predict(&values)?;
+        let foreign_routes = inspect::foreign_routes(&mut Handle::new()?, &config)?;
         config.validate_for_host(&uplink.endpoints, &foreign_routes)?;
-        if config.encryption == Encryption::Required && !handle.supports_link_kind("wireguard")? {
-            let problem = Problem::new("\"encryption\"", "this kernel has no WireGuard");
-            return Err(problem.with_remedy(features::WIREGUARD.remedy()));
-        }
         check_kernel_usable(&config)?;
-        Ok((self.text, config))
+        Ok((self.text_with(&values)?, config))
     }
 }
 
@@ -121,7 +128,7 @@ pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config
     let mut values = Table::try_from(settings)?;
     values.insert("cluster_cidrs".to_owned(), vec![PLACEHOLDER_CIDR].into());
     text.set(&values)?;
-    // "none" is only valid with encryption, a cluster setting that we don't know yet.
+    // Whether "none" is valid depends on cluster settings that we don't know yet.
     text.unset(PUBLIC_ADDRESS)?;
     let mut local = text.parse(host_addresses).map_err(Failure::configuration)?;
     // The electors influence the choice of the uplink, but these are only the example's
@@ -130,14 +137,33 @@ pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config
     Ok(local)
 }
 
-/// The list from `--trusted-network`, or else from the environment. Both are saved in the file,
-/// because a service does not inherit the command's environment.
-pub fn chosen_networks(start: &SetupOptions, local: &Config) -> Option<Vec<IpNetwork>> {
-    if !start.trusted_networks.is_empty() {
-        return Some(start.trusted_networks.clone());
-    }
-    SettingKey::new(TRUSTED_NETWORKS).overriding_variable()?;
-    local.trusted_networks.clone()
+/// Saves the list from `--trusted-network`. The list from the environment is saved only if the
+/// unit's daemon would not see it. Returns whether the operator has given either.
+pub fn set_trusted_networks(
+    text: &mut ConfigText,
+    settings: &Settings,
+    start: &SetupOptions,
+) -> Result<bool> {
+    let variable = SettingKey::new(TRUSTED_NETWORKS).overriding_variable();
+    let networks = match (variable, start.trusted_networks.as_slice()) {
+        (None, []) => return Ok(false),
+        (Some(variable), []) if !has_unit(settings) || sets_variable(&variable) => return Ok(true),
+        (Some(_), []) => {
+            let local = host_settings(text.clone(), settings)?;
+            local.trusted_networks.unwrap_or_default()
+        }
+        (variable, networks) => {
+            if let Some(variable) = variable {
+                print_error(&format!(
+                    "warning: wherever {variable} is set, it overrides --trusted-network"
+                ));
+            }
+            networks.to_vec()
+        }
+    };
+    let list = (TRUSTED_NETWORKS.to_owned(), string_array(&networks));
+    text.set(&Table::from_iter([list]))?;
+    Ok(true)
 }
 
 pub fn string_array(values: &[impl ToString]) -> Value {

@@ -8,7 +8,7 @@ use diagnosis::api;
 use diagnosis::client;
 use hyper::{Method, StatusCode};
 use itertools::Itertools;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Config, EncryptionLevel, MembershipKind};
 use node_api::status::{PeerState, Status};
 use node_api::view::printable_name;
 
@@ -74,9 +74,9 @@ pub async fn forget_stolen(config: &Config, node: &str) -> Result {
             "{name} is down, and still trusts {node}: if the two can reach each other, run `heddle forget {name}` now, and `heddle join` on {name} when it returns; otherwise it gets the key automatically"
         ))?;
     }
-    if config.encryption != Encryption::Required {
+    if config.encryption_level() == EncryptionLevel::Off {
         print(
-            "warning: this cluster does not require encryption, so a host that can forge the address of a node can still send packets to containers",
+            "warning: traffic within trusted networks is not encrypted, so a host there that can forge the address of a node can still send packets to containers",
         )?;
     }
     Ok(ExitCode::SUCCESS)

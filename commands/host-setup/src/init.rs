@@ -20,13 +20,13 @@ use crate::draft::{
     check_ports_free, string_array,
 };
 use crate::install::Documents;
-use crate::launch::{Launcher, SetupOptions};
+use crate::launch::{Launcher, NewConfig, SetupOptions};
 use crate::ranges::free_ranges;
 use crate::readiness::Role;
 use crate::settings::Settings;
 use crate::summary::Summary;
-use crate::token;
 use crate::verbosity::Verbosity;
+use crate::{token, tunnels};
 
 /// How long the token in the invitation is valid.
 const TOKEN_SECONDS: u32 = 24 * 3600;
@@ -34,15 +34,15 @@ const TOKEN_SECONDS: u32 = 24 * 3600;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Installs any missing files, writes the configuration with a new secret, opens the ports in ufw or \
-firewalld, starts the service, and waits until the node is ready. --node-name and --underlay are \
-saved in the configuration. If the host is already in a cluster, its configuration is kept, so it \
+firewalld, starts the service, and waits until the node is ready. --node-name, --underlay and \
+--trusted-network are saved in the configuration. If the host is already in a cluster, its configuration is kept, so it \
 is safe to run the command again.")]
 pub struct Init {
     /// Address range for the containers on all nodes; at most one each for IPv4 and IPv6 [default:
     /// ranges that this host does not use]
     #[arg(long = "cidr", value_name = "CIDR", value_delimiter = ',')]
     cidrs: Vec<IpNetwork>,
-    /// Encrypt all traffic between containers on different nodes
+    /// Encrypt all traffic between containers on different nodes, even within trusted networks
     #[arg(long)]
     encrypt: bool,
     /// Forward multicast from containers to other nodes
@@ -64,14 +64,14 @@ impl Init {
         let launcher = Launcher::new(&self.start, settings, documents).await?;
         let text = settings.read_text()?;
         // If the file names a cluster, this host is a node already, and the command keeps the file.
-        let new_text = if text.names_cluster() {
+        let new = if text.names_cluster() {
             let differing_option = self.differing_option(&settings.load()?);
             check_options_match_file(settings, &self.start, differing_option)?;
             None
         } else {
             Some(self.configure(text, settings).await?)
         };
-        let (status, mut summary) = launcher.launch(new_text.as_ref(), Role::First).await?;
+        let (status, mut summary) = launcher.launch(new.as_ref(), Role::First).await?;
         let config = settings.load()?;
         let is_gossip = config.membership == MembershipKind::Gossip;
         if is_gossip {
@@ -97,7 +97,7 @@ impl Init {
 
     /// The configuration of a new cluster with this host as its only elector. The file is not
     /// written yet.
-    async fn configure(&self, text: ConfigText, settings: &Settings) -> Result<ConfigText> {
+    async fn configure(&self, text: ConfigText, settings: &Settings) -> Result<NewConfig> {
         let mut values = self.cluster_values(&text);
         let has_ranges = !self.cidrs.is_empty() || text.has_own("cluster_cidrs");
         let draft = Draft::new(text, settings, &self.start)?;
@@ -108,24 +108,33 @@ impl Init {
         if !has_ranges {
             choose_ranges(&draft, &mut values)?;
         }
-        let uplink = draft.uplink(&values).map_err(Failure::configuration)?;
-        if let Some(problem) = uplink.small_mtu {
-            return Err(Failure::configuration(problem));
-        }
-        let (text, config) = draft.complete(&values).map_err(Failure::configuration)?;
-        if let Some(value @ (PublicAddress::Auto | PublicAddress::Hidden)) = &config.public_address
+        let (predicted, uplink) = draft.predict(&values).map_err(Failure::configuration)?;
+        if let Some(value @ (PublicAddress::Auto | PublicAddress::Hidden)) =
+            &predicted.public_address
         {
             return Err(Failure::configuration(format!(
                 "--public-address is {value}, but the other hosts must be able to connect to the first one: use its IP address or DNS name"
             )));
         }
+        let trust = tunnels::trust(&predicted, &uplink);
+        if let Some(cause) = trust.exposure {
+            tunnels::check_possible(&predicted, &trust, cause, tunnels::TRUST_AT_INIT)
+                .map_err(Failure::configuration)?;
+        }
+        if let Some(problem) = uplink.small_mtu {
+            return Err(Failure::configuration(problem));
+        }
+        let (text, config) = draft.complete(&values).map_err(Failure::configuration)?;
         check_ports_free(&config).await?;
         // This only checks that a name in `public_address` resolves. There is no earlier address to
         // prefer.
         resolve_reach(&config, None)
             .await
             .map_err(Failure::configuration)?;
-        Ok(text)
+        Ok(NewConfig {
+            text,
+            has_tunnels: config.has_tunnels(),
+        })
     }
 
     /// The settings for a new cluster: the options, plus defaults for keys that `text` lacks or
@@ -183,7 +192,10 @@ fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary
         .as_ref()
         .filter(|uplink| uplink.is_vpn && config.underlay.is_some())
         .map(|uplink| uplink.name.as_str());
-    summary.result.push(conditions(config, vpn));
+    let is_exposed = uplink
+        .as_ref()
+        .is_some_and(|uplink| !tunnels::trust(config, uplink).is_trusting());
+    summary.result.push(conditions(config, vpn, is_exposed));
     if config.public_address.is_none()
         && vpn.is_none()
         && let Some(uplink) = &uplink
@@ -198,7 +210,7 @@ fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary
 fn choose_ranges(draft: &Draft, values: &mut Table) -> Result<()> {
     let mut ranges = free_ranges()?;
     values.insert("cluster_cidrs".into(), string_array(&ranges));
-    let uplink = draft.uplink(values).map_err(Failure::configuration)?;
+    let (_, uplink) = draft.predict(values).map_err(Failure::configuration)?;
     if uplink.small_mtu.is_none() {
         return Ok(());
     }

@@ -9,12 +9,11 @@ use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::api::is_daemon_running;
 use diagnosis::doctor::dns_option_advice;
-use diagnosis::exposure::has_plain_public_traffic;
 use installer::platform::{DOCKER_SNAP, DOCKER_SNAP_REMEDY, MislabelledBinary, uses_docker_snap};
 use ipnetwork::IpNetwork;
-use node_api::config::{Config, ConfigText, Encryption, PublicAddress};
+use node_api::config::{Config, ConfigText, PublicAddress};
 use node_api::status::Status;
-use overlay_daemon::commands::{Arrival, begin_installation};
+use overlay_daemon::commands::{Arrival, begin_installation, write_tunnel_marker};
 
 use crate::install::{self, Documents};
 use crate::readiness::{self, Role};
@@ -23,12 +22,6 @@ use crate::summary::Summary;
 use crate::systemd::{has_unit, systemctl};
 use crate::verbosity::Verbosity;
 use crate::{firewall, old_release};
-
-const PLAIN_TRAFFIC: &str = "caution: traffic between public addresses is unencrypted
-  This node or a peer uses a public address, so others can read and forge
-  the containers' traffic. To encrypt it, run
-  `heddle config set encryption preferred` on all nodes, then the same command
-  with `required`. For a new cluster, use `heddle init --encrypt`.";
 
 /// The options that `heddle init` and `heddle join` share.
 #[derive(Debug, Args)]
@@ -51,6 +44,13 @@ pub struct SetupOptions {
     wait: u32,
     #[command(flatten)]
     pub(crate) verbosity: Verbosity,
+}
+
+/// A configuration that is not written yet.
+pub struct NewConfig {
+    pub text: ConfigText,
+    /// Whether the node needs WireGuard from the start.
+    pub has_tunnels: bool,
 }
 
 pub struct Launcher<'a> {
@@ -100,30 +100,34 @@ impl<'a> Launcher<'a> {
     }
 
     /// Like [`Self::launch`], but also prints the summary.
-    pub async fn run(&self, new_text: Option<&ConfigText>, role: Role) -> Result<Option<Status>> {
-        let (status, summary) = self.launch(new_text, role).await?;
+    pub async fn run(&self, new: Option<&NewConfig>, role: Role) -> Result<Option<Status>> {
+        let (status, summary) = self.launch(new, role).await?;
         summary.print()?;
         Ok(status)
     }
 
-    /// Installs what is missing, writes `new_text` as the configuration, opens the firewall, and
+    /// Installs what is missing, writes `new` as the configuration, opens the firewall, and
     /// starts the daemon. Returns the ready node's status (`None` if the operator has to start the
     /// daemon) and the summary for the operator.
     pub async fn launch(
         &self,
-        new_text: Option<&ConfigText>,
+        new: Option<&NewConfig>,
         role: Role,
     ) -> Result<(Option<Status>, Summary)> {
         let settings = self.settings;
         if !self.options.no_install {
             install::install_node(settings, self.documents, self.options.verbosity)?;
         }
-        if let Some(text) = new_text {
-            text.write()?;
+        if let Some(new) = new {
+            new.text.write()?;
             print(&format!("wrote {}", settings.config.display()))?;
+            // The firewall's rules follow the marker, and it saves the daemon a reload.
+            if new.has_tunnels {
+                write_tunnel_marker(&settings.load()?, true).map_err(Failure::new)?;
+            }
         }
         let config = settings.load()?;
-        if new_text.is_some() {
+        if new.is_some() {
             // The initial gossip state records how the node entered its cluster. If the
             // configuration lists a joined node's address as an elector, that entry refers to an
             // earlier node at the same address.
@@ -137,13 +141,9 @@ impl<'a> Launcher<'a> {
         if has_unit(settings) {
             systemctl(&["daemon-reload"])?;
             systemctl(&["enable", "heddle"])?;
-            let verb = if new_text.is_some() {
-                "restart"
-            } else {
-                "start"
-            };
+            let verb = if new.is_some() { "restart" } else { "start" };
             systemctl(&[verb, "heddle"]).map_err(explain_failed_start)?;
-        } else if new_text.is_some() || !is_daemon_running(&config).await {
+        } else if new.is_some() || !is_daemon_running(&config).await {
             // Without the unit, the operator has to start the daemon, or to restart it for the new
             // configuration.
             let blockades = readiness::find_blockades(&config, None);
@@ -154,7 +154,8 @@ impl<'a> Launcher<'a> {
         }
         let timeout = Duration::from_secs(self.options.wait.into());
         let outcome = readiness::wait(&config, role, timeout).await;
-        // The node may have received its CIDRs, even if it reaches no peer yet.
+        // The node may have received its CIDRs or started tunnels, even if it reaches no peer yet.
+        let config = settings.load()?;
         self.open_firewall(&config).await?;
         let (status, mut summary) = outcome?;
         if has_unit(settings) && installer::has_docker() {
@@ -185,8 +186,7 @@ fn explain_failed_start(failure: Failure) -> Failure {
     ))
 }
 
-/// Warns if Docker is the snap, if its containers need an extra option to resolve cluster names, or
-/// if unencrypted traffic probably crosses the internet.
+/// Warns if Docker is the snap, or if its containers need an extra option to resolve cluster names.
 fn warnings(config: &Config, pod_cidrs: &[IpNetwork]) -> Vec<String> {
     let mut warnings = Vec::new();
     if uses_docker_snap() {
@@ -198,9 +198,6 @@ fn warnings(config: &Config, pod_cidrs: &[IpNetwork]) -> Vec<String> {
     {
         warnings.push(format!("warning: {advice}"));
     }
-    if has_plain_public_traffic(config, None) {
-        warnings.push(PLAIN_TRAFFIC.to_owned());
-    }
     warnings
 }
 
@@ -211,7 +208,7 @@ fn manual_start(settings: &Settings, config: &Config) -> Vec<String> {
         "next: run `heddle daemon{option}` under this host's service manager"
     )];
     steps.extend(manual_driver_start(settings));
-    if config.encryption == Encryption::Required {
+    if config.has_tunnels() {
         steps.push(format!(
             "at boot, run `heddle block-unencrypted{option}` once before the network comes up"
         ));

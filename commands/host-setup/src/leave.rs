@@ -13,11 +13,10 @@ use node_api::socket::electors::ChangeState;
 use node_api::status::PeerState;
 use tokio::time::sleep;
 
-use crate::draft::{
-    AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS, TRUSTED_NETWORKS,
-};
+use crate::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS};
 use crate::settings::Settings;
 use crate::systemd::has_unit;
+use crate::tunnels::TRUSTED_NETWORKS;
 use crate::{cleanup, electors, firewall, service};
 
 /// How long the daemon gets to notify its peers.

@@ -12,6 +12,7 @@
 //! - [`location`]: where the binaries are installed
 //! - `old_release`: refuses to replace an unsupported release under running containers
 //! - `firewall`: Heddle's rules in ufw and firewalld
+//! - `tunnels`: whether the daemon will run WireGuard, and whether it can
 //! - [`cleanup`]: removes what the daemon created
 //! - `install`: installs the binaries and units, through the `installer` crate
 //! - [`config`]: checks and changes the configuration
@@ -53,6 +54,7 @@ mod settings;
 mod summary;
 mod systemd;
 pub mod token;
+mod tunnels;
 mod uninstall;
 mod upgrade;
 mod verbosity;

@@ -144,7 +144,7 @@ fn why_peers_are_unreached(
     let (name, peer) = status.peers.iter().find(|(_, peer)| !is_reached(peer))?;
     let reaches_none = !status.peers.values().any(is_reached);
     // With relays, closed ports of this host are a failure only if it reaches no peer at all.
-    if (reaches_none || needs_open_ports(config))
+    if (reaches_none || needs_open_ports(config, status))
         && let Some(cause) = own_firewall_cause(blockades, Blockade::separates_nodes)
     {
         return Some(format!("{node} does not reach {name}: {cause}"));
@@ -184,9 +184,10 @@ fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
 }
 
 /// Whether the other nodes must be able to dial this one. With relays, a node can be the one that
-/// dials all others.
-fn needs_open_ports(config: &Config) -> bool {
-    config.relayed_port().is_none()
+/// dials all others, unless it has plain pairs.
+fn needs_open_ports(config: &Config, status: &Status) -> bool {
+    let trust = status.trust.as_ref();
+    config.relayed_port().is_none() || trust.is_some_and(|trust| trust.exposure.is_none())
 }
 
 /// The chains of this host that refuse what the node needs.
@@ -272,7 +273,7 @@ fn is_cut_off_by_own_firewall(config: &Config, status: &Status) -> bool {
         !is_reached(peer) && (peer.state == PeerState::Unreachable || receives_nothing)
     };
     let is_cut_off = status.ready && !status.peers.is_empty() && status.peers.values().all(is_lost);
-    if !is_cut_off || !needs_open_ports(config) {
+    if !is_cut_off || !needs_open_ports(config, status) {
         return false;
     }
     // If the rules can't be read, keep waiting. `find_blockades` reports the error afterwards.

@@ -91,6 +91,12 @@ pub fn has_unit(settings: &Settings) -> bool {
     installer::has_systemd() && settings.config == Path::new(UNIT_CONFIG)
 }
 
+/// Whether systemd sets this environment variable for all services.
+pub fn sets_variable(name: &str) -> bool {
+    let prefix = format!("{name}=");
+    query(&["show-environment"]).is_ok_and(|all| all.lines().any(|line| line.starts_with(&prefix)))
+}
+
 pub fn systemctl(arguments: &[&str]) -> Result<()> {
     query(arguments).map(drop)
 }

@@ -6,8 +6,8 @@ use clap::Command;
 /// example.
 #[rustfmt::skip]
 const EXAMPLES: &[(&str, &str)] = &[
-    ("Create a cluster; traffic between its nodes is not encrypted", "init"),
-    ("Create an encrypted cluster with an address range of your choice", "init --encrypt --cidr 10.48.0.0/12"),
+    ("Create a cluster; traffic that leaves a private network is encrypted", "init"),
+    ("Encrypt all traffic, and use an address range of your choice", "init --encrypt --cidr 10.48.0.0/12"),
     ("Join with the token that `heddle init` printed", "join heddle1_..."),
     ("Read the token from standard input, and choose the node's name", "join --node-name web-2 -"),
     ("Create a token for one node, valid for an hour", "token create --uses 1 --ttl 1h"),

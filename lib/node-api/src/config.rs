@@ -43,7 +43,7 @@ use std::path::{Path, PathBuf};
 pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 use cni::files;
 pub use condition::{Condition, ValueTest};
-pub use encryption::{Encryption, TunnelObstacle};
+pub use encryption::{Encryption, EncryptionLevel, TunnelObstacle};
 pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
 pub use fast_path::FastPath;
 pub use feature_types::services::Conntrack;

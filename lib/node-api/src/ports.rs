@@ -99,8 +99,7 @@ catalog! {
         used: "while the node has issued a valid token",
         reached_by: "new nodes",
     };
-    /// WireGuard, which also uses the next port. Relayed packets use two more, but only inside the
-    /// tunnel.
+    /// WireGuard. Relayed packets use the second port after it, but only inside the tunnel.
     WIREGUARD = ReceivingPort {
         key: "wireguard_port",
         number: Number::SameOnAllNodes,

@@ -110,7 +110,8 @@ impl Trust {
         self.exposure.or_else(|| peers.find_map(cause))
     }
 
-    fn path_cause(&self, AddressPair { own, peer }: AddressPair) -> Option<EncryptionCause> {
+    /// Why the traffic between these addresses must be encrypted, whoever the nodes are.
+    pub fn path_cause(&self, AddressPair { own, peer }: AddressPair) -> Option<EncryptionCause> {
         if self.covers(peer) {
             (!self.covers(own)).then_some(EncryptionCause::OwnAddress(own))
         } else {

@@ -5,17 +5,32 @@
 use std::net::IpAddr;
 
 use node_api::Problem;
-use node_api::config::Config;
+use node_api::config::{Config, EncryptionLevel};
+use node_api::trust::Trust;
 
-use super::messages::{Admission, CLUSTER_KEYS, ConnectionEnds};
+use super::messages::{Admission, CLUSTER_KEYS, ConnectionEnds, IssuerTrust};
 use crate::core::State;
 use crate::membership::source::{AppliedGossip, Membership, OwnNode, PeerLiveness};
 use crate::overlay::OverlayReport;
 
 impl Admission {
+    /// The reply to a host that is not admitted yet. It lacks the gossip keys, and has no settings
+    /// at all while this node is not ready.
+    pub(super) fn preview(
+        config: &Config,
+        state: &State,
+        connection: ConnectionEnds,
+        source: IpAddr,
+    ) -> Self {
+        let mut preview = Self::new(config, state, connection, source)
+            .unwrap_or_else(|_| Self::of_connection(connection, source));
+        preview.settings.remove("keys");
+        preview
+    }
+
     /// A reply without settings. If a router translated the new node's address, it reports the
     /// `source` that we see.
-    pub(super) fn of_connection(connection: ConnectionEnds, source: IpAddr) -> Self {
+    fn of_connection(connection: ConnectionEnds, source: IpAddr) -> Self {
         let is_translated = connection.local != source;
         Self {
             translated: is_translated.then_some(source),
@@ -38,6 +53,8 @@ impl Admission {
         let mut settings =
             toml::Table::try_from(config).map_err(|error| Problem::new("configuration", error))?;
         settings.retain(|key, _| CLUSTER_KEYS.contains(&key));
+        let level = config.encryption_level();
+        settings.insert("encryption".into(), level.word().into());
         let keys: Vec<&str> = applied.keys.iter().map(|key| key.reveal()).collect();
         settings.insert("keys".into(), keys.into());
         // A host that dialed our underlay address rather than our public one is in the same site.
@@ -58,14 +75,20 @@ impl Admission {
             .filter(|state| **state == PeerLiveness::Up)
             .count();
         let report = state.watch::<OverlayReport>();
-        let is_in_vpn = report
-            .borrow()
-            .underlay
-            .as_ref()
-            .map(|underlay| underlay.vpn.is_some());
+        let report = report.borrow();
+        let underlay = report.underlay.as_ref();
+        // Before the uplink is known, only the settings can expose this node.
+        let trust = underlay.map_or_else(|| Trust::new(config, &[], &[]), |it| it.trust.clone());
+        let trusted_networks = config.trusted_networks.clone();
         Ok(Self {
             settings,
-            is_in_vpn,
+            is_in_vpn: underlay.map(|underlay| underlay.vpn.is_some()),
+            trusted_networks: trusted_networks.filter(|_| level == EncryptionLevel::Off),
+            issuer_trust: Some(IssuerTrust {
+                is_trusting: trust.is_trusting(),
+                networks: trust.networks,
+                has_untrusted_peers: report.has_untrusted_peers,
+            }),
             direct_access: config.direct_access.clone(),
             prefer_ipv4: config.prefer_ipv4,
             nodes: peers + 1,

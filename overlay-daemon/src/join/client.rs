@@ -38,6 +38,7 @@ const MAX_ELECTOR_WAITS: usize = 10;
 const MAX_SUFFIX: usize = 4096;
 const MAX_PUBLIC_ADDRESSES: usize = 4;
 const NEW_TOKEN: &str = "create a new one with `heddle token create` on a node of the cluster";
+const TRUST_INSTEAD: &str = "if you trust the network, pass --trusted-network CIDR instead, and add it to \"trusted_networks\" on the other nodes";
 
 /// What a host says about itself.
 #[derive(Clone, Debug, Default)]
@@ -53,6 +54,28 @@ pub struct Introduction {
     /// Whether the host has the gossip key. If so, and the issuer doesn't know its node key, it
     /// joins as a new node.
     pub has_gossip_key: bool,
+    /// Whether the traffic to the issuer needs WireGuard. An issuer that cannot start it refuses.
+    pub needs_tunnel: bool,
+}
+
+/// Fetches the cluster's settings without the gossip keys, which costs no use of the token. `None`
+/// if the issuer offers no preview or refuses; [`request_admission`] then reports the cause.
+///
+/// # Errors
+/// If the issuer is unreachable, or has the wrong key.
+pub async fn preview_admission(token: &Token) -> Result<Option<Admission>, Problem> {
+    let session = IssuerSession::open(token, &token.candidates().await).await?;
+    let connection = session.connection;
+    let issuer = SocketAddr::new(connection.dialed, token.port);
+    // Every release answers a request to dial back without admitting the host.
+    let nobody = Introduction::default();
+    let answer = session.ask(token, &nobody, Some([0; 16])).await;
+    match answer.map_err(|error| failed(token, issuer, &error))? {
+        Ok(preview) if !preview.settings.is_empty() => {
+            accept_settings(preview.received_on(connection), issuer).map(Some)
+        }
+        _ => Ok(None),
+    }
 }
 
 /// Fetches the cluster's settings. The secret is sent only to a server whose key matches the token.
@@ -205,6 +228,7 @@ impl IssuerSession {
             dial_back,
             node_key: host.node_key,
             is_host_name: host.is_host_name,
+            needs_tunnel: Some(host.needs_tunnel),
         };
         let exchange = async {
             messages::send(&mut self.stream, &request).await?;
@@ -219,11 +243,14 @@ impl IssuerSession {
 fn accept_settings(mut admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem> {
     match admission.foreign_key() {
         None => {
-            if let Some(networks) = &admission.direct_access {
-                let list = networks.iter().map(ToString::to_string).collect_vec();
-                admission
-                    .settings
-                    .insert("direct_access".into(), list.into());
+            for (key, networks) in [
+                ("direct_access", &admission.direct_access),
+                ("trusted_networks", &admission.trusted_networks),
+            ] {
+                if let Some(networks) = networks {
+                    let list = networks.iter().map(ToString::to_string).collect_vec();
+                    admission.settings.insert(key.into(), list.into());
+                }
             }
             // `false` is the default, which the configuration file need not spell out.
             if admission.prefer_ipv4 {
@@ -256,6 +283,18 @@ fn refused(token: &Token, node_name: &str, issuer: SocketAddr, refusal: Refusal)
         Refusal::UnknownNode => problem(
             "this host is a node of another cluster",
             "run `heddle leave` first",
+        ),
+        Refusal::NoWireguard => problem(
+            format!(
+                "the traffic to the node at {issuer} must be encrypted, but its kernel has no WireGuard"
+            ),
+            format!("run `modprobe wireguard` there; {TRUST_INSTEAD}"),
+        ),
+        Refusal::TunnelObstacle => problem(
+            format!(
+                "the traffic to the node at {issuer} must be encrypted, but one of its settings rules out WireGuard"
+            ),
+            format!("change the setting that `journalctl -u heddle` names there; {TRUST_INSTEAD}"),
         ),
         Refusal::IssuerFailed => problem(
             format!("the node at {issuer} cannot admit nodes"),

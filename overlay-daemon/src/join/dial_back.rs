@@ -86,9 +86,8 @@ async fn survey_firewall(
     config: &Config,
     issuer: IpAddr,
 ) -> Result<Option<PublicAddress>, Problem> {
-    let has_relays = config.supports_relays();
-    if has_relays {
-        let found = dial_back(token, &[issuer], &config.public_ports()).await;
+    if can_hide(config) {
+        let found = dial_back(token, &[issuer], &config.public_ports(issuer)).await;
         let is_filtered = found.is_some_and(|found| !found.closed.is_empty());
         if is_filtered {
             return Ok(Some(PublicAddress::Hidden));
@@ -104,8 +103,7 @@ async fn survey_nat(
     admission: &Admission,
     config: &Config,
 ) -> Result<Option<PublicAddress>, Problem> {
-    let has_relays = config.supports_relays();
-    let ports = config.public_ports();
+    let has_relays = can_hide(config);
     // If the host shares a site with an issuer behind NAT, only a connection to the issuer's public
     // address goes through the router.
     let addresses = if admission.translated.is_some() {
@@ -115,9 +113,10 @@ async fn survey_nat(
     };
     // The first connection was not translated, and the issuer has no public address to test
     // against.
-    if addresses.is_empty() {
+    let Some(first) = addresses.first() else {
         return Ok(None);
-    }
+    };
+    let ports = config.public_ports(admission.translated.unwrap_or(*first));
     let Some(found) = dial_back(token, &addresses, &ports).await else {
         return match admission.translated {
             // The host is in the issuer's site, whose router may not support hairpin NAT. We
@@ -149,15 +148,19 @@ async fn survey_nat(
         // site.
         None => Ok(None),
         Some(public) => Err(problem(
+            format!("this host is behind NAT at {public}, and the cluster has no relays"),
             format!(
-                "this host is behind NAT at {public}, and the cluster is not encrypted, so it has no relays"
-            ),
-            format!(
-                "forward UDP port {} to this host, or create the cluster with `heddle init --encrypt`",
+                "forward UDP port {} to this host, or pass --public-address none, which needs WireGuard on all nodes",
                 found.closed.iter().join(" and ")
             ),
         )),
     }
+}
+
+/// Whether a host that cannot be dialed becomes hidden. That would start WireGuard on all nodes, so
+/// in a cluster without tunnels it is left to the operator.
+fn can_hide(config: &Config) -> bool {
+    config.relayed_port().is_some() && !config.multicast
 }
 
 /// Whether this dual-stack host must be known by its IPv6 address, because it or the issuer has a
@@ -245,11 +248,16 @@ async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
     Ok(())
 }
 
-/// The issuer's side: sends `nonce` to each of the new node's public ports. Uses a fresh source
+/// The issuer's side: sends `nonce` to each port that the new node may test. Uses a fresh source
 /// port, so that no existing NAT mapping lets the datagrams through.
 pub(super) async fn send(config: &Config, to: IpAddr, nonce: &[u8; 16]) -> io::Result<()> {
     let socket = UdpSocket::bind((IpFamily::of(to).unspecified(), 0)).await?;
-    for port in config.public_ports().repeat(COPIES) {
+    let mut ports = vec![config.gossip_port, config.vxlan_port, config.wireguard_port];
+    // A host of the previous release also tests the next port.
+    ports.extend(config.wireguard_port.checked_add(1));
+    // `wireguard_port` may be 0 while it is unused.
+    ports.retain(|port| *port != 0);
+    for port in ports.repeat(COPIES) {
         socket.send_to(nonce, (to, port)).await?;
     }
     Ok(())

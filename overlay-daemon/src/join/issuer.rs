@@ -271,7 +271,13 @@ impl Issuer {
                 warn!(%address, %error, "cannot send the datagrams that test the ports of a new node");
                 return Err(Refusal::IssuerFailed);
             }
-            return Ok(Admission::of_connection(request.connection, address));
+            let connection = request.connection;
+            return Ok(Admission::preview(
+                &self.config,
+                &self.state,
+                connection,
+                address,
+            ));
         }
         let applicant = Applicant {
             name: name.clone(),
@@ -302,6 +308,18 @@ impl Issuer {
         };
         let mut admission = Admission::new(&self.config, &self.state, request.connection, address)
             .map_err(failed)?;
+        match request.needs_tunnel {
+            Some(true) => admission.check_issuer(&self.config, address)?,
+            None if admitted_as != AdmittedAs::Member => {
+                let addresses = [address, request.connection.dialed];
+                let needs_tunnel = admission.adapt_to_previous_release(addresses);
+                if needs_tunnel && admission.check_issuer(&self.config, address).is_err() {
+                    // That release knows no refusal for this case.
+                    return Err(Refusal::IssuerFailed);
+                }
+            }
+            _ => {}
+        }
         if store != self.store {
             self.commit(store).await.map_err(failed)?;
         }

@@ -42,13 +42,17 @@ pub(super) struct JoinRequest {
     pub node_name: String,
     pub connection: ConnectionEnds,
     /// Asks the issuer only to send these bytes to each of the node's ports. This doesn't count as
-    /// a use of the token and returns no settings.
+    /// a use of the token, and returns the settings without the gossip keys.
     pub dial_back: Option<[u8; 16]>,
     /// The node key of a host that still has a node's state but lacks the gossip key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_key: Option<PublicKey>,
     /// Whether the name is just the hostname.
     pub is_host_name: bool,
+    /// Whether the traffic between the host and the issuer needs WireGuard. A host of the previous
+    /// release omits it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub needs_tunnel: Option<bool>,
 }
 
 /// What the issuer receives from a host.
@@ -82,6 +86,13 @@ pub struct Admission {
     /// The setting of the same name. It is not among the [`CLUSTER_KEYS`]. An issuer that omits
     /// it is too old to join.
     pub(super) prefer_ipv4: bool,
+    /// The setting of the same name. It is not among the [`CLUSTER_KEYS`], because the previous
+    /// release refuses it there. An empty list is expressed by `encryption` instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) trusted_networks: Option<Vec<IpNetwork>>,
+    /// `None` if the issuer runs the previous release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) issuer_trust: Option<IssuerTrust>,
     /// The number of running nodes.
     pub nodes: usize,
     /// `None` in the answer to a [`JoinRequest::dial_back`].
@@ -101,6 +112,15 @@ pub struct Admission {
     /// The connection on which the new node has received this answer.
     #[serde(skip)]
     pub(super) connection: Option<ConnectionEnds>,
+}
+
+/// The issuer's side of the trust rule.
+#[derive(Serialize, Deserialize)]
+pub(super) struct IssuerTrust {
+    /// The value of `trusted_networks`, or its default on the issuer.
+    pub networks: Vec<IpNetwork>,
+    pub is_trusting: bool,
+    pub has_untrusted_peers: bool,
 }
 
 /// How the cluster sees an admitted host.
@@ -130,6 +150,10 @@ pub(super) enum Refusal {
     NameInUse,
     /// Only for a request with `node_key`.
     UnknownNode,
+    /// Only for a request with `needs_tunnel`: the issuer's kernel lacks WireGuard.
+    NoWireguard,
+    /// Only for a request with `needs_tunnel`: a setting keeps the issuer from starting WireGuard.
+    TunnelObstacle,
     /// The issuer's log has the reason.
     IssuerFailed,
 }

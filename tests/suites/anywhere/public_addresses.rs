@@ -105,7 +105,10 @@ pub fn dns_name_follows_the_first_hosts_changing_address() -> Result {
 
 pub fn nat_is_named_as_the_cause() -> Result {
     let internet = Internet::new()?;
-    let config = gossip_config(&["192.0.1.11", "192.0.1.12", "192.0.2.20"], "");
+    let config = gossip_config(
+        &["192.0.1.11", "192.0.1.12", "192.0.2.20"],
+        "multicast = true",
+    );
     let (home, site) = internet.home("home", 10, Nat::Preserving)?;
     let cloud = Site::new(&internet.fabric, 20, Nat::OneToOne)?;
     let mut members = [
@@ -129,12 +132,12 @@ pub fn nat_is_named_as_the_cause() -> Result {
     expect_refusal(
         &home,
         &command,
-        "behind NAT at 192.0.2.10, and the cluster is not encrypted",
+        "behind NAT at 192.0.2.10, and the cluster has no relays",
     )?;
     expect_refusal(
         &home,
         &format!("{command} --public-address none"),
-        "only WireGuard passes NAT",
+        "\"multicast\" is true",
     )
 }
 

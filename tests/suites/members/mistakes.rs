@@ -122,29 +122,25 @@ pub fn join_repairs_an_unfinished_attempt_without_lowering_encryption() -> Resul
     wait::until(wait::TIMEOUT, "a new key", || {
         first.heddle("gossip-key rotate").ok()
     })?;
-    let edit = |host: &Member, from, to| {
-        let line = |value| format!("encryption = \"{value}\"");
-        sh(
-            host.node.space(),
-            &format!(
-                "grep -x '{0}' {FILE}; sed -i 's/^{0}/{1}/' {FILE}",
-                line(from),
-                line(to)
-            ),
-        )
-    };
-    edit(&second, "off", "preferred")?;
+    let edit = |host: &Member, script| sh(host.node.space(), &format!("sed -i '{script}' {FILE}"));
+    edit(&second, r#"1i encryption = "required""#)?;
     let output = second.heddle(&second.join_command(&first)?).output()?;
     ensure!(
-        output.status.success() && output.stderr.contains("config set --force encryption"),
+        output.stderr.contains("config set --force encryption"),
         "{output:?}"
     );
-    edit(&second, "preferred", "off")?;
+    // Without WireGuard, the command has refused to go on.
+    sh(
+        second.node.space(),
+        &format!("grep '^encryption.*required' {FILE}"),
+    )?;
+    edit(&second, "/^encryption/d")?;
+    second.heddle(&second.join_command(&first)?).ok()?;
     second.start()?;
     second.wait_ready(1).map(drop)
 }
 
-pub fn init_avoids_the_site_and_warns_of_public_addresses() -> Result {
+pub fn init_avoids_the_site() -> Result {
     let internet = Internet::new()?;
     let mut host = internet.server("n1", 11)?;
     let space = host.node.space().clone();
@@ -154,10 +150,7 @@ pub fn init_avoids_the_site_and_warns_of_public_addresses() -> Result {
         .heddle("init --no-install")
         .env("SSH_CONNECTION", login)
         .ok()?;
-    ensure!(
-        output.contains("range is 10.64.0.0/12") && output.contains("read and forge"),
-        "{output}"
-    );
+    ensure!(output.contains("range is 10.64.0.0/12"), "{output}");
     sh(
         &space,
         &format!("! grep -E '^(masquerade|state_dir) ' {FILE}"),
@@ -170,9 +163,6 @@ pub fn init_avoids_the_site_and_warns_of_public_addresses() -> Result {
     host.start()?;
     host.wait_ready(0)?;
     let report = host.heddle("doctor -o wide").output()?.stdout;
-    ensure!(
-        report.contains("name server fd00:32:0:ffff::2") && report.contains("read and forge"),
-        "{report}"
-    );
+    ensure!(report.contains("name server fd00:32:0:ffff::2"), "{report}");
     Ok(())
 }

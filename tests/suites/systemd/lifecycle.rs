@@ -299,14 +299,8 @@ pub fn init_is_brief_unless_it_is_verbose() -> Result {
     let fabric = fabric()?;
     let host = machine(&fabric, PREVIOUS, 1)?;
     let output = host.sh("/root/new/heddle init")?;
-    // The lab's addresses are public.
-    let (before, caution) = output.split_once("caution: ").context(output.clone())?;
-    let (_, after) = caution.split_once("\n\n").context(output.clone())?;
-    ensure!(
-        before.lines().count() + after.lines().count() <= 15,
-        "{output}"
-    );
-    ensure!(after.contains("\n    echo heddle1_"), "{output}");
+    ensure!(output.lines().count() <= 16, "{output}");
+    ensure!(output.contains("\n    echo heddle1_"), "{output}");
 
     uninstall(&host)?;
     let output = host.sh("/root/new/heddle init --verbose --no-token")?;

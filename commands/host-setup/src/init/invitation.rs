@@ -1,11 +1,12 @@
 //! The commands for joining other hosts, which `heddle init` prints last.
 
 use std::env;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use diagnosis::firewall::{Opening, openings};
 use itertools::Itertools;
-use node_api::config::{Config, Encryption};
+use node_api::config::{Config, Encryption, PublicAddress};
 
 use crate::install::next_step::{RELEASE_URL, sudo};
 use crate::summary::COMMAND_INDENT;
@@ -26,7 +27,7 @@ enum BinarySource {
 
 /// What to know before other hosts join: who reaches containers, whether traffic is encrypted, and
 /// the ports that it uses. `vpn` is the configured uplink, if that is a VPN interface.
-pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
+pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> String {
     let access = match config.admitted_networks().as_deref() {
         None => "any host with a route can reach all container ports".to_owned(),
         Some([]) => "hosts outside the cluster can reach only published ports".to_owned(),
@@ -37,12 +38,42 @@ pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
         ),
     };
     let encryption = match (config.encryption, vpn) {
-        (Encryption::Auto, Some(vpn)) => &format!("relies on the VPN {vpn} for encryption"),
-        (Encryption::Auto, None) => "is encrypted unless both nodes are in a trusted network",
-        (Encryption::Required, _) => "is encrypted",
+        (Encryption::Required, _) => "between the nodes is encrypted",
+        _ if is_exposed => "between this node and all others is encrypted",
+        (_, Some(vpn)) => &format!("between the nodes relies on the VPN {vpn} for encryption"),
+        (_, None) => "is not encrypted within trusted networks, but always outside them",
     };
+    let mut text = format!(
+        "the cluster's range is {}\n\
+         if this range overlaps your other networks, recreate the cluster with --cidr\n\
+         {access} (see \"direct_access\")\n\
+         traffic {encryption}\n\
+         firewalls between nodes must allow {}",
+        config.cluster_cidrs.iter().join(", "),
+        ports_between_nodes(config, is_exposed)
+    );
+    let public = match config.public_address {
+        Some(PublicAddress::Address(ip)) => ip,
+        // A name can stand for any address.
+        Some(PublicAddress::Name(_)) => Ipv4Addr::UNSPECIFIED.into(),
+        _ => return text,
+    };
+    text += &format!(
+        "\nthe router must forward UDP {} and TCP {} to this host",
+        config.public_ports(public).iter().join(", "),
+        config.gossip_port
+    );
+    text
+}
+
+fn ports_between_nodes(config: &Config, is_exposed: bool) -> String {
+    let mut config = config.clone();
+    // The ports for plain traffic need not be open to an exposed node.
+    if is_exposed {
+        config.encryption = Encryption::Required;
+    }
     // Only openings without `from` are for other nodes. The rest are for pod addresses.
-    let mut ports = openings(config)
+    openings(&config)
         .into_iter()
         .filter_map(|opening| match opening {
             Opening::Ports {
@@ -51,16 +82,8 @@ pub fn conditions(config: &Config, vpn: Option<&str>) -> String {
                 from: None,
             } => Some(format!("{protocol} {}", ports.iter().join(", "))),
             _ => None,
-        });
-    format!(
-        "the cluster's range is {}\n\
-         if this range overlaps your other networks, recreate the cluster with --cidr\n\
-         {access} (see \"direct_access\")\n\
-         traffic between the nodes {encryption}\n\
-         firewalls between nodes must allow {}",
-        config.cluster_cidrs.iter().join(", "),
-        ports.join(" and ")
-    )
+        })
+        .join(" and ")
 }
 
 /// The commands for a host with Heddle, and for one without.
@@ -142,6 +165,18 @@ mod tests {
         let text = text("TOKEN", sudo, source);
         let indented = text.lines().filter_map(|line| line.strip_prefix("    "));
         indented.map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn ports_follow_the_need_for_encryption() {
+        let mut config = Config::default();
+        let private = conditions(&config, None, false);
+        assert!(private.ends_with("allow UDP 7946, 7947, 8472 and TCP 7946"));
+        let exposed = conditions(&config, None, true);
+        assert!(exposed.ends_with("allow UDP 7946, 7950 and TCP 7946"));
+        config.public_address = "home.example.org".parse().ok();
+        let forwarded = conditions(&config, None, false);
+        assert!(forwarded.contains("forward UDP 7946, 7950 and TCP 7946"));
     }
 
     #[test]

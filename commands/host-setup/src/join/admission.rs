@@ -1,15 +1,18 @@
-//! Adjusts the node name and encryption level that a host is admitted with, on its first join or a
+//! Adjusts the node name and the encryption that a host is admitted with, on its first join or a
 //! later one.
 
 use std::env;
 
 use cli_common::output::{Result, print, print_error};
-use node_api::config::{Config, ConfigText, Encryption};
-use overlay_daemon::commands::{Admission, AdmittedAs, Introduction};
+use node_api::Problem;
+use node_api::config::{Config, ConfigText, EncryptionLevel};
+use overlay_daemon::commands::{Admission, AdmittedAs, Introduction, TunnelNeed};
+use overlay_daemon::inspect::Uplink;
+use toml::Table;
 
+use crate::draft::string_array;
 use crate::settings::Settings;
-
-pub const ENCRYPTION: &str = "encryption";
+use crate::tunnels::{self, ENCRYPTION, TRUSTED_NETWORKS};
 
 /// Whether the node name comes from the hostname, because the operator didn't choose one.
 pub fn is_host_name(text: &ConfigText, settings: &Settings) -> bool {
@@ -42,18 +45,90 @@ pub fn accept_name(host: &Introduction, admission: &mut Admission) -> Result<()>
     Ok(())
 }
 
-/// Drops the issuer's `encryption` value if it's weaker than this host's, since the issuer may be
-/// out of date.
+/// Why this host needs WireGuard in the cluster, if it does. Fails if it cannot start it.
+pub fn check_tunnels(
+    config: &Config,
+    uplink: &Uplink,
+    admission: &Admission,
+) -> std::result::Result<Option<TunnelNeed>, Problem> {
+    let trust = tunnels::trust(config, uplink);
+    let need = admission.tunnel_need(&trust, &uplink.endpoints)?;
+    if let Some(need) = need {
+        tunnels::check_possible(config, &trust, need, tunnels::TRUST_AT_JOIN)?;
+    }
+    Ok(need)
+}
+
+/// Drops those of the issuer's settings that would not strengthen this host's encryption, since the
+/// issuer may be out of date.
 pub fn keep_encryption(own: &Config, admission: &mut Admission) {
-    let Some(offered) = admission.settings.get(ENCRYPTION).cloned() else {
-        return;
-    };
-    let is_sufficient =
-        |level: Encryption| level == Encryption::Required || level == own.encryption;
-    if !offered.clone().try_into().is_ok_and(is_sufficient) {
-        admission.settings.remove(ENCRYPTION);
-        print_error(&format!(
-            "warning: the token's issuer has encryption = {offered}, but this host keeps its stronger value: fix the issuer or, if its value is right, run `heddle config set --force encryption {offered}`"
+    let is_member = admission.admitted_as == Some(AdmittedAs::Member);
+    for warning in drop_weaker_settings(own, is_member, &mut admission.settings) {
+        print_error(&format!("warning: {warning}"));
+    }
+}
+
+/// Returns a warning for each dropped setting that differs from this host's.
+fn drop_weaker_settings(own: &Config, is_member: bool, settings: &mut Table) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let own_level = own.encryption_level();
+    let own_list = own.trusted_networks.as_deref().map(string_array);
+    // A host that is not a member yet takes the cluster's list if it has none.
+    if (is_member || own_list.is_some())
+        && let Some(offered) = settings.remove(TRUSTED_NETWORKS)
+        && own_list.as_ref() != Some(&offered)
+    {
+        warnings.push(format!(
+            "the token's issuer has trusted_networks = {offered}, but this host keeps its own: fix the issuer or, if its value is right, run `heddle config set trusted_networks '{offered}'`"
         ));
+    }
+    let Some(offered) = EncryptionLevel::in_settings(settings) else {
+        return warnings;
+    };
+    if offered < own_level {
+        let remedy = match own_level {
+            EncryptionLevel::Required => "`heddle config set --force encryption auto`",
+            _ => "`heddle config set trusted_networks LIST`",
+        };
+        warnings.push(format!(
+            "the token's issuer encrypts less, but this host keeps its stronger setting: fix the issuer or, if its setting is right, run {remedy}"
+        ));
+    }
+    // A list in the file takes precedence over "preferred".
+    let is_overridden = offered == EncryptionLevel::Preferred && own_list.is_some();
+    if offered <= own_level || is_overridden {
+        settings.remove(ENCRYPTION);
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use itertools::Itertools;
+    use node_api::config::Encryption;
+
+    use super::*;
+
+    /// The keys that a member adopts from `offered`, and the number of warnings.
+    fn adopted(own: &Config, offered: &str) -> (String, usize) {
+        let mut settings = offered.parse().unwrap();
+        let warnings = drop_weaker_settings(own, true, &mut settings);
+        (settings.keys().join(" "), warnings.len())
+    }
+
+    #[test]
+    fn member_adopts_only_stronger_encryption() {
+        let mut own = Config::default();
+        let [ignored, declined, taken] =
+            [("", 0), ("", 1), (ENCRYPTION, 0)].map(|(keys, count)| (keys.to_owned(), count));
+        assert_eq!(adopted(&own, "encryption = 'off'"), ignored);
+        assert_eq!(adopted(&own, "encryption = 'preferred'"), taken);
+        assert_eq!(adopted(&own, "trusted_networks = ['0.0.0.0/0']"), declined);
+        own.trusted_networks = Some(Vec::new());
+        assert_eq!(adopted(&own, "encryption = 'off'"), declined);
+        assert_eq!(adopted(&own, "encryption = 'preferred'"), ignored);
+        assert_eq!(adopted(&own, "encryption = 'required'"), taken);
+        own.encryption = Encryption::Required;
+        assert_eq!(adopted(&own, "encryption = 'preferred'"), declined);
     }
 }

@@ -5,13 +5,13 @@ use diagnosis::doctor::check_kernel_usable;
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, PublicAddress};
 use overlay_daemon::commands::{
-    Admission, Introduction, Token, end_installation, find_public_address, request_admission,
-    resolve_reach, vpn_to_issuer,
+    Admission, Introduction, Token, TunnelNeed, end_installation, find_public_address,
+    preview_admission, request_admission, resolve_reach, vpn_to_issuer,
 };
 
-use super::admission::{accept_name, is_host_name, keep_encryption};
+use super::admission::{accept_name, check_tunnels, is_host_name, keep_encryption};
 use crate::draft::{Draft, check_ports_free, set_public_address};
-use crate::launch::Launcher;
+use crate::launch::{Launcher, NewConfig};
 use crate::readiness::Role;
 use crate::systemd::has_unit;
 use crate::{firewall, service};
@@ -41,6 +41,7 @@ pub async fn join_as_new(
         node_name: draft.node_name.clone(),
         is_host_name,
         has_suffix,
+        needs_tunnel: preview_tunnels(token, draft.clone()).await?,
         ..Introduction::default()
     };
     let mut admission = request_admission(token, &host).await?;
@@ -48,17 +49,21 @@ pub async fn join_as_new(
     if let Some(attempt) = attempt {
         keep_encryption(attempt, &mut admission);
     }
-    if let Some(vpn) = vpn_to_issuer(token, &admission)? {
-        draft.consider_vpn(&vpn)?;
+    if let Some(vpn) = vpn_to_issuer(token, &admission)?
+        && let Some(remark) = draft.consider_vpn(&vpn)?
+    {
+        print(&remark)?;
     }
+    let (predicted, uplink) = draft.predict(&admission.settings).map_err(unsuitable)?;
+    let need = check_tunnels(&predicted, &uplink, &admission).map_err(unsuitable)?;
     // With the unit, the daemon starts and reports this problem itself.
-    let uplink = draft.uplink(&admission.settings).map_err(unsuitable)?;
     if let Some(problem) = uplink.small_mtu
         && !has_unit(settings)
     {
         print_error(&format!("warning: {problem}"));
     }
-    let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
+    let (mut text, mut config) = draft.complete(&admission.settings).map_err(unsuitable)?;
+    config.has_automatic_tunnels = need.is_some();
     if is_host_name {
         text.mark_name_as_generated();
     }
@@ -89,8 +94,24 @@ pub async fn join_as_new(
         print(remark)?;
     }
     let role = Role::Joining(admission.nodes.min(AWAITED_PEERS));
-    launcher.run(Some(&text), role).await?;
+    let has_tunnels = config.has_tunnels();
+    let new = NewConfig { text, has_tunnels };
+    launcher.run(Some(&new), role).await?;
     Ok(true)
+}
+
+/// Whether the traffic to the issuer needs WireGuard, as far as a preview tells. Fails if this host
+/// cannot start the tunnels that it would need.
+async fn preview_tunnels(token: &Token, mut draft: Draft) -> Result<bool> {
+    let Some(preview) = preview_admission(token).await? else {
+        return Ok(false);
+    };
+    if let Some(vpn) = vpn_to_issuer(token, &preview)? {
+        draft.consider_vpn(&vpn)?;
+    }
+    let (config, uplink) = draft.predict(&preview.settings).map_err(unsuitable)?;
+    let need = check_tunnels(&config, &uplink, &preview).map_err(unsuitable)?;
+    Ok(matches!(need, Some(TunnelNeed::Issuer(_))))
 }
 
 /// Tells the operator how other nodes reach this host, if that was detected.

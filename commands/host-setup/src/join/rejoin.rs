@@ -13,15 +13,17 @@ use overlay_daemon::commands::{
 use overlay_daemon::inspect::applied_keys;
 use toml::Table;
 
-use super::admission::{ENCRYPTION, accept_name, is_host_name, keep_encryption};
+use super::admission::{accept_name, check_tunnels, is_host_name, keep_encryption};
 use super::first_join::join_as_new;
 use crate::draft::{
     AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, check_options_match_file, set_public_address,
+    set_trusted_networks,
 };
-use crate::launch::Launcher;
+use crate::launch::{Launcher, NewConfig};
 use crate::readiness::Role;
 use crate::service;
 use crate::settings::Settings;
+use crate::tunnels::{self, ENCRYPTION};
 
 /// Settings that a member doesn't take from the issuer. Different electors would count as a manual
 /// change.
@@ -143,12 +145,13 @@ impl Repair<'_> {
                 _ => None,
             },
             has_gossip_key,
+            needs_tunnel: false,
         };
         let mut admission = request_admission(token, &host).await?;
         keep_encryption(config, &mut admission);
         accept_name(&host, &mut admission)?;
         let is_member = admission.admitted_as == Some(AdmittedAs::Member);
-        let mut values = admission.settings;
+        let mut values = admission.settings.clone();
         if is_member {
             self.keep_differences(&mut values)?;
             if keeps_settings {
@@ -171,20 +174,31 @@ impl Repair<'_> {
             set_public_address(&mut text, launcher.options.public_address.as_ref())?;
         }
         text.set(&values)?;
+        if !is_member {
+            set_trusted_networks(&mut text, settings, launcher.options)?;
+        }
         if host.is_host_name && !is_member {
             text.mark_name_as_generated();
         }
-        let admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
+        let mut admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
         if !is_member && !has_gossip_key && admitted.cluster_identity() != config.cluster_identity()
         {
             return Err(other_cluster(settings));
+        }
+        // A member whose encryption stays as it is must remain repairable without WireGuard.
+        let mut has_tunnels = false;
+        if !is_member || values.contains_key(ENCRYPTION) {
+            let need = tunnels::anticipate(&mut admitted)
+                .and_then(|uplink| check_tunnels(&admitted, &uplink, &admission));
+            has_tunnels = need.map_err(Failure::configuration)?.is_some();
         }
         service::stop_daemon(settings, config).await?;
         if !is_member {
             end_installation(config)?;
         }
         // The issuer has just answered, so there is at least one peer to wait for.
-        launcher.run(Some(&text), Role::Joining(1)).await?;
+        let new = NewConfig { text, has_tunnels };
+        launcher.run(Some(&new), Role::Joining(1)).await?;
         Ok(true)
     }
 

@@ -5,9 +5,10 @@ use netlink::Handle;
 use node_api::config::Config;
 use node_api::names::TUNNEL;
 use node_api::status::Status;
-use node_api::trust::Trust;
 use overlay_daemon::{commands, inspect};
 use provision::MissingTunnels;
+
+use crate::tunnels::trust;
 
 /// Returns whether a node with this configuration needs tunnels. `status` is that of the running
 /// daemon, which knows the peers.
@@ -20,7 +21,7 @@ pub fn check(config: &Config, status: Option<&Status>) -> Result<bool> {
     let Ok(uplink) = inspect::uplink(&mut handle, config) else {
         return Ok(false);
     };
-    let trust = Trust::new(config, &uplink.endpoints, &uplink.vpn_ranges);
+    let trust = trust(config, &uplink);
     let peers = status.into_iter().flat_map(Status::peer_addresses);
     let Some(cause) = trust.cause_among(&uplink.endpoints, peers) else {
         return Ok(false);

@@ -16,6 +16,33 @@ pub enum Encryption {
     Required,
 }
 
+/// How much a configuration encrypts, least first. Nodes exchange it as the value of `encryption`,
+/// because every supported release reads these words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EncryptionLevel {
+    /// `"auto"`, with some trusted networks.
+    Off,
+    /// `"auto"`, with none.
+    Preferred,
+    Required,
+}
+
+impl EncryptionLevel {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Preferred => "preferred",
+            Self::Required => "required",
+        }
+    }
+
+    /// The level in a table of settings, if it has one.
+    pub fn in_settings(settings: &toml::Table) -> Option<Self> {
+        settings.get("encryption")?.clone().try_into().ok()
+    }
+}
+
 /// A setting that keeps a node from starting WireGuard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TunnelObstacle {
@@ -32,6 +59,14 @@ pub enum TunnelObstacle {
 }
 
 impl Config {
+    pub fn encryption_level(&self) -> EncryptionLevel {
+        match (self.encryption, self.trusted_networks.as_deref()) {
+            (Encryption::Required, _) => EncryptionLevel::Required,
+            (Encryption::Auto, Some([])) => EncryptionLevel::Preferred,
+            (Encryption::Auto, _) => EncryptionLevel::Off,
+        }
+    }
+
     /// Whether the node has WireGuard devices.
     pub fn has_tunnels(&self) -> bool {
         self.encryption == Encryption::Required || self.has_automatic_tunnels

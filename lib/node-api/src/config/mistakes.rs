@@ -13,6 +13,7 @@ use super::host::{self, Host};
 use super::validate::{check_interface_name, invalid};
 use super::{Config, MembershipKind, SOCKET};
 use crate::names::{DEVICES, TUNNELS};
+use crate::trust::configured_exposure;
 use crate::view::validate_pod_cidr;
 use crate::{Problem, contains};
 
@@ -39,6 +40,7 @@ impl Config {
         self.check_interfaces()?;
         self.check_ranges()?;
         self.check_limits()?;
+        self.check_tunnels()?;
         self.check_http()?;
         self.check_directories()?;
         match self.membership {
@@ -149,6 +151,23 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    /// Whether the daemon can start WireGuard, as far as the settings alone demand that.
+    fn check_tunnels(&self) -> Result<(), Problem> {
+        if self.wireguard_port == 0 {
+            let cause = "0 is not a valid port";
+            return Err(invalid("wireguard_port", cause, "write 1 to 65535"));
+        }
+        let Some((cause, obstacle)) = configured_exposure(self).zip(self.tunnel_obstacle(false))
+        else {
+            return Ok(());
+        };
+        Err(invalid(
+            "encryption",
+            format!("all traffic needs WireGuard because {cause}, but {obstacle}"),
+            "change one of these settings",
+        ))
     }
 
     fn check_http(&self) -> Result<(), Problem> {

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::host::{self, Host};
 use super::validate::invalid;
-use super::{Config, Encryption, MembershipKind};
+use super::{Config, MembershipKind};
+use crate::trust::Trust;
 use crate::view::is_host;
 use crate::{Problem, overlap};
 
@@ -110,11 +111,14 @@ impl Config {
                 .any(|range| overlap(*range, TRANSIT_PREFIX))
     }
 
-    /// The UDP ports that a router has to forward to a node with a public address.
-    pub fn public_ports(&self) -> Vec<u16> {
-        let mut ports = vec![self.gossip_port, self.wireguard_port];
-        // The router may connect two trusted networks.
-        if self.encryption != Encryption::Required {
+    /// The UDP ports that a router at `public` has to forward to this node.
+    pub fn public_ports(&self, public: IpAddr) -> Vec<u16> {
+        let may_be_plain = Trust::new(self, &[public], &[]).is_trusting();
+        let mut ports = vec![self.gossip_port];
+        if self.has_tunnels() || !may_be_plain {
+            ports.push(self.wireguard_port);
+        }
+        if may_be_plain {
             ports.push(self.vxlan_port);
         }
         ports

@@ -366,21 +366,40 @@ fn printed_configuration_has_the_former_names_and_is_valid() {
 fn wireguard_port_collides_only_with_encryption() {
     let text = format!("{GOOD}gossip_port = 7950\n");
     assert!(load(&text).is_ok());
-    let error = load(&format!("{text}encryption = \"preferred\"")).unwrap_err();
+    let error = load(&format!("{text}encryption = \"required\"")).unwrap_err();
     assert!(error.contains("also the value of"), "{error}");
 }
 
 #[test]
-fn second_wireguard_port_must_be_available() {
-    let with = |port| {
-        load(&format!(
-            "{GOOD}encryption = \"required\"\nwireguard_port = {port}"
-        ))
-    };
-    assert!(with(8470).is_ok());
-    for port in [8471, 65_535] {
-        assert!(with(port).unwrap_err().contains("used as well"));
+fn former_encryption_values_keep_their_level() {
+    for word in ["off", "preferred", "required"] {
+        let config = load(&format!("{GOOD}encryption = {word:?}")).unwrap();
+        assert_eq!(config.encryption_level().word(), word);
     }
+    let listed = format!("{GOOD}encryption = 'preferred'\ntrusted_networks = ['192.0.2.0/24']");
+    let config = load(&listed).unwrap();
+    assert_eq!(config.encryption_level(), EncryptionLevel::Off);
+}
+
+#[test]
+fn trusting_no_network_is_a_mistake_if_tunnels_cannot_start() {
+    for line in ["gossip_port = 7950", "multicast = true"] {
+        let text = format!("{GOOD}{line}\n");
+        assert_eq!(load(&text).unwrap().check_mistakes(), Ok(()));
+        let exposed = load(&format!("{text}trusted_networks = []")).unwrap();
+        let problem = exposed.check_mistakes().unwrap_err();
+        assert!(problem.cause.contains("needs WireGuard"), "{problem}");
+    }
+}
+
+#[test]
+fn router_forwards_only_the_ports_in_use() {
+    let mut config = load(GOOD).unwrap();
+    let [private, public] = ["10.0.0.1", "192.0.2.1"].map(|ip| ip.parse().unwrap());
+    assert_eq!(config.public_ports(private), [7946, 8472]);
+    assert_eq!(config.public_ports(public), [7946, 7950]);
+    config.has_automatic_tunnels = true;
+    assert_eq!(config.public_ports(private), [7946, 7950, 8472]);
 }
 
 #[test]

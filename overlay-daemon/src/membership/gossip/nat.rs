@@ -169,7 +169,7 @@ pub(super) fn unexpected_translation(
     );
     let remedy = format!(
         "set \"public_address\" to \"{seen}\" if the router forwards the UDP ports {}, or else to \"none\", which requires encryption",
-        config.public_ports().iter().join(", ")
+        config.public_ports(seen).iter().join(", ")
     );
     Some(Warning::new(
         About::ADDRESSES,

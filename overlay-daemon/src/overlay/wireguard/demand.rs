@@ -63,7 +63,8 @@ pub fn has_wireguard() -> bool {
     })
 }
 
-fn write_marker(config: &Config, exists: bool) -> Result<(), String> {
+/// Saves whether the next daemon starts with tunnels.
+pub fn write_marker(config: &Config, exists: bool) -> Result<(), String> {
     let path = WIREGUARD_IN_USE.path(&config.state_dir);
     let written = if exists {
         if path.exists() {

@@ -57,7 +57,7 @@ node_prefix_v6 = 200                                     | not a prefix length
 vxlan_port = 84720                                       | cannot be 84720: write a whole number from 0 to 65535
 masquerade = "true"                                      | a valid example is masquerade = true
 routing = "direct"                                       | one of `vxlan`, `auto`, `native`
-encryption = true                                        | a valid example is encryption = "off"
+encryption = true                                        | a valid example is encryption = "auto"
 http = "localhost:9946"                                  | a valid example is http = "127.0.0.1:9946"
 http = "127.0.0.1:0"                                     | port from 1 to 65535
 grace_seconds = 9223372036854775807                      | too long

@@ -1,0 +1,77 @@
+//! Predicts whether this host's daemon will run WireGuard, and checks that it can.
+
+use std::fmt::Display;
+
+use netlink::{Handle, features};
+use node_api::Problem;
+use node_api::config::{Config, Encryption};
+use node_api::trust::Trust;
+use overlay_daemon::commands::has_wireguard;
+use overlay_daemon::inspect::{self, Uplink};
+
+pub const ENCRYPTION: &str = "encryption";
+pub const TRUSTED_NETWORKS: &str = "trusted_networks";
+
+/// The remedies for an operator who trusts the network, by command.
+pub const TRUST_AT_INIT: &str = "pass --trusted-network CIDR";
+pub const TRUST_AT_JOIN: &str =
+    "pass --trusted-network CIDR, and add it to \"trusted_networks\" on the other nodes";
+pub const TRUST_IN_FILE: &str = "add it to \"trusted_networks\"";
+
+pub fn trust(config: &Config, uplink: &Uplink) -> Trust {
+    Trust::new(config, &uplink.endpoints, &uplink.vpn_ranges)
+}
+
+/// Gives the configuration tunnels if this host is exposed, as the daemon will. Returns the uplink,
+/// whose MTU depends on that.
+pub fn anticipate(config: &mut Config) -> Result<Uplink, Problem> {
+    let mut handle = Handle::new()?;
+    let uplink = inspect::uplink(&mut handle, config)?;
+    if trust(config, &uplink).is_trusting() || config.tunnel_obstacle(false).is_some() {
+        return Ok(uplink);
+    }
+    config.has_automatic_tunnels = true;
+    inspect::uplink(&mut handle, config)
+}
+
+/// Fails if this host cannot start WireGuard, which it needs because of `cause`. This loads the
+/// module.
+pub fn check_possible(
+    config: &Config,
+    trust: &Trust,
+    cause: impl Display,
+    how_to_trust: &str,
+) -> Result<(), Problem> {
+    let (obstacle, mut remedy) = match config.tunnel_obstacle(trust.is_trusting()) {
+        Some(obstacle) => (obstacle.to_string(), "change that setting".to_owned()),
+        None if has_wireguard() => return Ok(()),
+        None => (
+            "this kernel has no WireGuard".to_owned(),
+            features::WIREGUARD.remedy(),
+        ),
+    };
+    if config.encryption == Encryption::Auto {
+        remedy += &format!("; if you trust the network instead, {how_to_trust}");
+    }
+    let subject = format!("traffic between nodes must be encrypted because {cause}");
+    Err(Problem::new(subject, obstacle).with_remedy(remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn multicast_on_a_public_address_is_refused_with_both_remedies() {
+        let config = Config {
+            multicast: true,
+            ..Config::default()
+        };
+        let trust = Trust::new(&config, &["192.0.2.1".parse().unwrap()], &[]);
+        let refusal = check_possible(&config, &trust, trust.exposure.unwrap(), TRUST_AT_INIT);
+        let text = refusal.unwrap_err().to_string();
+        for part in ["192.0.2.1", "\"multicast\"", "--trusted-network CIDR"] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Whether a new node needs WireGuard, and whether its issuer can run it.
+//!
+//! The new node decides, because its uplink and its options count too. It learns the issuer's side
+//! from a preview, so that a refusal does not cost a use of the token.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use base::IpFamily;
+use node_api::Problem;
+use node_api::config::{Config, EncryptionLevel};
+use node_api::trust::{AddressPair, EncryptionCause, Trust};
+use tracing::warn;
+
+use super::messages::{Admission, IssuerTrust, Refusal};
+use crate::overlay::wireguard::demand::has_wireguard;
+
+/// Why a new node needs WireGuard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TunnelNeed {
+    /// For the traffic to the issuer.
+    Issuer(EncryptionCause),
+    /// Only for the traffic to other nodes.
+    OtherNode,
+}
+
+impl Admission {
+    /// Applies the trust rule to the issuer and this host, which has these underlay addresses.
+    ///
+    /// # Errors
+    /// If the two nodes would have no path, whatever their kernels support.
+    pub fn tunnel_need(
+        &self,
+        trust: &Trust,
+        endpoints: &[IpAddr],
+    ) -> Result<Option<TunnelNeed>, Problem> {
+        let addresses = self.addresses(endpoints);
+        let own_cause = trust.exposure.or_else(|| trust.path_cause(addresses?));
+        let Some(issuer) = &self.issuer_trust else {
+            return self.need_without_issuer_trust(own_cause);
+        };
+        if !issuer.is_trusting {
+            let cause = own_cause.unwrap_or(EncryptionCause::PeerIsExposed);
+            return Ok(Some(TunnelNeed::Issuer(cause)));
+        }
+        if let Some(AddressPair { own, peer }) = addresses
+            && trust.is_trusting()
+            && own_cause.is_none() != (issuer.covers(own) && issuer.covers(peer))
+        {
+            let cause = format!(
+                "either this host or the token's issuer trusts both {own} and {peer}, but the other does not, so they would have no path"
+            );
+            return Err(Problem::new("\"trusted_networks\"", cause).with_remedy(
+                "use the same list on all nodes, with `heddle config set trusted_networks LIST` there or --trusted-network CIDR here",
+            ));
+        }
+        let other_node = issuer.has_untrusted_peers.then_some(TunnelNeed::OtherNode);
+        Ok(own_cause.map(TunnelNeed::Issuer).or(other_node))
+    }
+
+    /// The addresses between which this host and the issuer will send their packets.
+    fn addresses(&self, endpoints: &[IpAddr]) -> Option<AddressPair> {
+        let peer = self.connection?.dialed;
+        let has_family = |own: &&IpAddr| IpFamily::of(**own) == IpFamily::of(peer);
+        let local = endpoints.iter().find(has_family).copied();
+        let own = self.translated.or(local)?;
+        Some(AddressPair { own, peer })
+    }
+
+    /// An issuer of the previous release encrypts all of its traffic or none.
+    fn need_without_issuer_trust(
+        &self,
+        own_cause: Option<EncryptionCause>,
+    ) -> Result<Option<TunnelNeed>, Problem> {
+        if EncryptionLevel::in_settings(&self.settings) > Some(EncryptionLevel::Off) {
+            let cause = own_cause.unwrap_or(EncryptionCause::PeerIsExposed);
+            return Ok(Some(TunnelNeed::Issuer(cause)));
+        }
+        let Some(cause) = own_cause else {
+            return Ok(None);
+        };
+        let subject = format!("traffic between nodes must be encrypted because {cause}");
+        let obstacle = "the token's issuer runs an earlier release without WireGuard";
+        Err(Problem::new(subject, obstacle).with_remedy(
+            "upgrade the cluster first, or pass --trusted-network CIDR if you trust the network",
+        ))
+    }
+
+    /// Adapts the reply for a host of the previous release, which starts WireGuard only if
+    /// `encryption` says so. Returns whether its traffic to the issuer needs a tunnel.
+    pub(super) fn adapt_to_previous_release(&mut self, addresses: [IpAddr; 2]) -> bool {
+        let Some(issuer) = &self.issuer_trust else {
+            return false;
+        };
+        let is_plain = issuer.is_trusting && addresses.iter().all(|ip| issuer.covers(*ip));
+        let is_off = EncryptionLevel::in_settings(&self.settings) == Some(EncryptionLevel::Off);
+        if is_off && (!is_plain || issuer.has_untrusted_peers) {
+            let level = EncryptionLevel::Preferred.word();
+            self.settings.insert("encryption".into(), level.into());
+        }
+        !is_plain
+    }
+
+    /// The issuer's side: fails if it cannot start WireGuard for the host at `address`. This loads
+    /// the module, so call it only if that host needs a tunnel.
+    pub(super) fn check_issuer(&self, config: &Config, address: IpAddr) -> Result<(), Refusal> {
+        if config.has_tunnels() {
+            return Ok(());
+        }
+        let is_trusting = self.issuer_trust.as_ref().is_none_or(|it| it.is_trusting);
+        if let Some(obstacle) = config.tunnel_obstacle(is_trusting) {
+            warn!(%address, "cannot admit the host at {address}, which needs WireGuard: {obstacle}");
+            return Err(Refusal::TunnelObstacle);
+        }
+        if !has_wireguard() {
+            warn!(%address, "cannot admit the host at {address}, which needs WireGuard: run `modprobe wireguard`");
+            return Err(Refusal::NoWireguard);
+        }
+        Ok(())
+    }
+}
+
+impl IssuerTrust {
+    fn covers(&self, ip: IpAddr) -> bool {
+        self.networks.iter().any(|network| network.contains(ip))
+    }
+}
+
+impl fmt::Display for TunnelNeed {
+    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        match self {
+            Self::Issuer(cause) => cause.fmt(f),
+            Self::OtherNode => f.write_str("the cluster has a node that requires it"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::messages::ConnectionEnds;
+    use super::*;
+
+    const LAN: &str = "192.168.1.2";
+    const LAN_ISSUER: &str = "192.168.1.1";
+    const SERVER: &str = "192.0.2.1";
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn default_trust(address: &str) -> Trust {
+        Trust::new(&Config::default(), &[ip(address)], &[])
+    }
+
+    /// The reply of an issuer with default settings at `first`, which was dialed at `dialed`.
+    fn admission(first: &str, dialed: &str) -> Admission {
+        let trust = default_trust(first);
+        Admission {
+            settings: "encryption = 'off'".parse().unwrap(),
+            issuer_trust: Some(IssuerTrust {
+                is_trusting: trust.is_trusting(),
+                networks: trust.networks,
+                has_untrusted_peers: false,
+            }),
+            connection: Some(ConnectionEnds {
+                local: ip(LAN),
+                dialed: ip(dialed),
+            }),
+            ..Admission::default()
+        }
+    }
+
+    fn need(admission: &Admission) -> Result<Option<TunnelNeed>, Problem> {
+        admission.tunnel_need(&default_trust(LAN), &[ip(LAN), ip("2001:db8:2::2")])
+    }
+
+    #[test]
+    fn private_host_needs_tunnels_only_for_an_untrusted_path_or_node() {
+        let mut lan = admission(LAN_ISSUER, LAN_ISSUER);
+        assert_eq!(need(&lan), Ok(None));
+        lan.issuer_trust.as_mut().unwrap().has_untrusted_peers = true;
+        assert_eq!(need(&lan), Ok(Some(TunnelNeed::OtherNode)));
+        for other in [
+            admission(SERVER, SERVER),
+            admission(LAN_ISSUER, SERVER),
+            admission(LAN_ISSUER, "2001:db8:1::1"),
+        ] {
+            assert!(matches!(need(&other), Ok(Some(TunnelNeed::Issuer(_)))));
+        }
+    }
+
+    #[test]
+    fn lists_that_disagree_about_the_pair_are_refused() {
+        let lan = admission(LAN_ISSUER, LAN_ISSUER);
+        let problem = lan.tunnel_need(&Trust::everywhere(), &[ip(SERVER)]);
+        assert!(problem.unwrap_err().cause.contains("no path"));
+        assert_eq!(lan.tunnel_need(&Trust::everywhere(), &[ip(LAN)]), Ok(None));
+    }
+
+    #[test]
+    fn issuer_of_the_previous_release_must_encrypt_an_untrusted_path() {
+        let previous = |address, level: &str| Admission {
+            issuer_trust: None,
+            settings: toml::Table::from_iter([("encryption".into(), level.into())]),
+            ..admission(address, address)
+        };
+        assert_eq!(need(&previous(LAN_ISSUER, "off")), Ok(None));
+        assert!(need(&previous(SERVER, "off")).is_err());
+        assert!(matches!(
+            need(&previous(LAN_ISSUER, "preferred")),
+            Ok(Some(TunnelNeed::Issuer(_)))
+        ));
+    }
+
+    #[test]
+    fn host_of_the_previous_release_encrypts_where_it_must() {
+        for (issuer, host, level) in [
+            (LAN_ISSUER, LAN, EncryptionLevel::Off),
+            (LAN_ISSUER, SERVER, EncryptionLevel::Preferred),
+            (SERVER, LAN, EncryptionLevel::Preferred),
+        ] {
+            let mut reply = admission(issuer, issuer);
+            let needs_tunnel = reply.adapt_to_previous_release([ip(issuer), ip(host)]);
+            assert_eq!(needs_tunnel, level == EncryptionLevel::Preferred);
+            assert_eq!(EncryptionLevel::in_settings(&reply.settings), Some(level));
+        }
+    }
+}
