@@ -13,9 +13,11 @@ mod ufw;
 
 use cli_common::output::{Failure, Result, print};
 use diagnosis::api;
-use diagnosis::firewall::{openings, vpn_interfaces};
+use diagnosis::firewall::{Opening, openings, vpn_interfaces};
 use netlink::Handle;
 use node_api::config::Config;
+
+use crate::VERSION;
 
 /// A callback that gets the firewall's name and a description of each new rule.
 type Report<'a> = &'a dyn Fn(&str, &str) -> Result<()>;
@@ -31,15 +33,31 @@ pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> 
     // Only a running daemon knows the node's CIDRs and its peers.
     let status = api::status(config).await.ok();
     let vpn = vpn_interfaces(&mut Handle::new()?, config, status.as_ref())?;
+    let is_current = status.as_ref().is_none_or(|it| it.version == VERSION);
     let own_cidrs = status.map(|status| status.pod_cidrs).unwrap_or_default();
     let needed = openings(config);
+    let retired = retired_port(config, &needed).filter(|_| is_current);
     let remedy = |error: Failure| {
         Failure::new(format!(
             "{error}: fix that, or open the ports yourself and use --no-firewall"
         ))
     };
     ufw::open(&needed, vpn.as_deref(), report).map_err(remedy)?;
-    firewalld::open(config, &needed, &own_cidrs, vpn.as_deref(), report).map_err(remedy)
+    firewalld::open(config, &needed, &own_cidrs, vpn.as_deref(), report).map_err(remedy)?;
+    if let Some(port) = retired {
+        ufw::close_udp_port(port).map_err(remedy)?;
+        firewalld::close_udp_port(port).map_err(remedy)?;
+    }
+    Ok(())
+}
+
+/// The UDP port after `wireguard_port`, which only a daemon of the previous release uses.
+fn retired_port(config: &Config, needed: &[Opening]) -> Option<u16> {
+    let port = config.wireguard_port.checked_add(1)?;
+    let is_needed = needed
+        .iter()
+        .any(|opening| matches!(opening, Opening::Ports { ports, .. } if ports.contains(&port)));
+    (!is_needed).then_some(port)
 }
 
 /// Whether a configuration change requires different rules.
@@ -72,7 +90,12 @@ pub fn close(config: &Config) -> Result<Vec<String>> {
     if had_ufw_rules {
         closed.push("the rules in ufw".to_owned());
     }
-    let had_firewalld_rules = firewalld::close(&openings(config))?;
+    // The node may have had tunnels when the rules were written.
+    let with_tunnels = Config {
+        has_automatic_tunnels: true,
+        ..config.clone()
+    };
+    let had_firewalld_rules = firewalld::close(&openings(&with_tunnels))?;
     if had_firewalld_rules {
         closed.push("the rules in firewalld".to_owned());
     }

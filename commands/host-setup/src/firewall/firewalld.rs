@@ -81,6 +81,20 @@ pub(super) fn open(
     Ok(())
 }
 
+/// If firewalld runs, removes our rules that open this UDP port.
+pub(super) fn close_udp_port(port: u16) -> Result<()> {
+    let Some(mut firewalld) = Firewalld::connect()? else {
+        return Ok(());
+    };
+    let ending = format!(r#" port="{port}" protocol="udp" accept"#);
+    for (zone, rule) in firewalld.own_rules()? {
+        if rule.ends_with(&ending) {
+            firewalld.remove(&zone, ZoneItem::RichRule, &rule)?;
+        }
+    }
+    Ok(())
+}
+
 /// Whether firewalld runs, and one of our rules opens a port only on a VPN's addresses.
 pub(super) fn has_vpn_rules() -> Result<bool> {
     let Some(mut firewalld) = Firewalld::connect()? else {
