@@ -3,11 +3,13 @@
 //! - `file`: reads or creates the file
 //! - `check`: validates a configuration
 //! - `change`: `set` and `unset`; `reload` applies the change, and `advice` and `effects` explain it
+//! - `encryption`: what `change` checks and explains about WireGuard
 
 mod advice;
 mod change;
 mod check;
 mod effects;
+mod encryption;
 mod file;
 mod reload;
 

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use lab::probe::ping;
 use lab::systemd::Machine;
-use lab::{Fabric, Result, wait};
+use lab::{Fabric, Result, Trust, wait};
 
 use super::firewalls::SYSTEM;
 use super::host::{DEB, Host, TIMEOUT};
@@ -14,18 +14,21 @@ pub fn config_set_enables_encryption_behind_ufw() -> Result {
     let fabric = Fabric::new()?;
     let host = |number: u8| {
         fabric.switch(number)?;
-        let machine = Machine::with_system(SYSTEM, &fabric, &format!("n{number}"), number, 11)?;
+        let mut machine = Machine::with_system(SYSTEM, &fabric, &format!("n{number}"), number, 11)?;
+        machine.set_trust(Trust::AsConfigured)?;
         machine.sh("rm -f /usr/sbin/dockerd; ufw --force enable")?;
         Host::new(machine, DEB)
     };
     let hosts = [host(1)?, host(2)?];
-    let token = hosts[0].sh("heddle init >&2; heddle token create")?;
+    let token =
+        hosts[0].sh("heddle init --trusted-network 192.0.0.0/16 >&2; heddle token create")?;
     hosts[1].sh(&format!("heddle join {token}"))?;
     let pods = [hosts[0].add_pod()?, hosts[1].add_pod()?];
-    for command in GUIDE
-        .split('`')
-        .filter(|text| text.starts_with("heddle config set"))
-    {
+    for command in [
+        "heddle config set trusted_networks '[]'",
+        "heddle config set encryption required",
+    ] {
+        ensure!(GUIDE.contains(command), "the guide lacks {command}");
         for host in &hosts {
             let output = host.sh(command)?;
             ensure!(

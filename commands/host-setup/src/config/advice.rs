@@ -1,11 +1,12 @@
 //! What else the operator has to do after a setting has changed.
 
-use node_api::config::{Config, SettingKey};
+use node_api::config::{Config, EncryptionLevel, SettingKey};
 use overlay_daemon::commands::CLUSTER_KEYS;
 
 pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'static str> {
     let name = key.top_level();
-    let is_shared = CLUSTER_KEYS.contains(&name) || matches!(name, "direct_access" | "prefer_ipv4");
+    let is_shared = CLUSTER_KEYS.contains(&name)
+        || matches!(name, "direct_access" | "prefer_ipv4" | "trusted_networks");
     if !is_in_cluster {
         return is_shared.then_some("`heddle join` takes this setting from the cluster instead");
     }
@@ -17,6 +18,10 @@ pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'stati
         "direct_access" if new.direct_access.is_none() => return None,
         "direct_access" => {
             "set the same value on all other hosts, starting with those that run firewalld"
+        }
+        // An empty list is safe on a single host, because its peers follow it.
+        "trusted_networks" if new.encryption_level() == EncryptionLevel::Off => {
+            "set the same value on all other hosts: two nodes have no path while only one of them trusts both of their addresses"
         }
         "prefer_ipv4" => {
             "this applies only to containers that start from now on; set the same value on all other hosts that have IPv4"

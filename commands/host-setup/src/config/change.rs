@@ -9,7 +9,7 @@ use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::api;
 use itertools::Itertools;
-use node_api::config::{Config, ConfigText, SettingKey};
+use node_api::config::{Config, ConfigText, Encryption, EncryptionLevel, SettingKey};
 use node_api::host::identity::StoredIdentity;
 use node_api::ports;
 use node_api::status::About;
@@ -20,9 +20,10 @@ use toml::Table;
 use super::check::check_files;
 use super::file::check_not_kubernetes;
 use super::reload::RunningDaemon;
-use super::{advice, effects};
+use super::{advice, effects, encryption};
 use crate::firewall;
 use crate::settings::{Settings, UNIT_CONFIG};
+use crate::tunnels::{self, ENCRYPTION, TRUSTED_NETWORKS};
 
 /// A setting with its new value as entered; `None` removes the setting.
 pub type Edit = (SettingKey, Option<String>);
@@ -56,19 +57,28 @@ impl Change {
         }
         let text = self.edit(&old_text)?;
         self.check_not_overridden(settings)?;
-        let new = text
+        let mut new = text
             .load_with_placeholders(settings, host_addresses)
             .map_err(Failure::configuration)?;
         new.check_mistakes().map_err(Failure::configuration)?;
         let warnings = check_files(&new)?;
         // The old file may be invalid, and this change may be the fix.
-        let old = settings.load().ok();
+        let mut old = settings.load().ok();
         let current = old.as_ref().unwrap_or(&new);
         let daemon = RunningDaemon::find(settings, current, &text).await?;
         let is_of_this_node = daemon.is_some()
             || (old_text.names_cluster() && is_node_file(&settings.config, current));
         if is_of_this_node && !self.options.force {
             check_safe_to_apply(daemon.as_ref(), old.as_ref(), &new)?;
+            if let Some(old) = &old {
+                encryption::check_change(old, &new).await?;
+            }
+        }
+        if is_of_this_node {
+            for config in old.iter_mut().chain([&mut new]) {
+                // Without an uplink, the firewall follows the marker and the settings alone.
+                let _ = tunnels::anticipate(config);
+            }
         }
 
         let is_edited = text.reveal() != old_text.reveal();
@@ -97,6 +107,9 @@ impl Change {
 
         self.print_values(&new, is_edited)?;
         print(state)?;
+        if let Some(level) = self.former_encryption() {
+            print(&format!("note: {}", encryption::meaning(level, &new)))?;
+        }
         if is_edited {
             self.print_advice(&new, &text)?;
         }
@@ -116,8 +129,17 @@ impl Change {
         self.edits.iter().map(|(key, _)| key)
     }
 
+    fn former_encryption(&self) -> Option<EncryptionLevel> {
+        let mut edits = self.edits.iter();
+        edits.find_map(|(key, value)| encryption::former_value(key, value.as_deref()))
+    }
+
     fn edit(&self, old: &ConfigText) -> Result<ConfigText> {
         let mut text = old.clone();
+        // A list in the file would take precedence.
+        if self.former_encryption() == Some(EncryptionLevel::Preferred) {
+            text.unset(TRUSTED_NETWORKS)?;
+        }
         for (key, value) in &self.edits {
             let edited = match value {
                 Some(value) => text.assign(key, value),
@@ -169,7 +191,14 @@ impl Change {
 
     /// Returns a line that says whether the daemon's settings have the new values.
     fn compare(&self, new: &Config, applied: &Table) -> Result<&'static str> {
-        let wanted = Table::try_from(new)?;
+        let mut wanted = Table::try_from(new)?;
+        // A daemon of the previous release reports "auto" in its own words.
+        let level = new.encryption_level();
+        if new.encryption == Encryption::Auto
+            && EncryptionLevel::in_settings(applied) == Some(level)
+        {
+            wanted.insert(ENCRYPTION.into(), level.word().into());
+        }
         if self
             .keys()
             .all(|key| key.find(&wanted) == key.find(applied))

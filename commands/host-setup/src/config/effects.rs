@@ -1,7 +1,7 @@
 //! Warnings for changes whose effect is easy to miss. `heddle init` and `heddle join` write several
 //! settings whose built-in default is more open, or turns a feature off.
 
-use node_api::config::{Config, Encryption, MembershipKind, SettingKey};
+use node_api::config::{Config, EncryptionLevel, MembershipKind, SettingKey};
 
 const OPEN_TO_ALL: &str =
     "any machine with a route can now reach all ports of this host's containers";
@@ -9,10 +9,16 @@ const OPEN_TO_ALL: &str =
 /// What changes because `key` was removed from the file. `old` is `None` if the file was invalid.
 pub fn of_removal(key: &SettingKey, old: Option<&Config>, new: &Config) -> Option<String> {
     let value = |config: &Config| key.find(&toml::Table::try_from(config).ok()?).cloned();
-    if old.is_some_and(|old| value(old) == value(new)) {
+    let is_unchanged = |old: &Config| match key.top_level() {
+        // "preferred" is read as "auto".
+        "encryption" => old.encryption_level() == new.encryption_level(),
+        _ => value(old) == value(new),
+    };
+    if old.is_some_and(is_unchanged) {
         return None;
     }
     let has_kubernetes = new.membership == MembershipKind::Kubernetes;
+    let is_trusting = new.encryption_level() == EncryptionLevel::Off;
     let effect = match key.top_level() {
         "direct_access" if new.is_routed() => {
             return Some(format!(
@@ -24,8 +30,11 @@ pub fn of_removal(key: &SettingKey, old: Option<&Config>, new: &Config) -> Optio
                 "{OPEN_TO_ALL}; to allow only published ports, run `heddle config set direct_access '[]'`"
             ));
         }
-        "encryption" => "this host no longer encrypts traffic to other nodes",
-        "underlay" if new.encryption != Encryption::Required => {
+        "encryption" if is_trusting => "this host does not encrypt traffic within trusted networks",
+        "trusted_networks" if is_trusting => {
+            "this host trusts only the default networks: the private ranges, and a VPN's"
+        }
+        "underlay" if is_trusting => {
             "the daemon now chooses the interface; if it was a VPN, container traffic can leave that VPN unencrypted"
         }
         "public_address" => "other nodes now look for this host at its local address",
@@ -60,7 +69,7 @@ pub fn of_routing(old: &Config, new: &Config) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use node_api::config::Routing;
+    use node_api::config::{Encryption, Routing};
 
     use super::*;
 

@@ -1,0 +1,57 @@
+//! The part of `heddle config set` that concerns encryption: the former values of the setting, and
+//! changes that need WireGuard.
+
+use cli_common::output::{Failure, Result};
+use diagnosis::api;
+use netlink::Handle;
+use node_api::Problem;
+use node_api::config::{Config, EncryptionLevel, SettingKey};
+use node_api::status::Status;
+use overlay_daemon::inspect;
+
+use crate::tunnels::{self, ENCRYPTION};
+
+/// The level that an edit selects by a former value, which is `"off"` or `"preferred"`.
+pub fn former_value(key: &SettingKey, typed: Option<&str>) -> Option<EncryptionLevel> {
+    let word = typed?.trim().trim_matches(['"', '\'']);
+    [EncryptionLevel::Off, EncryptionLevel::Preferred]
+        .into_iter()
+        .find(|level| key.top_level() == ENCRYPTION && level.word() == word)
+}
+
+/// What a former value means in the resulting configuration.
+pub fn meaning(level: EncryptionLevel, new: &Config) -> String {
+    let effect = match (level, new.encryption_level()) {
+        (_, EncryptionLevel::Preferred) => {
+            "with an empty \"trusted_networks\": all traffic between nodes is encrypted"
+        }
+        (EncryptionLevel::Preferred, _) => {
+            "with an empty \"trusted_networks\", but the list that you have given overrides that"
+        }
+        _ => "here: traffic between nodes is still encrypted outside \"trusted_networks\"",
+    };
+    format!("\"{}\" means \"auto\" {effect}", level.word())
+}
+
+/// Fails if the change makes this node need WireGuard, which it cannot start. A node that is in
+/// that state already may be changed.
+pub async fn check_change(old: &Config, new: &Config) -> Result<()> {
+    // Without a daemon, only this node's own address can be checked.
+    let status = api::status(old).await.ok();
+    let check = |config: &Config| -> std::result::Result<(), Problem> {
+        // The daemon reports a missing uplink.
+        let Ok(uplink) = inspect::uplink(&mut Handle::new()?, config) else {
+            return Ok(());
+        };
+        let trust = tunnels::trust(config, &uplink);
+        let addresses = status.iter().flat_map(Status::peer_addresses);
+        match trust.cause_among(&uplink.endpoints, addresses) {
+            Some(cause) => tunnels::check_possible(config, &trust, cause, tunnels::TRUST_IN_FILE),
+            None => Ok(()),
+        }
+    };
+    match check(new) {
+        Err(problem) if check(old).is_ok() => Err(Failure::configuration(problem)),
+        _ => Ok(()),
+    }
+}
