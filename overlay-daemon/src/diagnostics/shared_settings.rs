@@ -1,5 +1,6 @@
 //! The settings that should be the same on all nodes, for `heddle cluster status` to compare.
 
+use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::{Config, Encryption, MembershipKind, Routing};
 use node_api::status::{SharedSettings, UNSET};
@@ -12,7 +13,7 @@ use crate::core::settings_table;
 /// The ranges, the keys, and the gossip and probe ports are omitted, because nodes that disagree on
 /// them can't talk to each other anyway.
 pub(super) fn of(config: &Config) -> SharedSettings {
-    let mut keys = vec!["encryption", "multicast", "names"];
+    let mut keys = vec!["multicast", "names"];
     if config.has_tunnels() {
         keys.push("wireguard_port");
     }
@@ -40,13 +41,21 @@ pub(super) fn of(config: &Config) -> SharedSettings {
         };
         settings.insert(key.to_owned(), text);
     }
-    settings.insert("direct_access".to_owned(), direct_access(config));
+    let level = config.encryption_level();
+    settings.insert("encryption".to_owned(), level.word().to_owned());
+    let direct_access = list(config.direct_access.as_deref());
+    settings.insert("direct_access".to_owned(), direct_access);
+    // Not the default list, which rightly differs between hosts inside and outside a VPN.
+    if config.encryption == Encryption::Auto {
+        let trusted = list(config.trusted_networks.as_deref());
+        settings.insert("trusted_networks".to_owned(), trusted);
+    }
     settings
 }
 
-/// Formats the list in `heddle config set` syntax, sorted so that order doesn't affect comparisons.
-fn direct_access(config: &Config) -> String {
-    match config.direct_access.as_deref() {
+/// Formats a list in `heddle config set` syntax, sorted so that order doesn't affect comparisons.
+fn list(networks: Option<&[IpNetwork]>) -> String {
+    match networks {
         None => UNSET.to_owned(),
         Some([]) => "[]".to_owned(),
         Some(networks) => networks.iter().sorted().dedup().join(","),
@@ -69,6 +78,16 @@ mod tests {
         let encrypted = of(&config);
         assert_eq!(encrypted["wireguard_port"], "7950");
         assert!(!encrypted.contains_key("routing") && !encrypted.contains_key("vni"));
+    }
+
+    #[test]
+    fn default_encryption_matches_that_of_the_previous_release() {
+        let with_tunnels = of(&Config {
+            has_automatic_tunnels: true,
+            ..Config::default()
+        });
+        assert_eq!(with_tunnels["encryption"], "off");
+        assert_eq!(with_tunnels["trusted_networks"], UNSET);
     }
 
     #[test]

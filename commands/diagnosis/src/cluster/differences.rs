@@ -8,6 +8,7 @@ use super::Node;
 
 /// A reload refuses to change these on a node with peers.
 const FORCED_KEYS: [&str; 3] = ["vni", "vxlan_port", "wireguard_port"];
+const TRUSTED_NETWORKS: &str = "trusted_networks";
 
 /// A setting with more than one value in the cluster.
 #[derive(Debug)]
@@ -17,6 +18,8 @@ pub struct Difference<'a> {
     pub nodes_by_value: BTreeMap<&'a str, Vec<&'a str>>,
     /// The value that all nodes should get.
     pub wanted: &'a str,
+    /// For `encryption`: the command that each node needs before it can get `"required"`.
+    preparations: BTreeMap<&'static str, Vec<&'a str>>,
 }
 
 /// Compares the local node's settings with those that the other nodes report. The local node must
@@ -31,6 +34,7 @@ pub fn differences(nodes: &[Node]) -> Vec<Difference<'_>> {
         for node in nodes {
             let value = node.settings().and_then(|settings| settings.get(key));
             if let Some(value) = value.filter(|value| is_plain(value)) {
+                let value = current_value(key, value);
                 nodes_by_value.entry(value).or_default().push(&node.name);
             }
         }
@@ -38,11 +42,35 @@ pub fn differences(nodes: &[Node]) -> Vec<Difference<'_>> {
             differences.push(Difference {
                 key,
                 wanted: wanted(key, own_value, &nodes_by_value),
+                preparations: preparations(key, nodes),
                 nodes_by_value,
             });
         }
     }
     differences
+}
+
+/// Nodes report `"auto"` in the words of the previous release.
+fn current_value<'a>(key: &str, value: &'a str) -> &'a str {
+    match (key, value) {
+        ("encryption", "off" | "preferred") => "auto",
+        _ => value,
+    }
+}
+
+/// A node must encrypt all of its traffic before it can require that.
+fn preparations<'a>(key: &str, nodes: &'a [Node]) -> BTreeMap<&'static str, Vec<&'a str>> {
+    let mut preparations: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for node in nodes.iter().filter(|_| key == "encryption") {
+        let setting = |key: &str| node.settings()?.get(key).map(String::as_str);
+        let command = match (setting(key), setting(TRUSTED_NETWORKS)) {
+            (Some("off"), Some(_)) => "heddle config set trusted_networks '[]'",
+            (Some("off"), None) => "heddle config set encryption preferred",
+            _ => continue,
+        };
+        preparations.entry(command).or_default().push(&node.name);
+    }
+    preparations
 }
 
 /// Whether a value is safe to put in a command that the operator will paste. Values come from other
@@ -56,13 +84,8 @@ fn is_plain(value: &str) -> bool {
 /// removes `direct_access`.
 fn wanted<'a>(key: &str, own: &'a str, nodes_by_value: &BTreeMap<&'a str, Vec<&str>>) -> &'a str {
     let rank = |(value, nodes): &(&&str, &Vec<&str>)| {
-        let is_encryption = |mode| key == "encryption" && **value == mode;
-        (
-            is_encryption("required"),
-            is_encryption("preferred"),
-            nodes.len(),
-            **value == own,
-        )
+        let is_required = key == "encryption" && **value == "required";
+        (is_required, nodes.len(), **value == own)
     };
     let candidates = nodes_by_value.iter().filter(|(value, _)| **value != UNSET);
     candidates.max_by_key(rank).map_or(own, |(value, _)| *value)
@@ -72,12 +95,12 @@ impl Difference<'_> {
     /// The commands that remove the difference, in order, each with the nodes on which to run it.
     pub fn commands(&self) -> Vec<(Vec<&str>, String)> {
         let mut commands = Vec::new();
-        // A node cannot go from no encryption to required encryption in one step.
-        if self.key == "encryption"
-            && self.wanted == "required"
-            && let Some(nodes) = self.nodes_by_value.get("off")
-        {
-            commands.push((nodes.clone(), self.command("preferred")));
+        // Only the operator knows which networks deserve trust.
+        if self.key == TRUSTED_NETWORKS {
+            return commands;
+        }
+        for (command, nodes) in &self.preparations {
+            commands.push((nodes.clone(), (*command).to_owned()));
         }
         let nodes = self.deviating_nodes();
         if !nodes.is_empty() {
@@ -149,16 +172,11 @@ mod tests {
             advice("encryption", &["preferred", "off", "off", "required"]),
             [
                 "n2 n3: heddle config set encryption preferred",
-                "n2 n3 n1: heddle config set encryption required"
+                "n1 n2 n3: heddle config set encryption required"
             ]
         );
-        assert_eq!(
-            advice(
-                "encryption",
-                &["off", "off", "off", "preferred", "preferred"]
-            ),
-            ["n1 n2 n3: heddle config set encryption preferred"]
-        );
+        assert!(advice("encryption", &["off", "preferred"]).is_empty());
+        assert!(advice("trusted_networks", &["[]", "0.0.0.0/0", "0.0.0.0/0"]).is_empty());
         assert_eq!(
             advice("direct_access", &[UNSET, UNSET, "[]"]),
             ["n1 n2: heddle config set direct_access '[]'"]
