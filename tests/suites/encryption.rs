@@ -3,6 +3,7 @@
 pub mod changes;
 mod faults;
 mod kubernetes;
+mod nodes;
 mod restarts;
 pub mod rotation;
 mod services;
@@ -32,6 +33,9 @@ pub fn cases() -> Vec<Case> {
         traffic::ipv6_underlay_carries_encrypted_packets,
         outsiders_reach_only_published_ports: [Need::Program("iptables")],
         services::services_are_encrypted,
+        nodes::pods_reach_nodes_through_the_tunnel,
+        nodes::connections_survive_the_end_of_a_direct_path,
+        nodes::connections_survive_the_end_of_vxlan,
         faults::missing_kernel_objects_send_no_clear_packets,
         faults::stopped_daemon_sends_no_clear_packets,
         faults::lost_key_is_replaced,

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use base::Mac;
+use netlink_packet_route::route::RouteAttribute;
 
 use crate::address::{self, Address, LeasedAddress};
 use crate::error::{Error, Result};
@@ -268,7 +269,15 @@ impl Handle {
     /// The route that a packet to `destination` would take; `None` if it is unreachable. Equivalent
     /// to `ip route get ADDRESS`.
     pub fn route_to(&mut self, destination: IpAddr) -> Result<Option<ResolvedRoute>> {
-        let any_link = None;
-        route::read::lookup(&mut self.0, destination, any_link)
+        route::read::lookup(&mut self.0, destination, None)
+    }
+
+    /// Like [`Self::route_to`], for a packet with this mark.
+    pub fn route_for_mark(
+        &mut self,
+        destination: IpAddr,
+        mark: u32,
+    ) -> Result<Option<ResolvedRoute>> {
+        route::read::lookup(&mut self.0, destination, Some(RouteAttribute::Mark(mark)))
     }
 }

@@ -103,6 +103,7 @@ pub const NFT_META_L4PROTO: u32 = libc::NFT_META_L4PROTO as u32;
 pub const NFTA_NAT_TYPE: u16 = 1;
 pub const NFTA_NAT_REG_ADDR_MIN: u16 = 3;
 pub const NFTA_NAT_REG_PROTO_MIN: u16 = 5;
+pub const NF_NAT_RANGE_PROTO_RANDOM_FULLY: u32 = 1 << 4;
 pub const NFT_NAT_DNAT: u32 = libc::NFT_NAT_DNAT as u32;
 
 // The `numgen` expression.

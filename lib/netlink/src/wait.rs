@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use netlink_packet_route::route::RouteAttribute;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -45,7 +46,8 @@ pub(crate) fn until_local_route(
     timeout: Duration,
 ) -> Result<bool> {
     until(socket, IPV6_ROUTE_EVENTS, timeout, |socket| {
-        Ok(lookup(socket, address, Some(index))?.is_some_and(|route| route.local))
+        let on_link = Some(RouteAttribute::Oif(index));
+        Ok(lookup(socket, address, on_link)?.is_some_and(|route| route.local))
     })
 }
 

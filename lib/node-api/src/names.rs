@@ -42,6 +42,13 @@ pub const EGRESS_MARK_MASK: u32 = 0xff00_0000;
 /// An egress address's routing table number is this base plus its slot.
 const EGRESS_TABLES: u32 = 17_600;
 
+/// The packet mark bit for pods' packets to an encrypted peer's own address.
+pub const NODE_MARK: u32 = 0x1000;
+/// The routing table for the packets with [`NODE_MARK`]. No egress address has the slot 0.
+pub const NODE_TABLE: u32 = EGRESS_TABLES;
+/// kube-proxy's packet mark bit for a connection that needs source NAT.
+pub const MASQUERADE_MARK: u32 = 0x4000;
+
 // Bits in the first byte of a MAC address (IEEE 802, clause 8.2).
 const MAC_MULTICAST_BIT: u8 = 0x01;
 const MAC_LOCAL_BIT: u8 = 0x02;

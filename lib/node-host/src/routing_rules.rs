@@ -1,13 +1,17 @@
-//! Finds routing rules that divert packets from the main table, which holds Heddle's routes.
+//! Finds routing rules that divert packets from the main table, which holds Heddle's routes, and
+//! places Heddle's rules for marked packets ahead of them.
 
 use std::{cmp, fmt};
 
 use ipnetwork::IpNetwork;
 use netlink::route::MAIN_TABLE;
-use netlink::{DestinationRule, Handle, Route, RouteFilter};
+use netlink::{DestinationRule, Handle, MarkRule, Route, RouteFilter};
+use node_api::names::PROTOCOL;
 
 /// `RT_TABLE_LOCAL`: the host's own addresses.
 pub const LOCAL_TABLE: u32 = 255;
+/// The priority of our rules for marked packets, unless another program's rule would precede them.
+const PRIORITY: u32 = 176;
 
 /// A rule that precedes the main table, and the route in its table that captures the packets.
 #[derive(Clone, Debug)]
@@ -22,6 +26,46 @@ pub fn list(handle: &mut Handle) -> netlink::Result<Vec<DestinationRule>> {
         Err(error) if error.is_unsupported() => Ok(Vec::new()),
         rules => rules,
     }
+}
+
+/// Picks a priority ahead of all rules that apply to every packet. wg-quick, for example, inserts
+/// its rules before any existing ones.
+pub fn early_priority(handle: &mut Handle) -> netlink::Result<u32> {
+    let earlier = list(handle)?
+        .into_iter()
+        .filter(|rule| rule.protocol != PROTOCOL && rule.table != LOCAL_TABLE)
+        .map(|rule| rule.priority.saturating_sub(1));
+    Ok(earlier.fold(PRIORITY, u32::min))
+}
+
+/// Our rules for marked packets that select one of these tables; none on a kernel without policy
+/// routing.
+pub fn mark_rules(handle: &mut Handle, tables: fn(u32) -> bool) -> netlink::Result<Vec<MarkRule>> {
+    let mut rules = match handle.mark_rules() {
+        Err(error) if error.is_unsupported() => Vec::new(),
+        rules => rules?,
+    };
+    rules.retain(|rule| rule.protocol == PROTOCOL && tables(rule.table));
+    Ok(rules)
+}
+
+/// Replaces the [`mark_rules`] for these tables. Returns the number of changes.
+pub fn replace_mark_rules(
+    handle: &mut Handle,
+    wanted: &[MarkRule],
+    tables: fn(u32) -> bool,
+) -> netlink::Result<usize> {
+    let found = mark_rules(handle, tables)?;
+    let missing = wanted.iter().filter(|rule| !found.contains(rule));
+    let stale = found.iter().filter(|rule| !wanted.contains(rule));
+    // If a rule's priority changes, add the new rule before deleting the old one.
+    let requests: Vec<_> = missing
+        .map(MarkRule::create)
+        .chain(stale.map(MarkRule::delete))
+        .collect();
+    let count = requests.len();
+    handle.execute(requests)?;
+    Ok(count)
 }
 
 /// Finds the rule and route that capture all packets to `network` before any of `rules` selects the

@@ -190,6 +190,7 @@ fn missing_routes(
         let route = || Route {
             nexthop_id: Some(wanted.nexthop),
             mtu: wanted.mtu,
+            table: wanted.table,
             protocol: Some(PROTOCOL),
             ..Route::to(*dst)
         };

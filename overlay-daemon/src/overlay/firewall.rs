@@ -3,7 +3,8 @@
 //! - `sources`, `direct_access`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
 //! - `detoured`: an exception to the `uplink_source` guard
 //! - `drops`: counts, logs and drops the packets that a guard rejects
-//! - `masquerade`: source NAT
+//! - `masquerade`, `fixed_source`: source NAT
+//! - `to_nodes`: selects the tunnel for pods' packets to encrypted peers
 //! - `vpn_only`: keeps the traffic between nodes inside a VPN
 //! - `tailscale`: keeps Tailscale's tunnel out of the overlay that runs over it
 //!
@@ -21,6 +22,7 @@
 mod detoured;
 mod direct_access;
 mod drops;
+mod fixed_source;
 pub mod forward;
 pub mod limits;
 mod masquerade;
@@ -28,6 +30,7 @@ pub mod overlay_ports;
 mod rules;
 mod sources;
 mod tailscale;
+mod to_nodes;
 pub mod vpn_only;
 pub(super) mod writer;
 
@@ -36,9 +39,10 @@ use std::net::IpAddr;
 
 use gossip::transit;
 use ipnetwork::IpNetwork;
+use itertools::Itertools;
 use netlink::nft::{Chain, Element, Expr, Handle, Hook, IpFamily, Key, Op, Transaction, Type};
 use node_api::channel::Kind;
-use node_api::config::{Config, Encryption};
+use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::names::MULTICAST_VNI_BIT;
 use node_api::{Guard, Node, contains};
 use node_host::tables::TABLE;
@@ -102,8 +106,8 @@ pub struct Firewall {
     ports: Vec<u16>,
     /// The one of `ports` that WireGuard uses on the underlay.
     tunnel_port: Option<u16>,
-    /// The underlay address at which most VXLAN packets arrive.
-    endpoint: Option<IpAddr>,
+    /// See [`Underlay::endpoints`].
+    endpoints: Vec<IpAddr>,
     bridge: String,
     uplink: String,
     confinement: Option<Confinement>,
@@ -118,16 +122,20 @@ pub struct Firewall {
     has_relays: bool,
     has_forward_rules: bool,
     has_services: bool,
+    /// Whether kube-proxy or the Services table may mark connections for source NAT.
+    may_have_service_proxy: bool,
     has_egress: bool,
     disabled_guards: Vec<Guard>,
     /// The nflog group for the packets that guards drop.
     log_group: u16,
-    /// A hash of the rules. Tables that differ only in `peers` and `detoured` have the same id.
+    /// A hash of the rules. Tables that differ only in the fields below have the same id.
     rules_id: String,
     /// The underlay addresses of the plain peers.
     peers: BTreeSet<IpAddr>,
     /// Pod CIDRs of peers that may use a direct path although this node does not, or should not.
     pub(super) detoured: BTreeSet<IpNetwork>,
+    /// The peers' underlay addresses that pods reach through the tunnel.
+    pub(super) encrypted_nodes: BTreeSet<IpAddr>,
 }
 
 impl Firewall {
@@ -144,7 +152,7 @@ impl Firewall {
                 && !underlay.trust.is_trusting()
                 && !has_foreign_pods,
             local_vxlan_port: underlay.vxlan_port,
-            endpoint: underlay.endpoints.first().copied(),
+            endpoints: underlay.endpoints.clone(),
             confinement: underlay.confinement.clone(),
             is_over_tailscale: underlay.vpn.as_ref().is_some_and(Vpn::is_tailscale),
             ..Self::configured(own, &underlay.name, config)
@@ -195,6 +203,7 @@ impl Firewall {
             has_relays: config.relayed_port().is_some(),
             has_forward_rules: config.forward_rules,
             has_services: config.services,
+            may_have_service_proxy: config.membership == MembershipKind::Kubernetes,
             has_egress: config.has_egress(),
             disabled_guards: config.disabled_guards.clone(),
             log_group: config.flow_log_group,
@@ -236,6 +245,9 @@ impl Firewall {
         let rules = self.rules(extras);
         self.add_limit_sets(transaction);
         detoured::add(transaction, &self.detoured);
+        if self.tunnel_port.is_some() {
+            to_nodes::add_sets(transaction, &self.encrypted_nodes);
+        }
         if extras >= Extras::Log {
             log_limit::add_sets(transaction);
             transaction.add_regular_chain(log_limit::CHAIN);
@@ -257,6 +269,10 @@ impl Firewall {
                 transaction.add_chain(&Chain { name, hook });
             }
         }
+        let optional = fixed_source::CHAINS.into_iter().chain(to_nodes::CHAINS);
+        for (name, hook) in optional.filter(|(name, _)| has_rules(name)) {
+            transaction.add_chain(&Chain { name, hook });
+        }
         for (set, elements) in peer_elements(peers.iter()) {
             transaction.add_elements(set, &elements);
         }
@@ -277,6 +293,8 @@ impl Firewall {
         self.add_port_guard(&mut rules);
         self.add_access_guard(&mut rules);
         self.add_source_nat(&mut rules);
+        self.add_fixed_source(&mut rules);
+        self.add_node_marks(&mut rules);
         self.add_vpn_only(&mut rules);
         self.add_tailscale_rules(&mut rules);
         rules.into_list()
@@ -310,6 +328,19 @@ impl Firewall {
         } else {
             &self.cluster_cidrs
         }
+    }
+
+    /// The families in which this node has a pod CIDR.
+    fn pod_families(&self) -> impl Iterator<Item = IpFamily> {
+        self.pod_cidrs
+            .iter()
+            .map(|cidr| IpFamily::of(cidr.ip()))
+            .dedup()
+    }
+
+    fn pod_cidrs_of(&self, family: IpFamily) -> impl Iterator<Item = IpNetwork> {
+        let cidrs = self.pod_cidrs.iter().copied();
+        cidrs.filter(move |cidr| IpFamily::of(cidr.ip()) == family)
     }
 
     /// Matches packets to a transit address, or returns `None` if there are no relays. The table in

@@ -13,6 +13,7 @@
 
 mod affected;
 mod incremental;
+mod node_addresses;
 mod peers;
 mod protection;
 
@@ -51,7 +52,8 @@ pub struct Desired {
     pub tunnel_peers: BTreeMap<String, TunnelPeer>,
     /// The pod CIDRs of the peers that need encryption, by name.
     pub untrusted_subnets: BTreeMap<String, BTreeSet<IpNetwork>>,
-    /// Routes by destination: the pod CIDRs of peers, and transit addresses.
+    /// Routes by destination: the pod CIDRs of peers, transit addresses, and the addresses of
+    /// encrypted peers.
     pub routes: BTreeMap<IpNetwork, PeerRoute>,
     /// Whether to append our routes, so that existing routes through `previous_devices` take
     /// precedence.
@@ -103,6 +105,18 @@ pub struct PeerRoute {
     pub nexthop: u32,
     /// The route's MTU in bytes, if it is lower than the outgoing interface's.
     pub mtu: Option<u32>,
+    /// `None` for the main table.
+    pub table: Option<u32>,
+}
+
+impl PeerRoute {
+    fn new(nexthop: u32, mtu: Option<u32>) -> Self {
+        Self {
+            nexthop,
+            mtu,
+            table: None,
+        }
+    }
 }
 
 /// Computes the desired state for `view` on the node `own`. Other nodes with the name of this node
@@ -260,6 +274,8 @@ impl Desired {
         if let Some(mut tunnel_peer) = tunnel_peer {
             // WireGuard accepts the peer's packets even while our routes don't use it.
             tunnel_peer.pod_cidrs = subnets;
+            tunnel_peer.addresses = node_addresses::of(peer, &tunnel_peer, underlay);
+            self.add_node_routes(&tunnel_peer.addresses, &paths);
             tunnel_peer.needs_encryption = protection.cause.is_some();
             // The MTU of a relayed peer says nothing about its direct path.
             let mtu = if tunnel_peer.device == TunnelDevice::Direct {
@@ -305,7 +321,7 @@ impl Desired {
         let mtu = measured_mtu
             .filter(|measured| *measured < planned_mtu)
             .or(route_mtu);
-        self.routes.insert(cidr, PeerRoute { nexthop: id, mtu });
+        self.routes.insert(cidr, PeerRoute::new(id, mtu));
         paths.paths.push((cidr, ways.path(cidr, nexthop)));
         paths.mtu = Some(
             paths
@@ -398,7 +414,7 @@ impl Desired {
         };
         let id = self.add_nexthop(&node.name, "transit", nexthop);
         for range in &peer.transit_ips {
-            self.routes.insert(*range, PeerRoute { nexthop: id, mtu });
+            self.routes.insert(*range, PeerRoute::new(id, mtu));
         }
     }
 

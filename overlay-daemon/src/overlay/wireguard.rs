@@ -14,6 +14,7 @@ pub mod handovers;
 pub(super) mod ingress_record;
 mod key_survey;
 pub mod keys;
+pub(super) mod node_routes;
 mod rotation;
 mod silent_peers;
 pub mod state;
@@ -123,5 +124,7 @@ async fn rotate_key(
 pub(super) fn cleanup(cleanup: &mut Cleanup) {
     let devices = Handle::new().and_then(|mut handle| devices::delete_all(&mut handle));
     cleanup.record("WireGuard devices", devices);
+    let rules = Handle::new().and_then(|mut handle| node_routes::delete_rules(&mut handle));
+    cleanup.record("routing rules for encrypted nodes", rules);
     cleanup.record("barriers for unencrypted packets", fail_closed::remove());
 }

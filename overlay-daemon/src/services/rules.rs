@@ -16,7 +16,7 @@ use netlink::nft::KeyPart::{
     Protocol, Random, Source,
 };
 use netlink::nft::{Chain, Concatenation, Expr, Hook, IpFamily, Op, Transaction};
-use node_api::names::TRANSLATED_MARK;
+use node_api::names::{MASQUERADE_MARK, TRANSLATED_MARK};
 use services::{Compiler, Group, MAX_ENDPOINTS, Parameter};
 
 use super::sets::Set;
@@ -37,6 +37,8 @@ const TRANSLATED: &str = "translated";
 const AFFINITY: &str = "affinity";
 const MASQUERADE: &str = "source-nat";
 const SPECIAL_MASQUERADE: &str = "special-source-nat";
+const NEW_SOURCE: &str = "new-source";
+const MARKED: &str = "marked";
 const LOCAL_POD: &str = "local-pod";
 const INPUT: &str = "input";
 const FORWARD: &str = "forward";
@@ -48,7 +50,7 @@ const ENTRIES: [(&str, Hook); 2] = [
     ("output", Hook::DNAT_OUTPUT.shifted(-5)),
 ];
 /// The chains that [`Layout::rewrite`] fills.
-const CHAINS: [(&str, Option<Hook>); 15] = [
+const CHAINS: [(&str, Option<Hook>); 17] = [
     (SERVICES, None),
     (FRONTEND, None),
     (SPECIAL, None),
@@ -61,7 +63,10 @@ const CHAINS: [(&str, Option<Hook>); 15] = [
     (MASQUERADE, None),
     (SPECIAL_MASQUERADE, None),
     (LOCAL_POD, None),
-    (TRANSLATED, Some(Hook::EARLY_SNAT_POSTROUTING)),
+    (NEW_SOURCE, None),
+    // The overlay's chain for marked connections runs between these two.
+    (TRANSLATED, Some(Hook::EARLY_SNAT_POSTROUTING.shifted(-2))),
+    (MARKED, Some(Hook::EARLY_SNAT_POSTROUTING)),
     (INPUT, Some(Hook::FIRST_SNAT_INPUT)),
     // Before the iptables FORWARD chain.
     (FORWARD, Some(Hook::FORWARD.shifted(-5))),
@@ -121,7 +126,11 @@ impl Layout {
 
     /// Replaces a previous layout's rules with this layout's.
     pub fn rewrite(&self, transaction: &mut Transaction) {
-        for (name, _) in CHAINS {
+        // The previous release has fewer chains, and another priority for this one, which the kernel
+        // cannot change in place.
+        transaction.delete_chain(TRANSLATED);
+        for (name, hook) in CHAINS {
+            transaction.add_chain(&Chain { name, hook });
             transaction.flush_chain(name);
         }
         self.add_rules(transaction);
@@ -201,7 +210,7 @@ impl Layout {
     }
 
     /// The rules for the first packet after translation, which record affinities and masquerade.
-    /// They need no mark, because they look up the original destination again.
+    /// They recognise a Service by looking up the original destination again.
     fn source_rules(&self) -> Rules {
         let mut rules = Rules::new();
         for (family, protocol) in families_and_protocols() {
@@ -227,7 +236,7 @@ impl Layout {
                 ),
                 (
                     SPECIAL_MASQUERADE,
-                    is_in(Set::Masqueraded).then(Expr::masquerade_randomly()),
+                    is_in(Set::Masqueraded).then(Expr::goto(NEW_SOURCE)),
                 ),
             ]);
             rules.extend(self.affinity_rules(family, &protocol));
@@ -244,7 +253,7 @@ impl Layout {
             rules.extend([(MASQUERADE, rule.clone()), (SPECIAL_MASQUERADE, rule)]);
         }
         for inside in self.inside_clients() {
-            rules.push((SPECIAL_MASQUERADE, inside.then(Expr::masquerade_randomly())));
+            rules.push((SPECIAL_MASQUERADE, inside.then(Expr::goto(NEW_SOURCE))));
         }
         for (family, protocol) in families_and_protocols() {
             // The remaining clients are outside the cluster, and keep their address with the policy
@@ -252,9 +261,29 @@ impl Layout {
             let is_local = protocol.then(original(family).in_set(&Set::LocalPolicy.name(family)));
             rules.push((SPECIAL_MASQUERADE, is_local.then(Expr::return_from_chain())));
         }
-        rules.extend(
-            [MASQUERADE, SPECIAL_MASQUERADE].map(|chain| (chain, Expr::masquerade_randomly())),
-        );
+        rules.extend([MASQUERADE, SPECIAL_MASQUERADE].map(|chain| (chain, Expr::goto(NEW_SOURCE))));
+        rules.extend(self.new_source_rules());
+        rules
+    }
+
+    /// The rules that masquerade. A connection to another node's pod is only marked, so that the
+    /// overlay can give it a source that outlasts a change of the path. It is masqueraded if the
+    /// overlay does not.
+    fn new_source_rules(&self) -> Rules {
+        let mut rules = Rules::new();
+        for cidr in &self.cluster_cidrs {
+            let to_other_node = Expr::destination(*cidr, Op::Equal)
+                .then(Expr::output_interface(&self.bridge, Op::NotEqual));
+            let mark = Expr::set_mark_bits(MASQUERADE_MARK).then(Expr::accept());
+            rules.push((NEW_SOURCE, to_other_node.then(mark)));
+        }
+        rules.push((NEW_SOURCE, Expr::masquerade_randomly()));
+        let marked = Expr::mark_has_any(MASQUERADE_MARK).then(Expr::ct_status_dnat());
+        let unmark = Expr::replace_mark_bits(MASQUERADE_MARK, 0);
+        rules.push((
+            MARKED,
+            marked.then(unmark).then(Expr::masquerade_randomly()),
+        ));
         rules
     }
 

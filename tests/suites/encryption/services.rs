@@ -8,9 +8,9 @@ use lab::probe::{Capture, TcpEcho, exchange};
 use crate::encryption::{cluster, expect_encrypted};
 
 /// The address of a Service and its node port.
-const SERVICES: [(&str, &str); 2] = [("ip", "10.96.0.10"), ("ip6", "fd96::10")];
-const PORT: u16 = 80;
-const NODE_PORT: u16 = 30080;
+pub(super) const SERVICES: [(&str, &str); 2] = [("ip", "10.96.0.10"), ("ip6", "fd96::10")];
+pub(super) const PORT: u16 = 80;
+pub(super) const NODE_PORT: u16 = 30080;
 
 /// Rules as kube-proxy creates them select a pod on the other switch. Clients are a pod, a node,
 /// and a host outside of the cluster.
@@ -38,7 +38,7 @@ pub fn services_are_encrypted() -> Result {
 }
 
 /// Clients other than pods get the address of the node, so that replies pass it.
-fn rules(family: &str, service: &str, pod: SocketAddr) -> String {
+pub(super) fn rules(family: &str, service: &str, pod: SocketAddr) -> String {
     let pods = match pod {
         SocketAddr::V4(_) => "10.32.0.0/16",
         SocketAddr::V6(_) => "fd32::/48",

@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 
 use foreign_rules::{FilterHook, FirstPacket};
+use netlink::route::MAIN_TABLE;
 use netlink::{Link, ResolvedRoute, Route, RouteFilter, nft};
-use node_api::names::PROTOCOL;
+use node_api::names::{NODE_MARK, NODE_TABLE, PROTOCOL, TUNNELS};
 use node_host::forwarding::disabled_by;
 use node_host::routing_rules;
 
@@ -32,7 +33,7 @@ impl Tracer<'_> {
     /// forwarding.
     pub fn leave_node(&mut self, src: IpAddr, dst: IpAddr) -> Step<NextStep> {
         let workload = self.workload();
-        let Some(resolved) = self.read_route(dst)? else {
+        let Some(mut resolved) = self.read_route(dst)? else {
             return self.end_without_route(dst);
         };
         if resolved.local {
@@ -49,10 +50,16 @@ impl Tracer<'_> {
                 return Step::Continue(NextStep::Arrived);
             }
         }
-        self.require_main_table(dst)?;
+        let mut table = MAIN_TABLE;
+        if let Some(tunnelled) = self.route_to_encrypted_node(dst, &resolved)? {
+            resolved = tunnelled;
+            table = NODE_TABLE;
+        } else {
+            self.require_main_table(dst)?;
+        }
 
         // `resolved` says where the packet goes, but only the table entry says who added the route.
-        let routes = self.route.routes(RouteFilter::MAIN);
+        let routes = self.route.routes(RouteFilter::table(table));
         let routes = self.require("node", "routes", routes)?;
         let route = best_route(&routes, dst);
         let Some(dev) = self.link(resolved.dev).cloned() else {
@@ -87,6 +94,25 @@ impl Tracer<'_> {
             gateway,
             nexthop,
         })))
+    }
+
+    /// The route through the tunnel that replaces `ordinary` if a pod sends to an encrypted peer's
+    /// own address.
+    fn route_to_encrypted_node(
+        &mut self,
+        dst: IpAddr,
+        ordinary: &ResolvedRoute,
+    ) -> Step<Option<ResolvedRoute>> {
+        if self.input.as_ref() != Some(&self.config.bridge) {
+            return Step::Continue(None);
+        }
+        let marked = self.route.route_for_mark(dst, NODE_MARK);
+        let marked = self.require("node", "routes", marked)?;
+        let is_tunnel = |index| {
+            self.link(index)
+                .is_some_and(|link| TUNNELS.contains(&&*link.name))
+        };
+        Step::Continue(marked.filter(|route| route.dev != ordinary.dev && is_tunnel(route.dev)))
     }
 
     /// Ends the trace at the route that rejects packets to `dst`, or else at the missing route.

@@ -71,12 +71,12 @@ fn is_selected(route: &Route, filter: &RouteFilter) -> bool {
     has_table && has_link && has_protocol
 }
 
-/// Looks up the route to `destination`, restricted to the link `dev` if given; `None` if the
-/// destination is unreachable.
+/// Looks up the route to `destination`, with a further `condition` such as a link or a mark;
+/// `None` if the destination is unreachable.
 pub(crate) fn lookup(
     socket: &mut Socket,
     destination: IpAddr,
-    dev: Option<u32>,
+    condition: Option<RouteAttribute>,
 ) -> Result<Option<ResolvedRoute>> {
     let mut message = RouteMessage::default();
     message.header.address_family = destination.into();
@@ -84,7 +84,7 @@ pub(crate) fn lookup(
     message
         .attributes
         .push(RouteAttribute::Destination(destination.into()));
-    message.attributes.extend(dev.map(RouteAttribute::Oif));
+    message.attributes.extend(condition);
     let object = || format!("route to {destination}");
     match socket.get(RTM_GETROUTE, &emit(&message), object, parse_resolved) {
         Ok(route) => Ok(route.flatten()),

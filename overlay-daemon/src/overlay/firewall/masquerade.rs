@@ -1,5 +1,5 @@
-//! Source NAT for packets that leave the cluster, and for the host's own packets that enter the
-//! overlay.
+//! Source NAT for packets that leave the cluster, and for packets that enter the overlay with a
+//! source that the peer would refuse.
 
 use netlink::nft::{Expr, Hook, Op};
 use node_api::names::{DEVICE, TUNNEL};
@@ -13,7 +13,8 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 1] =
 
 impl Firewall {
     pub(super) fn add_source_nat(&self, rules: &mut FirewallRules) {
-        if !self.has_overlay_source && self.masqueraded_cidrs.is_empty() {
+        let has_tunnels = self.tunnel_port.is_some() && !self.pod_cidrs.is_empty();
+        if !self.has_overlay_source && self.masqueraded_cidrs.is_empty() && !has_tunnels {
             return;
         }
         // Most connections are between pods, and no later rule translates them.
@@ -22,7 +23,38 @@ impl Firewall {
             rules.add(SOURCE_NAT, inside, Expr::accept());
         }
         self.add_overlay_source(rules);
+        if has_tunnels {
+            self.add_tunnel_sources(rules);
+        }
         self.add_masquerading(rules);
+    }
+
+    /// Gives the connections that enter the tunnel a source in this node's pod CIDRs, which every
+    /// peer accepts. Other forwarded connections stay as they are, and the peer refuses them: with
+    /// this node's address, they would pass the peer's guards.
+    fn add_tunnel_sources(&self, rules: &mut FirewallRules) {
+        // Nodes use transit addresses to reach each other through relays. The source address of
+        // such a packet identifies the node.
+        if let Some(transit) = self.transit() {
+            rules.add(SOURCE_NAT, transit, Expr::return_from_chain());
+        }
+        let into_tunnel = || Expr::output_interface_prefix(TUNNEL, Op::Equal);
+        for &own in &self.pod_cidrs {
+            let of_pods = Expr::source(own, Op::Equal).then(into_tunnel());
+            rules.add(SOURCE_NAT, of_pods, Expr::accept());
+        }
+        for own in &self.pod_cidrs {
+            let admitted = self.admitted_networks.iter().flatten();
+            let outsiders = admitted
+                .filter(|network| network.is_ipv4() == own.is_ipv4())
+                .map(|network| Expr::source(*network, Op::Equal));
+            for packets in
+                outsiders.chain([Expr::source_is_local(Op::Equal), Expr::ct_status_dnat()])
+            {
+                let packets = into_tunnel().then(packets);
+                rules.add(SOURCE_NAT, packets, Expr::snat_to(own.network()));
+            }
+        }
     }
 
     /// Rewrites the source of the host's connections to other nodes' pods to the VXLAN device's
@@ -52,20 +84,16 @@ impl Firewall {
         if self.masqueraded_cidrs.is_empty() {
             return;
         }
-        // Don't translate packets to transit addresses, which nodes use to reach each other through
-        // relays. Their source address identifies the node.
-        if let Some(transit) = self.transit() {
-            rules.add(SOURCE_NAT, transit, Expr::return_from_chain());
-        }
-        // Masquerade packets that local processes send from the uplink's address to other nodes'
+        // Translate packets that local processes send from the uplink's address to other nodes'
         // pods. They arrive through VXLAN, so a strict reverse path filter on the peer would drop
-        // them, and WireGuard only accepts sources in the sender's pod CIDRs.
-        for device in [DEVICE, TUNNEL] {
-            for cidr in &self.cluster_cidrs {
-                let hosts = Expr::output_interface_prefix(device, Op::Equal)
+        // them. Unlike masquerading, a constant address outlasts a move to the tunnel.
+        for own in &self.pod_cidrs {
+            let ranges = self.cluster_cidrs.iter();
+            for &range in ranges.filter(|range| range.contains(own.ip())) {
+                let hosts = Expr::output_interface_prefix(DEVICE, Op::Equal)
                     .then(Expr::source_is_local(Op::Equal))
-                    .then(Expr::source(*cidr, Op::NotEqual));
-                rules.add(SOURCE_NAT, hosts, Expr::masquerade());
+                    .then(Expr::source(range, Op::NotEqual));
+                rules.add(SOURCE_NAT, hosts, Expr::snat_to(own.network()));
             }
         }
         // A direct-path probe must keep its pod CIDR source, since its purpose is to check whether

@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::nft::{Expr, Hook, Op};
-use node_api::names::{DEVICE, EGRESS_MARK_MASK, TUNNEL};
+use node_api::names::{DEVICE, EGRESS_MARK_MASK, NODE_MARK, TUNNEL};
 use node_api::{Guard, node_addresses};
 
 use super::rules::FirewallRules;
@@ -183,6 +183,11 @@ impl Firewall {
 
         for peer in to_peers() {
             rules.drop(LEAVING_PORTS, peer, GUARD);
+        }
+        if self.tunnel_port.is_some() {
+            let to_encrypted_peer = Expr::mark_has_any(NODE_MARK)
+                .then(Expr::output_interface_prefix(TUNNEL, Op::Equal));
+            rules.drop(LEAVING_PORTS, to_encrypted_peer, GUARD);
         }
         if self.has_egress {
             // The node that holds the pod's egress address picks the source port.

@@ -17,7 +17,7 @@ use super::overlay_ports::{FROM_PODS, POD_SOURCE_PORTS};
 use super::rules::FirewallRules;
 use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, detoured, to_peers};
 
-const SOURCE_CHECK: &str = "source-check";
+pub(super) const SOURCE_CHECK: &str = "source-check";
 /// Packets that passed the base chain's prefilters and need a closer look.
 const UNUSUAL: &str = "unusual";
 const FROM_UPLINK: &str = "from-uplink";
@@ -53,7 +53,7 @@ impl Firewall {
                 .local_vxlan()
                 .then(Expr::destination_is_remote(Op::NotEqual));
             rules.drop(SOURCE_CHECK, other, Guard::VxlanSource);
-        } else if let Some(own) = self.endpoint {
+        } else if let Some(&own) = self.endpoints.first() {
             // No need to check the VNI: a peer's own datagrams are accepted with any VNI.
             let received = Expr::destination_port(self.vxlan_port)
                 .then(Expr::udp())

@@ -3,6 +3,7 @@
 //!
 //! The *peers* are the underlay addresses from which the table accepts VXLAN packets.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -10,7 +11,7 @@ use ipnetwork::IpNetwork;
 use node_host::tables::TABLE;
 use tracing::{info, warn};
 
-use super::{Extras, Firewall, PEER_SETS, detoured, peer_elements};
+use super::{Extras, Firewall, PEER_SETS, detoured, peer_elements, to_nodes};
 use crate::nft::{ManagedTable, lacks_feature};
 use crate::overlay::stale::StaleObjects;
 
@@ -28,6 +29,7 @@ struct Written {
     rules_id: String,
     peers: BTreeSet<IpAddr>,
     detoured: BTreeSet<IpNetwork>,
+    encrypted_nodes: BTreeSet<IpAddr>,
 }
 
 impl<T: ManagedTable> TableWriter<T> {
@@ -42,6 +44,7 @@ impl<T: ManagedTable> TableWriter<T> {
     /// Writes the differences and returns the number of transactions. The table is only read on the
     /// first call and after drift. If the kernel lacks a module, retries with fewer optional rules.
     pub fn write(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
+        let desired = &*self.with_kept_nodes(desired, stale)?;
         let mut result = self.synchronize(desired, stale);
         let before = self.extras;
         for fewer in [Extras::RateLimits, Extras::Nothing] {
@@ -67,6 +70,7 @@ impl<T: ManagedTable> TableWriter<T> {
         addresses: &BTreeSet<IpAddr>,
         stale: StaleObjects,
     ) -> netlink::Result<usize> {
+        let desired = &*self.with_kept_nodes(desired, stale)?;
         let Some(written) = self.current_peers(desired) else {
             return self.write(desired, stale);
         };
@@ -91,12 +95,31 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(())
     }
 
+    /// Adds the encrypted nodes that the table already has, as long as stale objects are kept.
+    /// Otherwise pods would send unencrypted packets to the nodes that a new daemon has yet to learn.
+    fn with_kept_nodes<'a>(
+        &mut self,
+        desired: &'a Firewall,
+        stale: StaleObjects,
+    ) -> netlink::Result<Cow<'a, Firewall>> {
+        if stale == StaleObjects::Delete || desired.tunnel_port.is_none() {
+            return Ok(Cow::Borrowed(desired));
+        }
+        let kept = match &self.written {
+            Some(written) => written.encrypted_nodes.clone(),
+            None => self.read_addresses(to_nodes::SETS)?,
+        };
+        let mut desired = desired.clone();
+        desired.encrypted_nodes.extend(kept);
+        Ok(Cow::Owned(desired))
+    }
+
     /// Brings the kernel's table up to date. Patches it if it already has the desired rules, and
     /// replaces it otherwise. Returns the number of transactions.
     fn synchronize(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
         let found = match self.current_peers(desired) {
             Some(peers) => peers.clone(),
-            None => self.read_peers()?,
+            None => self.read_addresses(PEER_SETS)?,
         };
         let mut wanted = desired.peers.clone();
         if stale == StaleObjects::Keep {
@@ -136,12 +159,12 @@ impl<T: ManagedTable> TableWriter<T> {
         (written.rules_id == desired.rules_id && self.table.is_intact()).then_some(&written.peers)
     }
 
-    fn read_peers(&mut self) -> netlink::Result<BTreeSet<IpAddr>> {
-        let mut peers = BTreeSet::new();
-        for set in PEER_SETS {
-            peers.extend(self.table.keys(set)?.iter().filter_map(|key| key.address()));
+    fn read_addresses(&mut self, sets: [&str; 2]) -> netlink::Result<BTreeSet<IpAddr>> {
+        let mut addresses = BTreeSet::new();
+        for set in sets {
+            addresses.extend(self.table.keys(set)?.iter().filter_map(|key| key.address()));
         }
-        Ok(peers)
+        Ok(addresses)
     }
 
     /// Checks whether the kernel already has the desired table with these peers, and if so records
@@ -156,8 +179,8 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(is_equal)
     }
 
-    /// Adds and removes peers, and updates the detoured CIDRs. Returns the number of transactions,
-    /// or `None` if the patch failed and the whole table must be rewritten.
+    /// Adds and removes peers, and updates the detoured CIDRs and the encrypted nodes. Returns the
+    /// number of transactions, or `None` if the patch failed and the whole table must be rewritten.
     fn try_patch(
         &mut self,
         desired: &Firewall,
@@ -168,12 +191,20 @@ impl<T: ManagedTable> TableWriter<T> {
             .written
             .as_ref()
             .is_some_and(|written| written.detoured != desired.detoured);
-        if added.is_empty() && removed.is_empty() && !has_new_detours {
+        let old_nodes = self
+            .written
+            .as_ref()
+            .map(|written| &written.encrypted_nodes)
+            .filter(|nodes| **nodes != desired.encrypted_nodes);
+        if added.is_empty() && removed.is_empty() && !has_new_detours && old_nodes.is_none() {
             return Some(0);
         }
         let is_patched = self.table.try_patch(|transaction| {
             if has_new_detours {
                 detoured::replace(transaction, &desired.detoured);
+            }
+            if let Some(old_nodes) = old_nodes {
+                to_nodes::update_sets(transaction, old_nodes, &desired.encrypted_nodes);
             }
             for (set, elements) in peer_elements(removed.iter()) {
                 transaction.delete_elements(set, &elements);
@@ -195,6 +226,7 @@ impl<T: ManagedTable> TableWriter<T> {
             }
             written.peers.extend(added);
             written.detoured.clone_from(&desired.detoured);
+            written.encrypted_nodes.clone_from(&desired.encrypted_nodes);
         }
         Some(1)
     }
@@ -206,6 +238,7 @@ impl<T: ManagedTable> TableWriter<T> {
             rules_id,
             peers,
             detoured: desired.detoured.clone(),
+            encrypted_nodes: desired.encrypted_nodes.clone(),
         });
     }
 }

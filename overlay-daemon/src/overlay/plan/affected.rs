@@ -44,6 +44,9 @@ impl AffectedKeys {
         self.neighbours
             .extend(peer.pod_cidrs.iter().map(IpNetwork::network));
         self.routes.extend(&peer.pod_cidrs);
+        let addresses = peer.endpoints.iter();
+        let encrypted = addresses.filter(|ip| plan.firewall.encrypted_nodes.contains(ip));
+        self.routes.extend(encrypted.map(|ip| IpNetwork::from(*ip)));
         let cidrs = peer.pod_cidrs.iter();
         let routes = cidrs.filter_map(|cidr| plan.routes.get(cidr));
         self.nexthops.extend(routes.map(|route| route.nexthop));

@@ -113,6 +113,7 @@ impl Desired {
         for cidr in &peer.pod_cidrs {
             self.firewall.detoured.remove(cidr);
         }
+        self.remove_node_routes(peer);
         self.tunnel_peers.remove(&peer.name);
         self.untrusted_subnets.remove(&peer.name);
         for device in &mut self.devices {

@@ -5,6 +5,7 @@ use node_api::trust::Trust;
 use super::*;
 
 mod encryption;
+mod node_addresses;
 use crate::overlay::underlay::{ProbeFindings, UplinkRoute};
 
 const V4: [&str; 3] = ["192.0.1.11", "192.0.2.12", "192.0.2.13"];

@@ -120,6 +120,7 @@ impl Encryptor {
             devices::delete_spares(route)?;
         } else {
             devices::delete_all(route)?;
+            super::node_routes::delete_rules(route)?;
         }
         self.may_have_leftovers = false;
         Ok(())

@@ -39,6 +39,8 @@ pub struct TunnelPeer {
     /// The device that carries pod traffic.
     pub device: TunnelDevice,
     pub pod_cidrs: BTreeSet<IpNetwork>,
+    /// The underlay addresses at which pods reach the peer itself through the tunnel.
+    pub addresses: BTreeSet<IpAddr>,
     /// The transit addresses behind the direct tunnel.
     pub transit_ips: BTreeSet<IpNetwork>,
 }
@@ -64,6 +66,7 @@ impl TunnelPeer {
     /// The destinations that a device sends to the peer, and the sources that it accepts from it.
     pub fn allowed_ips(&self, device: TunnelDevice) -> BTreeSet<IpNetwork> {
         let mut allowed = self.pod_cidrs.clone();
+        allowed.extend(self.addresses.iter().copied().map(IpNetwork::from));
         if device == TunnelDevice::Direct {
             allowed.extend(&self.transit_ips);
         }
@@ -105,8 +108,8 @@ fn transit_ips(transit: &Transit, peer: NodeId) -> BTreeSet<IpNetwork> {
 }
 
 impl TunnelState {
-    /// Builds the WireGuard peer for a node, without its pod CIDRs and `needs_encryption`. Returns
-    /// `None` if no device can reach it.
+    /// Builds the WireGuard peer for a node, without its pod CIDRs, addresses and
+    /// `needs_encryption`. Returns `None` if no device can reach it.
     pub fn peer(&self, name: &str, key: PublicKey, address: Option<IpAddr>) -> Option<TunnelPeer> {
         let mut peer = TunnelPeer {
             key,
@@ -115,6 +118,7 @@ impl TunnelState {
             relay: None,
             device: TunnelDevice::Direct,
             pod_cidrs: BTreeSet::new(),
+            addresses: BTreeSet::new(),
             transit_ips: BTreeSet::new(),
         };
         // Transit addresses are IPv6.

@@ -47,6 +47,7 @@ use crate::overlay::stale::StaleObjects;
 use crate::overlay::underlay::Underlay;
 use crate::overlay::wireguard::devices::DesiredTunnels;
 use crate::overlay::wireguard::encryption::Encryptor;
+use crate::overlay::wireguard::node_routes;
 use crate::overlay::wireguard::state::TunnelState;
 use crate::overlay::{ReconcilerInput, RouteCache, routing_rules, sysctls, uplink};
 use crate::system::poll::wait_readable;
@@ -250,7 +251,8 @@ impl KernelHost {
         let ranges = firewall.routed_ranges();
         sysctls::stop_redirects(&self.config, &ranges);
         self.write_forwarding(ranges.clone())?;
-        let count = routing_rules::write(&mut self.route, &ranges)?;
+        let count = routing_rules::write(&mut self.route, &ranges)?
+            + node_routes::write_rules(&mut self.route, &self.config)?;
         self.reporter.count_writes("route", count);
         Ok(())
     }
@@ -512,6 +514,9 @@ impl KernelHost {
                 self.own_cidrs
                     .write(&mut self.route, &input.own.pod_cidrs, &self.config)?;
             self.reporter.count_writes("route", count);
+            // The table drops the packets that it marks while these rules are missing.
+            let count = node_routes::write_rules(&mut self.route, &self.config)?;
+            self.reporter.count_writes("route", count);
         }
         if self.vxlan_indices[0].is_none()
             && standby::yields_to_rival(&mut self.route, desired, &self.config)
@@ -525,6 +530,10 @@ impl KernelHost {
                 .write_peers(firewall, &affected.endpoints, self.stale)?,
             None => self.table.write(firewall, self.stale)?,
         };
+        // A cached path must not keep admitting or sending plain packets that the table refuses.
+        if count > 0 && self.config.has_tunnels() {
+            self.cache.flush();
+        }
         self.reporter.count_writes(NFTABLES, count);
         Ok(())
     }
@@ -604,8 +613,12 @@ impl KernelHost {
             first_result.and(rest_result)
         } else {
             let result = changes::execute(&mut self.route, changes, desired);
-            // A cached path must not stay unencrypted after its peer has moved to WireGuard.
-            if self.config.has_tunnels() && changes.iter().any(moves_traffic) {
+            // A cached path must not stay unencrypted after its peer has moved to WireGuard, or has
+            // lost its path.
+            let deletes_route = changes
+                .iter()
+                .any(|change| matches!(change, Change::DeleteRoute(_)));
+            if deletes_route || self.config.has_tunnels() && changes.iter().any(moves_traffic) {
                 self.cache.flush();
             }
             result

@@ -16,8 +16,8 @@ use super::{
     octets,
 };
 use crate::netfilter::{
-    NFT_PAYLOAD_TRANSPORT_HEADER, NFT_RANGE_EQ, NFT_REG_1, NFTA_DATA_VALUE, NFTA_RANGE_FROM_DATA,
-    NFTA_RANGE_OP, NFTA_RANGE_SREG, NFTA_RANGE_TO_DATA,
+    NF_NAT_RANGE_PROTO_RANDOM_FULLY, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_RANGE_EQ, NFT_REG_1,
+    NFTA_DATA_VALUE, NFTA_RANGE_FROM_DATA, NFTA_RANGE_OP, NFTA_RANGE_SREG, NFTA_RANGE_TO_DATA,
 };
 
 const NFTA_MASQ_FLAGS: u16 = 1;
@@ -109,7 +109,6 @@ impl Expr {
 
     /// `masquerade fully-random`: does not keep the source port.
     pub fn masquerade_randomly() -> Self {
-        const NF_NAT_RANGE_PROTO_RANDOM_FULLY: u32 = 1 << 4;
         Self(vec![encode_step(
             "masq",
             &[(NFTA_MASQ_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY)],

@@ -12,7 +12,7 @@ use super::{
     AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, Op, compare, compare_with,
     encode_step, load_constant, mask, nat, octets,
 };
-use crate::netfilter::{NFT_REG_1, NFTA_NAT_REG_PROTO_MIN};
+use crate::netfilter::{NF_NAT_RANGE_PROTO_RANDOM_FULLY, NFT_REG_1, NFTA_NAT_REG_PROTO_MIN};
 
 impl Expr {
     /// `rt ip nexthop ADDRESS`, or `rt ip6 nexthop`: matches routed packets by their gateway, or by
@@ -59,6 +59,17 @@ impl Expr {
         Self::of_family(family).then(Self(vec![
             AddressField::Source.load(family),
             nat(NFT_NAT_SNAT, family, &[]),
+        ]))
+    }
+
+    /// `snat to ADDRESS fully-random`: does not keep the source port.
+    pub fn snat_randomly_to(address: IpAddr) -> Self {
+        const NFTA_NAT_FLAGS: u16 = 7;
+        let family = IpFamily::of(address);
+        let flags = [(NFTA_NAT_FLAGS, NF_NAT_RANGE_PROTO_RANDOM_FULLY)];
+        Self::of_family(family).then(Self(vec![
+            load_constant(Register::Reg1, octets(address)),
+            nat(NFT_NAT_SNAT, family, &flags),
         ]))
     }
 

@@ -1,0 +1,66 @@
+//! Translates the source of the connections that this node forwards to other nodes' pods, so that
+//! they survive a change of the path.
+//!
+//! The kernel ends a masqueraded connection when its output interface changes (`nf_nat_oif_changed`
+//! in net/netfilter/nf_nat_core.c). These rules choose the address that masquerading would, but as
+//! a constant. Both addresses are valid in the tunnel too.
+
+use base::Protocol;
+use netlink::nft::{Expr, Hook, IpFamily, Op};
+use node_api::names::{DEVICE, MASQUERADE_MARK, TUNNEL};
+
+use super::Firewall;
+use super::rules::FirewallRules;
+
+const FORWARDED: &str = "forwarded";
+const FIXED_SOURCE: &str = "fixed-source";
+/// Runs after the Services table has set the mark, and before kube-proxy masquerades.
+pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [
+    (FIXED_SOURCE, None),
+    (FORWARDED, Some(Hook::EARLY_SNAT_POSTROUTING.shifted(-1))),
+];
+
+impl Firewall {
+    pub(super) fn add_fixed_source(&self, rules: &mut FirewallRules) {
+        let has_tunnels = self.tunnel_port.is_some();
+        if self.pod_cidrs.is_empty() || !(has_tunnels || self.may_have_service_proxy) {
+            return;
+        }
+        let marked = Expr::mark_has_any(MASQUERADE_MARK);
+        rules.add(FORWARDED, marked, Expr::goto(FIXED_SOURCE));
+
+        let to_uplink = || Expr::output_interface(&self.uplink, Op::Equal);
+        // kube-proxy would have removed its mark, which the outer VXLAN packet inherits.
+        let unmark = || Expr::replace_mark_bits(MASQUERADE_MARK, 0);
+        let translate = |address| unmark().then(Expr::snat_randomly_to(address));
+        for own in &self.pod_cidrs {
+            let family = || Expr::of_family(IpFamily::of(own.ip()));
+            for device in [DEVICE, TUNNEL] {
+                let into_overlay = Expr::output_interface_prefix(device, Op::Equal).then(family());
+                rules.add(FIXED_SOURCE, into_overlay, translate(own.network()));
+            }
+        }
+        // The underlay address gets no replies if the direct path falls back to VXLAN. A UDP flow
+        // would never notice, so it stays masqueraded, and gets a new source on each path.
+        let tcp = || Expr::destination_ports(Protocol::Tcp.number(), 0, u16::MAX);
+        for &range in &self.cluster_cidrs {
+            let mut endpoints = self.endpoints.iter();
+            if let Some(&endpoint) = endpoints.find(|ip| ip.is_ipv4() == range.is_ipv4()) {
+                let direct = to_uplink().then(Expr::destination(range, Op::Equal));
+                rules.add(FIXED_SOURCE, direct.then(tcp()), translate(endpoint));
+            }
+        }
+        if !has_tunnels {
+            return;
+        }
+
+        // kube-proxy does not mark a pod's connections, because it expects them on the pod's own
+        // node. But an encrypted peer's pods reach our node ports with their own addresses.
+        let from_tunnel = || Expr::input_interface_prefix(TUNNEL, Op::Equal);
+        let redirected = Expr::ct_status_dnat().then(from_tunnel());
+        rules.add(FORWARDED, redirected, Expr::goto(FIXED_SOURCE));
+        let to_host = from_tunnel().then(to_uplink());
+        let masquerade = unmark().then(Expr::masquerade_randomly());
+        rules.add(FIXED_SOURCE, to_host, masquerade);
+    }
+}

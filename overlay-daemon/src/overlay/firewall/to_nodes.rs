@@ -1,0 +1,104 @@
+//! Marks the pods' packets for an encrypted peer's own address, which
+//! [`node_routes`](crate::overlay::wireguard::node_routes) then sends through the tunnel.
+//!
+//! A route alone would also divert the packets that must stay outside the tunnel: WireGuard's own,
+//! the replies to a peer that has connected to a published port, and connections that were
+//! masqueraded before the pair was encrypted.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use netlink::nft::{Element, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
+use node_api::names::{NODE_MARK, TUNNEL};
+
+use super::Firewall;
+use super::rules::FirewallRules;
+use super::sources::SOURCE_CHECK;
+
+/// The addresses in [`Firewall::encrypted_nodes`].
+pub(super) const SETS: [&str; 2] = ["encrypted4", "encrypted6"];
+
+const LEAVING: &str = "leaving-pods";
+const TO_NODES: &str = "to-nodes";
+const FROM_NODES: &str = "from-nodes";
+const TUNNEL_ONLY: &str = "tunnel-only";
+pub(super) const CHAINS: [(&str, Option<Hook>); 4] = [
+    (TO_NODES, None),
+    (FROM_NODES, None),
+    // After destination NAT, which may select a pod with `hostNetwork` for a Service.
+    (LEAVING, Some(Hook::DNAT_PREROUTING.shifted(10))),
+    (TUNNEL_ONLY, Some(Hook::FORWARD)),
+];
+
+impl Firewall {
+    pub(super) fn add_node_marks(&self, rules: &mut FirewallRules) {
+        if self.tunnel_port.is_none() || self.pod_cidrs.is_empty() {
+            return;
+        }
+        let mark = || Expr::set_mark_bits(NODE_MARK);
+        for &own in &self.pod_cidrs {
+            let family = IpFamily::of(own.ip());
+            let mut ranges = self.pod_ranges().iter().copied();
+            let range = ranges.find(|range| range.contains(own.ip())).unwrap_or(own);
+            let to_node = Expr::may_leave(range)
+                .then(Expr::destination_in_set(family, set_name(family)))
+                .then(Expr::source(own, Op::Equal))
+                .then(Expr::input_interface(&self.bridge, Op::Equal));
+            rules.add(LEAVING, to_node, Expr::goto(TO_NODES));
+            rules.add(SOURCE_CHECK, Expr::may_enter(range), Expr::jump(FROM_NODES));
+        }
+
+        let published = Expr::ct_direction_reply().then(Expr::ct_status_dnat());
+        rules.add(TO_NODES, published, Expr::accept());
+        for family in self.pod_families() {
+            let masqueraded = self
+                .pod_cidrs_of(family)
+                .map(Expr::ct_translated_source_outside)
+                .fold(Expr::ct_status_snat(), Expr::then);
+            rules.add(TO_NODES, masqueraded, Expr::accept());
+
+            // With the mark, a strict reverse path filter, such as firewalld's, finds the tunnel.
+            let from_node = Expr::source_in_set(family, set_name(family))
+                .then(Expr::input_interface_prefix(TUNNEL, Op::Equal));
+            rules.add(FROM_NODES, from_node, mark());
+
+            // Unlike a reject route, this also holds after another program has deleted the routing
+            // rule.
+            let astray = Expr::mark_has_any(NODE_MARK)
+                .then(Expr::output_interface_prefix(TUNNEL, Op::NotEqual))
+                .then(Expr::input_interface(&self.bridge, Op::Equal))
+                .then(Expr::destination_in_set(family, set_name(family)));
+            rules.add(TUNNEL_ONLY, astray.counted(), Expr::drop_packet());
+        }
+        rules.add(TO_NODES, Expr::default(), mark());
+    }
+}
+
+/// Adds the sets to a new table.
+pub(super) fn add_sets(transaction: &mut Transaction, addresses: &BTreeSet<IpAddr>) {
+    for family in IpFamily::ALL {
+        transaction.add_set(set_name(family), Type::address(family));
+    }
+    update_sets(transaction, &BTreeSet::new(), addresses);
+}
+
+pub(super) fn update_sets(
+    transaction: &mut Transaction,
+    old: &BTreeSet<IpAddr>,
+    new: &BTreeSet<IpAddr>,
+) {
+    for family in IpFamily::ALL {
+        let only_in = |one: &BTreeSet<IpAddr>, other: &BTreeSet<IpAddr>| -> Vec<Element> {
+            one.difference(other)
+                .filter(|ip| IpFamily::of(**ip) == family)
+                .map(|ip| Key::from(*ip).into())
+                .collect()
+        };
+        transaction.delete_elements(set_name(family), &only_in(old, new));
+        transaction.add_elements(set_name(family), &only_in(new, old));
+    }
+}
+
+fn set_name(family: IpFamily) -> &'static str {
+    family.choose(SETS[0], SETS[1])
+}

@@ -1,0 +1,62 @@
+//! Plans the routes on which pods reach an encrypted peer's own addresses.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use gossip::transit::is_private;
+use ipnetwork::IpNetwork;
+use node_api::Node;
+use node_api::names::NODE_TABLE;
+
+use super::{Desired, PeerPaths, PeerRoute};
+use crate::overlay::underlay::Underlay;
+use crate::overlay::wireguard::state::TunnelPeer;
+use crate::overlay::wireguard::tunnel_device::TunnelDevice;
+
+/// The peer's underlay addresses that are known to mean the peer from this node's place.
+pub(super) fn of(peer: &Node, tunnel: &TunnelPeer, underlay: &Underlay) -> BTreeSet<IpAddr> {
+    let tunnels = underlay.tunnels.as_deref();
+    let is_hidden = tunnels
+        .and_then(|state| state.transit.as_deref()?.peers.get(&peer.name))
+        .is_some_and(|node| node.is_hidden);
+    let findings = &underlay.findings;
+    let is_own = |ip: &IpAddr| {
+        if findings.translated.contains(ip) {
+            // The router may forward its other ports to other hosts.
+            false
+        } else if is_hidden {
+            // A neighbour in this node's LAN may have the same address.
+            tunnel.device == TunnelDevice::Direct && tunnel.dialed() == Some(*ip)
+        } else {
+            // The same holds if two sites reach each other only in the other family.
+            !(is_private(*ip) && findings.unreachable.contains(ip))
+        }
+    };
+    peer.endpoints.iter().copied().filter(is_own).collect()
+}
+
+impl Desired {
+    /// If the pair uses the tunnel, routes each address like the peer's subnet of the same family.
+    pub(super) fn add_node_routes(&mut self, addresses: &BTreeSet<IpAddr>, paths: &PeerPaths) {
+        if paths.tunnel.is_none() {
+            return;
+        }
+        for &ip in addresses {
+            let subnet = paths.cidrs().find(|cidr| cidr.is_ipv4() == ip.is_ipv4());
+            if let Some(&route) = subnet.and_then(|subnet| self.routes.get(subnet)) {
+                let table = Some(NODE_TABLE);
+                self.routes.insert(ip.into(), PeerRoute { table, ..route });
+                self.firewall.encrypted_nodes.insert(ip);
+            }
+        }
+    }
+
+    /// Reverts [`Self::add_node_routes`].
+    pub(super) fn remove_node_routes(&mut self, peer: &Node) {
+        for ip in &peer.endpoints {
+            if self.firewall.encrypted_nodes.remove(ip) {
+                self.routes.remove(&IpNetwork::from(*ip));
+            }
+        }
+    }
+}
