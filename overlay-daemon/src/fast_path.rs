@@ -22,8 +22,8 @@
 //! A cached path can start or end at a WireGuard device, which encrypts and authenticates its
 //! packets as usual. With `encryption = "required"`, two checks keep plain packets out of the
 //! cache: a path is learned only from a packet that has passed the barriers, and the programs refuse
-//! a plain link for an address in the cluster CIDRs. The shortcut is off. A change of `encryption`
-//! restarts the daemon, so no cached path outlives it.
+//! a plain link for an address in the cluster CIDRs. With `"auto"`, the overlay clears the cache
+//! whenever a pair stops being plain. The shortcut is off.
 //!
 //! # Layout
 //!
@@ -31,7 +31,7 @@
 //! - `maps`, `shortcut_maps`, `layout`: the data that the daemon shares with them
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
 //! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
-//! - `queues`, `dns_clients`: inputs to those decisions; `throttle`: limits their CPU time
+//! - `queues`, `padding`, `dns_clients`: inputs to those decisions; `throttle`: limits their CPU time
 //! - `activity`: whether a connection is busy or idle
 //! - `correction`: the changes to conntrack entries
 
@@ -44,6 +44,7 @@ mod layout;
 mod links;
 mod maps;
 mod obstacles;
+mod padding;
 mod programs;
 mod queues;
 mod shortcut;
@@ -196,8 +197,8 @@ fn start_threads(
 }
 
 /// Registers a callback that clears the programs' cached paths and VXLAN headers. The overlay calls
-/// it before deleting a peer's FDB entry, since the caches may point to that peer. With encryption,
-/// it also calls it after moving a peer to another device.
+/// it before deleting a peer's FDB entry, since the caches may point to that peer, and after
+/// deleting a route. With tunnels, it also calls it after changing a route or the guards.
 fn clear_caches_with_routes(state: &State, flow_table: SharedFlowTable, peers: PeerCache) {
     let peers = Mutex::new(peers);
     state.shared::<RouteCache>().register(move || {

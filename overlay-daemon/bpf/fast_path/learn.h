@@ -104,6 +104,8 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 		return;
 	__u64 now = bpf_ktime_get_coarse_ns();
 	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;
+	if (way->length_limit && longest > way->length_limit)
+		longest = way->length_limit;
 	// If a longer packet was recorded on this link less than a second ago, keep its length and
 	// timestamp.
 	if (way->link != skb->ifindex || longest >= way->longest || now - way->learned >= LIFETIME) {

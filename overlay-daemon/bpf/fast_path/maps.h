@@ -170,6 +170,8 @@ struct way {
 	// Set by the daemon: whether packets to or from this flow's source address must not use a
 	// plain link.
 	__u8 needs_encryption;
+	// Set by the daemon: the length of the longest packet that may use the path; 0 for no limit.
+	__u16 length_limit;
 	// Set by the daemon: the flow after NAT.
 	struct flow leaving;
 };
@@ -331,4 +333,5 @@ OFFSET(way, is_permitted, 114);
 OFFSET(way, is_dormant, 115);
 OFFSET(way, has_stray_reset, 116);
 OFFSET(way, needs_encryption, 117);
+OFFSET(way, length_limit, 118);
 OFFSET(way, leaving, 120);

@@ -321,7 +321,7 @@ impl<K: ConnectionKernel> Connections<K> {
         };
         followed.verdict = Some(verdict);
         followed.activity.start_window(self.kernel.now());
-        self.set_mode(&key, Mode::Fast(verdict.transmissions))?;
+        self.set_mode(&key, Mode::Fast(verdict.forwarding))?;
         self.check_soon(&key);
         Ok(())
     }
@@ -484,7 +484,7 @@ impl<K: ConnectionKernel> Connections<K> {
             return Ok(());
         }
         let new_mode = match verdict {
-            Some(verdict) => Mode::Fast(verdict.transmissions),
+            Some(verdict) => Mode::Fast(verdict.forwarding),
             None => Mode::Slow,
         };
         // Setting the mode also clears the stray reset flag.

@@ -51,6 +51,7 @@ pub mod way {
     pub const IS_DORMANT: usize = 115;
     pub const HAS_STRAY_RESET: usize = 116;
     pub const NEEDS_ENCRYPTION: usize = 117;
+    pub const LENGTH_LIMIT: usize = 118;
     pub const LEAVING: usize = 120;
 }
 
@@ -92,6 +93,7 @@ mod tests {
             ("OFFSET(way, is_dormant", way::IS_DORMANT),
             ("OFFSET(way, has_stray_reset", way::HAS_STRAY_RESET),
             ("OFFSET(way, needs_encryption", way::NEEDS_ENCRYPTION),
+            ("OFFSET(way, length_limit", way::LENGTH_LIMIT),
             ("OFFSET(way, leaving", way::LEAVING),
         ] {
             let line = format!("{assertion}, {bytes});");

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use netlink::tc::FilterQdisc;
 use netlink::{Event, Handle, Link, Monitor};
-use node_api::config::{Config, Encryption};
+use node_api::config::Config;
 use node_api::names::{DEVICE, DEVICES, TUNNELS};
 use tokio::sync::watch;
 use tracing::{debug, warn};
@@ -43,7 +43,6 @@ pub struct Links {
     bridge: String,
     /// Without encryption, leftover WireGuard devices from an earlier configuration get no
     /// programs.
-    encryption: Encryption,
     has_tunnels: bool,
     /// See [`is_cautious`].
     is_cautious: bool,
@@ -61,6 +60,7 @@ pub struct Links {
 struct KnownLink {
     name: String,
     kind: LinkKind,
+    is_up: bool,
     hook: Hook,
     stage: AttachStage,
 }
@@ -120,7 +120,6 @@ impl Links {
         Ok(Self {
             bridge: config.bridge.clone(),
             has_tunnels: config.has_tunnels(),
-            encryption: config.encryption,
             is_cautious: is_cautious(config),
             ingress_record: IngressRecord::new(config),
             chain,
@@ -166,13 +165,13 @@ impl Links {
             let kind = kind_of(&link, uplink, bridge)
                 .filter(|kind| self.has_tunnels || *kind != LinkKind::Wireguard);
             if let Some(kind) = kind {
-                wanted.insert(link.index, (link.name, kind));
+                wanted.insert(link.index, (link, kind));
             }
         }
         self.links
             .retain(|index, _| wanted.contains_key(index) || !changed.contains(*index));
-        for (index, (name, kind)) in wanted {
-            self.add_link(index, name, kind)?;
+        for (link, kind) in wanted.into_values() {
+            self.add_link(link, kind)?;
         }
         Ok(())
     }
@@ -208,9 +207,11 @@ impl Links {
 
     /// Starts tracking a link. A known link keeps its stage, unless it needs a different hook or a
     /// retry.
-    fn add_link(&mut self, index: u32, name: String, kind: LinkKind) -> netlink::Result<()> {
+    fn add_link(&mut self, link: Link, kind: LinkKind) -> netlink::Result<()> {
+        let index = link.index;
         let (hook, stage) = self.first_stage(index, kind)?;
-        if let Some(known) = self.links.get(&index) {
+        if let Some(known) = self.links.get_mut(&index) {
+            known.is_up = link.up;
             // The plugin may have added the queueing discipline after the last attempt.
             let is_retried = kind == LinkKind::Pod && matches!(known.stage, AttachStage::Failed(_));
             let is_same = known.hook == hook && known.stage.skip_reason() == stage.skip_reason();
@@ -219,8 +220,9 @@ impl Links {
             }
         }
         let link = KnownLink {
-            name,
+            name: link.name,
             kind,
+            is_up: link.up,
             hook,
             stage,
         };
@@ -297,8 +299,8 @@ impl Links {
         for link in self.links.values() {
             let name = &link.name;
             match (link.kind, &link.stage) {
-                // It carries no traffic.
-                (LinkKind::Vxlan, _) if self.encryption == Encryption::Required => {}
+                // The device is down while no peer is plain.
+                (LinkKind::Vxlan, _) if !link.is_up => {}
                 (_, AttachStage::Skipped(reason)) => obstacles.push(format!("{name} {reason}")),
                 (LinkKind::Wireguard, AttachStage::Failed(cause)) => {
                     obstacles.push(format!("cannot attach the programs to {name}: {cause}"));

@@ -145,6 +145,13 @@ impl ProgramReport {
 
 /// How the programs forward one direction's packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Forwarding {
+    pub transmission: Transmission,
+    /// Packets of more bytes take the slow path.
+    pub length_limit: Option<u16>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transmission {
     /// Forward the packet itself. A pod's packet counts against its socket's send buffer until it
     /// has left the node.
@@ -161,7 +168,7 @@ pub enum Transmission {
 pub enum Mode {
     /// The programs cache its paths and forward its packets. The array covers the original
     /// direction and the replies.
-    Fast([Transmission; 2]),
+    Fast([Forwarding; 2]),
     /// The programs only observe its packets.
     Slow,
     /// The programs observe its packets, and report any that make a conntrack correction necessary.
@@ -247,12 +254,16 @@ impl FlowEntry {
     fn in_mode(self, mode: Mode, direction: usize) -> Self {
         let mut bytes = self.expired().0;
         bytes[way::IS_PERMITTED] = mode.is_fast().into();
-        // Two flags encode the transmission; `Transmission::Original` sets neither.
-        if let Mode::Fast(transmissions) = mode {
-            bytes[way::MUST_LEAVE_SOCKET] =
-                (transmissions[direction] == Transmission::Clone).into();
-            bytes[way::IS_FROM_DEVICE] =
-                (transmissions[direction] == Transmission::SingleSegments).into();
+        if let Mode::Fast(directions) = mode {
+            let Forwarding {
+                transmission,
+                length_limit,
+            } = directions[direction];
+            let limit = length_limit.unwrap_or(0).to_ne_bytes();
+            bytes[way::LENGTH_LIMIT..][..limit.len()].copy_from_slice(&limit);
+            // Two flags encode the transmission; `Transmission::Original` sets neither.
+            bytes[way::MUST_LEAVE_SOCKET] = (transmission == Transmission::Clone).into();
+            bytes[way::IS_FROM_DEVICE] = (transmission == Transmission::SingleSegments).into();
         }
         bytes[way::IS_DORMANT] = (mode == Mode::Dormant).into();
         bytes[way::HAS_STRAY_RESET] = 0;

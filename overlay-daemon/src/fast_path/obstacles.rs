@@ -5,6 +5,7 @@
 //! polled. The examinations work on that copy.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP, has_legacy_ebtables};
@@ -16,7 +17,8 @@ use node_api::config::Config;
 use node_api::names::DEVICES;
 
 use super::dns_clients::DnsClients;
-use super::maps::{End, Ends, Transmission};
+use super::maps::{End, Ends, Forwarding, Transmission};
+use super::padding;
 use super::queues::{self, Qdiscs};
 use super::shortcut::{self, ShortcutObstacle};
 use super::shortcut_maps::ShortcutConfig;
@@ -109,7 +111,7 @@ pub struct OffloadVerdict {
     /// The links for the original direction, then for the replies.
     pub ends: [Ends; 2],
     /// How the programs must forward the packets, in the same order.
-    pub transmissions: [Transmission; 2],
+    pub forwarding: [Forwarding; 2],
 }
 
 /// The links of one direction of a connection, as rules see them.
@@ -287,9 +289,10 @@ impl ObstacleFinder {
         let verdict = OffloadVerdict {
             revision: self.revision,
             ends,
-            transmissions: [
-                self.transmission(&links[0].from),
-                self.transmission(&links[1].from),
+            // After NAT, packets go to the source of the opposite direction.
+            forwarding: [
+                self.forwarding(&links[0], connection.reply.source)?,
+                self.forwarding(&links[1], connection.original.source)?,
             ],
         };
         if earlier != Some(verdict) {
@@ -391,6 +394,17 @@ impl ObstacleFinder {
             }
         }
         Ok(())
+    }
+
+    fn forwarding(
+        &mut self,
+        links: &Interfaces,
+        destination: IpAddr,
+    ) -> netlink::Result<Forwarding> {
+        Ok(Forwarding {
+            transmission: self.transmission(&links.from),
+            length_limit: padding::length_limit(&mut self.route, &links.to, destination)?,
+        })
     }
 
     /// How the programs must forward packets that arrive on a link. If the host has a shaper, a

@@ -8,12 +8,20 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::fast_path::correction::{MAX_RETRANSMISSIONS, RST, SYN};
-use crate::fast_path::maps::{End, Transmission};
+use crate::fast_path::maps::{End, Forwarding, Transmission};
 
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 const NO_TIME: Duration = Duration::ZERO;
-const FAST: Mode = Mode::Fast([Transmission::Original; 2]);
+const FAST: Mode = Mode::Fast(both_ways(Transmission::Original));
+
+const fn both_ways(transmission: Transmission) -> [Forwarding; 2] {
+    [Forwarding {
+        transmission,
+        length_limit: None,
+    }; 2]
+}
+
 /// From a pod to the VXLAN device.
 const OUTBOUND: Ends = Ends {
     from: End {
@@ -161,7 +169,7 @@ impl ConnectionKernel for FakeKernel {
             None => Ok(OffloadVerdict {
                 revision: 1,
                 ends,
-                transmissions: [self.transmission; 2],
+                forwarding: both_ways(self.transmission),
             }),
         }
     }
@@ -412,7 +420,10 @@ fn check_reexamines_the_cached_links_and_updates_the_mode() {
     let (ends, earlier) = node.kernel.examinations[1];
     assert_eq!(ends, [OUTBOUND, moved]);
     assert_eq!(earlier.unwrap().ends, [OUTBOUND, OUTBOUND.reversed()]);
-    assert_eq!(node.mode(key), Some(Mode::Fast([Transmission::Clone; 2])));
+    assert_eq!(
+        node.mode(key),
+        Some(Mode::Fast(both_ways(Transmission::Clone)))
+    );
     assert_eq!(node.status().connections, 1);
 
     node.seen(key)[0].fast_packets = 100;
