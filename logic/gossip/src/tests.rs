@@ -478,6 +478,18 @@ fn first_record_of_a_restarted_node_has_its_cidrs() {
 }
 
 #[test]
+fn all_known_nodes_get_a_replaced_wireguard_key_at_once() {
+    let mut net = Net::new();
+    (0..12).for_each(|node| net.start(node, &["key"]));
+    net.run(30);
+    let keys = Some(TunnelKeys::default());
+    net.command(5, Input::SetTunnelKeys(keys));
+    for gossip in net.nodes.values() {
+        assert!(gossip.nodes().any(|member| member.node.tunnel_keys == keys));
+    }
+}
+
+#[test]
 fn all_known_nodes_get_a_new_wireguard_key_at_the_start() {
     let mut net = Net::new();
     (0..12).for_each(|node| net.start(node, &["key"]));

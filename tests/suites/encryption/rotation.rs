@@ -8,7 +8,7 @@ use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, PROGRAM, gossip_config, ping_all};
 use lab::probe::{Capture, LossMeter, UdpEcho};
 use lab::releases::PREVIOUS;
-use lab::{Daemon, Result};
+use lab::{Daemon, Result, wait};
 
 use crate::compatibility::programs::Programs;
 use crate::encryption::faults::{expect_repair, send_to_all};
@@ -31,11 +31,12 @@ pub fn keys_are_replaced_with_a_short_gap() -> Result {
     let gap = meter.stop()?.longest_gap;
     eprintln!("the rotation interrupted the traffic for {gap:?}");
     ensure!(gap < MAX_GAP, "{gap:?}");
-    let events = cluster.members[0].heddle("events --json").ok()?;
-    ensure!(
-        events.contains("new WireGuard key") && !events.contains("another program"),
-        "{events}"
-    );
+    let events = wait::until(wait::TIMEOUT, "the event", || {
+        let events = cluster.members[0].heddle("events --json").ok()?;
+        ensure!(events.contains("new WireGuard key"), "{events}");
+        Ok(events)
+    })?;
+    ensure!(!events.contains("another program"), "{events}");
 
     thread::scope(|scope| {
         let members = cluster.members.iter();

@@ -28,7 +28,7 @@ const MACROS: [(&str, &str); 5] = [
 #[rustfmt::skip]
 const REFUSED: &[(&str, &str)] = &[
     ("config.encryption=required,config.previous_devices={flannel.1}", "config.previous_devices=[\"flannel.1\"]"),
-    ("config.public_address=none", "config.public_address=none"),
+    ("config.public_address=none,config.multicast=true,networkPolicy=false", "config.public_address=none"),
     ("config.names=true", "config.names=true"),
     ("config.ingress_policy=open", "networkPolicy=true"),
     ("EGRESS,config.routing=vxlan", "loadBalancer.egress=true cannot be combined with config.routing=vxlan"),

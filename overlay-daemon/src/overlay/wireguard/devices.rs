@@ -474,6 +474,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn peer_with_a_new_key_keeps_its_endpoint() {
+        let transit_ips = BTreeSet::from(["fd68:6564::1/128".parse().unwrap()]);
+        let former = Peer {
+            endpoint: Some("192.0.2.1:40000".parse().unwrap()),
+            allowed_ips: transit_ips.clone(),
+            ..Peer::default()
+        };
+        let device = DeviceConfig {
+            peers: [([1; 32], former.clone())].into(),
+            ..DeviceConfig::default()
+        };
+        let address = Some([192, 0, 2, 2].into());
+        let mut peer = TunnelState::default().peer("a", [2; 32], address).unwrap();
+        assert_eq!(last_endpoint(&device, &peer), None);
+        peer.transit_ips = transit_ips;
+        assert_eq!(last_endpoint(&device, &peer), former.endpoint);
+    }
+
+    #[test]
     fn only_the_differences_of_a_connected_peer_are_written() {
         let [kept, old, new] =
             ["10.0.0.0/24", "fd00::1/128", "fd00::2/128"].map(|text| text.parse().unwrap());
