@@ -296,7 +296,7 @@ fn faults() -> Vec<Fault> {
             "ip route delete 10.32.3.0/24",
             2,
             "route 0.0.0.0/0",
-            "is missing, and the packet leaves the cluster",
+            "is missing, and the guard default_route drops the packet",
             "",
         ),
         fault(

@@ -20,16 +20,19 @@ pub enum Guard {
     StatusRate,
     /// Connections to pods from networks that `direct_access` does not list.
     DirectAccess,
+    /// Packets for pods that would follow the default route out of the cluster.
+    DefaultRoute,
 }
 
 impl Guard {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::ConnectionLimit,
         Self::OverlayPorts,
         Self::VxlanSource,
         Self::UplinkSource,
         Self::StatusRate,
         Self::DirectAccess,
+        Self::DefaultRoute,
     ];
 
     /// The name of the guard in `disabled_guards`, the status and the metrics.
@@ -41,6 +44,7 @@ impl Guard {
             Self::UplinkSource => "uplink_source",
             Self::StatusRate => "status_rate",
             Self::DirectAccess => "direct_access",
+            Self::DefaultRoute => "default_route",
         }
     }
 
@@ -53,6 +57,7 @@ impl Guard {
             Self::UplinkSource => "drop-uplink-source",
             Self::StatusRate => "drop-status-rate",
             Self::DirectAccess => "drop-direct-access",
+            Self::DefaultRoute => "drop-default-route",
         }
     }
 }

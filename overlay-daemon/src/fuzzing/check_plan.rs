@@ -10,6 +10,7 @@ use node_api::names::vtep_mac;
 use node_api::trust::Trust;
 use node_api::view::View;
 
+use crate::overlay::exits::Exits;
 use crate::overlay::plan::plan;
 use crate::overlay::underlay::{Underlay, UplinkRoute};
 
@@ -44,6 +45,7 @@ pub fn check_plan<N: Into<Arc<Node>>>(nodes: Vec<N>) {
         uses_vxlan: true,
         vpn: None,
         confinement: None,
+        exits: Exits::default(),
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),
         trust: Trust::everywhere(),

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 use ipnetwork::IpNetwork;
-use itertools::Itertools;
-use netlink::{Handle, RouteFilter};
+use netlink::Handle;
 use node_api::config::{Config, MembershipKind};
 use node_api::contains;
-use node_api::names::{PROTOCOL, is_overlay_device};
+
+use super::foreign_routes;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confinement {
@@ -35,22 +35,15 @@ impl Confinement {
         {
             return Ok(None);
         }
-        let mut routes = handle.routes(RouteFilter::default())?;
-        routes.retain(|route| {
+        let is_inside = |destination| {
             let mut ranges = vpn_ranges.iter().chain(&config.cluster_cidrs);
-            route.protocol != Some(PROTOCOL) && ranges.any(|range| contains(*range, route.dst))
-        });
+            ranges.any(|range| contains(*range, destination))
+        };
         let mut exceptions = BTreeSet::new();
-        for index in routes.iter().filter_map(|route| route.dev).unique() {
-            // The link may have just been deleted.
-            let Some(link) = handle.link_by_index(index)? else {
-                continue;
-            };
-            if link.name == uplink || link.name == config.bridge || is_overlay_device(&link.name) {
-                continue;
+        for (link, destinations) in foreign_routes::by_interface(handle, config, is_inside)? {
+            if link.name != uplink {
+                exceptions.extend(destinations.into_iter().map(|to| (link.name.clone(), to)));
             }
-            let through_link = routes.iter().filter(|route| route.dev == Some(index));
-            exceptions.extend(through_link.map(|route| (link.name.clone(), route.dst)));
         }
         Ok(Some(Self {
             vpn_ranges,

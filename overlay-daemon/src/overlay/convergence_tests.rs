@@ -15,6 +15,7 @@ use node_api::view::View;
 use proptest::prelude::*;
 
 use crate::overlay::diff::{self, Change};
+use crate::overlay::exits::Exits;
 use crate::overlay::observed::{Observed, ObservedDevice};
 use crate::overlay::plan::{AffectedKeys, Desired, Plan, plan};
 use crate::overlay::stale::StaleObjects;
@@ -112,6 +113,7 @@ fn underlay() -> Underlay {
         uses_vxlan: true,
         vpn: None,
         confinement: None,
+        exits: Exits::default(),
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),
         trust: Trust::everywhere(),

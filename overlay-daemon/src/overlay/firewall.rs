@@ -1,6 +1,7 @@
 //! The `inet heddle` nftables table. Each submodule adds the chains and rules for one job:
 //!
-//! - `sources`, `direct_access`, [`overlay_ports`] and [`limits`]: the [guards](Guard)
+//! - `sources`, `default_route`, `direct_access`, [`overlay_ports`] and [`limits`]: the
+//!   [guards](Guard)
 //! - `detoured`: an exception to the `uplink_source` guard
 //! - `drops`: counts, logs and drops the packets that a guard rejects
 //! - `masquerade`, `fixed_source`: source NAT
@@ -19,6 +20,7 @@
 //! break pods that use the same ports, and a payload check only sees the first segment of a
 //! `UDP_SEGMENT` packet.
 
+mod default_route;
 mod detoured;
 mod direct_access;
 mod drops;
@@ -50,6 +52,7 @@ use node_host::tables::TABLE;
 use self::rules::FirewallRules;
 use crate::nft::log_limit;
 use crate::overlay::confinement::Confinement;
+use crate::overlay::exits::Exits;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
 use crate::system::vpn::Vpn;
@@ -111,6 +114,7 @@ pub struct Firewall {
     bridge: String,
     uplink: String,
     confinement: Option<Confinement>,
+    exits: Exits,
     is_over_tailscale: bool,
     probe_port: u16,
     /// The port of the status API; `None` if there is none.
@@ -154,6 +158,7 @@ impl Firewall {
             local_vxlan_port: underlay.vxlan_port,
             endpoints: underlay.endpoints.clone(),
             confinement: underlay.confinement.clone(),
+            exits: underlay.exits.clone(),
             is_over_tailscale: underlay.vpn.as_ref().is_some_and(Vpn::is_tailscale),
             ..Self::configured(own, &underlay.name, config)
         };
@@ -166,10 +171,12 @@ impl Firewall {
         own: &Node,
         uplink: &str,
         confinement: Option<Confinement>,
+        exits: Exits,
         config: &Config,
     ) -> Self {
         let firewall = Self {
             confinement,
+            exits,
             ..Self::configured(own, uplink, config)
         };
         firewall.with_rules_id()
@@ -256,6 +263,7 @@ impl Firewall {
         let chains = guards
             .chain(CHAINS)
             .chain(sources::CHAINS)
+            .chain(default_route::CHAINS)
             .chain(direct_access::CHAINS)
             .chain(overlay_ports::CHAINS)
             .chain(limits::CHAINS)
@@ -291,6 +299,7 @@ impl Firewall {
         self.add_status_limit(&mut rules, extras);
         self.add_redirect_filter(&mut rules);
         self.add_port_guard(&mut rules);
+        self.add_default_route_guard(&mut rules);
         self.add_access_guard(&mut rules);
         self.add_source_nat(&mut rules);
         self.add_fixed_source(&mut rules);

@@ -16,6 +16,7 @@ use node_api::{KnownAddresses, Node, Problem};
 use tracing::debug;
 
 use super::confinement::Confinement;
+use super::exits::Exits;
 use super::uplink;
 use super::wireguard::handovers::Handovers;
 use super::wireguard::state::TunnelState;
@@ -34,6 +35,8 @@ pub struct Underlay {
     pub vpn: Option<Vpn>,
     /// `None` unless the traffic between nodes must stay inside that VPN.
     pub confinement: Option<Confinement>,
+    /// The interfaces that lead out of the cluster, including this one.
+    pub exits: Exits,
     /// The routes through this interface.
     pub routes: Vec<UplinkRoute>,
     /// The UDP port that the VXLAN devices listen on. Differs from the configured port while
@@ -164,6 +167,7 @@ impl Underlay {
             handovers: Arc::default(),
             vpn,
             confinement,
+            exits: Exits::read(handle, config, &link.name)?,
             index: link.index,
             name: link.name,
             mtu: link.mtu,

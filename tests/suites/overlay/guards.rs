@@ -2,6 +2,7 @@
 //! guard that drops.
 pub mod broadcasts;
 pub mod connections;
+pub mod default_route;
 pub mod ports;
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};

@@ -121,6 +121,11 @@ fn explain_guard(guard: Guard, count: u64, config: &Config) -> NodeProblem {
             "connections to containers from outside the cluster".to_owned(),
             "heddle flows --refused shows the sources; publish the port, or add their network to \"direct_access\"",
         ),
+        Guard::DefaultRoute => (
+            "packets for addresses in \"cluster_cidrs\" that would have followed the default route"
+                .to_owned(),
+            "heddle flows --refused shows the destinations, and heddle peers whether their node is absent; if another network uses them, add a route to it",
+        ),
         Guard::StatusRate => (
             "connections from unprivileged processes to the status port".to_owned(),
             "ss -tnp shows the clients of the port in \"http\"",

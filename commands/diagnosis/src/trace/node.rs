@@ -159,10 +159,12 @@ impl Tracer<'_> {
         let is_default = route.is_none_or(|route| route.dst.prefix() == 0);
         if is_default {
             let HopProblem { reason, remedy } = self.missing_route(dst);
-            hop.lost(
-                format!("{reason}, and the packet leaves the cluster"),
-                remedy,
-            )
+            let fate = if self.input.is_some() && self.config.guards_default_route() {
+                "the guard default_route drops the packet"
+            } else {
+                "the packet leaves the cluster"
+            };
+            hop.lost(format!("{reason}, and {fate}"), remedy)
         } else {
             hop.lost(
                 format!(

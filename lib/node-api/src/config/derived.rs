@@ -48,6 +48,14 @@ impl Config {
         self.routing == Routing::Native || self.bgp.is_some()
     }
 
+    /// Whether the guard `default_route` applies. With native routing, the default route may be the
+    /// way to other nodes' pods.
+    pub fn guards_default_route(&self) -> bool {
+        self.routing != Routing::Native
+            && !self.cluster_cidrs.is_empty()
+            && !self.disabled_guards.contains(&Guard::DefaultRoute)
+    }
+
     /// The networks outside the cluster that may open connections to pods; `None` if all may.
     pub fn admitted_networks(&self) -> Option<Vec<IpNetwork>> {
         let listed = self.direct_access.as_ref()?;

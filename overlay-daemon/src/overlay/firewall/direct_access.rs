@@ -8,7 +8,7 @@ use node_api::names::{DEVICE, TUNNEL};
 use super::rules::FirewallRules;
 use super::{Firewall, PEERS_V4, PEERS_V6};
 
-const FORWARD: &str = "forward";
+pub(super) const FORWARD: &str = "forward";
 /// The chain for packets that may be entering the pod ranges from outside.
 const ENTERING: &str = "entering";
 /// The chain for entering packets that no rule has admitted.

@@ -64,6 +64,7 @@ impl Firewall {
         if !self.has_overlay_source {
             return;
         }
+        self.skip_leaving(rules, SOURCE_NAT);
         for &own in &self.pod_cidrs {
             for &range in self
                 .cluster_cidrs

@@ -6,6 +6,7 @@ use super::*;
 
 mod encryption;
 mod node_addresses;
+use crate::overlay::exits::Exits;
 use crate::overlay::underlay::{ProbeFindings, UplinkRoute};
 
 const V4: [&str; 3] = ["192.0.1.11", "192.0.2.12", "192.0.2.13"];
@@ -38,6 +39,7 @@ fn underlay(own: &Node) -> Underlay {
         uses_vxlan: true,
         vpn: None,
         confinement: None,
+        exits: Exits::default(),
         is_ipv6_enabled: [true; 2],
         findings: Default::default(),
         trust: Trust::everywhere(),

@@ -35,6 +35,7 @@ use crate::membership::Role;
 use crate::nft::{KernelTable, Monitor};
 use crate::overlay::confinement::Confinement;
 use crate::overlay::diff::{self, Change};
+use crate::overlay::exits::Exits;
 use crate::overlay::firewall::Firewall;
 use crate::overlay::firewall::forward::ForwardRules;
 use crate::overlay::firewall::writer::TableWriter;
@@ -148,6 +149,9 @@ impl Host for KernelHost {
         // A confinement's exceptions depend on the routes of every interface.
         let is_confined = underlay.is_some_and(|underlay| underlay.confinement.is_some());
         wakeup.has_drift |= is_confined && wakeup.has_host_changed;
+        if wakeup.has_host_changed && !wakeup.has_drift {
+            wakeup.has_drift = self.have_exits_changed();
+        }
         wakeup
     }
 
@@ -232,6 +236,18 @@ impl KernelHost {
         let delays = [self.encryptor.check_delay(), self.untrusted.check_delay()];
         let delay = delays.into_iter().flatten().min();
         delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
+    }
+
+    /// Returns true if the query fails, so that a resync reports the error.
+    fn have_exits_changed(&mut self) -> bool {
+        self.reporter
+            .draft
+            .underlay
+            .as_ref()
+            .is_some_and(|underlay| {
+                let exits = Exits::read(&mut self.route, &self.config, &underlay.name);
+                !exits.is_ok_and(|exits| exits == underlay.exits)
+            })
     }
 
     fn write_barriers(&mut self) {
@@ -346,7 +362,8 @@ impl KernelHost {
         let vpn_ranges = endpoints.iter().filter_map(|ip| range_of((*ip).into()));
         let confinement =
             Confinement::read(&mut self.route, &self.config, name, vpn_ranges.collect())?;
-        let firewall = Firewall::without_uplink(&input.own, name, confinement, &self.config);
+        let exits = Exits::read(&mut self.route, &self.config, name)?;
+        let firewall = Firewall::without_uplink(&input.own, name, confinement, exits, &self.config);
         // Keep the previous daemon's table, if any: it was written while the uplink existed.
         if endpoints.is_empty() || is_table_missing() {
             let count = self.table.write(&firewall, StaleObjects::Keep)?;

@@ -14,6 +14,7 @@ use node_host::tables::TABLE;
 use super::schedule::{MAX_RESYNC_GAP, RESYNC_INTERVAL, RETRY_DELAY, ResyncReason};
 use super::*;
 use crate::nft::fake::{FakeTable, Write};
+use crate::overlay::exits::Exits;
 use crate::overlay::firewall::writer::TableWriter;
 use crate::overlay::plan::plan;
 use crate::overlay::stale::StaleObjects;
@@ -212,6 +213,7 @@ fn underlay() -> Underlay {
         uses_vxlan: true,
         vpn: None,
         confinement: None,
+        exits: Exits::default(),
         is_ipv6_enabled: [true; 2],
         findings: Arc::default(),
         trust: Trust::everywhere(),

@@ -27,7 +27,12 @@ fn cluster(config: &str) -> Result<Cluster> {
 }
 
 /// Sends a datagram to `to`, which has to arrive at `server`, and a reply.
-fn exchange(client: &UdpSocket, to: SocketAddr, server: &UdpSocket, payload: &[u8]) -> Result {
+pub(super) fn exchange(
+    client: &UdpSocket,
+    to: SocketAddr,
+    server: &UdpSocket,
+    payload: &[u8],
+) -> Result {
     let context = || format!("from {:?} to {to}", client.local_addr());
     client.send_to(payload, to)?;
     let (_, from) = uninterrupted(|| server.recv_from(&mut [0; 64])).with_context(context)?;
@@ -223,6 +228,7 @@ pub fn guards_can_be_disabled() -> Result {
         "uplink_source",
         "status_rate",
         "direct_access",
+        "default_route",
     ];
     let cluster = Cluster::fixed(&format!("disabled_guards = {guards:?}"))?;
     let first = &cluster.members[0];

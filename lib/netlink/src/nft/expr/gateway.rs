@@ -9,8 +9,8 @@ use netlink_packet_netfilter::nftables::Register;
 
 use super::rewrite::load_reply;
 use super::{
-    AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, Op, compare, compare_with,
-    encode_step, load_constant, mask, nat, octets,
+    AddressField, Expr, NFT_CT_DST_IP, NFT_CT_DST_IP6, NFT_NAT_SNAT, Op, Step, compare,
+    compare_with, encode_step, load_constant, mask, nat, octets,
 };
 use crate::netfilter::{NF_NAT_RANGE_PROTO_RANDOM_FULLY, NFT_REG_1, NFTA_NAT_REG_PROTO_MIN};
 
@@ -18,16 +18,22 @@ impl Expr {
     /// `rt ip nexthop ADDRESS`, or `rt ip6 nexthop`: matches routed packets by their gateway, or by
     /// their destination if the route has no gateway.
     pub fn next_hop(address: IpAddr) -> Self {
-        const NFTA_RT_DREG: u16 = 1;
-        const NFTA_RT_KEY: u16 = 2;
-        const NFT_RT_NEXTHOP4: u32 = 1;
-        const NFT_RT_NEXTHOP6: u32 = 2;
         let family = IpFamily::of(address);
-        let key = family.choose(NFT_RT_NEXTHOP4, NFT_RT_NEXTHOP6);
-        Self::of_family(family).then(Self(vec![
-            encode_step("rt", &[(NFTA_RT_DREG, NFT_REG_1), (NFTA_RT_KEY, key)]),
-            compare(octets(address)),
-        ]))
+        Self::of_family(family).then(Self(vec![load_next_hop(family), compare(octets(address))]))
+    }
+
+    /// `rt ip nexthop NETWORK`, or `rt ip6 nexthop`.
+    pub fn next_hop_in(network: IpNetwork) -> Self {
+        Self(vec![
+            load_next_hop(IpFamily::of(network.ip())),
+            mask(octets(network.mask())),
+            compare(octets(network.network())),
+        ])
+    }
+
+    /// `rt ip nexthop != @SET`, or `rt ip6 nexthop`.
+    pub fn next_hop_missing_in_set(family: IpFamily, set: &str) -> Self {
+        Self(vec![load_next_hop(family)]).but_not_in_set(set)
     }
 
     /// `ct reply ip daddr ADDRESS`, or `ip6 daddr`: matches the connections that have this source
@@ -88,4 +94,14 @@ impl Expr {
             nat(NFT_NAT_SNAT, family, &registers),
         ]))
     }
+}
+
+/// Ends the rule for a packet of the other family, or without a route.
+fn load_next_hop(family: IpFamily) -> Step {
+    const NFTA_RT_DREG: u16 = 1;
+    const NFTA_RT_KEY: u16 = 2;
+    const NFT_RT_NEXTHOP4: u32 = 1;
+    const NFT_RT_NEXTHOP6: u32 = 2;
+    let key = family.choose(NFT_RT_NEXTHOP4, NFT_RT_NEXTHOP6);
+    encode_step("rt", &[(NFTA_RT_DREG, NFT_REG_1), (NFTA_RT_KEY, key)])
 }

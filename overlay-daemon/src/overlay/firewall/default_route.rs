@@ -1,0 +1,86 @@
+//! The `default_route` guard. If no route leads to a pod's node or bridge, the pod's packets must not
+//! follow the default route out of the cluster.
+//!
+//! We filter in the forward hook, because the alternatives do harm. An unreachable route for the
+//! cluster CIDR would cut the host off from a site that overlaps it, a routing rule would slow down
+//! all of the host's lookups, and a NAT chain misses established connections.
+
+use ipnetwork::IpNetwork;
+use netlink::nft::{Expr, Hook, IpFamily, Op};
+use node_api::Guard;
+use node_api::names::{DEVICE, TUNNEL};
+
+use super::direct_access::FORWARD;
+use super::rules::FirewallRules;
+use super::{Firewall, PEERS_V4, PEERS_V6};
+
+/// The chain for the packets that [`Firewall::leaving`] matches.
+const LEAVING: &str = "leaving";
+pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(LEAVING, None)];
+
+impl Firewall {
+    /// Must precede the `direct_access` guard, which accepts packets in the same base chain.
+    pub(super) fn add_default_route_guard(&self, rules: &mut FirewallRules) {
+        if self.exits.0.is_empty() {
+            return;
+        }
+        for packets in self.leaving() {
+            rules.add(FORWARD, packets, Expr::jump(LEAVING));
+        }
+        for (name, exit) in &self.exits.0 {
+            let through_exit = || Expr::output_interface(name, Op::Equal);
+            for &destination in &exit.exceptions {
+                let routed = Expr::destination(destination, Op::Equal).then(through_exit());
+                rules.add(LEAVING, routed, Expr::return_from_chain());
+            }
+            // With br_netfilter, this hook also sees frames between the bridge's guests. They have
+            // no gateway, so their next hop is their destination.
+            for &range in self.cluster_cidrs.iter().filter(|_| exit.is_bridge) {
+                let bridged = through_exit().then(Expr::next_hop_in(range));
+                rules.add(LEAVING, bridged, Expr::return_from_chain());
+            }
+        }
+        // Other packets are none of our business: the host may be a router to an overlapping site.
+        let mut of_cluster = vec![
+            Expr::input_interface(&self.bridge, Op::Equal),
+            Expr::input_interface_prefix(DEVICE, Op::Equal),
+            Expr::input_interface_prefix(TUNNEL, Op::Equal),
+            // Connections to published ports and Services.
+            Expr::ct_status_dnat(),
+        ];
+        let from_pods = |range: &IpNetwork| Expr::source(*range, Op::Equal);
+        of_cluster.extend(self.cluster_cidrs.iter().map(from_pods));
+        for packets in of_cluster {
+            rules.drop(LEAVING, packets, Guard::DefaultRoute);
+        }
+    }
+
+    /// Adds rules that return from the NAT `chain` for connections that leave the cluster, so that
+    /// the host reaches an overlapping site from its own address. `vpn_only` wants to drop them
+    /// instead, and recognises them by their translated source.
+    pub(super) fn skip_leaving(&self, rules: &mut FirewallRules, chain: &'static str) {
+        if self.confinement.is_some() {
+            return;
+        }
+        for packets in self.leaving() {
+            rules.add(chain, packets, Expr::return_from_chain());
+        }
+    }
+
+    /// Matches packets for the cluster that leave through an exit, except on a direct path.
+    fn leaving(&self) -> Vec<Expr> {
+        let mut packets = Vec::new();
+        for &range in &self.cluster_cidrs {
+            let family = IpFamily::of(range.ip());
+            let peers = family.choose(PEERS_V4, PEERS_V6);
+            for name in self.exits.0.keys() {
+                // The last match checks the family, which makes the prefilter exact.
+                let to_stranger = Expr::may_go_to(range)
+                    .then(Expr::output_interface(name, Op::Equal))
+                    .then(Expr::next_hop_missing_in_set(family, peers));
+                packets.push(to_stranger);
+            }
+        }
+        packets
+    }
+}

@@ -1,0 +1,135 @@
+//! The guard `default_route`.
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use lab::inspect::sh;
+use lab::overlay::{Cluster, Internet, Member};
+use lab::probe::{ping, ping_within};
+use lab::{Result, Space, wait};
+
+use super::ports::exchange;
+use super::{TIMEOUT, bind, expect_reported, expect_traced};
+
+/// For pings that must get no answer.
+const PATIENCE: Duration = Duration::from_millis(200);
+const GUARD: &str = "default_route";
+const PORT: u16 = 514;
+/// Counts the packets for the cluster that are sent to the router, as opposed to switched.
+const COUNT_LEAKS: &str = "
+    sysctl -qew net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0
+    nft 'table ip seen { chain c { type filter hook prerouting priority 0; meta pkttype host ip daddr 10.32.0.0/16 counter; }; }'
+    nft 'table ip6 seen { chain c { type filter hook prerouting priority 0; meta pkttype host ip6 daddr fd32::/48 counter; }; }'";
+
+pub fn packets_for_absent_pods_stay_in_the_cluster() -> Result {
+    let mut cluster = Cluster::fixed("")?;
+    let client = cluster.members[0].add_pod("client")?;
+    let server = cluster.members[2].add_pod("server")?;
+    let pod = client.pod.space();
+    let mut flows = Vec::new();
+    for (own, peer) in client.addresses.iter().zip(&server.addresses) {
+        let socket = bind(pod, (*own, 0))?;
+        let listener = bind(server.pod.space(), (*peer, PORT))?;
+        exchange(&socket, (*peer, PORT).into(), &listener, b"log")?;
+        flows.push((socket, *peer));
+    }
+    // n2, on the direct path, has no bridge yet. The other addresses belong to no node.
+    let mut absent = Vec::<IpAddr>::new();
+    for address in ["10.32.2.9", "fd32:0:0:2::9", "10.32.9.9", "fd32:0:0:9::9"] {
+        absent.push(address.parse()?);
+    }
+    sh(cluster.fabric.space(), COUNT_LEAKS)?;
+    for address in &absent {
+        ensure!(ping_within(pod, *address, PATIENCE).is_err());
+    }
+    let first = &mut cluster.members[0];
+    expect_reported(first, GUARD)?;
+    expect_traced(
+        first,
+        &format!("{} {}", client.addresses[0], absent[2]),
+        GUARD,
+    )?;
+
+    first.stop(false)?;
+    sh(first.node.space(), "ip link delete vxlan.heddle")?;
+    for (established, peer) in &flows {
+        established.send_to(b"log", (*peer, PORT))?;
+        ensure!(ping_within(pod, *peer, PATIENCE).is_err());
+    }
+    let leaks = || {
+        sh(
+            cluster.fabric.space(),
+            "nft list table ip seen; nft list table ip6 seen",
+        )
+    };
+    let counters = leaks()?;
+    ensure!(counters.matches("packets 0 ").count() == 2, "{counters}");
+
+    // Without the guard, the same packets reach the router.
+    sh(first.node.space(), "nft flush chain inet heddle leaving")?;
+    for (_, peer) in &flows {
+        ensure!(ping_within(pod, *peer, PATIENCE).is_err());
+    }
+    let counters = leaks()?;
+    ensure!(!counters.contains("packets 0 "), "{counters}");
+    Ok(())
+}
+
+pub fn host_reaches_an_overlapping_site_and_pods_need_a_route() -> Result {
+    let internet = Internet::new()?;
+    let mut member = internet.server("server", 11)?;
+    member.init("--cidr 10.32.0.0/12")?;
+    let client = member.add_pod("client")?;
+    let (host, router) = (member.node.space(), internet.fabric.space());
+    // The site is in the half of the range that does not contain this node's subnet.
+    let own = client.addresses[0];
+    let IpAddr::V4(own_v4) = own else {
+        bail!("{own} is not an IPv4 address");
+    };
+    let site = IpAddr::from([10, own_v4.octets()[1] ^ 8, 0, 1]);
+    sh(
+        router,
+        &format!("ip address add {site}/32 dev lo; ip route add {own} via 192.0.1.11"),
+    )?;
+    ping(host, site)?;
+    ensure!(ping_within(client.pod.space(), site, PATIENCE).is_err());
+    sh(host, &format!("ip route add {site} via 192.0.1.1"))?;
+    wait::until(TIMEOUT, "reply", || ping(client.pod.space(), site))?;
+
+    // A VPN takes over the default route.
+    sh(host, "ip tuntap add vpn mode tun; ip link set vpn up")?;
+    sh(host, "ip route add default dev vpn table 51")?;
+    wait_for_exit(&member, "vpn")
+}
+
+/// The guests use addresses in the cluster CIDR, as the pods of virtual nodes do.
+pub fn guests_of_a_bridged_uplink_are_not_guarded() -> Result {
+    let cluster = Cluster::fixed("")?;
+    let member = &cluster.members[0];
+    let host = member.node.space();
+    sh(
+        host,
+        "ip link add lan up type bridge nf_call_iptables 1 nf_call_ip6tables 1
+         ip address add 203.0.113.2/24 dev lan
+         ip route add default via 203.0.113.1 metric 2000",
+    )?;
+    let guests = [Space::bare("a")?, Space::bare("b")?];
+    for (guest, n) in guests.iter().zip(1..) {
+        host.connect(&format!("guest{n}"), Some("lan"), guest, "eth0")?;
+        let addresses = [format!("10.32.40.{n}/24"), format!("fd32:0:0:40::{n}/64")];
+        guest.configure("eth0", &[&addresses[0], &addresses[1]])?;
+    }
+    wait_for_exit(member, "lan")?;
+    ping(&guests[0], "10.32.40.2".parse()?)?;
+    ping(&guests[0], "fd32:0:0:40::2".parse()?)?;
+    // The rules survive saving and loading.
+    sh(host, "(echo flush ruleset; nft list ruleset) | nft -c -f -").map(drop)
+}
+
+fn wait_for_exit(member: &Member, interface: &str) -> Result {
+    let listed = format!("nft list chain inet heddle forward | grep 'oifname \"{interface}\"'");
+    wait::until(TIMEOUT, "rule for the exit", || {
+        sh(member.node.space(), &listed)
+    })
+    .map(drop)
+}
