@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use lab::probe::{LossMeter, UdpEcho};
 use lab::releases::PREVIOUS;
+use lab::systemd::Machine;
 use lab::{Result, tutorial, wait};
 use serde_json::{Value, json};
 
@@ -126,7 +127,25 @@ pub fn public_hosts_need_tunnels_or_trusted_networks() -> Result {
             assert_eq!(status["trust"]["networks"], json!([list]));
         }
     }
-    Ok(())
+    expect_local_obstacles(first)
+}
+
+/// The facts have the obstacles that `heddle upgrade` reports on a kernel with WireGuard.
+fn expect_local_obstacles(host: &Machine) -> Result {
+    let obstacle = || -> Result<String> {
+        let facts: Value = serde_json::from_str(&host.sh("heddle facts --json")?)?;
+        Ok(facts["cluster"]["tunnel_obstacle"].to_string())
+    };
+    assert_eq!(obstacle()?, "null");
+    host.sh("ip link set eth0 mtu 1335")?;
+    let mtu = obstacle()?;
+    assert!(mtu.contains("raise that MTU to 1340"), "{mtu}");
+    host.sh("systemd-run systemd-socket-activate --datagram --listen 7950 true")?;
+    wait::until(TIMEOUT, "the port's holder", || {
+        let port = obstacle()?;
+        ensure!(port.contains("UDP port 7950"), "{port}");
+        Ok(())
+    })
 }
 
 fn previous_cluster() -> Result<Site> {
