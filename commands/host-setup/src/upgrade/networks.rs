@@ -6,15 +6,14 @@ use std::ffi::OsStr;
 use cli_common::output::{Failure, Result, print};
 use diagnosis::client;
 use ipnetwork::IpNetwork;
-use itertools::Itertools;
 use node_api::config::{Config, ConfigText, SettingKey};
 use node_host::host_addresses;
 use procfs::process::Process;
 
 use crate::config::{ChangeOptions, change};
+use crate::draft::string_array;
 use crate::settings::Settings;
-
-const KEY: &str = "trusted_networks";
+use crate::tunnels::TRUSTED_NETWORKS;
 
 /// A new value for the setting.
 pub struct NewNetworks {
@@ -24,16 +23,15 @@ pub struct NewNetworks {
 
 impl NewNetworks {
     pub fn new(networks: &[IpNetwork]) -> Self {
-        let networks = networks.iter().map(ToString::to_string).collect_vec();
         Self {
-            value: toml::Value::from(networks).to_string(),
+            value: string_array(networks).to_string(),
         }
     }
 
     /// The list in this command's environment, unless the daemon has that variable too, or is
     /// stopped. The checks use the list, so the new daemon must get it.
     pub async fn of_environment(config: &Config) -> Option<Self> {
-        let variable = SettingKey::new(KEY).overriding_variable()?;
+        let variable = SettingKey::new(TRUSTED_NETWORKS).overriding_variable()?;
         let daemon = client::daemon_process(&config.run_dir).await?;
         let variables = Process::new(daemon.as_raw()).ok()?.environ().ok()?;
         if variables.contains_key(OsStr::new(&variable)) {
@@ -52,12 +50,12 @@ impl NewNetworks {
     /// Writes the file for the next daemon. The new binaries must be installed already.
     pub fn store(&self, settings: &Settings) -> Result<()> {
         self.edited_text(settings)?.write_keeping_permissions()?;
-        print(&format!("saved: {KEY} = {}", self.value))
+        print(&format!("saved: {TRUSTED_NETWORKS} = {}", self.value))
     }
 
     /// Runs `heddle config set`, for a daemon that knows the key.
     pub async fn apply(&self, settings: &Settings, no_firewall: bool) -> Result<()> {
-        let edit = (SettingKey::new(KEY), Some(self.value.clone()));
+        let edit = (SettingKey::new(TRUSTED_NETWORKS), Some(self.value.clone()));
         let options = ChangeOptions {
             force: false,
             no_firewall,
@@ -67,7 +65,7 @@ impl NewNetworks {
 
     fn edited_text(&self, settings: &Settings) -> Result<ConfigText> {
         let mut text = settings.read_text()?;
-        text.assign(&SettingKey::new(KEY), &self.value)
+        text.assign(&SettingKey::new(TRUSTED_NETWORKS), &self.value)
             .map_err(Failure::configuration)?;
         Ok(text)
     }
