@@ -71,7 +71,6 @@ pub fn cases() -> Vec<Case> {
         older_pods::doctor_accepts_ports_that_a_policy_isolates,
         guards::random_packets_are_dropped_as_before: [PREVIOUS],
         guards::unencrypted_packets_are_dropped_as_before: [PREVIOUS],
-        guards::packets_to_tunnels_are_dropped_as_before: [PREVIOUS, Need::Link("wireguard")],
         source_check::random_frames_are_dropped_as_before: [PREVIOUS, Need::Program("nft")],
         source_check::previous_release_works_on_the_same_table: [PREVIOUS, Need::Program("nft")],
         joined_cluster::upgrade_under_traffic_keeps_every_feature: [PREVIOUS],

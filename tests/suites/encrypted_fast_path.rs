@@ -15,10 +15,8 @@ use lab::releases::PREVIOUS;
 use lab::{Case, Need, Result, Space, cases};
 use serde_json::json;
 
-use crate::encryption::expect_encrypted;
+use crate::encryption::{REQUIRED, expect_encrypted};
 use crate::fast_path::traffic::{Flow, RoundTrips, Streams, wait_for_links, with_pods};
-
-const REQUIRED: &str = "encryption = \"required\"";
 
 pub fn cases() -> Vec<Case> {
     cases![

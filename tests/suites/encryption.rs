@@ -15,9 +15,15 @@ use anyhow::{Context, ensure};
 use ipnetwork::IpNetwork;
 use lab::overlay::{CLUSTER, Cluster, Member, NEEDS, gossip_config};
 use lab::probe::{Capture, Packet};
+use lab::releases::PREVIOUS;
 use lab::{Case, Need, Result, cases, wait};
 
 const KEY_FILE: &str = "/var/lib/heddle/wireguard.key";
+
+/// The settings through which a cluster passes to turn on encryption.
+pub const TRUSTING: &str = r#"trusted_networks = ["0.0.0.0/0", "::/0"]"#;
+pub const EXPOSED: &str = "trusted_networks = []";
+pub const REQUIRED: &str = r#"encryption = "required""#;
 
 pub fn cases() -> Vec<Case> {
     let needs = || {
@@ -40,11 +46,10 @@ pub fn cases() -> Vec<Case> {
         faults::stopped_daemon_sends_no_clear_packets,
         faults::lost_key_is_replaced,
         faults::crossed_handshakes_are_repeated: [Need::Qdisc("netem")],
-        faults::nodes_without_a_key_are_not_reached,
+        faults::nodes_without_a_key_are_not_reached: [Need::Release(PREVIOUS)],
         faults::held_port_interrupts_nothing,
-        faults::pods_cannot_send_to_the_ports,
+        faults::pods_cannot_send_to_the_port,
         changes::encryption_is_enabled_without_loss,
-        changes::tunnel_outlasts_a_withdrawn_key,
         changes::removed_addresses_interrupt_no_others,
         restarts::booting_node_sends_no_clear_packets,
         restarts::daemon_is_killed_at_each_step_of_its_start: [Need::Program("strace")],
@@ -67,8 +72,11 @@ fn outsiders_reach_only_published_ports() -> Result {
 
 /// Three ready nodes with gossip membership and this value of `encryption`.
 fn cluster(encryption: &str) -> Result<Cluster> {
-    let config = format!("encryption = \"{encryption}\"");
-    let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], &config))?;
+    cluster_with(&format!("encryption = \"{encryption}\""))
+}
+
+fn cluster_with(setting: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], setting))?;
     cluster.start()?;
     cluster.ready()?;
     Ok(cluster)
@@ -104,7 +112,7 @@ pub fn wait_for_path(member: &Member, is_encrypted: bool) -> Result {
 }
 
 /// The packets on the underlay that contain the address of a pod, outside of WireGuard.
-pub fn clear_packets(packets: &[Packet]) -> Result<Vec<String>> {
+pub fn clear_packets(packets: &[Packet]) -> Result<Vec<&Packet>> {
     let cluster = CLUSTER.iter().map(|cidr| cidr.parse());
     let cluster: Vec<IpNetwork> = cluster.collect::<std::result::Result<_, _>>()?;
     let is_pod = |ip: IpAddr| cluster.iter().any(|cidr| cidr.contains(ip));
@@ -114,8 +122,7 @@ pub fn clear_packets(packets: &[Packet]) -> Result<Vec<String>> {
                 .ips
                 .is_some_and(|(from, to)| is_pod(from) || is_pod(to))
     };
-    let clear = packets.iter().filter(is_clear);
-    Ok(clear.map(ToString::to_string).collect())
+    Ok(packets.iter().filter(is_clear).collect())
 }
 
 /// Stops a capture on the underlay, which must contain encrypted packets only.
@@ -126,7 +133,7 @@ pub fn expect_encrypted(capture: Capture, what: &str) -> Result {
         clear.is_empty(),
         "{what}: {} clear packets: {:?}",
         clear.len(),
-        &clear[..clear.len().min(5)]
+        Vec::from_iter(clear.iter().take(5).map(ToString::to_string))
     );
     ensure!(!packets.is_empty(), "{what}: nothing was captured");
     Ok(())

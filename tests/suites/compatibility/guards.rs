@@ -57,11 +57,6 @@ pub fn random_packets_are_dropped_as_before() -> Result {
     compare("", &guards.map(|guard| (TABLE, guard.chain())), run_daemon)
 }
 
-pub fn packets_to_tunnels_are_dropped_as_before() -> Result {
-    let counter = (TABLE, Guard::OverlayPorts.chain());
-    compare("encryption = \"preferred\"", &[counter], run_daemon)
-}
-
 pub fn unencrypted_packets_are_dropped_as_before() -> Result {
     let counters = ["sent", "received"].map(|chain| (ENCRYPTION_TABLE, chain));
     compare("encryption = \"required\"", &counters, |member| {

@@ -9,10 +9,10 @@ use lab::{Result, wait};
 use netlink::wireguard::DeviceChange;
 
 use super::load::{FORGED, Forger, Load, PORT};
-use super::{REQUIRED, start_pair};
+use super::start_pair;
 use crate::encryption::changes::{set_encryption, with_tunnel};
 use crate::encryption::rotation::rotate;
-use crate::encryption::{clear_packets, wait_for_path};
+use crate::encryption::{EXPOSED, REQUIRED, TRUSTING, clear_packets, wait_for_path};
 
 /// The IPv4 and IPv6 addresses of n1 and n3, and of their routers.
 const NODES: [[&str; 2]; 2] = [["192.0.1.11", "fd00:1::11"], ["192.0.2.13", "fd00:2::13"]];
@@ -71,28 +71,26 @@ pub fn faults_leak_nothing() -> Result {
     load.during(|| forger.during(disturb))
 }
 
-/// From "off" to "required" and back. The connections are offloaded before each change.
+/// From trusted networks to "required" and back. The connections are offloaded before each change.
 pub fn changes_of_encryption_leak_nothing() -> Result {
-    let (cluster, pods) = start_pair("encryption = \"off\"")?;
+    let (cluster, pods) = start_pair(TRUSTING)?;
     route_pods_in_the_underlay(&cluster, &pods)?;
     let load = Load::new(&pods[0], &pods[1])?;
     let forger = Forger::new(&cluster, &pods[0], &pods[1])?;
     let [n1, n3] = [&cluster.members[0], &cluster.members[1]];
     load.during(|| {
-        load.wait_until_fast(&cluster).context("off")?;
-        set_encryption(n1, "off", "preferred")?;
-        load.wait_until_fast(&cluster)
-            .context("preferred and off")?;
+        load.wait_until_fast(&cluster).context("plain")?;
         expect_cached_paths_to_follow_the_peer(&cluster, &pods)?;
-        load.wait_until_fast(&cluster).context("preferred")?;
+        set_encryption(n1, TRUSTING, EXPOSED)?;
+        load.wait_until_fast(&cluster).context("encrypted")?;
 
-        // "preferred" permits these routes, so a plain path is cached if the uplink has programs.
+        // "auto" permits these routes, so a plain path is cached if the uplink has programs.
         for index in 0..2 {
             bypass_tunnel(&cluster, &pods, index, "add")?;
         }
         load.outlast_cache()?;
         for member in [n1, n3] {
-            set_encryption(member, "preferred", "required")?;
+            set_encryption(member, EXPOSED, REQUIRED)?;
         }
         let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
         forger.during(|| {
@@ -104,21 +102,17 @@ pub fn changes_of_encryption_leak_nothing() -> Result {
         })?;
         expect_no_leak(capture, &load)?;
 
-        // n1 still requires encryption when its peer stops using it.
-        let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
-        set_encryption(n3, "required", "preferred")?;
-        set_encryption(n3, "preferred", "off")?;
-        load.outlast_cache()?;
-        let mut packets = capture.stop()?;
-        packets.retain(|packet| is_sent_by(packet, &pods[0]));
-        ensure!(packets.is_empty(), "{packets:?}");
-        set_encryption(n1, "required", "preferred")?;
-        set_encryption(n1, "preferred", "off")?;
-        load.wait_until_fast(&cluster).context("off again")
+        for (from, to) in [(REQUIRED, EXPOSED), (EXPOSED, TRUSTING)] {
+            for member in [n1, n3] {
+                set_encryption(member, from, to)?;
+            }
+        }
+        wait_for_path(n1, false)?;
+        load.wait_until_fast(&cluster).context("plain again")
     })
 }
 
-/// n3 changes to "preferred" while n1 has cached paths through VXLAN. A connection that is never
+/// n3 stops trusting while n1 has cached paths through VXLAN. A connection that is never
 /// offloaded shows when the route changes.
 fn expect_cached_paths_to_follow_the_peer(cluster: &Cluster, pods: &[Placed]) -> Result {
     /// The guard for this port keeps its connections on the slow path.
@@ -132,7 +126,7 @@ fn expect_cached_paths_to_follow_the_peer(cluster: &Cluster, pods: &[Placed]) ->
     let interval = Duration::from_millis(20);
     let witness = LossMeter::start_at(interval, pods[0].pod.space(), echo.address())?;
     let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
-    set_encryption(&cluster.members[1], "off", "preferred")?;
+    set_encryption(&cluster.members[1], TRUSTING, EXPOSED)?;
     for member in &cluster.members {
         wait_for_path(member, true)?;
     }

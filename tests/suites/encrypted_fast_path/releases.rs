@@ -6,9 +6,9 @@ use lab::overlay::Cluster;
 use lab::probe::{Capture, UdpEcho};
 use lab::releases::PREVIOUS;
 
-use super::{REQUIRED, pair};
+use super::pair;
 use crate::compatibility::programs::Programs;
-use crate::encryption::expect_encrypted;
+use crate::encryption::{EXPOSED, REQUIRED, expect_encrypted};
 use crate::fast_path::traffic::{Flow, RoundTrips, wait_for_links};
 
 /// n1 is upgraded, and returns with the filters that the new daemon has left on its links.
@@ -44,7 +44,7 @@ pub fn upgrade_and_rollback_work_beside_the_previous_release() -> Result {
 /// An administrator polices incoming traffic on wg.heddle, with a script that runs at each boot.
 pub fn enabled_fast_path_leaves_room_for_an_ingress_qdisc() -> Result {
     const SCRIPT: &str = "tc qdisc add dev wg.heddle ingress";
-    let mut cluster = pair("encryption = \"preferred\"\nfast_path = false")?;
+    let mut cluster = pair(&format!("{EXPOSED}\nfast_path = false"))?;
     cluster.start()?;
     cluster.ready()?;
     sh(cluster.members[0].node.space(), SCRIPT)?;
@@ -70,14 +70,11 @@ pub fn enabled_fast_path_leaves_room_for_an_ingress_qdisc() -> Result {
     Ok(())
 }
 
-/// Restarts n1's daemon without its WireGuard devices.
+/// Restarts n1's daemon without its WireGuard device.
 fn reboot(cluster: &mut Cluster) -> Result {
     let member = &mut cluster.members[0];
     member.stop(false)?;
-    sh(
-        member.node.space(),
-        "ip link delete wg.heddle; ip link delete wg.heddle2",
-    )?;
+    sh(member.node.space(), "ip link delete wg.heddle")?;
     member.start()?;
     cluster.ready()
 }

@@ -11,28 +11,31 @@ use lab::{Result, wait};
 use netlink::{Handle, wireguard};
 use nix::sys::signal::Signal;
 use node_api::names::TUNNEL;
+use serde_json::Value;
 
-use crate::encryption::{cluster, expect_encrypted, wait_for_path};
+use crate::encryption::{
+    EXPOSED, REQUIRED, TRUSTING, cluster, cluster_with, expect_encrypted, wait_for_path,
+};
 
 /// The interval between datagrams.
 const INTERVAL: Duration = Duration::from_millis(1);
 /// The interval for the other pairs of pods, so that an emulated processor suffices.
 const LONG_INTERVAL: Duration = Duration::from_millis(50);
 
-/// From "off" to "preferred" to "required", node by node, and back.
+/// From trusted networks to none to "required", node by node, and back.
 pub fn encryption_is_enabled_without_loss() -> Result {
-    let cluster = cluster("off")?;
+    let cluster = cluster_with(TRUSTING)?;
     let pods = cluster.pods()?;
     let traffic = Traffic::start(&pods, 2)?;
     for member in &cluster.members {
-        set_encryption(member, "off", "preferred")?;
+        set_encryption(member, TRUSTING, EXPOSED)?;
         member.wait_ready(2)?;
     }
     for member in &cluster.members {
         wait_for_path(member, true)?;
     }
     for member in &cluster.members {
-        set_encryption(member, "preferred", "required")?;
+        set_encryption(member, EXPOSED, REQUIRED)?;
         wait_for_path(member, true)?;
     }
     let capture = Capture::start(cluster.fabric.space(), None)?;
@@ -40,56 +43,31 @@ pub fn encryption_is_enabled_without_loss() -> Result {
         meter.wait_for_datagrams(5)?;
     }
     expect_encrypted(capture, "required")?;
-    traffic.expect_no_loss("off, preferred, required")?;
+    traffic.expect_no_loss("turning encryption on")?;
 
     let traffic = Traffic::start(&pods, 2)?;
     for member in &cluster.members {
-        set_encryption(member, "required", "preferred")?;
+        set_encryption(member, REQUIRED, EXPOSED)?;
         wait_for_path(member, true)?;
     }
     for member in &cluster.members {
-        set_encryption(member, "preferred", "off")?;
+        set_encryption(member, EXPOSED, TRUSTING)?;
         member.wait_ready(2)?;
     }
     for member in &cluster.members {
         wait_for_path(member, false)?;
     }
-    traffic.expect_no_loss("required, preferred, off")
-}
+    traffic.expect_no_loss("turning encryption off")?;
 
-/// A host route stands for packets that n1 has sent before it moved its routes.
-pub fn tunnel_outlasts_a_withdrawn_key() -> Result {
-    let cluster = cluster("preferred")?;
-    let pods = cluster.pods()?;
-    let (n1, n3) = (&cluster.members[0], &cluster.members[2]);
+    let traffic = Traffic::start(&pods, 0)?;
     for member in &cluster.members {
-        wait_for_path(member, true)?;
+        wait::until(wait::TIMEOUT, "removal of the idle device", || {
+            let device = member.node.space().netlink()?.link(TUNNEL)?;
+            ensure!(device.is_none(), "{}", member.log());
+            Ok(())
+        })?;
     }
-    // A daemon deletes nothing until it knows all nodes. A stale peer shows that n3 has begun.
-    let stale = wireguard::DeviceChange::SetPeer {
-        key: [9; 32],
-        endpoint: None,
-        keepalive: 0,
-        allowed_ips: [].into(),
-    };
-    with_tunnel(n3, |handle, index| handle.change(index, &[stale]))?;
-    wait_for_tunnel_peers(n3, 2)?;
-
-    let target = pods[2].addresses[0];
-    sh(
-        n1.node.space(),
-        &format!("ip route add {target} dev {TUNNEL} table 100; ip rule add to {target} table 100"),
-    )?;
-    let server = UdpEcho::start(pods[2].pod.space(), (target, 0).into())?;
-    let meter = LossMeter::start_at(LONG_INTERVAL, pods[0].pod.space(), server.address())?;
-    set_encryption(n1, "preferred", "off")?;
-    n3.wait_for("VXLAN to n1", |status| {
-        status["peers"]["n1"]["path"] == "vxlan"
-    })?;
-    meter.wait_for_datagrams(5)?;
-    let loss = meter.stop()?;
-    ensure!(loss.lost.is_empty(), "{loss:?}");
-    wait_for_tunnel_peers(n3, 1)
+    traffic.expect_no_loss("the end of the tunnels")
 }
 
 /// A peer loses transit addresses when relays or `encryption` change. The repetitions hit a gap of
@@ -120,15 +98,6 @@ pub fn removed_addresses_interrupt_no_others() -> Result {
     traffic.expect_no_loss("removal of allowed addresses")
 }
 
-fn wait_for_tunnel_peers(member: &Member, expected: usize) -> Result {
-    wait::until(wait::TIMEOUT, "the removal of a stale peer", || {
-        let device = with_tunnel(member, |handle, index| handle.device(index))?;
-        let count = device.context(TUNNEL)?.peers.len();
-        ensure!(count == expected, "{count} peers");
-        Ok(())
-    })
-}
-
 pub fn with_tunnel<T: Send>(
     member: &Member,
     request: impl FnOnce(&mut wireguard::Handle, u32) -> netlink::Result<T> + Send,
@@ -139,23 +108,20 @@ pub fn with_tunnel<T: Send>(
     })
 }
 
+/// Replaces one of [`TRUSTING`], [`EXPOSED`] and [`REQUIRED`] by another, and reloads the daemon.
 pub fn set_encryption(member: &Member, from: &str, to: &str) -> Result {
+    let exposure = |status: &Value| status["trust"]["exposure"].clone();
+    let before = exposure(&member.wait_for("the trust", |status| status["trust"].is_object())?);
     member.node.run(|| -> Result {
         let file = "/etc/heddle/heddle.toml";
         let text = fs::read_to_string(file)?;
-        let (from, to) = (
-            format!("encryption = \"{from}\""),
-            format!("encryption = \"{to}\""),
-        );
-        ensure!(text.contains(&from), "{text}");
-        Ok(fs::write(file, text.replace(&from, &to))?)
+        ensure!(text.contains(from), "{text}");
+        Ok(fs::write(file, text.replace(from, to))?)
     })?;
     member.running()?.signal(Signal::SIGHUP)?;
-    member
-        .wait_for("the new configuration", |status| {
-            status["encryption"]["mode"].as_str().unwrap_or("off") == to
-        })
-        .context(to.to_owned())?;
+    member.wait_for(to, |status| {
+        status["trust"].is_object() && exposure(status) != before
+    })?;
     Ok(())
 }
 

@@ -8,9 +8,11 @@ use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{CLUSTER, Cluster, Placed, REPAIR_TIMEOUT, gossip_config};
 use lab::probe::{Capture, LossMeter, UdpEcho, exchange_datagram, ping_within};
+use lab::releases::PREVIOUS;
 use lab::{Result, wait};
 use node_host::tables::ENCRYPTION_TABLE;
 
+use crate::compatibility::programs::Programs;
 use crate::encryption::{
     KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
 };
@@ -21,12 +23,9 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// Each of these commands removes a part of what encrypts packets, or of what drops those that are
-/// not encrypted. While the devices are missing, each of the two barriers has to suffice.
+/// not encrypted. While the device is missing, each of the two barriers has to suffice.
 const FAULTS: [(&str, &str); 6] = [
-    (
-        "the devices are deleted",
-        "ip link delete wg.heddle; ip link delete wg.heddle2",
-    ),
+    ("the device is deleted", "ip link delete wg.heddle"),
     // The routes to peers are deleted together with their nexthop objects.
     (
         "the routes are deleted",
@@ -34,17 +33,18 @@ const FAULTS: [(&str, &str); 6] = [
     ),
     ("the rules are deleted", "nft flush ruleset"),
     (
-        "the rules and the devices are deleted",
-        "nft flush ruleset; ip link delete wg.heddle; ip link delete wg.heddle2",
+        "the rules and the device are deleted",
+        "nft flush ruleset; ip link delete wg.heddle",
     ),
     (
-        "the routes and the devices are deleted",
-        "ip route flush proto 176 type unreachable; ip -6 route flush proto 176 type unreachable; ip link delete wg.heddle; ip link delete wg.heddle2",
+        "the routes and the device are deleted",
+        "ip route flush proto 176 type unreachable; ip -6 route flush proto 176 type unreachable; ip link delete wg.heddle",
     ),
     ("the VXLAN device is deleted", "ip link delete vxlan.heddle"),
 ];
 /// Without this, packets to pods of other nodes use the default route.
-const REMOVE_ALL: &str = "nft flush ruleset; ip route flush proto 176 type unreachable; ip link delete wg.heddle; ip link delete wg.heddle2";
+const REMOVE_ALL: &str =
+    "nft flush ruleset; ip route flush proto 176 type unreachable; ip link delete wg.heddle";
 
 pub fn missing_kernel_objects_send_no_clear_packets() -> Result {
     let cluster = cluster("required")?;
@@ -144,17 +144,18 @@ fn lose_key(mut cluster: Cluster) -> Result {
     Ok(())
 }
 
-/// The third node does not encrypt. The others send nothing to its pods, and drop its packets.
+/// The third node runs the previous release without encryption. The others send nothing to its pods, and drop its packets.
 pub fn nodes_without_a_key_are_not_reached() -> Result {
     let mut cluster = Cluster::new(&gossip_config(
         &["192.0.1.11"],
         "encryption = \"required\"\n",
     ))?;
-    cluster.members[2].node.run(|| -> Result {
-        let file = "/etc/heddle/heddle.toml";
-        let text = fs::read_to_string(file)?;
-        Ok(fs::write(file, text.replace("\"required\"", "\"off\""))?)
-    })?;
+    let n3 = &cluster.members[2];
+    Programs::of_release(PREVIOUS)?.install(n3)?;
+    sh(
+        n3.node.space(),
+        "sed -i /^encryption/d /etc/heddle/heddle.toml",
+    )?;
     cluster.start()?;
     for member in &cluster.members[..2] {
         member.wait_for("the peer without a key", |status| {
@@ -204,7 +205,7 @@ pub fn nodes_without_a_key_are_not_reached() -> Result {
     let node = cluster.members[0].node.space().clone();
     for (command, is_reached) in [
         (
-            "nft delete table inet heddle; ip route flush proto 176 type unreachable",
+            "nft delete table inet heddle; ip link set vxlan.heddle up; ip route flush proto 176 type unreachable",
             false,
         ),
         ("nft delete table inet heddle_encryption", true),
@@ -240,17 +241,15 @@ pub fn held_port_interrupts_nothing() -> Result {
     cluster.ready()
 }
 
-/// The packets would have the address of the node. On a host that is no node, the ports are
+/// The packets would have the address of the node. On a host that is no node, the port is
 /// ordinary.
-pub fn pods_cannot_send_to_the_ports() -> Result {
+pub fn pods_cannot_send_to_the_port() -> Result {
     let cluster = cluster("required")?;
     let pod = cluster.members[0].add_pod("pod")?;
     let (space, node) = (pod.pod.space(), &cluster.members[0]);
-    for port in [7950, 7951] {
-        expect_dropped(space, ([192, 0, 1, 12], port).into(), node)?;
-        let server = UdpEcho::start(cluster.fabric.space(), ([192, 0, 1, 1], port).into())?;
-        exchange_datagram(space, server.address(), b"hello")?;
-    }
+    expect_dropped(space, ([192, 0, 1, 12], 7950).into(), node)?;
+    let server = UdpEcho::start(cluster.fabric.space(), ([192, 0, 1, 1], 7950).into())?;
+    exchange_datagram(space, server.address(), b"hello")?;
     Ok(())
 }
 

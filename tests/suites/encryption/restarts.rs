@@ -81,7 +81,7 @@ pub fn daemon_is_killed_at_each_step_of_its_start() -> Result {
         let _traffic = send_to_all(&pods)?;
         sh(
             &node,
-            "printf 'link delete %s\\n' wg.heddle wg.heddle2 vxlan.heddle | ip -force -batch - || true; nft delete table inet heddle || true",
+            "printf 'link delete %s\\n' wg.heddle vxlan.heddle | ip -force -batch - || true; nft delete table inet heddle || true",
         )?;
         let fault = format!("--inject=sendto:signal=KILL:when={step}");
         member.start_by(&["strace", "-Df", "-o/dev/null", "--trace=sendto", &fault])?;

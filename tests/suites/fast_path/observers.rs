@@ -48,9 +48,8 @@ pub fn later_tcx_programs_see_each_packet() -> Result {
     Ok(())
 }
 
-/// "preferred" also runs on a kernel without WireGuard.
 pub fn xdp_programs_see_each_packet_with_encryption() -> Result {
-    let config = gossip_config(&["192.0.1.11"], "encryption = \"preferred\"");
+    let config = gossip_config(&["192.0.1.11"], "encryption = \"required\"");
     let mut cluster = Cluster::new(&config)?;
     cluster.members.remove(1);
     cluster.start()?;
