@@ -43,8 +43,8 @@ run_suites() {
     [ -n "$SUITES" ] || { "$@"; return; }
     result=0
     for suite in $SUITES; do
-        # The cases of the first two need the whole processor, those of the third change the kernel.
-        case ${suite%%::*} in encryption | relays | missing_modules) threads=1 ;; *) threads=2 ;; esac
+        # The cases of the first three need the whole processor, those of the fourth change the kernel.
+        case ${suite%%::*} in auto_encryption | encryption | relays | missing_modules) threads=1 ;; *) threads=2 ;; esac
         case $suite in *::*) pattern=$suite ;; *) pattern=$suite::$FOCUS ;; esac
         HEDDLE_SUITES=$pattern "$@" --test-threads $threads || result=1
     done

@@ -12,8 +12,8 @@ use crate::{Node, Result, Space};
 #[derive(Clone, Debug)]
 pub struct Fabric {
     space: Space,
-    /// Whether the IPv4 subnets are 192.168.`n`.0/24 instead.
-    is_private: bool,
+    /// From this switch on, the IPv4 subnets are 192.168.`n`.0/24 instead.
+    first_private_switch: Option<u8>,
     is_ipv4_only: bool,
 }
 
@@ -31,15 +31,20 @@ impl Fabric {
         })?;
         Ok(Fabric {
             space,
-            is_private: false,
+            first_private_switch: None,
             is_ipv4_only: false,
         })
     }
 
     /// The same with private addresses, as in an office.
     pub fn lan() -> Result<Fabric> {
+        Fabric::private_from(0)
+    }
+
+    /// The same with private addresses on this switch and all later ones.
+    pub fn private_from(switch: u8) -> Result<Fabric> {
         Ok(Fabric {
-            is_private: true,
+            first_private_switch: Some(switch),
             ..Fabric::new()?
         })
     }
@@ -117,7 +122,8 @@ impl Fabric {
     }
 
     fn ipv4(&self, n: u8, host: u8) -> String {
-        format!("192.{}.{n}.{host}", if self.is_private { 168 } else { 0 })
+        let is_private = self.first_private_switch.is_some_and(|first| n >= first);
+        format!("192.{}.{n}.{host}", if is_private { 168 } else { 0 })
     }
 
     fn has_ipv6(&self) -> bool {

@@ -61,13 +61,25 @@ impl Machine {
         switch: u8,
         host: u8,
     ) -> Result<Machine> {
+        Machine::with_trust(variable, Trust::default(), fabric, name, (switch, host))
+    }
+
+    /// The same with this trust for its services and logins. `port` is the switch and the host
+    /// number.
+    pub fn with_trust(
+        variable: &str,
+        trust: Trust,
+        fabric: &Fabric,
+        name: &str,
+        port: (u8, u8),
+    ) -> Result<Machine> {
         let mut machine = Machine {
             system: env::var(variable)?,
             name: name.to_owned(),
             fabric: fabric.clone(),
-            port: (switch, host),
+            port,
             disk: Disk::new()?,
-            trust: Trust::default(),
+            trust,
             running: None,
         };
         machine.boot()?;

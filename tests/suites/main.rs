@@ -3,6 +3,7 @@ use std::process::ExitCode;
 
 mod aarch64;
 mod anywhere;
+mod auto_encryption;
 mod bandwidth;
 mod bgp;
 mod bridge;
@@ -63,6 +64,7 @@ fn main() -> ::lab::Result<ExitCode> {
     let suites = [
         ("aarch64", aarch64::cases()),
         ("anywhere", anywhere::cases()),
+        ("auto_encryption", auto_encryption::cases()),
         ("bandwidth", bandwidth::cases()),
         ("bgp", bgp::cases()),
         ("bridge", bridge::cases()),

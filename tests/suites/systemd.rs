@@ -49,6 +49,7 @@ pub fn cases() -> Vec<Case> {
     ]);
     cases.extend(cases![
         [Need::Variable(firewalls::SYSTEM), Need::Variable(host::RELEASE), Need::Link("wireguard")];
+        encryption::public_hosts_encrypt_without_a_flag,
         encryption::config_set_enables_encryption_behind_ufw,
     ]);
     cases.extend(cases![

@@ -110,7 +110,7 @@ impl Machine {
         }
         let script = "cat /proc/sys/kernel/random/uuid >/run/boot_id
             mount --bind /run/boot_id /proc/sys/kernel/random/boot_id
-            rm -f /opt/cni/bin/*";
+            rm -f /opt/cni/bin/* /opt/cni/heddle";
         sh(node.space(), script)?;
         self.connect(&node)?;
         node.add_program(&find::heddle()?, PROGRAM)?;
