@@ -3,6 +3,7 @@
 //!
 //! # Terms
 //! - An *endpoint* is an underlay address of a peer.
+//! - A *fallback* is a peer's IPv6 endpoint while its IPv4 endpoint does not respond.
 //! - A *direct path* leads to a peer in the same segment without encapsulation. It is *filtered* if
 //!   the underlay drops packets with pod addresses on it, and is then *closed* until a test
 //!   succeeds.
@@ -13,6 +14,7 @@
 //!   address family that the other probes do not use.
 //! - The *pace* is how often peers send probes, which determines when a probe counts as missing.
 
+mod fallbacks;
 mod lost_ipv6;
 mod peers;
 mod probe;
@@ -27,6 +29,7 @@ use node_api::status::{About, Status};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use self::fallbacks::StoredFallbacks;
 pub use self::peers::TroubledPeers;
 use self::probe::{MeasureMtus, ProbeTable};
 use crate::core::events::{self, EventDetails};
@@ -47,8 +50,10 @@ impl Feature for Reachability {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let state = context.state.clone();
         context.track::<ProbeTable>();
+        let stored = StoredFallbacks::open(&context.config, &state);
+        peers::inherit_fallbacks(&state, stored.inherited());
         context.spawn_endless(probe::run(context.config.clone(), state.clone()));
-        context.spawn_endless(peers::publish_results(state));
+        context.spawn_endless(peers::publish_results(state, stored));
         Ok(())
     }
 

@@ -68,6 +68,7 @@ pub fn cases() -> Vec<Case> {
         address_families::pods_stay_connected_when_a_node_loses_ipv4,
         address_families::published_addresses_follow_a_lost_family,
         address_families::direct_paths_are_replaced_when_a_node_loses_a_family,
+        address_families::pair_that_only_ipv6_connects_restarts_on_ipv6,
         address_families::nodes_with_one_family_join,
         repair::each_object_is_repaired,
         repair::saved_ruleset_can_be_loaded,

@@ -35,6 +35,8 @@ catalog! {
     TOKENS = file("tokens.json");
     /// With relays: the path to each peer that has needed one, so that a restart changes none.
     PATHS = file("paths.json");
+    /// The IPv6 addresses of the peers that IPv4 does not reach, so that a restart changes no path.
+    FALLBACKS = file("fallbacks.json");
     /// With etcd: the CIDRs of this node.
     ETCD = file("etcd.json");
     /// With etcd: a copy of the nodes, for a start while etcd is unreachable.

@@ -60,6 +60,9 @@ pub struct ProbeFindings {
     pub filtered: BTreeSet<IpAddr>,
     /// Addresses that do not respond, while the other address of the same peer does.
     pub unreachable: BTreeSet<IpAddr>,
+    /// IPv6 addresses that the previous daemon used in place of IPv4, until the probes know their
+    /// peers.
+    pub inherited_fallbacks: BTreeSet<IpAddr>,
     /// Addresses of NAT routers, which don't forward packets with pod addresses. Supplied by the
     /// membership source.
     pub translated: BTreeSet<IpAddr>,
@@ -278,7 +281,9 @@ impl Underlay {
         };
         match (vtep(0), vtep(1)) {
             (Some(first), Some(second)) => {
-                if self.findings.unreachable.contains(&first.address) {
+                if self.findings.unreachable.contains(&first.address)
+                    || self.findings.inherited_fallbacks.contains(&second.address)
+                {
                     (Some(second), Some(first.address))
                 } else {
                     (Some(first), Some(second.address))

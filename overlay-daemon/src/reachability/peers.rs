@@ -9,6 +9,7 @@ use std::time::Instant;
 use ipnetwork::IpNetwork;
 use node_api::status::{Peer, PeerPath, PeerState, Status};
 
+use super::fallbacks::StoredFallbacks;
 use super::lost_ipv6;
 use super::probe::ProbeTable;
 use crate::core::{State, publish};
@@ -20,9 +21,17 @@ use crate::overlay::underlay::ProbeFindings;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TroubledPeers(pub BTreeSet<String>);
 
+/// Publishes the previous daemon's fallbacks, so that the first pass of the overlay keeps them.
+pub(super) fn inherit_fallbacks(state: &State, addresses: BTreeSet<IpAddr>) {
+    state.output::<ProbeTable>().send_modify(|probes| {
+        probes.inherited_fallbacks = addresses;
+        publish(&state.output(), findings_of(probes));
+    });
+}
+
 /// Publishes the probe results for the membership source, the relays and the overlay whenever the
 /// probe table changes.
-pub(super) async fn publish_results(state: State) -> Infallible {
+pub(super) async fn publish_results(state: State, mut stored: StoredFallbacks) -> Infallible {
     let mut probes = state.watch::<ProbeTable>();
     let own = state.shared::<OwnNode>();
     let findings = state.output();
@@ -33,15 +42,21 @@ pub(super) async fn publish_results(state: State) -> Infallible {
         publish(&own.reachable, probes.reachable());
         publish(&own.confirmed, probes.confirmed());
         publish(&troubled, TroubledPeers(probes.troubled()));
-        let found = ProbeFindings {
-            filtered: probes.filtered(),
-            unreachable: probes.unreachable_endpoints().clone(),
-            path_mtus: probes.path_mtus(),
-            ..ProbeFindings::default()
-        };
-        publish(&findings, Arc::new(found));
+        // Store first: a fallback can make the daemon reload in order to start WireGuard.
+        stored.store(probes.fallbacks());
+        publish(&findings, findings_of(&probes));
     }
     std::future::pending().await
+}
+
+fn findings_of(probes: &ProbeTable) -> Arc<ProbeFindings> {
+    Arc::new(ProbeFindings {
+        filtered: probes.filtered(),
+        unreachable: probes.unreachable_endpoints().clone(),
+        inherited_fallbacks: probes.inherited_fallbacks.clone(),
+        path_mtus: probes.path_mtus(),
+        ..ProbeFindings::default()
+    })
 }
 
 /// Adds probe results to the peers that the overlay put in the status.

@@ -126,6 +126,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
             _ = interval.tick() => {
                 prober.budget = MAX_PROBES_PER_SECOND;
                 prober.note_traffic();
+                prober.update(|table| table.test_pathless_peer(Instant::now()));
                 prober.send_probes().await;
             }
             () = ticks::until(prober.next_test().map(Into::into)) => {}

@@ -5,6 +5,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NODES, Placed, REPAIR_TIMEOUT, gossip_config};
 use lab::probe::ping;
+use lab::trust::Trust;
 use lab::wait::TIMEOUT;
 use lab::{Result, wait};
 
@@ -23,6 +24,54 @@ pub fn published_addresses_follow_a_lost_family() -> Result {
     cluster.start()?;
     cluster.ready()?;
     lose_and_get_ipv4(&cluster, 2, (2, 13))
+}
+
+/// n1 stops trusting the IPv6 addresses. The file has no keys, so the pair stays plain while it
+/// waits for a handshake, and has no path after that.
+pub fn pair_that_only_ipv6_connects_restarts_on_ipv6() -> Result {
+    const REBOOT: &str = "ip link delete vxlan.heddle; ip link delete vxlan.heddle2";
+    let mut cluster = Cluster::fixed("")?;
+    let pods = [pod(&cluster, 0, "a")?, pod(&cluster, 2, "a")?];
+    let router = cluster.fabric.space();
+    let rules =
+        "type filter hook forward priority 0; ip saddr 192.0.1.11 udp dport 8472 counter; drop";
+    sh(
+        router,
+        &format!("nft 'table ip sites {{ chain forward {{ {rules}; }}; }}'"),
+    )?;
+    expect_connection(&pods, "without IPv4")?;
+
+    let n1 = &mut cluster.members[0];
+    n1.node.space().set_trust(Trust::AsConfigured);
+    let upgrade = "rm /var/lib/heddle/fallbacks.json
+        echo 'trusted_networks = [\"192.0.0.0/16\", \"fd00:1::/64\"]' >>/etc/heddle/heddle.toml";
+    let counter = || sh(router, "nft list table ip sites");
+    for change in [upgrade, REBOOT] {
+        n1.stop(false)?;
+        sh(n1.node.space(), change)?;
+        let before = counter()?;
+        n1.start()?;
+        n1.wait_for("the pair that awaits its handshake", |status| {
+            let peer = &status["peers"]["n3"];
+            peer["state"] == "established" && peer["pending_encryption"].is_string()
+        })?;
+        expect_connection(&pods, change)?;
+        ensure!(counter()? == before, "VXLAN over IPv4 after {change}");
+    }
+
+    n1.stop(false)?;
+    sh(
+        n1.node.space(),
+        &format!("{REBOOT}; rm /var/lib/heddle/untrusted-peers.json"),
+    )?;
+    n1.start()?;
+    n1.wait_for("the missing path", |status| {
+        status["peers"]["n3"]
+            .to_string()
+            .contains("must be encrypted")
+    })?;
+    sh(router, "nft delete table ip sites")?;
+    expect_connection(&pods, "with IPv4 again")
 }
 
 /// On a direct path, each address family of the pods uses that family of the underlay.

@@ -3,7 +3,8 @@
 //!
 //! - A test starts when a probe is lost, or the peer reports a change.
 //! - An address becomes unreachable if only the other one responds.
-//! - It is then tested with each probe of the peer, until it replies.
+//! - It is then tested with each probe of the peer, until it replies. Peers that have no path on
+//!   their other address get no probes, and take turns instead.
 //!
 //! When a node's own addresses change, it tests each peer and flags the change in the test
 //! datagrams. Both nodes then agree on an address family again within about a second.
@@ -41,7 +42,7 @@ pub(super) fn reports_change(request: &[u8]) -> bool {
 /// The addresses of a peer that are tested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PeerAddresses {
-    /// The address of the peer's VXLAN device.
+    /// The address of the peer's VXLAN device, or `endpoint` if there is no path to it.
     pub(super) overlay: IpAddr,
     /// The underlay address in use.
     pub(super) endpoint: IpAddr,
@@ -92,6 +93,11 @@ impl EndpointTests {
     /// The addresses that do not respond, while the other address of the same peer does.
     pub(super) fn unreachable(&self) -> &BTreeSet<IpAddr> {
         &self.unreachable
+    }
+
+    /// Treats an address as unreachable until it replies to a test.
+    pub(super) fn assume_unreachable(&mut self, address: IpAddr) {
+        self.unreachable.insert(address);
     }
 
     /// Starts a test, unless there is one for this peer or there are too many.

@@ -63,7 +63,7 @@ pub struct ProbeTable {
     pub loss_ratios: LossRatios,
     /// The UDP port of VXLAN, for messages.
     pub vxlan_port: u16,
-    /// The first UDP port of WireGuard, for messages.
+    /// The UDP port of WireGuard, for messages.
     pub wireguard_port: u16,
     /// See [`Pace::has_gossip`].
     pub(super) has_gossip: bool,
@@ -71,7 +71,11 @@ pub struct ProbeTable {
     pub(super) lacks_ipv6: bool,
     /// When this node's pods last sent traffic.
     pub(super) last_traffic: Option<Instant>,
+    /// The previous daemon's fallbacks whose peers have not appeared yet.
+    pub inherited_fallbacks: BTreeSet<IpAddr>,
     endpoint_tests: EndpointTests,
+    /// How often a peer without a path has been tested.
+    pathless_tests: usize,
     mtu_tests: MtuTests,
     pub(super) direct_paths: DirectPaths,
     pub(super) one_way: OneWayProbes,
@@ -189,6 +193,32 @@ impl ProbeTable {
         self.endpoint_tests.unreachable()
     }
 
+    /// The IPv6 addresses of the peers whose IPv4 address does not respond.
+    pub fn fallbacks(&self) -> BTreeSet<IpAddr> {
+        let mut fallbacks = self.inherited_fallbacks.clone();
+        for (_, endpoint, other) in self.peers_with_unreachable_endpoint() {
+            let ipv6 = if endpoint.is_ipv6() { endpoint } else { other };
+            if !self.unreachable_endpoints().contains(&ipv6) {
+                fallbacks.insert(ipv6);
+            }
+        }
+        fallbacks
+    }
+
+    /// The name, the endpoint in use and the other endpoint of each such peer.
+    fn peers_with_unreachable_endpoint(&self) -> Vec<(Arc<str>, IpAddr, IpAddr)> {
+        let unreachable = self.unreachable_endpoints();
+        if unreachable.is_empty() {
+            return Vec::new();
+        }
+        let peers = self.paths.iter().filter_map(|(name, paths)| {
+            let (endpoint, other) = paths.endpoint.zip(paths.other_endpoint)?;
+            let is_affected = unreachable.contains(&endpoint) || unreachable.contains(&other);
+            is_affected.then(|| (Arc::clone(name), endpoint, other))
+        });
+        peers.collect()
+    }
+
     /// The underlay addresses of the peers whose direct paths lose packets with pod addresses.
     pub fn filtered(&self) -> BTreeSet<IpAddr> {
         self.direct_paths.filtered()
@@ -251,6 +281,14 @@ impl ProbeTable {
     /// Adds a peer, or updates one whose paths have changed. Its results are kept if its probes
     /// still have the same target.
     fn set_peer(&mut self, name: &Arc<str>, paths: &PeerPaths, now: Instant) {
+        if let Some(endpoint) = paths.endpoint
+            && self.inherited_fallbacks.remove(&endpoint)
+        {
+            if let Some(other) = paths.other_endpoint {
+                self.endpoint_tests.assume_unreachable(other);
+            }
+            self.state_changes += 1;
+        }
         let target = ProbeTarget::of(paths);
         let mut former_limit = None;
         if let Some(probe) = self.peers.get_mut(name) {
@@ -530,6 +568,26 @@ impl ProbeTable {
                 self.state_changes += 1;
             }
         }
+    }
+
+    /// Tests the addresses of the next peer that has an unreachable one and no path, for example
+    /// because its other address needs WireGuard and a kernel lacks it.
+    pub(super) fn test_pathless_peer(&mut self, now: Instant) {
+        let mut pathless = self.peers_with_unreachable_endpoint();
+        pathless.retain(|(name, ..)| !self.peers.contains_key(name));
+        if pathless.is_empty() {
+            return;
+        }
+        self.pathless_tests += 1;
+        let (name, endpoint, other) = &pathless[self.pathless_tests % pathless.len()];
+        let addresses = PeerAddresses {
+            overlay: *endpoint,
+            endpoint: *endpoint,
+            other: Some(*other),
+            is_other_used: false,
+        };
+        self.endpoint_tests
+            .start(name, addresses, TestReason::PeerChange, now);
     }
 
     /// Advances the tests of underlay addresses, and returns the datagrams to send.

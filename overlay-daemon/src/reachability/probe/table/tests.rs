@@ -439,3 +439,32 @@ fn node_without_ipv6_raises_no_alarm() {
     pair.tables[1].lacks_ipv6 = true;
     assert!(!pair.run(60, |_, to| to.is_ipv4()));
 }
+
+#[test]
+fn inherited_fallback_lasts_until_ipv4_replies_even_without_a_path() {
+    let [ipv4, ipv6]: [IpAddr; 2] = ["192.168.2.12", "2001:db8::12"].map(|ip| ip.parse().unwrap());
+    let mut table = ProbeTable {
+        inherited_fallbacks: [ipv6].into(),
+        ..ProbeTable::default()
+    };
+    let paths = PeerPaths {
+        endpoint: Some(ipv6),
+        other_endpoint: Some(ipv4),
+        ..PeerPaths::default()
+    };
+    let mut now = Instant::now();
+    table.set_peers(&Arc::new([("a".into(), paths.into())].into()), now);
+    assert_eq!(*table.unreachable_endpoints(), [ipv4].into());
+    for (replying, expected) in [(ipv6, vec![ipv6]), (ipv4, vec![])] {
+        table.test_pathless_peer(now);
+        while let Some(due) = table.next_test() {
+            now = due;
+            for (address, datagram) in table.advance_endpoint_tests(now) {
+                if address == replying {
+                    table.record_reply(id_of(&datagram), now);
+                }
+            }
+        }
+        assert_eq!(Vec::from_iter(table.fallbacks()), expected);
+    }
+}
