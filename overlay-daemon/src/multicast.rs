@@ -26,7 +26,7 @@ use netlink::Handle;
 use netlink::nft::Family;
 use netlink::nft::Table;
 use node_api::channel::Kind;
-use node_api::config::{Config, Encryption};
+use node_api::config::Config;
 use node_api::names::MULTICAST_DEVICE;
 use node_api::status::About;
 use node_api::status::Status;
@@ -59,7 +59,7 @@ impl Feature for Multicast {
         if !context.config.multicast {
             match remove() {
                 // A leftover port would carry unencrypted frames.
-                Err(error) if context.config.encryption == Encryption::Required => {
+                Err(error) if context.config.has_tunnels() => {
                     return Err(Error::Host(error.into()));
                 }
                 Err(error) => warn!(%error, "cannot remove the port for multicast"),

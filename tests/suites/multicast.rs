@@ -28,6 +28,7 @@ pub fn cases() -> Vec<Case> {
         groups_reach_the_nodes_with_listeners: [Need::BridgeNetfilter],
         restart_and_drift_on_an_ipv6_underlay,
         setting_is_toggled_with_running_pods: [Need::BridgeNetfilter],
+        peer_that_needs_encryption_is_left_out,
     ]
 }
 
@@ -115,6 +116,33 @@ fn only_groups_from_peers_enter(cluster: &Cluster, remote: &Placed, pod: &Placed
     let (first, _) = wait::until(TIMEOUT, "datagram of the peer", || listener.receive())?;
     ensure!(first == b"peer", "{}", String::from_utf8_lossy(&first));
     Ok(())
+}
+
+/// n3 trusts all addresses, so it would accept the packets.
+fn peer_that_needs_encryption_is_left_out() -> Result {
+    let mut cluster = Cluster::with(|_, switch| {
+        let trust = if switch == 1 {
+            "trusted_networks = ['192.0.1.0/24', 'fd00:1::/64']"
+        } else {
+            ""
+        };
+        format!("membership = \"static\"\n{ON}\n{trust}")
+    })?;
+    cluster.write_nodes(&NODES)?;
+    cluster.start()?;
+    let [n1, n2] = [0, 1].map(|index| &cluster.members[index]);
+    for member in [n1, n2] {
+        member.wait_for("the warning", |status| {
+            status["ready"] == true
+                && status
+                    .to_string()
+                    .contains("peers that need encryption: n3")
+        })?;
+    }
+    let (sender, receiver) = (n1.add_pod("pod")?, n2.add_pod("pod")?);
+    let listener = Listener::join(&receiver, "224.0.0.251")?;
+    listener.wait_for(&sender)?;
+    wait_for_copies(n1, &sender, listener.group, &[N2])
 }
 
 fn restart_and_drift_on_an_ipv6_underlay() -> Result {
@@ -242,7 +270,7 @@ fn setting_is_toggled_with_running_pods() -> Result {
     cluster.members[0].stop(false)?;
     let n1 = &cluster.members[0];
     for (key, value) in [
-        ("encryption", "preferred"),
+        ("encryption", "required"),
         ("ingress_policy", "isolated"),
         ("routing", "native"),
     ] {

@@ -4,7 +4,7 @@
 //! instead of waiting for acknowledgements. Peers without multicast ignore the datagrams and send
 //! none, so they get no multicast traffic.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -90,11 +90,11 @@ impl Exchange {
         }
     }
 
-    /// Forgets the groups of nodes that are silent, or whose underlay address is not among
-    /// `members`, if those are known.
-    pub fn expire(&mut self, members: Option<&BTreeSet<IpAddr>>, now: Instant) {
+    /// Forgets the groups of nodes that are silent, or whose underlay address may not get
+    /// multicast.
+    pub fn expire(&mut self, is_member: impl Fn(&IpAddr) -> bool, now: Instant) {
         self.deadlines.retain(|endpoint, deadline| {
-            let is_kept = *deadline > now && members.is_none_or(|all| all.contains(endpoint));
+            let is_kept = *deadline > now && is_member(endpoint);
             if !is_kept {
                 let removed = self.interests.remove(endpoint);
                 self.has_changed |= removed.is_some();
@@ -201,11 +201,11 @@ mod tests {
         let mut a = node(1, 2, now);
         a.adopt([2, 3].map(|n| (endpoint(n), group(n))).into(), now);
         deliver((&mut node(4, 1, now), 4), &mut a, now);
-        a.expire(None, now);
+        a.expire(|_| true, now);
         assert!(a.interests().len() == 2 && !a.take_change());
-        a.expire(Some(&[endpoint(2)].into()), now);
+        a.expire(|ip| *ip == endpoint(2), now);
         assert!(a.interests().len() == 1 && a.take_change());
-        a.expire(None, now + LIFETIME);
+        a.expire(|_| true, now + LIFETIME);
         assert!(a.interests().is_empty());
     }
 }

@@ -16,6 +16,10 @@ pub(super) struct Reachable {
     pub endpoints: BTreeMap<IpAddr, IpAddr>,
     /// The names of the peers without an underlay address of the device's family.
     pub other_family: Vec<String>,
+    /// The names of the peers that need encryption, which multicast lacks.
+    pub encrypted: Vec<String>,
+    /// The underlay addresses of these peers.
+    pub encrypted_endpoints: BTreeSet<IpAddr>,
 }
 
 impl Reachable {
@@ -25,11 +29,16 @@ impl Reachable {
     pub fn new(peers: &Peers, own_cidrs: &[IpNetwork], local: IpAddr) -> Self {
         let mut reachable = Self::default();
         for (name, peer) in peers {
+            let mut endpoints = peer.endpoint.into_iter().chain(peer.other_endpoint);
+            if peer.forbids_plain() {
+                reachable.encrypted.push(name.to_string());
+                reachable.encrypted_endpoints.extend(endpoints);
+                continue;
+            }
             let mut cidrs = peer.cidrs();
             let Some(cidr) = cidrs.find(|cidr| same_family(own_cidrs, **cidr).is_some()) else {
                 continue;
             };
-            let mut endpoints = peer.endpoint.into_iter().chain(peer.other_endpoint);
             match endpoints.find(|endpoint| endpoint.is_ipv4() == local.is_ipv4()) {
                 Some(endpoint) => {
                     // A peer's VXLAN device has the first address of its pod CIDR.
@@ -42,15 +51,48 @@ impl Reachable {
     }
 }
 
-/// The underlay addresses of the nodes that may get unencrypted multicast. `None` until all nodes
-/// are known.
+/// The underlay addresses of all other nodes, or `None` until they are known.
 pub(super) fn members(membership: &Membership) -> Option<BTreeSet<IpAddr>> {
     if !membership.is_settled {
         return None;
     }
     let nodes = membership.nodes.iter();
-    // A node has WireGuard tunnel keys only if it encrypts.
-    let unencrypted = nodes.filter(|node| node.tunnel_keys.is_none());
-    let endpoints = unencrypted.flat_map(|node| node.endpoints.iter().copied());
+    let endpoints = nodes.flat_map(|node| node.endpoints.iter().copied());
     Some(endpoints.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::status::PendingEncryption;
+    use node_api::trust::EncryptionCause;
+
+    use super::*;
+    use crate::overlay::plan::{Path, PeerPaths};
+
+    #[test]
+    fn only_plain_pairs_take_part() {
+        let endpoint = |n: u8| IpAddr::from([192, 168, 1, n]);
+        let cidr = |n: u8| format!("10.32.{n}.0/24").parse().unwrap();
+        let peer = |n: u8, encryption_cause, pending_encryption| {
+            let paths = PeerPaths {
+                paths: vec![(cidr(n), Path::Vxlan)],
+                endpoint: Some(endpoint(n)),
+                encryption_cause,
+                pending_encryption,
+                ..PeerPaths::default()
+            };
+            (format!("n{n}").into(), paths.into())
+        };
+        let cause = Some(EncryptionCause::PeerIsExposed);
+        let peers = [
+            peer(2, None, None),
+            peer(3, cause, Some(PendingEncryption::Handshake)),
+            peer(4, cause, None),
+        ];
+        let reachable = Reachable::new(&peers.into(), &[cidr(1)], endpoint(1));
+        let plain = Vec::from_iter(reachable.endpoints.into_values());
+        assert_eq!(plain, [2, 3].map(endpoint));
+        assert_eq!(reachable.encrypted, ["n4"]);
+        assert_eq!(reachable.encrypted_endpoints, [endpoint(4)].into());
+    }
 }

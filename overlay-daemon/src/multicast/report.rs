@@ -22,6 +22,8 @@ pub(super) struct MulticastReport {
     pub delivery: Delivery,
     /// The peers that the device cannot reach.
     pub other_family: Vec<String>,
+    /// The peers that are left out because they need encryption.
+    pub encrypted: Vec<String>,
     pub problem: Option<Problem>,
 }
 
@@ -64,6 +66,13 @@ impl MulticastReport {
             );
             let remedy = "give all nodes such an address, or none";
             warnings.push(Warning::new(ABOUT, Severity::Error, text, remedy));
+        }
+        if !self.encrypted.is_empty() {
+            let names = base::short_list(self.encrypted.iter().map(String::as_str), LISTED_PEERS);
+            let text = format!("multicast does not reach peers that need encryption: {names}");
+            let remedy =
+                "if the network to them is private, add it to \"trusted_networks\" on all nodes";
+            warnings.push(Warning::new(ABOUT, Severity::Warning, text, remedy));
         }
         warnings
     }

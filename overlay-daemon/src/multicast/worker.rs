@@ -114,10 +114,8 @@ struct MulticastWorker<'a> {
     port: Option<MulticastPort>,
     channel: Channel,
     sockets: Sockets,
-    /// The names of the peers without an underlay address of the device's family.
-    other_family: Vec<String>,
-    /// The underlay addresses of the nodes that may get multicast; `None` until all nodes are
-    /// known.
+    reachable: Reachable,
+    /// See [`peers::members`].
     members: Option<BTreeSet<IpAddr>>,
     /// The links that the last pass has found; `None` before the first pass, and after a failed
     /// one.
@@ -142,7 +140,7 @@ impl<'a> MulticastWorker<'a> {
             sockets: Sockets::for_bursts().map_err(|error| {
                 Problem::new("kernel", format!("cannot open a socket: {error}"))
             })?,
-            other_family: Vec::new(),
+            reachable: Reachable::default(),
             members: None,
             links: None,
             has_adopted: false,
@@ -163,11 +161,14 @@ impl<'a> MulticastWorker<'a> {
         let reachable = Reachable::new(&report.peers, own_cidrs, port.local);
         self.exchange
             .set_peers(&reachable.endpoints, Instant::now());
-        if self.port != Some(port) || self.other_family != reachable.other_family {
+        if self.port != Some(port)
+            || self.reachable.other_family != reachable.other_family
+            || self.reachable.encrypted != reachable.encrypted
+        {
             self.port = Some(port);
-            self.other_family = reachable.other_family;
             self.next_pass = Instant::now();
         }
+        self.reachable = reachable;
         Ok(())
     }
 
@@ -213,7 +214,7 @@ impl<'a> MulticastWorker<'a> {
 
     /// Runs a pass if its time has come or a peer's groups have changed, and publishes the result.
     fn run_pass_if_due(&mut self) {
-        self.exchange.expire(self.members.as_ref(), Instant::now());
+        self.expire_groups();
         let have_groups_changed = self.exchange.take_change();
         if !have_groups_changed && self.next_pass > Instant::now() {
             return;
@@ -234,6 +235,18 @@ impl<'a> MulticastWorker<'a> {
                 }
             }
         }
+    }
+
+    /// Forgets the groups of the nodes that are silent, have left or need encryption.
+    fn expire_groups(&mut self) {
+        let is_member = |endpoint: &IpAddr| {
+            let has_left = self
+                .members
+                .as_ref()
+                .is_some_and(|all| !all.contains(endpoint));
+            !has_left && !self.reachable.encrypted_endpoints.contains(endpoint)
+        };
+        self.exchange.expire(is_member, Instant::now());
     }
 
     /// Repairs the filter and the device, reads the local pods' groups, and programs the peers'
@@ -263,7 +276,7 @@ impl<'a> MulticastWorker<'a> {
         if !self.has_adopted {
             self.has_adopted = true;
             self.exchange.adopt(observed.interests(), Instant::now());
-            self.exchange.expire(self.members.as_ref(), Instant::now());
+            self.expire_groups();
         }
         let interests = self.exchange.interests();
         let delivery = observed.update(&mut self.handle, device, port, interests)?;
@@ -272,7 +285,8 @@ impl<'a> MulticastWorker<'a> {
             wants_all,
             peers: interests.len(),
             delivery,
-            other_family: self.other_family.clone(),
+            other_family: self.reachable.other_family.clone(),
+            encrypted: self.reachable.encrypted.clone(),
             problem: None,
         })
     }

@@ -70,6 +70,11 @@ impl PeerPaths {
         self.paths.iter().map(|(cidr, _)| cidr)
     }
 
+    /// Whether no plain packet may pass between this node and the peer.
+    pub fn forbids_plain(&self) -> bool {
+        self.encryption_cause.is_some() && self.pending_encryption.is_none()
+    }
+
     /// Records why a pod CIDR is not reachable. Only the first problem is kept, because others are
     /// often its consequence.
     pub(super) fn fail(&mut self, reason: String) {
