@@ -20,6 +20,7 @@
 //! The loop reaches the kernel only through its managed table and the trait in `kernel`.
 
 mod connections;
+mod encrypted_peers;
 mod event_loop;
 mod exempt_destinations;
 mod kernel;

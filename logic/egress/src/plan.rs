@@ -30,6 +30,8 @@ pub enum Placement {
     Held,
     /// It is in the LAN of the link with this index.
     OnLink(u32),
+    /// Its holder is, or may be, a node to which this one must not send plain packets.
+    EncryptedHolder,
     /// It is in a LAN to which this node is not connected.
     OtherLan,
     /// It isn't in any pool that is announced with ARP and NDP.
@@ -226,6 +228,12 @@ impl<'a> Planner<'a> {
         placement: Placement,
     ) -> Result<Treatment, EgressProblem> {
         let node = || self.node.to_owned();
+        if placement == Placement::EncryptedHolder {
+            return Err(EgressProblem::EncryptedHolder {
+                node: node(),
+                address,
+            });
+        }
         let Placement::OnLink(link) = placement else {
             return Err(EgressProblem::OtherLan {
                 node: node(),

@@ -40,6 +40,10 @@ pub enum EgressProblem {
     )]
     OtherLan { node: String, address: IpAddr },
     #[error(
+        "its pods on {node} {BLOCKED}, because traffic from that node to the holder of the egress address {address} must be encrypted"
+    )]
+    EncryptedHolder { node: String, address: IpAddr },
+    #[error(
         "its pods on {node} {BLOCKED}, because that node uses {MAX_SLOT} other egress addresses"
     )]
     NoSlot { node: String },
@@ -87,13 +91,19 @@ impl EgressProblem {
             Self::ForeignPool(_) => "request a pool that serves this namespace",
             Self::Overlap(_) => "select each pod by one annotated Service only",
             Self::OtherLan { .. } => "schedule them on nodes in that LAN, by a nodeSelector",
+            Self::EncryptedHolder { .. } => {
+                r#"if the LAN is private, add it to "trusted_networks" on all nodes"#
+            }
             Self::NoSlot { .. } => "spread them over more nodes",
         }
     }
 
     /// Whether the problem is only known to the node that found it.
     pub fn is_of_one_node(&self) -> bool {
-        matches!(self, Self::OtherLan { .. } | Self::NoSlot { .. })
+        matches!(
+            self,
+            Self::OtherLan { .. } | Self::EncryptedHolder { .. } | Self::NoSlot { .. }
+        )
     }
 }
 

@@ -21,6 +21,7 @@ use tracing::debug;
 
 use super::SUBJECT;
 use super::connections::ChangedPods;
+use super::encrypted_peers::EncryptedPeers;
 use super::exempt_destinations::ExemptDestinations;
 use super::kernel::EgressKernel;
 use super::report::{EgressReport, TreatmentCounts};
@@ -28,9 +29,11 @@ use super::table::{EgressTable, TableContent};
 use super::watch::AnnotatedServices;
 use crate::core::{State, publish};
 use crate::kube::progress::Origin;
+use crate::load_balancer::holders::Holders;
 use crate::load_balancer::lans::Lans;
 use crate::membership::{Membership, NodeFacts};
 use crate::nft::ManagedTable;
+use crate::overlay::OverlayReport;
 use crate::policy::selection::{SelectedPods, WaitingPod};
 
 /// The delay after a failed write.
@@ -49,6 +52,8 @@ pub(super) struct EgressLoop<T> {
     lans: Receiver<Option<Lans>>,
     nodes: Receiver<NodeFacts>,
     membership: Receiver<Membership>,
+    holders: Receiver<Holders>,
+    overlay: Receiver<OverlayReport>,
     queue: mpsc::Receiver<WaitingPod>,
     /// Plugins waiting for a round to complete, each with the time it started waiting.
     waiting: Vec<(WaitingPod, Instant)>,
@@ -79,6 +84,8 @@ impl<T: ManagedTable> EgressLoop<T> {
             lans: state.watch(),
             nodes: state.watch(),
             membership: state.watch(),
+            holders: state.watch(),
+            overlay: state.watch(),
             queue: state.open_queue(MAX_QUEUED_PODS),
             waiting: Vec::new(),
             table: EgressTable::new(table, config),
@@ -110,6 +117,8 @@ impl<T: ManagedTable> EgressLoop<T> {
             Ok(()) = self.lans.changed() => {}
             Ok(()) = self.nodes.changed() => {}
             Ok(()) = self.membership.changed() => {}
+            Ok(()) = self.holders.changed() => {}
+            Ok(()) = self.overlay.changed() => {}
             Some(pod) = self.queue.recv() => self.waiting.push((pod, Instant::now())),
             () = self.table_drift.notified() => {}
             () = kernel.route_drift(self.gateways.as_ref()) => self.gateways = None,
@@ -193,13 +202,25 @@ impl<T: ManagedTable> EgressLoop<T> {
         }
         let services = self.services.borrow();
         let pods = self.pods.borrow();
-        let place = |namespace: &str, address| placement(&self.config, lans, namespace, address);
-        Plan::new(
+        // Pods are only selected after the overlay's first pass, so its peers are known.
+        let encrypted = EncryptedPeers::of(&self.overlay.borrow());
+        let holders = self.holders.borrow();
+        let place =
+            |namespace: &str, address| match placement(&self.config, lans, namespace, address) {
+                Placement::OnLink(_) if encrypted.may_be(holders.0.get(&address)) => {
+                    Placement::EncryptedHolder
+                }
+                placement => placement,
+            };
+        let mut plan = Plan::new(
             &self.config.node_name,
             services.services.as_ref()?,
             pods.0.as_ref()?,
             place,
-        )
+        )?;
+        // The table drops the packets of remote pods that have no treatment.
+        plan.pods.retain(|pod, _| !encrypted.has_pod(*pod));
+        Some(plan)
     }
 
     /// Handles a round without a plan. `empty` is the table content without treatments. After the

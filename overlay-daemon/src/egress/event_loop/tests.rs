@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use egress::{ApiService, EXCLUDE_ANNOTATION, Treatment};
 use netlink::nft::Fingerprint;
 use nix::errno::Errno;
+use node_api::trust::EncryptionCause;
 use parking_lot::Mutex;
 use policy::SelectedAddress;
 use serde_json::json;
@@ -13,7 +14,9 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::egress::table::TABLE;
+use crate::load_balancer::holders::Holder;
 use crate::nft::fake::{FakeTable, Write};
+use crate::overlay::plan::{Path, PeerPaths};
 
 /// The time in which the loop does all that needs no timer.
 const MOMENT: Duration = Duration::from_millis(10);
@@ -289,4 +292,26 @@ async fn rejected_route_is_retried_and_delays_no_pod() {
     sleep(RETRY_DELAY).await;
     assert!(node.has_route());
     assert_eq!(node.report().route_error, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_packet_passes_between_this_node_and_an_encrypted_peer() {
+    let node = Node::with_rules_applied().await;
+    let paths = PeerPaths {
+        paths: vec![("10.32.2.0/24".parse().unwrap(), Path::Wireguard)],
+        encryption_cause: Some(EncryptionCause::PeerIsExposed),
+        ..PeerPaths::default()
+    };
+    let overlay = node.state.output::<OverlayReport>();
+    overlay.send_modify(|report| report.peers = Arc::new([("n2".into(), paths.into())].into()));
+    for (holder, treatment) in [("n2", Treatment::Refuse), ("n3", FORWARD)] {
+        let holders = Holders([(ADDRESS, Holder::Node(holder.into()))].into());
+        node.state.output().send_replace(holders);
+        sleep(MOMENT).await;
+        assert_eq!(node.ended(), [(LOCAL, Some(treatment))]);
+        let problems = &node.report().services[0].problems;
+        assert_eq!(problems.is_empty(), treatment == FORWARD);
+    }
+    node.hold(&[ADDRESS]).await;
+    assert_eq!(node.ended(), [(LOCAL, Some(Treatment::Translate(ADDRESS)))]);
 }
