@@ -1,6 +1,6 @@
 //! Chooses the path to each peer that cannot be dialed: relayed by an elector, or direct through
 //! both NAT routers. The kernel does the forwarding; `docs/develop/internals.md` describes the
-//! devices and addresses involved.
+//! devices and addresses involved. Plain pairs are never relayed.
 //!
 //! - `event_loop`: the datagrams, the timer and the file
 //! - `paths`: which pairs are probed when, without I/O

@@ -17,6 +17,7 @@ use lab::nat::{self, Nat, Site};
 use lab::overlay::{Internet, Member, NEEDS, Placed};
 use lab::probe::{LossMeter, UdpEcho, ping_within};
 use lab::releases::PREVIOUS;
+use lab::trust::Trust;
 use lab::{Case, Need, Result, Space, cases, wait};
 
 use crate::compatibility::relay_paths::direct_paths_stored_by_releases_are_loaded;
@@ -63,6 +64,14 @@ fn networks_are_isolated_through_a_relay() -> Result {
     all["shop-web"].wait_for_answer("db", &[all["shop-db"].ipv4()])
 }
 
+/// An internet whose hosts trust only the default networks.
+fn untrusted_internet() -> Result<Internet> {
+    Ok(Internet {
+        trust: Trust::AsConfigured,
+        ..Internet::new()?
+    })
+}
+
 /// A server, and the hosts `a` and `b` in two homes, which have the same private address.
 struct Homes {
     internet: Internet,
@@ -75,7 +84,7 @@ struct Homes {
 impl Homes {
     /// The router of `a` preserves ports.
     fn new(nat_of_b: Nat) -> Result<Homes> {
-        let internet = Internet::new()?;
+        let internet = untrusted_internet()?;
         let ((a, first), (b, second)) = (
             internet.home("a", 10, Nat::Preserving)?,
             internet.home("b", 20, nat_of_b)?,
@@ -90,7 +99,7 @@ impl Homes {
     }
 
     fn form_cluster(&mut self) -> Result {
-        self.server.init("--encrypt")?;
+        self.server.init("")?;
         for member in [&mut self.a, &mut self.b] {
             let output = member.join(&self.server)?;
             ensure!(
@@ -178,7 +187,7 @@ fn lose_tunnels(member: &Member) -> Result {
     .map(drop)
 }
 
-/// The last address of the first WireGuard device that starts with a text.
+/// The last address of the direct WireGuard device that starts with a text.
 fn address_on_tunnel(space: &Space, start: &str) -> Result<IpAddr> {
     let found = addresses(space, "wg.heddle")?
         .into_iter()

@@ -82,6 +82,8 @@ impl EventLoop {
         let mut membership = self.state.watch::<Membership>();
         let mut troubled = self.state.watch::<TroubledPeers>();
         let mut confirmed = self.state.shared::<OwnNode>().confirmed.subscribe();
+        let mut overlay = self.state.watch::<OverlayReport>();
+        let mut plain = BTreeSet::new();
         let mut seconds = ticks::every(Duration::from_secs(1));
         loop {
             tokio::select! {
@@ -98,6 +100,13 @@ impl EventLoop {
                     self.set_confirmed(names).await;
                     continue;
                 }
+                Ok(()) = overlay.changed() => {
+                    let current = plain_peers(&overlay.borrow_and_update());
+                    if current == plain {
+                        continue;
+                    }
+                    plain = current;
+                }
                 Ok(()) = membership.changed() => {}
                 Ok(()) = troubled.changed() => {}
             }
@@ -105,6 +114,7 @@ impl EventLoop {
             if let Some(transit) = transit {
                 self.paths
                     .set_nodes(&transit, &troubled.borrow_and_update().0);
+                self.paths.reset_pairs(&plain);
                 self.publish();
             }
         }
@@ -254,7 +264,14 @@ impl EventLoop {
     }
 }
 
-/// Reads the endpoints of the peers of the first WireGuard device; none if the device does not
+/// The names of the peers whose packets take a path without WireGuard.
+fn plain_peers(report: &OverlayReport) -> BTreeSet<Arc<str>> {
+    let peers = report.peers.iter();
+    let plain = peers.filter(|(_, paths)| paths.tunnel.is_none() && !paths.paths.is_empty());
+    plain.map(|(name, _)| Arc::clone(name)).collect()
+}
+
+/// Reads the endpoints of the peers of the direct WireGuard device; none if the device does not
 /// exist.
 fn read_sources() -> netlink::Result<BTreeMap<NodeId, SocketAddr>> {
     let Some(link) = Handle::new()?.link(TUNNEL)? else {

@@ -81,7 +81,7 @@ pub(super) struct Paths {
     /// For each lane, the time of the first probe since its last reply.
     unanswered: BTreeMap<Lane, u64>,
     cluster_cidrs: Vec<IpNetwork>,
-    /// The UDP port of the first WireGuard device.
+    /// The UDP port of the direct WireGuard device.
     port: u16,
     /// The number of ticks, which are a second apart.
     now: u64,
@@ -123,6 +123,17 @@ impl Paths {
                 .any(|relay| Lane::through(*relay) == *lane)
         });
         self.transit = Arc::clone(transit);
+    }
+
+    /// Takes the relays from the pairs with these peers, which are then neither probed nor relayed
+    /// until the next [`Self::set_nodes`].
+    pub fn reset_pairs(&mut self, names: &BTreeSet<Arc<str>>) {
+        for node in names
+            .iter()
+            .filter_map(|name| self.transit.peers.get(&**name))
+        {
+            self.pairs.insert(node.id, Pair::default());
+        }
     }
 
     /// Ends the rounds of the last second, and begins the next ones. Returns the probes to send.

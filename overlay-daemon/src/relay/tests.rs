@@ -155,6 +155,18 @@ fn ordinary_pair_is_relayed_only_while_its_direct_path_fails() {
 }
 
 #[test]
+fn pair_that_becomes_plain_loses_its_relay_and_ignores_the_peers_doubts() {
+    let mut net = Net::new(4, false, None);
+    net.configure(A, &[B]);
+    net.run(5);
+    assert!(net.detour(B, A).is_relayed);
+    net.nodes[B].reset_pairs(&[A.to_string().into()].into());
+    net.run(10);
+    assert!(net.nodes[B].choices().is_empty() && net.nodes[B].lanes().is_empty());
+    assert!(net.nodes[B].tick().is_empty());
+}
+
+#[test]
 fn stopped_and_restarted_daemons_change_no_path() {
     for stopped in [A, B] {
         let mut net = Net::new(4, true, Some(ProbeSize::Large));

@@ -8,10 +8,10 @@ use lab::Result;
 use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::nat::{FIRST_HOST, Nat};
-use lab::overlay::{Internet, Member, Placed, wait_for_route};
+use lab::overlay::{Member, Placed, wait_for_route};
 use lab::probe::{Capture, TcpEcho, exchange, ping_within};
 
-use super::{Homes, address_on_tunnel, block, expect_output};
+use super::{Homes, address_on_tunnel, block, expect_output, untrusted_internet};
 use crate::anywhere::expect_connectivity;
 use crate::flows::cluster::expect_nodes;
 use crate::join::expect_refusal;
@@ -111,16 +111,17 @@ fn octets(address: &IpAddr) -> Vec<u8> {
     }
 }
 
-/// The first host has the forwarded ports, and two more are behind the same router.
+/// The first host has the forwarded ports, and two more are behind the same router. It is trusting,
+/// so it only starts WireGuard for its peers.
 pub fn neighbours_use_their_local_addresses() -> Result {
-    let internet = Internet::new()?;
+    let internet = untrusted_internet()?;
     let (mut first, site) = internet.home("first", 10, Nat::Forwarded)?;
     let (mut a, mut b) = (
         Member::unconfigured(&site.fabric, "a", FIRST_HOST + 1)?,
         Member::unconfigured(&site.fabric, "b", FIRST_HOST + 2)?,
     );
     let (mut away, _site) = internet.home("away", 20, Nat::Random)?;
-    first.init("--encrypt --public-address 192.0.2.10")?;
+    first.init("--public-address 192.0.2.10")?;
     let set_ipv6 = |member: &Member, value| {
         sh(
             member.node.space(),
@@ -130,7 +131,10 @@ pub fn neighbours_use_their_local_addresses() -> Result {
     set_ipv6(&away, 1)?;
     expect_refusal(&away, &away.join_command(&first)?, "IPv6 is disabled")?;
     set_ipv6(&away, 0)?;
-    for member in [&mut a, &mut b, &mut away] {
+    a.join(&first)?;
+    // The issuer admits nobody while it reloads to start WireGuard.
+    wait_for_route(&a, &first, &[])?;
+    for member in [&mut b, &mut away] {
         member.join(&first)?;
     }
     wait_for_route(&a, &b, &[])?;

@@ -6,13 +6,13 @@ use lab::inspect::sh;
 use lab::nat::Nat;
 use lab::overlay::{Internet, wait_for_route};
 
-use super::{Traffic, expect_output, lose_tunnels};
+use super::{Traffic, expect_output, lose_tunnels, untrusted_internet};
 use crate::anywhere::expect_connectivity;
 use crate::anywhere::families::{Line, host};
 
 /// The host with only IPv6 lets only answers in, and two of the three electors have only IPv4.
 pub fn relay_connects_ipv4_only_and_ipv6_only_hosts() -> Result {
-    let internet = Internet::new()?;
+    let internet = untrusted_internet()?;
     let mut both = host(&internet, "both", 11, Line::Both)?;
     let mut a = host(&internet, "a", 12, Line::Ipv4)?;
     let mut b = host(&internet, "b", 13, Line::Ipv4)?;
@@ -23,7 +23,7 @@ pub fn relay_connects_ipv4_only_and_ipv6_only_hosts() -> Result {
         six.node.space(),
         &format!("nft 'table inet router {{ chain input {{ {rules}; }}; }}'"),
     )?;
-    both.init("--encrypt")?;
+    both.init("")?;
     a.join(&both)?;
     b.join(&both)?;
     expect_output(&both, "electors", "192.0.1.13")?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use base::IpFamily;
+use base::{IpFamily, with_prefix};
 use gossip::transit::is_private;
 use gossip::{Electors, Gossip, Lane, Member, NodeId, Reach, Time, transit};
 use itertools::Itertools;
@@ -17,8 +17,8 @@ use crate::membership::sites::{Transit, TransitNode, from_other_site};
 use crate::membership::source::Membership;
 use crate::peers::send_from;
 
-/// Maps a gossip destination to the address to send to. Returns `None` if it needs a tunnel and the
-/// cluster has none. `lanes` lists the peers that answer through a relay.
+/// Maps a gossip destination to the address to send to. Returns `None` if it needs a tunnel and this
+/// node has none. `lanes` lists the peers that answer through a relay.
 pub(super) fn destination(
     to: SocketAddr,
     gossip: &Gossip,
@@ -77,6 +77,14 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
     let has_ipv6 = own.node.endpoints.iter().any(IpAddr::is_ipv6);
     match member.reach {
         Reach::Hidden => Vec::new(),
+        // A peer that is not trusting may not know this exception, and then expects only IPv6.
+        Reach::Local
+            if own.is_trusting()
+                && member.node.is_trusting
+                && share_lan(&own.node.endpoints, local) =>
+        {
+            local.clone()
+        }
         // The nodes gossip by IPv6 because IPv4 does not connect them.
         Reach::Local if dialed.is_ipv6() && has_ipv6 && has_private_ipv4 => vec![dialed],
         Reach::Public(public) if !member.is_in_site => from_other_site(local, public),
@@ -88,6 +96,16 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
             .collect(),
         Reach::Local | Reach::Public(_) => local.clone(),
     }
+}
+
+/// Whether two dual-stack nodes are evidently in one LAN, although they may have joined another
+/// site over IPv6. Records have no prefix lengths, so this assumes the usual ones.
+fn share_lan(own: &[IpAddr], peer: &[IpAddr]) -> bool {
+    let are_neighbours = |(a, b): (&IpAddr, &IpAddr)| {
+        a != b && with_prefix(*a, IpFamily::of(*a).choose(24, 64)).contains(*b)
+    };
+    let is_private_dual_stack = own.len() == 2 && peer.len() == 2 && is_private(own[0]);
+    is_private_dual_stack && own.iter().zip(peer).all(are_neighbours)
 }
 
 /// Maps each address of a dual-stack elector to its address in the other family.
@@ -130,7 +148,7 @@ pub(super) fn transit(gossip: &Gossip, electors: &Electors, membership: &Members
         if let [only] = member.node.endpoints[..] {
             transit.only_family.insert(id, IpFamily::of(only));
         }
-        if electors.includes(name) && !node.is_hidden {
+        if electors.includes(name) && !node.is_hidden && member.node.tunnel_keys.is_some() {
             transit.relays.insert(id, name.clone());
         }
     }
@@ -168,7 +186,7 @@ pub(super) fn unexpected_translation(
         own.address.ip()
     );
     let remedy = format!(
-        "set \"public_address\" to \"{seen}\" if the router forwards the UDP ports {}, or else to \"none\", which requires encryption",
+        "set \"public_address\" to \"{seen}\" if the router forwards the UDP ports {}, or else to \"none\", which requires WireGuard",
         config.public_ports(seen).iter().join(", ")
     );
     Some(Warning::new(
@@ -177,4 +195,25 @@ pub(super) fn unexpected_translation(
         text,
         remedy,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lan_needs_common_prefixes_in_both_families() {
+        let parse = |text: &str| text.split(' ').map(|ip| ip.parse().unwrap()).collect_vec();
+        let own = parse("192.168.1.10 2001:db8:1::10");
+        for (peer, expected) in [
+            ("192.168.1.11 2001:db8:1::11", true),
+            ("192.168.1.11 2001:db8:2::11", false),
+            ("192.168.2.11 2001:db8:1::11", false),
+            ("192.168.1.10 2001:db8:1::11", false),
+            ("2001:db8:1::11", false),
+        ] {
+            assert_eq!(share_lan(&own, &parse(peer)), expected, "{peer}");
+            assert_eq!(share_lan(&parse(peer), &own), expected, "{peer}");
+        }
+    }
 }

@@ -89,7 +89,7 @@ pub(super) fn membership(
         now,
         &mut membership,
     );
-    // Only a cluster with relays has `relayed_port`. This step needs the peers, so it is last.
+    // Only a node that can use relays has `relayed_port`. This step needs the peers, so it is last.
     membership.transit = config
         .relayed_port()
         .map(|_| Arc::new(nat::transit(gossip, &electors, &membership)));
