@@ -299,11 +299,11 @@ impl Firewall {
         self.add_status_limit(&mut rules, extras);
         self.add_redirect_filter(&mut rules);
         self.add_port_guard(&mut rules);
+        self.add_node_marks(&mut rules);
         self.add_default_route_guard(&mut rules);
         self.add_access_guard(&mut rules);
         self.add_source_nat(&mut rules);
         self.add_fixed_source(&mut rules);
-        self.add_node_marks(&mut rules);
         self.add_vpn_only(&mut rules);
         self.add_tailscale_rules(&mut rules);
         rules.into_list()

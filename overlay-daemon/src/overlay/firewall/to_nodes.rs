@@ -12,41 +12,47 @@ use netlink::nft::{Element, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
 use node_api::names::{NODE_MARK, TUNNEL};
 
 use super::Firewall;
+use super::direct_access::FORWARD;
 use super::rules::FirewallRules;
 use super::sources::SOURCE_CHECK;
 
 /// The addresses in [`Firewall::encrypted_nodes`].
 pub(super) const SETS: [&str; 2] = ["encrypted4", "encrypted6"];
 
-const LEAVING: &str = "leaving-pods";
+const STEER: &str = "steer";
 const TO_NODES: &str = "to-nodes";
 const FROM_NODES: &str = "from-nodes";
 const TUNNEL_ONLY: &str = "tunnel-only";
 pub(super) const CHAINS: [(&str, Option<Hook>); 4] = [
     (TO_NODES, None),
     (FROM_NODES, None),
+    (TUNNEL_ONLY, None),
     // After destination NAT, which may select a pod with `hostNetwork` for a Service.
-    (LEAVING, Some(Hook::DNAT_PREROUTING.shifted(10))),
-    (TUNNEL_ONLY, Some(Hook::FORWARD)),
+    (STEER, Some(Hook::MANGLE_PREROUTING.shifted(60))),
 ];
 
 impl Firewall {
+    /// Must precede the `direct_access` guard, which accepts packets in the same base chain.
     pub(super) fn add_node_marks(&self, rules: &mut FirewallRules) {
         if self.tunnel_port.is_none() || self.pod_cidrs.is_empty() {
             return;
         }
         let mark = || Expr::set_mark_bits(NODE_MARK);
-        for &own in &self.pod_cidrs {
-            let family = IpFamily::of(own.ip());
-            let mut ranges = self.pod_ranges().iter().copied();
-            let range = ranges.find(|range| range.contains(own.ip())).unwrap_or(own);
-            let to_node = Expr::may_leave(range)
-                .then(Expr::destination_in_set(family, set_name(family)))
-                .then(Expr::source(own, Op::Equal))
-                .then(Expr::input_interface(&self.bridge, Op::Equal));
-            rules.add(LEAVING, to_node, Expr::goto(TO_NODES));
+        for &range in self.pod_ranges() {
+            let family = IpFamily::of(range.ip());
+            let to_pods = Expr::may_go_to(range).then(Expr::may_be_of(family));
+            rules.add(STEER, to_pods, Expr::accept());
             rules.add(SOURCE_CHECK, Expr::may_enter(range), Expr::jump(FROM_NODES));
         }
+        for &own in &self.pod_cidrs {
+            let family = IpFamily::of(own.ip());
+            let to_node = Expr::may_come_from(own)
+                .then(Expr::destination_in_set(family, set_name(family)))
+                .then(Expr::input_interface(&self.bridge, Op::Equal));
+            rules.add(STEER, to_node, Expr::goto(TO_NODES));
+        }
+        let marked = Expr::mark_has_any(NODE_MARK);
+        rules.add(FORWARD, marked, Expr::jump(TUNNEL_ONLY));
 
         let published = Expr::ct_direction_reply().then(Expr::ct_status_dnat());
         rules.add(TO_NODES, published, Expr::accept());
@@ -64,8 +70,7 @@ impl Firewall {
 
             // Unlike a reject route, this also holds after another program has deleted the routing
             // rule.
-            let astray = Expr::mark_has_any(NODE_MARK)
-                .then(Expr::output_interface_prefix(TUNNEL, Op::NotEqual))
+            let astray = Expr::output_interface_prefix(TUNNEL, Op::NotEqual)
                 .then(Expr::input_interface(&self.bridge, Op::Equal))
                 .then(Expr::destination_in_set(family, set_name(family)));
             rules.add(TUNNEL_ONLY, astray.counted(), Expr::drop_packet());
