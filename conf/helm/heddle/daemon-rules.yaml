@@ -16,22 +16,22 @@ exclusions:
   - when:
       - {"key":"encryption","test":"is","with":"required"}
       - {"key":"previous_devices","test":"isSet"}
-    remedy: "set config.encryption to \"preferred\" until the migration is complete"
+    remedy: "set config.encryption to \"auto\" until the migration is complete"
   - when:
       - {"key":"public_address","test":"isNot","with":"ExternalIP"}
     remedy: "use \"ExternalIP\" on Kubernetes, or else remove it"
   - when:
       - {"key":"public_address","test":"is","with":"none"}
-      - {"key":"encryption","test":"isNot","with":"required"}
-    remedy: "set config.encryption to \"required\" on all nodes"
+      - {"key":"multicast","test":"is","with":"true"}
+    remedy: "set config.multicast to false"
   - when:
       - {"key":"network_policy","test":"is","with":"true"}
       - {"key":"ingress_policy","test":"isSet"}
     remedy: "remove config.ingress_policy, or set config.network_policy to false"
   - when:
       - {"key":"load_balancer.egress","test":"is","with":"true"}
-      - {"key":"encryption","test":"isNot","with":"off"}
-    remedy: "set config.load_balancer.egress to false, or set config.encryption to \"off\""
+      - {"key":"encryption","test":"is","with":"required"}
+    remedy: "set config.load_balancer.egress to false, or set config.encryption to \"auto\""
   - when:
       - {"key":"load_balancer.egress","test":"is","with":"true"}
       - {"key":"routing","test":"is","with":"vxlan"}
@@ -46,8 +46,8 @@ exclusions:
     remedy: "set config.load_balancer.egress to false, or add a pool with announce = \"layer2\""
   - when:
       - {"key":"multicast","test":"is","with":"true"}
-      - {"key":"encryption","test":"isNot","with":"off"}
-    remedy: "set config.multicast to false, or set config.encryption to \"off\""
+      - {"key":"encryption","test":"is","with":"required"}
+    remedy: "set config.multicast to false, or set config.encryption to \"auto\""
   - when:
       - {"key":"multicast","test":"is","with":"true"}
       - {"key":"network_policy","test":"is","with":"true"}
