@@ -62,10 +62,12 @@ fn retired_port(config: &Config, needed: &[Opening]) -> Option<u16> {
 
 /// Whether a configuration change requires different rules.
 pub fn needs_update(old: &Config, new: &Config) -> bool {
+    // In both branches, `open` reports the error.
     if openings(old) != openings(new) {
-        return true;
+        // A public address may add WireGuard's port, which is no reason to take over a firewall
+        // that the administrator manages.
+        return old.public_address == new.public_address || has_rules().unwrap_or(true);
     }
-    // `open` reports the error.
     leaves_vpn_rules_behind(old, new).unwrap_or(true)
 }
 
@@ -76,6 +78,11 @@ fn leaves_vpn_rules_behind(old: &Config, new: &Config) -> Result<bool> {
     // Only our rules for the old VPN become outdated. If we have none, the ports are already open,
     // or the administrator manages them.
     Ok(leaves_vpn && has_vpn_rules()?)
+}
+
+/// Whether we have any rule in an active firewall.
+fn has_rules() -> Result<bool> {
+    Ok(ufw::has_rule(|_| true)? || firewalld::has_rule(|_| true)?)
 }
 
 /// Whether we have opened ports only for a VPN in an active firewall.

@@ -97,11 +97,16 @@ pub(super) fn close_udp_port(port: u16) -> Result<()> {
 
 /// Whether firewalld runs, and one of our rules opens a port only on a VPN's addresses.
 pub(super) fn has_vpn_rules() -> Result<bool> {
+    has_rule(|rule| rule.contains(" destination "))
+}
+
+/// Whether firewalld runs, and one of our rules matches.
+pub(super) fn has_rule(matches: fn(&str) -> bool) -> Result<bool> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         return Ok(false);
     };
     let rules = firewalld.own_rules()?;
-    Ok(rules.iter().any(|(_, rule)| rule.contains(" destination ")))
+    Ok(rules.iter().any(|(_, rule)| matches(rule)))
 }
 
 /// The addresses that other nodes send to. VPN addresses are widened to the VPN's ranges, so that

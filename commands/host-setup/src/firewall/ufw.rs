@@ -74,13 +74,16 @@ fn opens_udp_port(rule: &str, port: u16) -> bool {
 
 /// Whether ufw is enabled, and one of our rules opens ports on a single interface.
 pub(super) fn has_vpn_rules() -> Result<bool> {
+    has_rule(|rule| rule.contains(" in on "))
+}
+
+/// Whether ufw is enabled, and one of our rules matches.
+pub(super) fn has_rule(matches: fn(&str) -> bool) -> Result<bool> {
     if !is_enabled()? {
         return Ok(false);
     }
     let added = run_ufw("show added")?;
-    Ok(own_rules(&added)
-        .iter()
-        .any(|rule| rule.contains(" in on ")))
+    Ok(own_rules(&added).into_iter().any(matches))
 }
 
 /// Deletes our rules, even if ufw is disabled. Returns whether there were any.
