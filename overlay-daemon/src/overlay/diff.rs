@@ -14,6 +14,7 @@ use node_api::names::{DEVICES, PROTOCOL};
 use crate::overlay::observed::{Observed, ObservedDevice};
 use crate::overlay::plan::{AffectedKeys, Desired, Device, Interface, PeerNexthop, PeerRoute};
 use crate::overlay::stale::StaleObjects;
+use crate::overlay::wireguard::handovers::Handovers;
 
 /// A change to one kernel object.
 #[derive(Clone, Debug, PartialEq)]
@@ -249,6 +250,31 @@ fn missing_on_device(
             changes.push(Change::ReplaceNeighbour(neighbour(index, *ip, *mac)));
         }
     }
+}
+
+/// Returns the changes that delete the plain routes to the peers that must encrypt. They cannot wait
+/// for [`stale`]: such a route leaks, and a later pass would take it for a pair that is still plain.
+pub fn forbidden_routes(
+    desired: &Desired,
+    observed: &Observed,
+    handovers: &Handovers,
+    uplink: u32,
+) -> Vec<Change> {
+    let plain_links = [Some(uplink), observed.index(0), observed.index(1)];
+    let is_plain = |route: &&Route| {
+        let nexthop = route.nexthop_id.and_then(|id| observed.nexthops.get(&id));
+        nexthop.is_some_and(|nexthop| plain_links.contains(&Some(nexthop.dev)))
+    };
+    desired
+        .untrusted_subnets
+        .iter()
+        .filter(|(name, _)| !handovers.contains_key(*name))
+        .flat_map(|(_, subnets)| subnets)
+        .filter_map(|subnet| observed.routes.get(subnet))
+        .flatten()
+        .filter(is_plain)
+        .map(|route| Change::DeleteRoute(route.clone()))
+        .collect()
 }
 
 /// Returns the changes that delete our unwanted objects, in reverse dependency order. If `affected`

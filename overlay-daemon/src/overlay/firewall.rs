@@ -138,6 +138,9 @@ pub struct Firewall {
     peers: BTreeSet<IpAddr>,
     /// Pod CIDRs of peers that may use a direct path although this node does not, or should not.
     pub(super) detoured: BTreeSet<IpNetwork>,
+    /// The underlay addresses of the peers that must encrypt. They leave the table's peers even
+    /// while stale objects are kept.
+    pub(super) refused: BTreeSet<IpAddr>,
     /// The peers' underlay addresses that pods reach through the tunnel.
     pub(super) encrypted_nodes: BTreeSet<IpAddr>,
 }
@@ -231,6 +234,7 @@ impl Firewall {
     pub fn remove(&mut self, endpoints: &[IpAddr]) {
         for endpoint in endpoints {
             self.peers.remove(endpoint);
+            self.refused.remove(endpoint);
         }
     }
 

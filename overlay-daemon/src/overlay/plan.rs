@@ -208,6 +208,9 @@ impl Desired {
         paths.pending_encryption = protection.pending_encryption();
         paths.has_key = peer.tunnel_keys.is_some();
         paths.is_in_handover = protection.handover.is_some();
+        if protection.cause.is_some() && protection.handover.is_none() {
+            self.firewall.refused.extend(peer.endpoints.iter());
+        }
         let mut subnets = BTreeSet::new();
         for &cidr in &peer.pod_cidrs {
             if let Some(conflict) = conflict_with_own(cidr, own, underlay) {

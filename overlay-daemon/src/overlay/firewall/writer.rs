@@ -78,7 +78,8 @@ impl<T: ManagedTable> TableWriter<T> {
             .iter()
             .filter(|ip| desired.accepts(ip) && !written.contains(ip));
         let removed = addresses.iter().filter(|ip| {
-            stale == StaleObjects::Delete && !desired.accepts(ip) && written.contains(ip)
+            let may_go = stale == StaleObjects::Delete || desired.refused.contains(ip);
+            may_go && !desired.accepts(ip) && written.contains(ip)
         });
         let added = added.copied().collect();
         let removed = removed.copied().collect();
@@ -129,7 +130,7 @@ impl<T: ManagedTable> TableWriter<T> {
                 .written
                 .as_ref()
                 .map_or(&found, |written| &written.peers);
-            wanted.extend(kept);
+            wanted.extend(kept.difference(&desired.refused));
         }
         let added = wanted.difference(&found).copied().collect();
         let removed = found.difference(&wanted).copied().collect();

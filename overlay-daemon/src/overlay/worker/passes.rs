@@ -499,6 +499,15 @@ impl KernelHost {
         KernelState { underlay, observed }: &mut KernelState,
         mut affected: Option<&AffectedKeys>,
     ) -> netlink::Result<()> {
+        let forbidden =
+            diff::forbidden_routes(desired, observed, &underlay.handovers, underlay.index);
+        if !forbidden.is_empty() {
+            self.execute(&forbidden, desired);
+            for change in forbidden {
+                change.record(observed);
+            }
+            affected = None;
+        }
         let changes = diff::devices(desired, observed, self.stale);
         if !changes.is_empty() {
             // A VXLAN device accepts packets from anybody, so the guards come first.

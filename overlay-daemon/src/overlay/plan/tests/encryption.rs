@@ -1,11 +1,16 @@
 //! Which peers are encrypted, and what the firewall admits from them.
 
+use netlink::nft::Key;
 use node_api::TunnelKeys;
 use node_api::config::Encryption;
 use node_api::status::PendingEncryption;
 use node_api::trust::AddressPair;
+use node_host::tables::TABLE;
 
 use super::*;
+use crate::nft::fake::FakeTable;
+use crate::overlay::firewall::writer::TableWriter;
+use crate::overlay::stale::StaleObjects;
 use crate::overlay::wireguard::handovers::Handover;
 use crate::overlay::wireguard::state::TunnelState;
 
@@ -162,4 +167,18 @@ fn peer_with_the_key_of_this_node_is_rejected() {
     let desired = pair.plan();
     assert!(desired.routes.is_empty() && desired.tunnel_peers.is_empty());
     assert_eq!(desired.peers["n2"].problem.as_deref(), Some(COPIED_KEY));
+}
+
+#[test]
+fn untrusted_peer_leaves_the_table_before_all_nodes_are_known() {
+    let table = FakeTable::new(TABLE);
+    let mut writer = TableWriter::new(table.clone());
+    let mut pair = Pair::new(&LAN[..1], &LAN[1..]);
+    let key = Key::from(pair.peer.endpoints[0]);
+    for is_trusting in [true, false] {
+        pair.peer.is_trusting = is_trusting;
+        let firewall = pair.plan().firewall;
+        writer.write(&firewall, StaleObjects::Keep).unwrap();
+        assert_eq!(table.has_element("peers4", &key), is_trusting);
+    }
 }
