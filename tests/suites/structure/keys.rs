@@ -40,10 +40,15 @@ pub fn sections() -> Result<String> {
 /// The top-level keys that are a boolean or an enum, with each of their values in TOML.
 pub fn choices() -> Result<Vec<(String, String)>> {
     let source = tree::read_all("lib/node-api/src", "rs");
+    let keys = serde_json::to_value(Config::default())?;
     let mut choices = Vec::new();
     for field in members(&source, "pub struct Config {\n")? {
         let declaration = field.declaration.trim_start_matches("pub ");
         let (key, rust_type) = declaration.split_once(": ").context("Config")?;
+        // Some fields are derived, and no keys.
+        if keys.get(key).is_none() {
+            continue;
+        }
         let values = match rust_type
             .trim_start_matches("Option<")
             .trim_end_matches('>')
