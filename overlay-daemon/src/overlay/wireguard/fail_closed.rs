@@ -160,6 +160,11 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     if config.masquerade {
         // Replies to hosts that have a route to the pods are not masqueraded.
         rules.push((SENT, accept(Expr::ct_direction_reply())));
+        // Nor are an encrypted peer's pods on their way to a port that this host publishes for
+        // another program's container.
+        let published =
+            Expr::ct_status_dnat().then(Expr::input_interface_prefix(TUNNEL, Op::Equal));
+        rules.push((SENT, accept(published)));
         let excluded = config.masquerade_exclude.iter();
         rules
             .extend(excluded.map(|network| (SENT, accept(Expr::destination(*network, Op::Equal)))));
