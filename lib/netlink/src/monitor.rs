@@ -4,6 +4,7 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
+use ipnetwork::IpNetwork;
 use netlink_packet_core::NLM_F_REPLACE;
 use nix::libc::{
     RTM_DELLINK, RTM_DELMDB, RTM_DELQDISC, RTM_DELRULE, RTM_GETADDR, RTM_GETNEIGH, RTM_GETROUTE,
@@ -16,7 +17,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::attributes::{number, try_each_attribute, u32_at};
 use crate::error::{Error, Result};
-use crate::route::read::output_link;
+use crate::route::read::{output_link, parse};
 use crate::socket::{Incoming, Received, Socket};
 
 // Message types, include/uapi/linux/rtnetlink.h.
@@ -56,6 +57,8 @@ pub enum Event {
         /// The route's link, if the change affects no other link. `None` for a replacement, a
         /// default route, or a route that doesn't have exactly one link.
         only_link: Option<u32>,
+        /// `None` unless it is a unicast route.
+        destination: Option<IpNetwork>,
     },
     /// A nexthop with this protocol number.
     Nexthop(u8),
@@ -222,9 +225,11 @@ fn route_event(message: &Incoming) -> Option<Event> {
     } else {
         output_link(message.payload)
     };
+    let paths = parse(message.payload).unwrap_or_default();
     Some(Event::Route {
         protocol,
         only_link,
+        destination: paths.first().map(|route| route.dst),
     })
 }
 

@@ -392,9 +392,10 @@ impl Change {
             Change::ReplaceFdb(entry) => Some(Event::Neighbour(entry.dev)),
             Change::ReplaceNeighbour(entry) => Some(Event::Neighbour(entry.dev)),
             Change::AddNexthop(_) => Some(Event::Nexthop(PROTOCOL)),
-            Change::AddRoute(_) => Some(Event::Route {
+            Change::AddRoute(route) => Some(Event::Route {
                 protocol: PROTOCOL,
                 only_link: None,
+                destination: Some(route.dst),
             }),
             _ => None,
         }

@@ -21,6 +21,12 @@ fn received(monitor: &mut Monitor) -> Vec<Event> {
     while readable(monitor, 200) {
         monitor.drain(|event| events.push(event)).unwrap();
     }
+    // `route_event` stands for any destination.
+    for event in &mut events {
+        if let Event::Route { destination, .. } = event {
+            *destination = None;
+        }
+    }
     events
 }
 
@@ -80,6 +86,7 @@ pub fn each_kind_of_change_sends_an_event() {
     let any_link = Event::Route {
         protocol: 99,
         only_link: None,
+        destination: None,
     };
     let changes = [
         (link::set_alias(dev, "x"), Event::Link(dev)),
@@ -254,6 +261,7 @@ fn route_event(protocol: u8, link: u32) -> Event {
     Event::Route {
         protocol,
         only_link,
+        destination: None,
     }
 }
 

@@ -7,9 +7,11 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
+use ipnetwork::IpNetwork;
 use netlink::{Event, Monitor};
 use node_api::config::Config;
 use node_api::names::PROTOCOL;
+use node_api::overlap;
 
 use super::Wakeup;
 
@@ -31,6 +33,7 @@ pub(super) struct KernelEvents {
     /// Whether every route event triggers a resync. Set during a migration, because the previous
     /// overlay's devices need sysctls and we don't track their indices.
     follows_all_routes: bool,
+    cluster_cidrs: Vec<IpNetwork>,
     /// The events expected from our own writes since the last [`KernelEvents::read`].
     expected: Vec<Event>,
 }
@@ -40,6 +43,7 @@ impl KernelEvents {
         Ok(Self {
             monitor: Monitor::route_and_forwarding()?,
             follows_all_routes: !config.previous_devices.is_empty(),
+            cluster_cidrs: config.cluster_cidrs.clone(),
             expected: Vec::new(),
         })
     }
@@ -58,6 +62,7 @@ impl KernelEvents {
             if let Event::Route {
                 protocol,
                 only_link,
+                ..
             } = &mut event
                 && (*protocol == PROTOCOL || self.follows_all_routes)
             {
@@ -68,6 +73,9 @@ impl KernelEvents {
             received.push(event);
         })?;
         wakeup.has_host_changed |= received.iter().any(|event| concerns_host(*event, links));
+        wakeup.may_have_new_exits |= received
+            .iter()
+            .any(|event| concerns_exits(*event, &self.cluster_cidrs));
         wakeup.has_drift |= indicates_drift(expected, &received, links);
         Ok(())
     }
@@ -82,6 +90,23 @@ fn concerns_host(event: Event, links: OverlayLinks) -> bool {
         Event::Route { protocol, .. } => protocol != PROTOCOL,
         _ => false,
     }
+}
+
+/// Whether another program has changed a route for the cluster's addresses. A router changes other
+/// routes all the time.
+fn concerns_exits(event: Event, cluster_cidrs: &[IpNetwork]) -> bool {
+    let Event::Route {
+        protocol,
+        destination: Some(destination),
+        ..
+    } = event
+    else {
+        return false;
+    };
+    protocol != PROTOCOL
+        && cluster_cidrs
+            .iter()
+            .any(|range| overlap(*range, destination))
 }
 
 impl AsFd for KernelEvents {
@@ -148,11 +173,29 @@ mod tests {
     }
 
     #[test]
+    fn only_routes_for_the_cluster_concern_its_exits() {
+        let cluster = ["10.32.0.0/12".parse().unwrap()];
+        for (destination, expected) in [
+            ("10.0.0.0/8", true),
+            ("10.33.0.0/24", true),
+            ("10.64.0.0/24", false),
+        ] {
+            let event = Event::Route {
+                protocol: 2,
+                only_link: Some(9),
+                destination: destination.parse().ok(),
+            };
+            assert_eq!(concerns_exits(event, &cluster), expected, "{destination}");
+        }
+    }
+
+    #[test]
     fn additional_and_missing_events_indicate_drift() {
         let (own, unrelated) = (Event::Neighbour(3), Event::Neighbour(9));
         let route = |only_link| Event::Route {
             protocol: 2,
             only_link,
+            destination: None,
         };
         for (received, is_drift) in [
             (&[own][..], false),

@@ -149,7 +149,7 @@ impl Host for KernelHost {
         // A confinement's exceptions depend on the routes of every interface.
         let is_confined = underlay.is_some_and(|underlay| underlay.confinement.is_some());
         wakeup.has_drift |= is_confined && wakeup.has_host_changed;
-        if wakeup.has_host_changed && !wakeup.has_drift {
+        if wakeup.may_have_new_exits && !wakeup.has_drift {
             wakeup.has_drift = self.have_exits_changed();
         }
         wakeup
