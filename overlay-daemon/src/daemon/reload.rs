@@ -19,10 +19,11 @@ use tracing::{error, info};
 
 use self::usage::Usage;
 use crate::core::{Context, Error, Feature, State, produces, settings_table};
+use crate::overlay::wireguard::demand::SwitchTunnels;
 
 const MAX_QUEUED_CHECKS: usize = 8;
 
-produces!(Reload: CheckRequest);
+produces!(Reload: CheckRequest, SwitchTunnels);
 
 /// Provides the HTTP routes for `heddle config`. [`requested`] answers the requests.
 #[derive(Debug)]
@@ -55,7 +56,7 @@ pub fn block_signal() {
 
 /// Waits for a SIGHUP after which `load` returns a changed configuration that is safe to restart
 /// with. If it isn't safe, logs the reason and keeps waiting. `load` parses the given text, or
-/// `file` if passed `None`.
+/// `file` if passed `None`. [`SwitchTunnels`] counts as a SIGHUP, even without a change.
 ///
 /// # Errors
 /// If the signal cannot be handled.
@@ -66,6 +67,7 @@ pub async fn requested(
     state: &State,
 ) -> std::io::Result<()> {
     let mut checks = state.open_queue(MAX_QUEUED_CHECKS);
+    let mut switches = state.open_queue(1);
     let mut hangup = signal(SignalKind::hangup())?;
     // After a reload, the signal is still blocked from the previous daemon. This only fails for an
     // invalid argument.
@@ -82,6 +84,15 @@ pub async fn requested(
                     return Ok(());
                 }
             },
+            Some(SwitchTunnels(refusal)) = switches.recv() => {
+                let Err(problem) = load(None).and_then(|new| check_change(&new)) else {
+                    let change = if current.has_tunnels() { "without" } else { "with" };
+                    info!("reloading {change} WireGuard; containers keep their connectivity");
+                    return Ok(());
+                };
+                // The sender only disappears when the daemon exits.
+                let _ = refusal.send(problem);
+            }
             Some(CheckRequest { proposal, result }) = checks.recv() => {
                 let new = load(proposal.as_deref());
                 let refusal = match (&new, proposal) {

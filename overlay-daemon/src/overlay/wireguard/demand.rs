@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use async_util::ticks;
 use netlink::Handle;
+use node_api::Problem;
 use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::state_files::WIREGUARD_IN_USE;
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::warn;
 
 use crate::core::{State, publish, state_files};
 use crate::membership::Membership;
@@ -31,6 +33,11 @@ pub(super) const NO_WIREGUARD: &str = "this kernel has no WireGuard";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MissingTunnels(pub Option<String>);
 
+/// Asks the daemon to reload itself. It replies only if the configuration file has an edit that a
+/// reload would refuse.
+#[derive(Debug)]
+pub struct SwitchTunnels(pub oneshot::Sender<Problem>);
+
 /// Decides whether this process has tunnels. Must run before any feature starts.
 pub fn decide(config: &mut Config) {
     if config.encryption == Encryption::Auto {
@@ -42,9 +49,9 @@ pub fn decide(config: &mut Config) {
     }
 }
 
-/// On Kubernetes, the uplink is not known yet: the Node's addresses select it.
+/// With other sources than gossip, the uplink is not known yet: the node's entry selects it.
 fn starts_exposed(config: &Config) -> bool {
-    if config.membership == MembershipKind::Kubernetes || config.tunnel_obstacle(false).is_some() {
+    if config.membership != MembershipKind::Gossip || config.tunnel_obstacle(false).is_some() {
         return false;
     }
     // Without an uplink, `run` decides later.
@@ -113,12 +120,17 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
         next_attempt = Some(now + RETRY_INTERVAL);
         let current = config.clone();
         let switched = spawn_blocking(move || switch(&current, is_trusting)).await;
-        match switched.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(()) => state.request_reload(),
-            Err(obstacle) if config.has_tunnels() => warn!("WireGuard stays on: {obstacle}"),
-            Err(obstacle) => {
-                publish(&missing, MissingTunnels(Some(obstacle)));
-            }
+        let obstacle = match switched.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(()) => match state.ask(SwitchTunnels).await {
+                Some(problem) => format!("the daemon cannot reload its configuration: {problem}"),
+                None => continue,
+            },
+            Err(obstacle) => obstacle,
+        };
+        if config.has_tunnels() {
+            warn!("WireGuard stays on: {obstacle}");
+        } else {
+            publish(&missing, MissingTunnels(Some(obstacle)));
         }
     }
 }
@@ -126,9 +138,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
 /// Prepares the next daemon to run with tunnels if this one has none, and the reverse.
 fn switch(config: &Config, is_trusting: bool) -> Result<(), String> {
     if config.has_tunnels() {
-        write_marker(config, false)?;
-        info!("reloading without WireGuard, which no peer needs any more");
-        return Ok(());
+        return write_marker(config, false);
     }
     if let Some(obstacle) = config.tunnel_obstacle(is_trusting) {
         return Err(obstacle.to_string());
@@ -136,9 +146,7 @@ fn switch(config: &Config, is_trusting: bool) -> Result<(), String> {
     if !has_wireguard() {
         return Err(NO_WIREGUARD.to_owned());
     }
-    write_marker(config, true)?;
-    info!("reloading with WireGuard; containers keep their connectivity");
-    Ok(())
+    write_marker(config, true)
 }
 
 enum Need {
