@@ -22,6 +22,14 @@ pub fn trust(config: &Config, uplink: &Uplink) -> Trust {
     Trust::new(config, &uplink.endpoints, &uplink.vpn_ranges)
 }
 
+/// Returns false if the host has no uplink.
+pub fn is_exposed(config: &Config) -> bool {
+    let uplink = Handle::new()
+        .ok()
+        .and_then(|mut handle| inspect::uplink(&mut handle, config).ok());
+    uplink.is_some_and(|uplink| !trust(config, &uplink).is_trusting())
+}
+
 /// Gives the configuration tunnels if this host is exposed, as the daemon will. Returns the uplink,
 /// whose MTU depends on that.
 pub fn anticipate(config: &mut Config) -> Result<Uplink, Problem> {

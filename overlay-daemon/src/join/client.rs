@@ -204,7 +204,7 @@ impl IssuerSession {
 
     async fn connect(token: &Token, dialed: IpAddr) -> io::Result<Self> {
         let connector = tls::connector(token.fingerprint).map_err(io::Error::other)?;
-        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect((dialed, token.port))).await??;
+        let stream = connect_past_reload((dialed, token.port).into()).await?;
         let connection = ConnectionEnds {
             local: stream.local_addr()?.ip(),
             dialed,
@@ -342,4 +342,19 @@ fn expired(token: &Token) -> Option<Problem> {
 
 pub(super) fn problem(cause: impl ToString, remedy: impl Into<String>) -> Problem {
     Problem::new("cannot join", cause).with_remedy(remedy)
+}
+
+/// Connects to an issuer. It refuses connections for a moment while it reloads, as it does to start
+/// WireGuard for the previous host that joined.
+async fn connect_past_reload(address: SocketAddr) -> io::Result<TcpStream> {
+    const PAUSE: Duration = Duration::from_millis(250);
+    const RETRIES: usize = 8;
+    let connect = async || timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await?;
+    for _ in 0..RETRIES {
+        match connect().await {
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => sleep(PAUSE).await,
+            result => return result,
+        }
+    }
+    connect().await
 }

@@ -131,10 +131,7 @@ pub fn neighbours_use_their_local_addresses() -> Result {
     set_ipv6(&away, 1)?;
     expect_refusal(&away, &away.join_command(&first)?, "IPv6 is disabled")?;
     set_ipv6(&away, 0)?;
-    a.join(&first)?;
-    // The issuer admits nobody while it reloads to start WireGuard.
-    wait_for_route(&a, &first, &[])?;
-    for member in [&mut b, &mut away] {
+    for member in [&mut a, &mut b, &mut away] {
         member.join(&first)?;
     }
     wait_for_route(&a, &b, &[])?;

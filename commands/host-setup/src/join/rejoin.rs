@@ -135,6 +135,8 @@ impl Repair<'_> {
         if state == InstallationState::Joining {
             return join_as_new(token, text, launcher, Some(config)).await;
         }
+        let is_known = matches!(state, InstallationState::Member(_));
+        let keeps_networks = launcher.options.trusted_networks.is_empty();
         let host = Introduction {
             node_name: config.node_name.clone(),
             is_host_name: (state != InstallationState::Lost || text.has_generated_name())
@@ -145,7 +147,7 @@ impl Repair<'_> {
                 _ => None,
             },
             has_gossip_key,
-            needs_tunnel: false,
+            needs_tunnel: !is_known && keeps_networks && tunnels::is_exposed(config),
         };
         let mut admission = request_admission(token, &host).await?;
         keep_encryption(config, &mut admission);
