@@ -165,7 +165,7 @@ enum Command {
     Import(ImportCommand),
     /// Replace this node's WireGuard key, if all connected peers can learn the new one
     RotateKey,
-    /// Block unencrypted pod traffic until the daemon starts, if encryption is required
+    /// Block unencrypted pod traffic to the peers that need encryption, until the daemon starts
     BlockUnencrypted,
     /// Remove everything that the daemon created on this node
     Cleanup {

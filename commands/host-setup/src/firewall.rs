@@ -81,7 +81,7 @@ fn leaves_vpn_rules_behind(old: &Config, new: &Config) -> Result<bool> {
 }
 
 /// Whether we have any rule in an active firewall.
-fn has_rules() -> Result<bool> {
+pub fn has_rules() -> Result<bool> {
     Ok(ufw::has_rule(|_| true)? || firewalld::has_rule(|_| true)?)
 }
 

@@ -67,5 +67,6 @@ pub use leave::Leave;
 pub use settings::{Settings, UNIT_CONFIG};
 pub use uninstall::Uninstall;
 pub use upgrade::Upgrade;
+pub use upgrade::tunnels::upgrade_warning;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -131,7 +131,9 @@ impl Upgrade {
         }
         // The new daemon has yet to write the marker from which a loaded configuration knows this.
         config.has_automatic_tunnels |= tunnels::check(&config, status.as_ref())?;
-        if !self.no_firewall && (config.has_tunnels() || config.public_address.is_some()) {
+        let needs_port = config.has_tunnels() || config.public_address.is_some();
+        // A firewall without our rules is the administrator's.
+        if needs_port && !self.no_firewall && firewall::has_rules()? {
             firewall::open(&config).await?;
         }
         Ok(())

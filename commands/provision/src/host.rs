@@ -190,12 +190,25 @@ impl<'a> Host<'a> {
         if other.is_empty() {
             return Ok(None);
         }
+        // A neighbour may ignore pings. If it is not the peer after all, `heddle join` notices.
+        if let Some(first) = first
+            && self.is_neighbour(first)?
+        {
+            return Ok(None);
+        }
         for &address in first.iter().chain(other) {
             if self.reaches(address)? {
                 return Ok((Some(address) != first).then_some(address));
             }
         }
         Ok(None)
+    }
+
+    fn is_neighbour(&mut self, address: IpAddr) -> Result<bool> {
+        let reply = self
+            .shell
+            .run(&format!("ip -o route get {address} | grep -qv ' via '"))?;
+        Ok(reply.code == 0)
     }
 
     fn reaches(&mut self, address: IpAddr) -> Result<bool> {

@@ -115,7 +115,12 @@ fn get(key: &SettingKey, settings: &Settings) -> Result {
 /// `heddle config check`: prints the effective configuration, and the verdict as its last line. The
 /// verdict is a comment, so that the output is TOML.
 async fn check(config: &Config, path: &Path) -> Result {
-    let warnings = validate(config, path).await?;
+    let mut warnings = validate(config, path)
+        .await?
+        .iter()
+        .map(ToString::to_string)
+        .collect_vec();
+    warnings.extend(host_setup::upgrade_warning(config).await);
     print(&config.to_toml()?)?;
     for warning in &warnings {
         print_error(&format!("warning: {warning}"));

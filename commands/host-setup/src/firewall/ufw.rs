@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::process::Command;
 
 use base::IpFamily;
-use cli_common::output::{Failure, Result, print};
+use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES};
 
 use super::Report;
@@ -27,6 +27,11 @@ pub(super) fn open(needed: &[Opening], vpn: Option<&[String]>, report: Report) -
     let added = run_ufw("show added")?;
     let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
     let interfaces = vpn.filter(|_| !has_unrestricted_ports(&added));
+    if interfaces.is_some_and(<[String]>::is_empty) {
+        print_error(
+            "warning: no interface has the address that \"underlay\" selects, so ufw admits no other node: repeat the command once it exists",
+        );
+    }
     let wanted: Vec<_> = supported
         .flat_map(|opening| opening.ufw_rules(interfaces))
         .collect();
