@@ -62,7 +62,7 @@ const REFUSED: &[(&str, &str)] = &[
 #[rustfmt::skip]
 const ACCEPTED: &[&str] = &[
     "config.encryption=required,fastPath=true,config.vxlan_port=7951",
-    "EGRESS,config.encryption=preferred,config.vxlan_port=7950",
+    "EGRESS,config.vxlan_port=7950",
     "config.encryption=off,config.names=false,config.multicast=false",
     "config.encryption=preferred,config.previous_devices={flannel.1},config.public_address=externalip",
     "EGRESS,config.routing=native,SECOND.name=b,SECOND.announce=none,SECOND.addresses={192.0.2.16-192.0.2.20,fd00::/120}",

@@ -45,6 +45,20 @@
 {{- end }}
 {{- end }}
 
+{{/* A node that trusts no network starts no tunnels if they would end one of these features. Arguments: as for heddle.checkPools. */}}
+{{- define "heddle.checkTunnels" -}}
+{{- $settings := first . }}
+{{- $encrypts := "" }}
+{{- if kindIs "slice" $settings.trusted_networks }}
+{{- if not (compact $settings.trusted_networks) }}{{ $encrypts = "config.trusted_networks=[]" }}{{ end }}
+{{- else if eq (toString $settings.encryption) "preferred" }}{{ $encrypts = "config.encryption=preferred" }}
+{{- end }}
+{{- $feature := "" }}
+{{- if eq (toString $settings.multicast) "true" }}{{ $feature = "config.multicast=true" }}{{ end }}
+{{- if eq (toString ($settings.load_balancer | default dict).egress) "true" }}{{ $feature = printf "%s.egress=true" (last .) }}{{ end }}
+{{- include "heddle.exclude" (list $feature $encrypts "list the nodes' networks in config.trusted_networks, or turn that feature off") }}
+{{- end }}
+
 {{/* Argument: the settings. */}}
 {{- define "heddle.checkPorts" -}}
 {{- $settings := . }}

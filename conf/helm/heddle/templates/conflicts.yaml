@@ -36,6 +36,7 @@ daemon-rules.yaml. The checks of ports, ranges and pools mirror the validation i
 
 {{- $table := $balancer.enabled | default false | ternary "loadBalancer" "config.load_balancer" }}
 {{- include "heddle.checkExclusions" (list $settings $rules.exclusions $table) }}
+{{- include "heddle.checkTunnels" (list $settings $table) }}
 {{- include "heddle.checkPorts" $settings }}
 {{- include "heddle.checkClusterCidrs" $settings }}
 {{- include "heddle.checkPools" (list $settings $table) }}
