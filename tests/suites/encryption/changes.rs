@@ -4,7 +4,6 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::inspect::sh;
 use lab::overlay::{Member, Placed};
 use lab::probe::{Capture, LossMeter, UdpEcho, ping};
 use lab::{Result, wait};
