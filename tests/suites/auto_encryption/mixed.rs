@@ -199,9 +199,8 @@ impl World {
         self.hosts[host].power_off()?;
         self.hosts[host].boot()?;
         self.member(host)?.heddle("block-unencrypted").ok()?;
-        let mut addresses: Vec<_> = self.addresses().collect();
-        // Until its daemon runs, nothing keeps a host's packets for plain pods off its gateway.
-        addresses.retain(|ip| self.is_encrypted(host, **ip));
+        let own = &self.pods[host].addresses;
+        let addresses = self.addresses().filter(|ip| !own.contains(ip));
         let chatter = Chatter::new([self.member(host)?.node.space()], addresses)?;
         chatter.during(|| {
             self.hosts[host].member_mut()?.start()?;
@@ -209,12 +208,6 @@ impl World {
             self.pods[host] = self.member(host)?.add_pod("pod")?;
             Ok(())
         })
-    }
-
-    fn is_encrypted(&self, host: usize, pod: IpAddr) -> bool {
-        let is_in_lan = self.lan_subnets.iter().any(|subnet| subnet.contains(pod));
-        let is_plain = is_in_lan && host == LAN1;
-        !is_plain && !self.pods[host].addresses.contains(&pod)
     }
 
     /// lan2 gets a public address. Until lan1 learns that, it may send plain packets in the LAN.

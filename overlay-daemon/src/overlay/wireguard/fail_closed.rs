@@ -3,8 +3,8 @@
 //!
 //! Reject routes catch the packets that match no peer's route. They also make the `uplink_source`
 //! guard refuse unencrypted packets from those addresses. With `encryption = "auto"`, they cover
-//! only the subnets of these peers, so that the host still reaches a site that overlaps the rest of
-//! the cluster CIDRs.
+//! only the peers' subnets, so that the host still reaches a site that overlaps the rest of the
+//! cluster CIDRs.
 //!
 //! With `"required"`, the routes cover the whole cluster CIDRs, and there is a second barrier: an
 //! nftables table drops pod packets on all interfaces except the pod bridge and the WireGuard

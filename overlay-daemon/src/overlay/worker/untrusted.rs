@@ -94,8 +94,14 @@ impl Untrusted {
         };
         let absent = self.stored.subnets.iter().filter(is_absent);
         let present = pass.desired.untrusted_subnets.values().flatten();
+        let mut subnets: BTreeSet<_> = absent.chain(present).copied().collect();
+        if pass.config.has_tunnels() {
+            // A move to a public address deletes the routes to the plain peers, and the new default
+            // route is there before the next pass.
+            subnets.extend(pass.desired.peers.values().flat_map(|peer| peer.cidrs()));
+        }
         let current = UntrustedPeers {
-            subnets: absent.chain(present).copied().collect(),
+            subnets,
             plain_pairs: self.tracker.plain_pairs(),
         };
         if current == self.stored {
