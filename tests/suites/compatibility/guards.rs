@@ -70,7 +70,13 @@ fn run_daemon(member: &mut Member) -> Result {
     member.stop(true)?;
     let block = "nft add element inet heddle blocked4 '{ 10.32.1.6 timeout 1h }'
                  nft add element inet heddle blocked6 '{ fd32:0:0:1::6 timeout 1h }'";
-    sh(member.node.space(), block).map(drop)
+    sh(member.node.space(), block)?;
+    // Only today's rules have this guard, which drops some packets before the others see them.
+    sh(
+        member.node.space(),
+        "nft flush chain inet heddle leaving 2>/dev/null || true",
+    )
+    .map(drop)
 }
 
 fn compare(config: &str, counters: &[Counter], write_rules: fn(&mut Member) -> Result) -> Result {

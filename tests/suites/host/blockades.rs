@@ -33,8 +33,9 @@ pub fn join_fails_until_the_printed_rules_are_added() -> Result {
     );
     let announced = second.heddle(&join).ok()?;
     ensure!(
-        announced
-            .contains("nft 'insert rule inet office input udp dport { 7946, 7947, 8472 } accept'"),
+        announced.contains(
+            "nft 'insert rule inet office input udp dport { 7946, 7947, 7950, 8472 } accept'"
+        ),
         "{announced}"
     );
     second.start()?;
