@@ -47,7 +47,6 @@ pub fn only_the_lan_is_plain_whatever_fails() -> Result {
             world.expect_repair()
         };
         world.expect_plain_only_in_the_lan(disturb).context(what)?;
-        println!("passed: {what}");
     }
     world.leave_the_lan().context("a change of address")?;
     world.expect_leak_without_the_reject_routes()
