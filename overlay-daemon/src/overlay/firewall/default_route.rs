@@ -51,6 +51,11 @@ impl Firewall {
         let from_pods = |range: &IpNetwork| Expr::source(*range, Op::Equal);
         of_cluster.extend(self.cluster_cidrs.iter().map(from_pods));
         for packets in of_cluster {
+            // Peers probe a new node before it has its addresses, which is no cause for a report.
+            let probes = packets
+                .clone()
+                .then(Expr::udp_destination_port(self.probe_port));
+            rules.add(LEAVING, probes, Expr::drop_packet());
             rules.drop(LEAVING, packets, Guard::DefaultRoute);
         }
     }
