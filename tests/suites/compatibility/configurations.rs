@@ -32,6 +32,8 @@ pub fn recorded_files_are_valid() -> Result {
             let today = effective(&node, &programs, &keys.to_string())?;
             for (key, value) in keys.iter().filter(|(key, _)| *key != "keys") {
                 let now = today.get(key);
+                let is_former = key == "encryption" && value.as_str() == Some("off");
+                let value = if is_former { &"auto".into() } else { value };
                 ensure!(now == Some(value), "{file}: {key} = {value} is {now:?}");
             }
         }

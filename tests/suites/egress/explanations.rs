@@ -102,7 +102,7 @@ pub fn unsupported_settings_are_refused() -> Result {
     for (keys, announce, reason) in [
         ("network_policy = true", "layer2", None),
         (
-            "network_policy = true\nencryption = \"required\"",
+            "network_policy = true\nencryption = \"required\"\ncluster_cidrs = [\"10.32.0.0/12\"]",
             "layer2",
             Some("unencrypted"),
         ),
