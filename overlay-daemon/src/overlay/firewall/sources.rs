@@ -38,6 +38,19 @@ impl Firewall {
         self.add_dispatch(rules);
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
+        if self.tunnel_port.is_some() {
+            // IPv6 keeps sending from an address that the host has lost. After a move, the packets
+            // for a plain peer would reach the new network until the next pass.
+            let from_former_address = Expr::of_family(IpFamily::Ipv6)
+                .then(self.vxlan())
+                .then(Expr::source_is_local(Op::NotEqual));
+            rules.add_for_port(
+                OUTPUT,
+                self.vxlan_port,
+                from_former_address,
+                Expr::drop_packet(),
+            );
+        }
         // Tracking VXLAN packets is pointless, because the two directions use different ports.
         let untracked = Expr::notrack().then(Expr::accept());
         rules.add_for_port(OUTPUT, self.vxlan_port, self.vxlan(), untracked);
