@@ -19,7 +19,7 @@ mod worker;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use serde_json::Value;
 
 pub use control_plane::ControlPlane;
@@ -78,6 +78,17 @@ impl Cluster {
         nodes: &[(&str, u8, u8)],
         prepare: impl Fn(&mut Worker) -> Result,
     ) -> Result<Cluster> {
+        // Heddle has no part in this step, so a second attempt hides none of its faults.
+        Self::start_once(nodes, &prepare).or_else(|error| {
+            println!("Kubernetes did not start, and gets a second attempt: {error:#}");
+            Self::start_once(nodes, &prepare)
+        })
+    }
+
+    fn start_once(
+        nodes: &[(&str, u8, u8)],
+        prepare: impl Fn(&mut Worker) -> Result,
+    ) -> Result<Cluster> {
         let programs = Programs {
             dir: find::kubernetes()?,
         };
@@ -99,13 +110,13 @@ impl Cluster {
             control_plane,
         };
         let expected = cluster.workers.len();
-        let registered = cluster
-            .kubectl()
-            .wait_for(REGISTRATION_TIMEOUT, "nodes", |nodes| {
-                let nodes = nodes["items"].as_array().into_iter().flatten();
-                let with_cidr = nodes.filter(|node| node["spec"]["podCIDR"].is_string());
-                with_cidr.count() == expected
-            });
+        let kubectl = cluster.kubectl();
+        let registered = Kubectl::retry(REGISTRATION_TIMEOUT, "pod CIDR of each node", || {
+            let columns = "custom-columns=NAME:.metadata.name,CIDR:.spec.podCIDR";
+            let table = kubectl.run(&format!("get nodes --no-headers -o {columns}"))?;
+            ensure!(table.matches('/').count() == expected, "{table}");
+            Ok(())
+        });
         registered.map_err(|error| error.context(cluster.logs()))?;
         Ok(cluster)
     }
