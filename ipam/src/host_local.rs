@@ -22,11 +22,11 @@ use std::net::IpAddr;
 use cni::networks::Networks;
 use cni::{AddResult, Attachment, Call, Code, Error, Plugin, Result};
 
-pub use self::conf::{index_directory, names_directory};
+pub use self::conf::{default_directory, index_directory, names_directory};
 pub use self::index::read_current_leases;
 pub use self::lease::{Lease, Owner, read as read_lease, read_all as read_leases};
-pub use self::name_sources::nomad_namespace;
-pub use self::names::{LeaseDetails, NameStore};
+pub use self::name_sources::{DEFAULT_NAMESPACE, nomad_namespace};
+pub use self::names::{LeaseDetails, Lookups, NameStore};
 
 use self::conf::{Conf, DataDir};
 use self::store::Store;
@@ -50,6 +50,10 @@ impl Plugin for HostLocal {
             let details = LeaseDetails {
                 names: name_sources::of_call(call),
                 networks,
+                lookups: Lookups {
+                    namespace: nomad_namespace(call).filter(|it| it != DEFAULT_NAMESPACE),
+                    servers: name_sources::chosen_servers(call),
+                },
                 ..Owner(call.attachment.clone()).into()
             };
             if let Err(error) = store.write_details(addresses, &details) {

@@ -28,7 +28,8 @@ mod static_addresses;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use host_local::fuzzing;
 pub use host_local::{
-    HostLocal, Lease, LeaseDetails, NameStore, Owner, index_directory, leased_addresses,
-    names_directory, nomad_namespace, read_current_leases, read_lease, read_leases,
+    DEFAULT_NAMESPACE, HostLocal, Lease, LeaseDetails, Lookups, NameStore, Owner,
+    default_directory, index_directory, leased_addresses, names_directory, nomad_namespace,
+    read_current_leases, read_lease, read_leases,
 };
 pub use static_addresses::Static;

@@ -139,13 +139,6 @@ pub enum PluginChain {
     Own,
 }
 
-/// Whether the fast path avoids whatever it might disturb but cannot examine: ebtables-legacy, XDP,
-/// other projects' plugins and a VXLAN device's traffic. An encrypted node that relies on these may
-/// never have had a reason to turn the fast path off.
-pub fn is_cautious(config: &Config) -> bool {
-    config.has_tunnels() && config.fast_path == FastPath::Auto
-}
-
 /// Loads the programs and starts the threads. A kernel that rejects the programs is no error: the
 /// status gives the reason.
 fn start(config: &Config, state: &State) -> Result<Availability, Problem> {

@@ -14,8 +14,8 @@
 //! In addition to the terms of [`crate::names`]:
 //! - A node is *unaware* of a local member until it has acknowledged a table with that member's
 //!   networks. The *ledger* tracks this, and lists the local members in a file for the plugin.
-//! - The *peer file* tells Docker's driver the addresses in some networks.
-//! - A port of the bridge is *closed* if its container is not in the default network.
+//! - The *peer file* tells Docker's driver and the plugin the addresses in some networks.
+//! - A port of the bridge is *closed* if its interface is not in the default network.
 //! - A rule set's *known* addresses are the addresses of all members, on any node.
 
 mod compilation;
@@ -35,6 +35,7 @@ mod tests;
 
 use axum::Router;
 use cni::admission;
+use cni_plugins::disconnection;
 use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::Config;
@@ -73,7 +74,7 @@ impl Feature for NetworksFeature {
     }
 
     fn tables(&self) -> &'static [Table] {
-        &[NETWORKS_TABLE, segment::TABLE]
+        &[NETWORKS_TABLE, segment::TABLE, disconnection::TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
@@ -88,7 +89,11 @@ impl Feature for NetworksFeature {
     }
 
     fn cleanup(&self, _: &Config, cleanup: &mut Cleanup) {
-        for (family, table) in [("inet", NETWORKS_TABLE), ("bridge", segment::TABLE)] {
+        for (family, table) in [
+            ("inet", NETWORKS_TABLE),
+            ("bridge", segment::TABLE),
+            ("bridge", disconnection::TABLE),
+        ] {
             cleanup.record(
                 format!("nftables table {family} {}", table.name),
                 delete_table(table),

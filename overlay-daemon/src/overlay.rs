@@ -92,7 +92,6 @@ use self::overdue::OverduePeers;
 pub use self::report::{OverlayReport, ReconcilerInput};
 use self::roster::RoutedNodes;
 pub(crate) use self::route_cache::RouteCache;
-pub(crate) use self::wireguard::ingress_record::IngressRecord;
 use crate::core::conditions::Conditions;
 use crate::core::events::EventDetails;
 use crate::core::produces;

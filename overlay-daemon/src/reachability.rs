@@ -14,7 +14,7 @@
 //!   address family that the other probes do not use.
 //! - The *pace* is how often peers send probes, which determines when a probe counts as missing.
 
-mod fallbacks;
+mod inherited;
 mod lost_ipv6;
 mod peers;
 mod probe;
@@ -29,7 +29,7 @@ use node_api::status::{About, Status};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use self::fallbacks::StoredFallbacks;
+use self::inherited::StoredFindings;
 pub use self::peers::TroubledPeers;
 use self::probe::{MeasureMtus, ProbeTable};
 use crate::core::events::{self, EventDetails};
@@ -50,8 +50,8 @@ impl Feature for Reachability {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let state = context.state.clone();
         context.track::<ProbeTable>();
-        let stored = StoredFallbacks::open(&context.config, &state);
-        peers::inherit_fallbacks(&state, stored.inherited());
+        let stored = StoredFindings::open(&context.config, &state);
+        peers::inherit_findings(&context.config, &state, &stored);
         context.spawn_endless(probe::run(context.config.clone(), state.clone()));
         context.spawn_endless(peers::publish_results(state, stored));
         Ok(())

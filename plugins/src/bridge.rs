@@ -8,6 +8,7 @@ mod conf;
 mod description;
 mod device;
 mod early_connection;
+mod flooding;
 mod gateway;
 mod guards;
 mod mac;
@@ -25,6 +26,9 @@ use netlink::Handle;
 use self::announcement::Announcement;
 use self::conf::BridgeConf;
 pub use self::description::describe;
+pub use self::flooding::stop as stop_flooding;
+use self::port::NewPort;
+use crate::disconnection;
 use crate::shared::error::{Failures, kernel};
 use crate::shared::interface::{self, ContainerInterface};
 use crate::shared::ipam::{self, Ipam};
@@ -114,7 +118,8 @@ fn add<'a>(
     let (mut bridge, lock) = device::ensure(&mut host, call, conf, lock, undo)?;
     let mut mtu = conf.mtu.unwrap_or(bridge.mtu);
     let settings = port::veth_settings(call, conf, &bridge, ipam.as_ref(), mtu);
-    let veth = port::create(&mut host, call, conf, settings, &netns, undo)?;
+    let NewPort { veth, pinned_index } =
+        port::create(&mut host, call, conf, &bridge, settings, &netns, undo)?;
     drop(lock);
     port::disable_ipv6(&veth.host_name);
 
@@ -169,7 +174,10 @@ fn add<'a>(
         exemption: &conf.exemption,
     };
     let options = || port::options(conf, bridge.multicast_snooping, &result.routes);
-    guards::add(&mut nft, call, conf, &sources, options, undo)?;
+    let is_checked = guards::add(&mut nft, call, conf, &sources, options, undo)?;
+    if let Some(index) = pinned_index {
+        flooding::pin(&mut host, &veth.host_name, index, container_mac, is_checked)?;
+    }
 
     // Once the container interface is up, holds a netlink handle in the pod and the interface's
     // index.
@@ -240,6 +248,7 @@ fn add<'a>(
 /// Removes the attachment's record, veth pair and rules. Continues after an error.
 fn detach(call: &Call) -> Result<()> {
     let mut failures = Failures::default();
+    failures.record(disconnection::block_former_network(call));
     failures.record(records::remove(call, RulePlugin::Bridge));
     let had_own_veth = failures.record(veth::delete(call)) == Some(true);
     if let Some(mut nft) = failures.record(rules::open_if_supported()).flatten() {

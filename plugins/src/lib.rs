@@ -35,6 +35,7 @@
 mod bandwidth;
 mod bridge;
 mod cnitool;
+pub mod disconnection;
 mod dummy;
 mod firewall;
 mod host_device;

@@ -63,13 +63,22 @@ pub struct Placed {
 impl Member {
     /// A node with host number `host` on switch `switch`. Its `heddle.toml` has the node's name,
     /// [`CLUSTER`] and `config`. The daemon is not started. It trusts all addresses, unless `config`
-    /// has `trusted_networks` or `"preferred"`.
+    /// has `trusted_networks` or `"preferred"`. On Kubernetes, `network_policy` is false unless
+    /// `config` mentions it, because most cases create no Pod objects for their pods.
     pub fn new(fabric: &Fabric, name: &str, switch: u8, host: u8, config: &str) -> Result<Member> {
         let node = Node::new(name)?;
         node.space().set_trust(Trust::for_config(config));
         fabric.join(&node, switch, host)?;
         let plugins = Plugins::heddle(&node)?;
-        let text = format!("node_name = \"{name}\"\ncluster_cidrs = {CLUSTER:?}\n{config}\n");
+        let lacks_pod_objects =
+            config.contains("membership = \"kubernetes\"") && !config.contains("network_policy");
+        let policies = if lacks_pod_objects {
+            "network_policy = false\n"
+        } else {
+            ""
+        };
+        let text =
+            format!("node_name = \"{name}\"\ncluster_cidrs = {CLUSTER:?}\n{policies}{config}\n");
         node.run(|| -> Result {
             fs::create_dir_all("/etc/heddle")?;
             Ok(fs::write("/etc/heddle/heddle.toml", text)?)

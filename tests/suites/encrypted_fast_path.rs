@@ -29,7 +29,6 @@ pub fn cases() -> Vec<Case> {
         features::new_policy_ends_connections,
         features::services_follow_their_endpoints,
         features::leaving_a_network_ends_connections,
-        releases::enabled_fast_path_leaves_room_for_an_ingress_qdisc,
         releases::upgrade_and_rollback_work_beside_the_previous_release: [Need::Release(PREVIOUS)],
     ]
 }

@@ -45,7 +45,7 @@ pub fn cases() -> Vec<Case> {
         tracking::idle_connections_leave_the_fast_path_and_return,
         observers::later_tcx_programs_see_each_packet: [Need::Tcx],
         observers::guard_sees_each_datagram_to_its_port: [Need::Tcx],
-        observers::xdp_programs_see_each_packet_with_encryption: [Need::Link("wireguard")],
+        observers::xdp_programs_see_each_packet,
         observers::ipvs_sees_each_packet: lab::ipvs::NEEDS,
         observers::shaper_does_not_fill_the_send_buffer,
         host_rules::stateful_objects_keep_their_effect,

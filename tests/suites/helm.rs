@@ -311,7 +311,7 @@ fn usual_values_reach_the_pods() -> Result {
         "{imagePullSecrets: [{name: registry}], imagePullPolicy: Always, affinity: {nodeAffinity: {}}, priorityClassName: high,
           commonLabels: {team: a}, commonAnnotations: {note: b}, podLabels: {app.kubernetes.io/name: other, tier: c},
           podAnnotations: {scrape: 'true'}, env: [{name: HEDDLE_LOG, value: debug}], updateStrategy: {type: OnDelete},
-          admissionPolicy: true, seLinuxOptions: {type: super_t}, config: {vni: 2}}",
+          admissionPolicy: false, seLinuxOptions: {type: super_t}, config: {vni: 2}}",
     )?;
     for object in &objects {
         assert_eq!(object["metadata"]["labels"]["team"], "a");
@@ -322,7 +322,7 @@ fn usual_values_reach_the_pods() -> Result {
         find_kind(&objects, "ServiceAccount")?["imagePullSecrets"],
         secrets
     );
-    find_kind(&objects, "ValidatingAdmissionPolicyBinding")?;
+    ensure!(find_kind(&objects, "ValidatingAdmissionPolicyBinding").is_err());
     let daemonset = &find_kind(&objects, "DaemonSet")?["spec"];
     assert_eq!(daemonset["updateStrategy"], json!({"type": "OnDelete"}));
     let template = &daemonset["template"];
@@ -355,7 +355,7 @@ fn values_for_services_reach_the_daemon_and_the_controller() -> Result {
     balancer["enabled"] = json!(true);
     balancer["resources"] = json!({"limits": {"memory": "64Mi"}});
     balancer["pools"] = json!([{"name": "a", "addresses": ["192.0.2.8/29"], "namespaces": ["shop"], "node_selectors": [{"a.b/c": "d"}], "interfaces": ["eth1"]}]);
-    let services = json!({"externalIPRanges": [], "nodePortAddresses": ["::/0"], "conntrack": {"min": 2_000_000}});
+    let services = json!({"externalIPRanges": ["::/0"], "nodePortAddresses": ["::/0"], "conntrack": {"min": 2_000_000}});
     let objects =
         rendered_with(&json!({"services": services, "loadBalancer": balancer}).to_string())?;
     let pod = &find_kind(&objects, "Deployment")?["spec"]["template"]["spec"];
@@ -365,7 +365,7 @@ fn values_for_services_reach_the_daemon_and_the_controller() -> Result {
     assert_eq!(pod["containers"][0]["resources"], balancer["resources"]);
     let config = checked_configuration(&objects)?.to_string();
     for line in [
-        "external_ip_ranges = []",
+        "external_ip_ranges = [\"::/0\"]",
         "node_port_addresses = [\"::/0\"]",
         "min = 2000000",
         "\"a.b/c\" = \"d\"",

@@ -39,7 +39,7 @@ pub fn cases() -> Vec<Case> {
         neighbours::resolved_learns_the_zone_with_the_first_container: resolved::NEEDS,
         access::outsiders_reach_only_published_ports,
         access::boundary_holds_without_masquerading,
-        access::listed_networks_and_routers_reach_containers,
+        access::only_listed_networks_reach_containers,
         access::advice_opens_no_published_port,
         access::new_cluster_sets_direct_access_unless_a_port_is_taken,
         preference::new_cluster_prefers_ipv4_and_keeps_ipv6,

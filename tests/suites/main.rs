@@ -10,6 +10,7 @@ mod bridge;
 mod chaos;
 mod compatibility;
 mod compose;
+mod defaults;
 mod dns;
 mod docker;
 mod doctor;
@@ -71,6 +72,7 @@ fn main() -> ::lab::Result<ExitCode> {
         ("chaos", chaos::cases()),
         ("compatibility", compatibility::cases()),
         ("compose", compose::cases()),
+        ("defaults", defaults::cases()),
         ("dns", dns::cases()),
         ("docker", docker::cases()),
         ("doctor", doctor::cases()),

@@ -1,5 +1,6 @@
 //! The network driver for podman 5: with podman and netavark as `heddle install` sets them up, and
 //! with requests that podman does not send on demand.
+mod chosen_servers;
 mod networks;
 mod requests;
 mod upgrade;
@@ -26,6 +27,7 @@ pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain(programs);
         containers_are_connected_from_installation_to_removal: podman::NEEDS_5,
+        chosen_servers::chosen_server_answers_for_other_names: podman::NEEDS_5,
         networks::containers_join_several_networks: podman::NEEDS_5,
         upgrade::previous_ports_survive_upgrade_and_return: podman::NEEDS_5.into_iter().chain([Need::Release(PREVIOUS)]),
         requests::failures_leave_nothing_behind,

@@ -40,7 +40,7 @@ pub fn cases() -> Vec<Case> {
     ]
 }
 
-fn cluster(config: &str) -> Result<Cluster> {
+pub fn cluster(config: &str) -> Result<Cluster> {
     started(Cluster::new(&gossip_config(
         &["192.0.1.11"],
         &format!("names = true\n{config}"),

@@ -191,7 +191,6 @@ mod tests {
     fn described(change: impl FnOnce(&mut Config)) -> String {
         let mut config = Config {
             cluster_cidrs: vec!["10.32.0.0/12".parse().unwrap()],
-            direct_access: Some(Vec::new()),
             ..Config::default()
         };
         change(&mut config);
@@ -201,8 +200,10 @@ mod tests {
     #[test]
     fn openings_for_outside_hosts_follow_direct_access() {
         let everybody = "; connections to 10.32.0.0/12";
-        assert!(described(|config| config.direct_access = None).ends_with(everybody));
-        assert!(described(|config| config.routing = Routing::Native).ends_with(everybody));
+        let nobody = "; forwarding from and to 10.32.0.0/12";
+        assert!(described(|config| config.routing = Routing::Native).ends_with(nobody));
+        let on_kubernetes = described(|config| config.membership = MembershipKind::Kubernetes);
+        assert!(on_kubernetes.ends_with(everybody));
         let networks = ["192.0.2.7/24", "fd00::/64"].map(|it| it.parse().unwrap());
         let listed = described(|config| config.direct_access = Some(networks.into()));
         assert!(listed.ends_with("/12; connections from 192.0.2.0/24 to 10.32.0.0/12"));

@@ -1,6 +1,8 @@
 //! `heddle report`: archives this node's state for a bug report, with secrets removed. `heddle
 //! cluster report` adds the state of all other nodes, as their daemons report it.
 
+mod redaction;
+
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Write};
@@ -10,7 +12,7 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cni::files;
-use node_api::config::{Config, REDACTED};
+use node_api::config::{Config, REDACTED, Secret};
 use node_api::escape;
 use node_api::socket::events::Event;
 use node_api::status::{ListedService, Status};
@@ -22,7 +24,7 @@ use crate::cluster::{self, Node};
 use crate::{client, doctor, gc, services};
 
 /// File names and the commands whose output they contain.
-const COMMANDS: [(&str, &str); 14] = [
+const COMMANDS: [(&str, &str); 13] = [
     ("links", "ip -d -s link show"),
     ("addresses", "ip address show"),
     ("routes4", "ip route show table all"),
@@ -34,7 +36,6 @@ const COMMANDS: [(&str, &str); 14] = [
     ("nftables", "nft list ruleset"),
     ("iptables", "iptables-save"),
     ("conntrack", "conntrack -S"),
-    ("sysctls", "sysctl -a -r ^net"),
     ("kernel", "uname -a"),
     ("log", "journalctl -u heddle -n 2000 --no-pager"),
 ];
@@ -119,13 +120,14 @@ fn write(
 ) -> io::Result<()> {
     // After a rotation, the daemon's state has gossip keys that the configuration lacks.
     let rotated = applied_keys(config);
-    let configured_secrets = config.keys.iter().map(|key| key.reveal());
+    let configured_secrets = config.secrets().map(Secret::reveal);
     let rotated_secrets = rotated.iter().flatten().map(|key| key.reveal());
     let mut archive = Archive {
         builder: Builder::new(to),
         stamp,
         secrets: configured_secrets
             .chain(rotated_secrets)
+            .filter(|secret| secret.len() >= Secret::RECOGNIZABLE_LENGTH)
             .map(str::to_owned)
             .collect(),
     };
@@ -172,20 +174,24 @@ fn add_diagnosis(archive: &mut Archive, config: &Config, responses: Responses) -
 
 /// Adds the settings, the conflist, and the names of the files beside the conflist.
 fn add_configuration(archive: &mut Archive, config: &Config) -> io::Result<()> {
-    archive.add("config.toml", &text_or_error(toml::to_string(config)))?;
-    let conflist = files::read_text(&config.conflist_path());
-    archive.add("conflist.json", &text_or_error(conflist))?;
+    let settings = toml::to_string(&redaction::config(config));
+    archive.add("config.toml", &text_or_error(settings))?;
+    let conflist = files::read(&config.conflist_path())
+        .and_then(|bytes| Ok(redaction::conflist(serde_json::from_slice(&bytes)?)));
+    archive.add("conflist.json", &json_or_error(&conflist))?;
     archive.add(
         "conf-dir.txt",
         &text_or_error(listing(&config.cni_conf_dir)),
     )
 }
 
-/// Adds the output of the [`COMMANDS`], and the [`FILES`].
+/// Adds the output of the [`COMMANDS`], the listed sysctls, and the [`FILES`].
 fn add_host_state(archive: &mut Archive) -> io::Result<()> {
     for (file, command) in COMMANDS {
         archive.add(&format!("{file}.txt"), &run_command(command))?;
     }
+    let sysctls = run_command(&format!("sysctl -a -r {}", redaction::SYSCTLS));
+    archive.add("sysctls.txt", &sysctls)?;
     for file in FILES {
         let name = file.rsplit('/').next().unwrap_or(file);
         archive.add(name, &text_or_error(files::read_text(file.as_ref())))?;
@@ -241,12 +247,12 @@ fn run_command(command: &str) -> String {
 struct Archive<'a> {
     builder: Builder<&'a mut dyn Write>,
     stamp: ArchiveStamp,
-    /// The gossip keys, which no file may contain.
+    /// The gossip keys and the passwords, which no file may contain.
     secrets: Vec<String>,
 }
 
 impl Archive<'_> {
-    /// Adds a file, and removes the gossip keys from its text, whichever program wrote them there.
+    /// Adds a file, and removes the secrets from its text, whichever program wrote them there.
     fn add(&mut self, file: &str, text: &str) -> io::Result<()> {
         let mut redacted = text.to_owned();
         for secret in &self.secrets {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use cni::network_members::{self, NetworkMembers};
 use cni::networks::{DEFAULT, Networks};
 use inotify::{Inotify, WatchMask};
 use ipnetwork::IpNetwork;
@@ -23,7 +24,6 @@ use netlink::Handle;
 use netlink::multihoming::{self, PeerRoute};
 use netlink::netns::Netns;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use node_host::network_members::{self, NetworkMembers};
 use parking_lot::Mutex;
 use tracing::{debug, warn};
 

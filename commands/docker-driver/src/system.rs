@@ -18,7 +18,7 @@ use node_host::own_conflist::OwnConflist;
 use node_host::port_mapping::{self, PortMapping};
 use node_host::{leases, runtime};
 use serde_json::json;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::confinement::Confinement;
 use super::container::Container;
@@ -187,7 +187,7 @@ impl Host for System {
 
     fn await_rules(&self, container: &Container) {
         if let Err(error) = await_daemon(&self.run_dir.join(SOCKET), container) {
-            warn!(%error, "a container keeps the network that it has left until the daemon runs");
+            debug!(%error, "the plugin's rules end a container's access until the daemon runs");
         }
     }
 

@@ -15,6 +15,7 @@ use overlay_daemon::{commands, inspect};
 use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
 use crate::settings::Settings;
+use crate::upgrade::outsiders;
 use crate::upgrade::tunnels::local_obstacle;
 use crate::{VERSION, draft, location, old_release, process, ranges};
 
@@ -104,7 +105,9 @@ async fn daemon(config: &Config) -> Option<Daemon> {
     let status = api::status(config).await.unwrap_or_default();
     let process = client::daemon_process(&config.run_dir).await;
     let pending = status.pending_encryption();
+    let outsiders = outsiders::find(config, &status);
     Some(Daemon {
+        unlisted_clients: outsiders.map(|found| found.addresses).unwrap_or_default(),
         sha256: process.and_then(|process| sha256(&process::binary(process))),
         reached_peers: status.established_peers().cloned().collect(),
         peer_addresses: status.peer_addresses().collect(),

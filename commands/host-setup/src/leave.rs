@@ -14,6 +14,7 @@ use node_api::status::PeerState;
 use tokio::time::sleep;
 
 use crate::draft::{AUTOMATIC_ELECTORS, DIRECT_ACCESS, PREFER_IPV4, PUBLIC_ADDRESS};
+use crate::kept_secrets::KeptSecrets;
 use crate::settings::Settings;
 use crate::systemd::has_unit;
 use crate::tunnels::TRUSTED_NETWORKS;
@@ -55,6 +56,7 @@ impl Leave {
             return Ok(ExitCode::SUCCESS);
         }
         check_can_leave(&config)?;
+        let secrets = KeptSecrets::new(&config, &settings.config);
         let is_released = match tell_peers(&config).await {
             // With --force, the node leaves without telling its peers. The last line says how to
             // release its CIDRs.
@@ -83,6 +85,9 @@ impl Leave {
             text.unset(TRUSTED_NETWORKS)?;
             text.unset(PREFER_IPV4)?;
             text.write()?;
+        }
+        if !self.is_uninstalling {
+            secrets.print()?;
         }
         let name = &config.node_name;
         print(&format!("{name} has left the cluster"))?;

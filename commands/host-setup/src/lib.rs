@@ -42,6 +42,7 @@ pub mod gossip_key;
 mod init;
 mod install;
 mod join;
+mod kept_secrets;
 mod launch;
 mod leave;
 pub mod location;
@@ -66,7 +67,6 @@ pub use launch::SetupOptions;
 pub use leave::Leave;
 pub use settings::{Settings, UNIT_CONFIG};
 pub use uninstall::Uninstall;
-pub use upgrade::Upgrade;
-pub use upgrade::tunnels::upgrade_warning;
+pub use upgrade::{Upgrade, upgrade_warnings};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

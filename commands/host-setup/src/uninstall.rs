@@ -14,6 +14,7 @@ use installer::{Notice, Options};
 use node_api::config::{Config, ConfigText, MembershipKind};
 
 use crate::draft::is_written_by_setup;
+use crate::kept_secrets::KeptSecrets;
 use crate::leave::Leave;
 use crate::settings::{Settings, UNIT_CONFIG};
 use crate::systemd::{self, Unit, systemctl};
@@ -65,6 +66,7 @@ impl Uninstall {
         if !is_node && !self.force {
             check_no_peers(&config, settings).await?;
         }
+        let secrets = KeptSecrets::new(&config, &settings.config);
         let has_other_manager = daemon.is_some() && daemon != Unit::find("heddle")?.process;
         let is_gossip = config.membership == MembershipKind::Gossip;
         if is_node && is_gossip {
@@ -99,6 +101,7 @@ impl Uninstall {
         } else if binary.is_some() {
             print("next: remove Heddle's commands from this host's service manager")?;
         }
+        secrets.print()?;
         if let Some(step) = departure_step(&config) {
             print(&step)?;
         }

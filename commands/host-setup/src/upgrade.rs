@@ -6,10 +6,11 @@
 //! the restart, so it is saved before the first change.
 //!
 //! `tunnels` checks that the node can encrypt where it must, and `networks` stores the operator's
-//! alternative to that.
+//! alternative to that. `outsiders` finds the clients that the new daemon would refuse.
 
 mod baseline;
 mod networks;
+pub mod outsiders;
 mod plan;
 mod survey;
 pub mod tunnels;
@@ -48,7 +49,8 @@ the command again. For plugins in a directory of your own, also run `heddle inst
 
 If the node or a peer is outside the trusted networks, the command first checks that the node can \
 run WireGuard, and opens its port in ufw or firewalld. Each pair stays unencrypted until both of \
-its nodes are upgraded.")]
+its nodes are upgraded. The command changes nothing while machines outside the cluster use \
+unpublished container ports, unless \"direct_access\" says who may.")]
 pub struct Upgrade {
     /// Install this binary even if the host has a newer version
     #[arg(long)]
@@ -109,8 +111,8 @@ impl Upgrade {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Runs the checks of `heddle config check` and those for tunnels, and then opens the firewall
-    /// for the tunnels. Does nothing if the host isn't in a cluster.
+    /// Runs the checks of `heddle config check` and those for outside clients and tunnels, and then
+    /// updates the firewall. Does nothing if the host isn't in a cluster.
     async fn prepare(&self, settings: &Settings, networks: Option<&NewNetworks>) -> Result<()> {
         if !settings.read_text()?.names_cluster() {
             return Ok(());
@@ -120,20 +122,25 @@ impl Upgrade {
             print_error(&format!("warning: {warning}"));
         }
         let status = api::status(&config).await.ok();
+        if let Some(clients) = status.as_ref().and_then(|it| outsiders::find(&config, it)) {
+            return Err(Failure::new(format!("cannot upgrade: {clients}")));
+        }
+        // firewalld's rules name the node's CIDRs, which only a running daemon knows.
+        let mut needs_rules = status.is_some() && outsiders::is_closing(&config);
         // A daemon that reports its trust already encrypts the same pairs as the new one will.
         let has_same_trust =
             networks.is_none() && status.as_ref().is_some_and(|status| status.trust.is_some());
-        if has_same_trust || config.encryption == Encryption::Required {
-            return Ok(());
+        if !has_same_trust && config.encryption != Encryption::Required {
+            if let Some(networks) = networks {
+                config = networks.configuration(settings)?;
+            }
+            // The new daemon has yet to write the marker from which a loaded configuration knows
+            // this.
+            config.has_automatic_tunnels |= tunnels::check(&config, status.as_ref())?;
+            needs_rules |= config.has_tunnels() || config.public_address.is_some();
         }
-        if let Some(networks) = networks {
-            config = networks.configuration(settings)?;
-        }
-        // The new daemon has yet to write the marker from which a loaded configuration knows this.
-        config.has_automatic_tunnels |= tunnels::check(&config, status.as_ref())?;
-        let needs_port = config.has_tunnels() || config.public_address.is_some();
         // A firewall without our rules is the administrator's.
-        if needs_port && !self.no_firewall && firewall::has_rules()? {
+        if needs_rules && !self.no_firewall && firewall::has_rules()? {
             firewall::open(&config).await?;
         }
         Ok(())
@@ -203,6 +210,26 @@ impl Upgrade {
         Baseline::remove(config)?;
         print_node(&status)
     }
+}
+
+/// Why `heddle upgrade` would refuse this node. An upgrade by package has no other check than
+/// `heddle config check`.
+pub async fn upgrade_warnings(config: &Config) -> Vec<String> {
+    let Ok(status) = api::status(config).await else {
+        return Vec::new();
+    };
+    // A daemon that reports its trust has the same defaults as this binary.
+    if status.trust.is_some() {
+        return Vec::new();
+    }
+    let clients = outsiders::find(config, &status);
+    let mut warnings = Vec::from_iter(clients.map(|clients| clients.to_string()));
+    if config.encryption != Encryption::Required
+        && let Err(failure) = tunnels::check(config, Some(&status))
+    {
+        warnings.push(failure.to_string());
+    }
+    warnings
 }
 
 fn print_node(status: &Status) -> Result<()> {

@@ -112,9 +112,13 @@ fn remove_state_dirs(dry_run: bool) -> Result<Vec<String>> {
     }
     let mut removed = Vec::new();
     for dir in dirs.into_iter().filter(|dir| Path::new(dir).exists()) {
-        if !dry_run {
-            fs::remove_dir_all(dir).map_err(Error::file("remove", Path::new(dir)))?;
-        }
+        let path = Path::new(dir);
+        let removal = match dir {
+            _ if dry_run => Ok(()),
+            LEASES => cni::files::remove_own(path, cni::files::belongs_to_leases).map(drop),
+            _ => fs::remove_dir_all(path),
+        };
+        removal.map_err(Error::file("remove", path))?;
         removed.push(dir.to_owned());
     }
     if !dry_run {

@@ -140,6 +140,10 @@ pub struct Daemon {
     /// The peers whose traffic must be encrypted but is not yet, and what each pair is waiting for.
     #[serde(default)]
     pub pending_encryption: BTreeMap<String, PendingEncryption>,
+    /// The machines outside the cluster that have open connections to unpublished container ports,
+    /// although `direct_access` lists no network. An upgrade would lock them out.
+    #[serde(default)]
+    pub unlisted_clients: Vec<IpAddr>,
 }
 
 impl Facts {

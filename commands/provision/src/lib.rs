@@ -25,6 +25,7 @@ mod plan;
 mod run;
 mod shell;
 mod tunnels;
+mod unlisted_clients;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -38,6 +39,7 @@ use node_api::config::PublicAddress;
 use node_api::escape;
 pub use run::run;
 pub use tunnels::MissingTunnels;
+pub use unlisted_clients::UnlistedClients;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 

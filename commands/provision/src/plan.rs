@@ -13,7 +13,7 @@ use node_api::status::EncryptionMode;
 
 use crate::facts::{Cluster, MembershipState};
 use crate::tunnels::{self, MissingTunnels};
-use crate::{Destination, Facts, Options, VERSION};
+use crate::{Destination, Facts, Options, UnlistedClients, VERSION};
 
 /// A listed host, with the hashes of the binaries that it should run.
 #[derive(Clone, Debug)]
@@ -100,6 +100,8 @@ pub enum HostProblem {
     NoUplink,
     #[error(transparent)]
     Tunnels(MissingTunnels),
+    #[error(transparent)]
+    Clients(UnlistedClients),
     #[error("it uses all the usual private ranges: choose one for the containers with --cidr")]
     NoFreeRange,
     #[error(
@@ -183,6 +185,15 @@ fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
     }
     if facts.package().is_some() && !host.is_current() {
         return Err(HostProblem::OtherPackage);
+    }
+    if let Some((cluster, daemon)) = facts.cluster.as_ref().zip(facts.daemon.as_ref())
+        && !daemon.unlisted_clients.is_empty()
+        && !host.is_current()
+    {
+        return Err(HostProblem::Clients(UnlistedClients {
+            addresses: daemon.unlisted_clients.clone(),
+            cluster_cidrs: cluster.cidrs.clone(),
+        }));
     }
     match facts.standing() {
         // The host may have been locked out on purpose.

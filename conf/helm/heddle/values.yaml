@@ -33,9 +33,8 @@ flows:
 # Implement Services, replacing kube-proxy.
 services:
   enabled: false
-  # The ranges in which externalIPs are served, such as [192.0.2.0/24]. They may include node addresses. [] allows none; null allows
-  # all addresses except node addresses.
-  externalIPRanges: null
+  # externalIPs are served only in these ranges, such as [192.0.2.0/24]. They may include node addresses.
+  externalIPRanges: []
   # NodePorts are served on each node's addresses in these ranges, such as [0.0.0.0/0, "::/0"]. [] means the Node object's addresses.
   nodePortAddresses: []
   # The [conntrack] table of heddle.toml, such as {min: 262144}.
@@ -119,8 +118,8 @@ updateStrategy:
   rollingUpdate:
     maxUnavailable: 10%
 
-# Restrict each daemon to its own Node; see conf/kubernetes/admission-policy.yaml.
-admissionPolicy: false
+# Restrict each daemon to its own Node, and keep kubelets from changing Heddle's annotations.
+admissionPolicy: true
 
 # The pods' SELinux label. Bottlerocket needs a different type, for example {type: super_t}.
 seLinuxOptions: {type: spc_t, level: s0}

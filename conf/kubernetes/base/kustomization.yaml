@@ -5,5 +5,6 @@ kind: Kustomization
 resources:
   - namespace.yaml
   - rbac.yaml
+  - admission-policy.yaml
   - config.yaml
   - daemonset.yaml

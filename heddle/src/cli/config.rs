@@ -120,7 +120,7 @@ async fn check(config: &Config, path: &Path) -> Result {
         .iter()
         .map(ToString::to_string)
         .collect_vec();
-    warnings.extend(host_setup::upgrade_warning(config).await);
+    warnings.extend(host_setup::upgrade_warnings(config).await);
     print(&config.to_toml()?)?;
     for warning in &warnings {
         print_error(&format!("warning: {warning}"));

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use cli_common::output::{Failure, Format, Result, print, print_error, table};
+use cli_common::output::{Failure, Format, Result, print, table};
 use diagnosis::api::{call, request};
 use diagnosis::directory::Directory;
 use hyper::Method;
@@ -24,13 +24,13 @@ pub struct Names {
 
 #[derive(Debug, Subcommand)]
 enum Change {
-    /// Add a DNS name for an address on this node (it stays until you remove it), or restore a
-    /// container's removed name
+    /// Add a DNS name for a container or an address on this node, or restore a container's removed
+    /// name
     Add {
         /// The name, with or without the domain
         name: String,
-        /// An address in one of this node's subnets, or a container on this node to use its current
-        /// addresses
+        /// A container on this node, whose name ends when it stops; or an address in one of this
+        /// node's subnets, whose name stays until you remove it
         address: String,
     },
     /// Remove a name that you added, or withdraw a name from a container that is still running on
@@ -69,13 +69,9 @@ async fn add_to(config: &Config, name: &str, target: &str) -> Result<()> {
     let directory = Directory::read(config).await;
     let mut own_records = directory.records(name, target)?;
     own_records.retain(|record| record.origin != NameOrigin::Manual);
+    let ends_with_lease = target.parse::<IpAddr>().is_err();
     for address in addresses(&directory, &own_records, target)? {
-        add(config, name, address).await?;
-    }
-    if own_records.is_empty() && target.parse::<IpAddr>().is_err() {
-        print_error(&format!(
-            "{name} stays with the address, which another container may get after a reboot; to tie a name to a container, start the container with --network-alias"
-        ));
+        add(config, name, address, ends_with_lease).await?;
     }
     Ok(())
 }
@@ -105,10 +101,11 @@ fn addresses(directory: &Directory, records: &[&ListedName], text: &str) -> Resu
     Ok(addresses)
 }
 
-async fn add(config: &Config, name: &str, address: IpAddr) -> Result<()> {
+async fn add(config: &Config, name: &str, address: IpAddr, ends_with_lease: bool) -> Result<()> {
     let selection = NameSelection {
         name: name.to_owned(),
         address: Some(address),
+        ends_with_lease,
     };
     request(config, Method::PUT, &selection.path()).await?;
     print(&format!("added {name} for {address}"))
@@ -119,6 +116,7 @@ async fn remove(config: &Config, name: &str, address: Option<IpAddr>) -> Result<
     let selection = NameSelection {
         name: name.to_owned(),
         address,
+        ends_with_lease: false,
     };
     request(config, Method::DELETE, &selection.path()).await?;
     let place = address.map_or("this node".to_owned(), |address| address.to_string());

@@ -129,6 +129,11 @@ impl DataDir {
     }
 }
 
+/// The lease directory of a network without `dataDir`.
+pub fn default_directory(network: &str) -> PathBuf {
+    Path::new(DEFAULT_DATA_DIR).join(network)
+}
+
 /// Maps the lease directory `DATA_DIR/NETWORK` to its index directory, `DATA_DIR/.heddle/NETWORK`.
 pub fn index_directory(leases: &Path) -> PathBuf {
     let all_networks = leases.with_file_name(PRIVATE_DIRECTORY);

@@ -1,9 +1,14 @@
 //! Collects the names that container runtimes pass to ADD, and converts them to DNS names under the
 //! cluster domain.
 
+use std::net::IpAddr;
+
 use cni::Call;
+use cni::netavark::CHOSEN_SERVERS;
 use serde_json::Value;
 
+/// The Nomad namespace whose jobs have short names for all clients outside Nomad.
+pub const DEFAULT_NAMESPACE: &str = "default";
 /// The maximum number of names per address. Any more are ignored.
 const MAX_NAMES: usize = 16;
 /// The maximum length of a name. Leaves room for the domain within RFC 1035's limit of 253 bytes.
@@ -14,22 +19,21 @@ const MAX_LABEL_LENGTH: usize = 63;
 pub fn of_call(call: &Call) -> Vec<String> {
     let arg = |key| call.args.value(key).filter(|value| !value.is_empty());
     let mut names = Vec::new();
-    // Adds `name`, and also `name.namespace` if the argument `namespace_key` is set.
-    let mut add = |name: &str, namespace_key| {
-        names.push(name.to_owned());
-        if let Some(namespace) = arg(namespace_key) {
-            names.push(format!("{name}.{namespace}"));
-        }
-    };
     // podman and CRI runtimes.
     if let Some(pod) = arg("K8S_POD_NAME") {
-        add(pod, "K8S_POD_NAMESPACE");
+        names.push(pod.to_owned());
+        names.extend(arg("K8S_POD_NAMESPACE").map(|namespace| format!("{pod}.{namespace}")));
     }
     if let Some(job) = arg("NOMAD_JOB_ID") {
-        if let Some(group) = arg("NOMAD_GROUP_NAME") {
-            add(&format!("{group}.{job}"), "NOMAD_NAMESPACE");
+        let namespace = arg("NOMAD_NAMESPACE");
+        let of_group = arg("NOMAD_GROUP_NAME").map(|group| format!("{group}.{job}"));
+        for name in of_group.into_iter().chain([job.to_owned()]) {
+            // In other namespaces, the DNS server completes the short names of its clients.
+            if namespace.is_none_or(|namespace| namespace == DEFAULT_NAMESPACE) {
+                names.push(name.clone());
+            }
+            names.extend(namespace.map(|namespace| format!("{name}.{namespace}")));
         }
-        add(job, "NOMAD_NAMESPACE");
     }
     names.extend(arg("NERDCTL_CNI_DHCP_HOSTNAME").map(str::to_owned));
     // podman's `aliases` capability has one list per network.
@@ -42,6 +46,16 @@ pub fn of_call(call: &Call) -> Vec<String> {
 /// The namespace of a Nomad job, as it appears in the job's names.
 pub fn nomad_namespace(call: &Call) -> Option<String> {
     convert(call.args.value("NOMAD_NAMESPACE")?)
+}
+
+/// Parses a list with commas. Other words than addresses are skipped, as in resolv.conf.
+pub fn parse_servers(list: &str) -> Vec<IpAddr> {
+    list.split(',').flat_map(str::parse).collect()
+}
+
+/// The name servers that the user has chosen for the container.
+pub fn chosen_servers(call: &Call) -> Vec<IpAddr> {
+    parse_servers(call.args.value(CHOSEN_SERVERS).unwrap_or_default())
 }
 
 /// The first [`MAX_NAMES`] distinct names that can be [converted](convert).

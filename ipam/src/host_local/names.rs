@@ -3,8 +3,8 @@
 //!
 //! A file contains the boot id, the names and the lease's owner. It is valid only while the boot id
 //! and the owner still match, so names neither outlive a lease that another program removes nor
-//! pass to the address's next owner. The networks and the container are stored among the names as
-//! words with a leading dot.
+//! pass to the address's next owner. The other details are stored among the names, as words with a
+//! leading dot.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -20,10 +20,12 @@ use super::conf::names_directory;
 use super::index::read_boot_id;
 use super::lease::{self, Lease, Owner};
 use super::lock;
-use super::name_sources::normalise;
+use super::name_sources::{normalise, parse_servers};
 
 const NETWORKS: &str = ".networks=";
 const CONTAINER: &str = ".container=";
+const NAMESPACE: &str = ".namespace=";
+const SERVERS: &str = ".servers=";
 /// `ENOMEM`, `ENFILE` and `EMFILE`: the reader ran out of resources, which says nothing about the
 /// file.
 const EXHAUSTED: [i32; 3] = [12, 23, 24];
@@ -45,6 +47,16 @@ pub struct LeaseDetails {
     /// id, except with Docker.
     pub container: String,
     pub owner: Owner,
+    pub lookups: Lookups,
+}
+
+/// How a container's own DNS queries are resolved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lookups {
+    /// The namespace of a Nomad job, unless it is the default one.
+    pub namespace: Option<String>,
+    /// The servers for names outside the cluster, if the user has chosen any.
+    pub servers: Vec<IpAddr>,
 }
 
 /// The content of a names file.
@@ -62,6 +74,7 @@ impl From<Owner> for LeaseDetails {
             networks: Networks::default(),
             container: owner.0.container_id.clone(),
             owner,
+            lookups: Lookups::default(),
         }
     }
 }
@@ -232,6 +245,10 @@ impl NameRecord {
         if let Some(container) = value(CONTAINER) {
             container.clone_into(&mut details.container);
         }
+        details.lookups = Lookups {
+            namespace: value(NAMESPACE).map(str::to_owned),
+            servers: parse_servers(value(SERVERS).unwrap_or_default()),
+        };
         Some(Self {
             boot_id: boot_id.to_owned(),
             details,
@@ -246,6 +263,7 @@ impl NameRecord {
             networks,
             container,
             owner,
+            lookups,
         } = &self.details;
         let mut words = names.clone();
         if !networks.are_default() {
@@ -253,6 +271,13 @@ impl NameRecord {
         }
         if *container != owner.0.container_id {
             words.push(format!("{CONTAINER}{container}"));
+        }
+        if let Some(namespace) = &lookups.namespace {
+            words.push(format!("{NAMESPACE}{namespace}"));
+        }
+        if !lookups.servers.is_empty() {
+            let servers: Vec<_> = lookups.servers.iter().map(IpAddr::to_string).collect();
+            words.push(format!("{SERVERS}{}", servers.join(",")));
         }
         let lines = format!("{}\n{}\n", self.boot_id, words.join(" "));
         [lines.into_bytes(), owner.content()].concat()

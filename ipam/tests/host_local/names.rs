@@ -39,7 +39,7 @@ fn names_are_read_from_each_runtime() {
         (
             "nomad",
             "NOMAD_JOB_ID=a/b;NOMAD_GROUP_NAME=api;NOMAD_NAMESPACE=prod",
-            "api.a-b api.a-b.prod a-b a-b.prod",
+            "api.a-b.prod a-b.prod",
         ),
         ("invalid", "K8S_POD_NAME=../..", ""),
     ] {

@@ -78,7 +78,7 @@ impl Objects {
                 let remedy = match problem {
                     // kube-proxy ignores these too.
                     ServiceProblem::MissingFamily(_) | ServiceProblem::ForeignSlice(_) => continue,
-                    ServiceProblem::NodeAddress(_) | ServiceProblem::OutsideRanges(_) => {
+                    ServiceProblem::OutsideRanges(_) => {
                         format!("--set 'services.externalIPRanges={{{ranges}}}'")
                     }
                     _ => problem.remedy().into(),
@@ -130,10 +130,9 @@ impl Objects {
 }
 
 /// The comma-separated `external_ip_ranges` value that keeps all Services working: the configured
-/// ranges, plus each `externalIP` outside them. Once that setting is present, it has to cover every
-/// Service's `externalIPs`.
+/// ranges, plus each `externalIP` outside them.
 fn required_external_ip_ranges(compiler: &Compiler, config: &Settings) -> String {
-    let allowed = config.external_ip_ranges.as_deref().unwrap_or_default();
+    let allowed = &config.external_ip_ranges;
     let missing = compiler
         .services()
         .values()

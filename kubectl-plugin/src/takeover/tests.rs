@@ -70,7 +70,7 @@ fn suggested_ranges_keep_all_external_ips_working() {
     };
     assert_eq!(
         check(""),
-        ["--set 'services.externalIPRanges={192.0.2.1/32,203.0.113.1/32}'"]
+        ["--set 'services.externalIPRanges={192.0.2.1/32,203.0.113.1/32}'"; 2]
     );
     assert!(check("external_ip_ranges = ['192.0.2.1/32', '203.0.113.1/32']").is_empty());
 }

@@ -5,6 +5,7 @@ mod aside;
 mod json;
 mod lock;
 mod read;
+mod removal;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -20,6 +21,7 @@ pub use self::read::{
     Limit, read, read_own, read_stream, read_text, read_text_up_to, read_up_to,
     reject_byte_order_mark,
 };
+pub use self::removal::{belongs_to_leases, remove_own};
 
 /// The permission bits for "others".
 const OTHER_USERS: u32 = 0o007;

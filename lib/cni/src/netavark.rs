@@ -5,10 +5,12 @@
 //! exchange JSON on stdin and stdout (`plugin-API.md` in github.com/containers/netavark). Results
 //! are cached just as a CNI runtime would cache them, so GC and `heddle pods` see the containers.
 
+mod chosen_servers;
 mod network;
 mod precedence;
 mod request;
 mod siblings;
+mod sqlite;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+pub use self::chosen_servers::CHOSEN_SERVERS;
 pub(crate) use self::network::create;
 pub use self::network::{DRIVER, network_file};
 pub use self::precedence::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
@@ -91,6 +94,7 @@ fn setup(request: &Request) -> Result<Value> {
     let mut conf = request.runtime_conf(&list.name)?;
     precedence::mark(&mut conf);
     siblings::adapt(&runtime, &list, &mut conf);
+    add_chosen_servers(&list, &mut conf)?;
     delete_previous_attachment(&runtime, &list, &conf)?;
     let mut result = add_despite_orphans(&runtime, &list, &conf)?;
     // If a sibling already uses the result's name servers, `adapt` may have picked a replacement.
@@ -101,6 +105,21 @@ fn setup(request: &Request) -> Result<Value> {
         result.dns.nameservers = vec![server.clone()];
     }
     Ok(status(&result))
+}
+
+/// Passes on the servers of `--dns`, if the daemon is the container's name server. Otherwise podman
+/// applies the option itself.
+fn add_chosen_servers(list: &Conflist, conf: &mut RuntimeConf) -> Result<()> {
+    let first_plugin = list.plugins.first();
+    if first_plugin.is_none_or(|plugin| plugin.string("networkSocket").is_none()) {
+        return Ok(());
+    }
+    let servers = chosen_servers::find(&conf.attachment.container_id)?;
+    if !servers.is_empty() {
+        let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
+        conf.args.push((CHOSEN_SERVERS.into(), servers.join(",")));
+    }
+    Ok(())
 }
 
 /// Runs DEL if this attachment is still cached. netavark skips the teardown when the namespace is

@@ -1,4 +1,5 @@
-//! A VXLAN device's forwarding database (FDB), which maps each MAC to a peer's underlay address.
+//! Forwarding databases (FDBs). A VXLAN device's maps each MAC to a peer's underlay address, and a
+//! bridge's to a port.
 
 use std::net::IpAddr;
 
@@ -64,6 +65,20 @@ impl FdbEntry {
         let object = format!("FDB entry {} of link {}", self.mac, self.dev);
         Request::new(kind, flags, &message, verb, object)
     }
+}
+
+/// Makes a bridge send the frames for `mac` to its port with this index, however long that port is
+/// silent. Equivalent to `bridge fdb replace MAC dev PORT master static`.
+pub fn pin_to_port(mac: Mac, port: u32) -> Request {
+    let mut message = NeighbourMessage::default();
+    message.header.family = AddressFamily::Bridge;
+    message.header.ifindex = port;
+    message.header.flags = NeighbourFlags::Controller;
+    message.header.state = NeighbourState::Noarp;
+    message.attributes = vec![NeighbourAttribute::LinkLayerAddress(mac.bytes().to_vec())];
+    let object = format!("FDB entry {mac} of link {port}");
+    let flags = NLM_F_CREATE | NLM_F_REPLACE;
+    Request::new(RTM_NEWNEIGH, flags, &message, "replace", object)
 }
 
 /// The entries of one VXLAN device that have a destination; none if the device does not exist.

@@ -71,7 +71,7 @@ pub mod xfrm;
 pub use address::{Address, LeasedAddress};
 pub use base::Mac;
 pub use error::{Error, Result};
-pub use fdb::FdbEntry;
+pub use fdb::{FdbEntry, pin_to_port};
 pub use handle::Handle;
 pub use link::{Link, LinkSettings};
 pub use monitor::{Event, Monitor};

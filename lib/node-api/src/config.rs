@@ -126,8 +126,8 @@ pub struct Config {
     /// Destinations outside the cluster that are exempt from masquerading.
     pub masquerade_exclude: Vec<IpNetwork>,
     /// Networks outside the cluster that may reach containers directly; all others reach only
-    /// published ports. `heddle init` sets it. All networks have direct access if it is unset, or
-    /// if it is empty and `[bgp]` or native routing is in use.
+    /// published ports. Default: none. On Kubernetes, all networks may if it is unset, or if it is
+    /// empty and `[bgp]` or native routing is in use.
     pub direct_access: Option<Vec<IpNetwork>>,
     /// Maximum number of tracked connections per pod; new connections beyond it are dropped. 0
     /// disables the limit. Requires `masquerade`.
@@ -210,7 +210,7 @@ pub struct Config {
     pub ingress_policy: Option<IngressPolicy>,
     /// Additional plugins for the conflist. Each is a table with `type` and that plugin's options.
     pub chained_plugins: Vec<ChainedPlugin>,
-    /// `kubernetes`: whether NetworkPolicies are enforced.
+    /// `kubernetes`: whether NetworkPolicies are enforced. Default: `true`.
     pub network_policy: bool,
     /// `network_policy`: the resolvers whose answers are trusted for `domainNames`, listed by the
     /// addresses that pods query. Default: the cluster's DNS Service and NodeLocal DNSCache.
@@ -230,8 +230,7 @@ pub struct Config {
     /// `kubernetes`: whether the daemon implements Services, replacing kube-proxy.
     pub services: bool,
     /// `services`: the ranges in which `externalIPs` are served; they may include node addresses.
-    /// Default: all addresses except node addresses.
-    pub external_ip_ranges: Option<Vec<IpNetwork>>,
+    pub external_ip_ranges: Vec<IpNetwork>,
     /// `services`: NodePorts are served on the node's addresses in these ranges. Default: the first
     /// InternalIP and ExternalIP of each family.
     pub node_port_addresses: Vec<IpNetwork>,
@@ -379,7 +378,7 @@ impl Default for Config {
             domain_min_seconds: 60,
             domain_queue: 48353,
             services: false,
-            external_ip_ranges: None,
+            external_ip_ranges: Vec::new(),
             node_port_addresses: Vec::new(),
             max_service_elements_per_namespace: limits.namespace,
             max_service_elements: limits.total,
@@ -433,7 +432,7 @@ impl Config {
         addresses: HostAddresses,
     ) -> Result<Self, Problem> {
         let mut config = Self::parse(text, file, flags, addresses).map_err(shorten)?;
-        if config.has_secrets() && !is_private(file) {
+        if config.secrets().next().is_some() && !is_private(file) {
             config.exposed = Some(file.to_path_buf());
         }
         config.add_discovered_cidrs();
@@ -441,10 +440,11 @@ impl Config {
         Ok(config)
     }
 
-    fn has_secrets(&self) -> bool {
-        !self.keys.is_empty()
-            || self.etcd_password.is_some()
-            || self.bgp.as_ref().is_some_and(Bgp::has_secrets)
+    /// The gossip keys and the passwords.
+    pub fn secrets(&self) -> impl Iterator<Item = &Secret> {
+        let routers = self.bgp.iter().flat_map(|bgp| &bgp.peers);
+        let passwords = routers.filter_map(|router| router.password.as_ref());
+        self.keys.iter().chain(&self.etcd_password).chain(passwords)
     }
 
     /// Like [`Config::load_text`], but neither adds what the daemon has discovered nor checks the
@@ -470,6 +470,9 @@ impl Config {
             let nodes_file = is_static.then_some(config.nodes_file.as_path());
             config.node_name =
                 identity::default_name(&config.state_dir, host_name(), nodes_file, addresses);
+        }
+        if written["network_policy"].is_null() {
+            config.network_policy = config.membership == MembershipKind::Kubernetes;
         }
         config.validate()?;
         config.warnings.extend(padded_secrets::warnings(&config));

@@ -18,8 +18,19 @@ const fn file(name: &'static str) -> StateFile {
     StateFile { name }
 }
 
-/// Copies of API objects that the journals have replaced. The daemon deletes them at startup.
-pub const OBSOLETE: [StateFile; 2] = [file("policy.json"), file("proxy.json")];
+/// Files that have no use any more. The daemon deletes them at startup on Kubernetes, and
+/// `heddle cleanup` does so everywhere.
+pub const OBSOLETE: [StateFile; 3] = [
+    file("policy.json"),
+    file("proxy.json"),
+    file("wireguard-ingress"),
+];
+
+/// Whether any release writes a file of this name.
+pub fn is_listed(name: &str) -> bool {
+    let current = ALL.iter().map(|(file, _)| file);
+    current.chain(&OBSOLETE).any(|file| file.name == name)
+}
 
 catalog! {
     StateFile;
@@ -37,6 +48,9 @@ catalog! {
     PATHS = file("paths.json");
     /// The IPv6 addresses of the peers that IPv4 does not reach, so that a restart changes no path.
     FALLBACKS = file("fallbacks.json");
+    /// The addresses of the peers whose direct paths lose the pods' packets, so that a restart
+    /// changes no path.
+    FILTERED_PATHS = file("filtered-paths.json");
     /// With etcd: the CIDRs of this node.
     ETCD = file("etcd.json");
     /// With etcd: a copy of the nodes, for a start while etcd is unreachable.
@@ -54,9 +68,6 @@ catalog! {
     /// The subnets of the peers that need encryption, and the peers that stay unencrypted until
     /// their first handshake.
     UNTRUSTED_PEERS = file("untrusted-peers.json");
-    /// With WireGuard: an empty file, created when a WireGuard device has an `ingress` qdisc. It
-    /// keeps the fast path from taking that qdisc's place after a reboot.
-    WIREGUARD_INGRESS = file("wireguard-ingress");
     /// With Kubernetes: the journal of the Nodes.
     NODES = file("nodes.jsonl");
     /// With `network_policy`: the journal of the namespaces.

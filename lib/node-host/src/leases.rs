@@ -1,16 +1,8 @@
 //! The leases of the pods on this node.
 
-use std::path::{Path, PathBuf};
-
 use base::Problem;
 use ipam::Lease;
-
-/// The default directory of `host-local`.
-const LEASE_DIRECTORY: &str = "/var/lib/cni/networks";
-
-pub fn directory(network: &str) -> PathBuf {
-    Path::new(LEASE_DIRECTORY).join(network)
-}
+pub use ipam::default_directory as directory;
 
 /// Reads a network's leases, skipping leases from earlier boots, which count as free. Returns an
 /// empty list before the first pod.

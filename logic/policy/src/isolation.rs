@@ -1,4 +1,4 @@
-//! Expresses "containers reach each other only if they share a network" as pods and
+//! Expresses "a container reaches only the addresses in its networks" as pods and
 //! ClusterNetworkPolicies for the [`Compiler`].
 //!
 //! An address only becomes a pod if its container is in a non-default network. All other addresses

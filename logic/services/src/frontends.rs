@@ -309,19 +309,9 @@ fn external_problem(
     if let Some(reason) = why_reserved(address, environment) {
         return Some(ServiceProblem::ReservedAddress(address, reason));
     }
-    // These checks apply only to addresses that users choose. Only controllers can assign a load
-    // balancer's address, and a kubelet must not be able to disable one by reporting it as its
-    // node's address.
-    if kind == FrontendKind::ExternalIp {
-        match &environment.external_ip_ranges {
-            Some(ranges) if !within(ranges, address) => {
-                return Some(ServiceProblem::OutsideRanges(address));
-            }
-            None if environment.all_node_addresses.contains(&address) => {
-                return Some(ServiceProblem::NodeAddress(address));
-            }
-            _ => {}
-        }
+    // Any user may choose an `externalIP`, whereas only controllers assign a load balancer's.
+    if kind == FrontendKind::ExternalIp && !within(&environment.external_ip_ranges, address) {
+        return Some(ServiceProblem::OutsideRanges(address));
     }
     if !has_family(service, address) {
         return Some(ServiceProblem::MissingFamily(address));

@@ -132,11 +132,10 @@ pub struct Environment {
     pub service_cidrs: Vec<IpNetwork>,
     /// The ranges of external addresses that the nodes announce by BGP.
     pub announced: Vec<IpNetwork>,
-    /// The addresses of all nodes. They can be used as `externalIPs` only if `external_ip_ranges`
-    /// allows it.
+    /// The addresses of all nodes.
     pub all_node_addresses: BTreeSet<IpAddr>,
-    /// The allowed `externalIPs`; `None` allows all except node addresses.
-    pub external_ip_ranges: Option<Vec<IpNetwork>>,
+    /// The ranges in which `externalIPs` are served.
+    pub external_ip_ranges: Vec<IpNetwork>,
     /// The addresses at which this node reaches API servers. No Service may redirect them
     /// elsewhere.
     pub api_servers: BTreeSet<SocketAddr>,

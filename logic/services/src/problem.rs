@@ -14,10 +14,7 @@ pub enum ServiceProblem {
     /// An external address would capture other traffic.
     #[error("the external address {0} is not served, because it is {1}")]
     ReservedAddress(IpAddr, &'static str),
-    /// An `externalIP` would capture ports of a node.
-    #[error("the external address {0} is not served, because it is that of a node")]
-    NodeAddress(IpAddr),
-    /// The operator has restricted `externalIPs`.
+    /// The operator has not allowed this `externalIP`.
     #[error("the external address {0} is not served, because it is outside the allowed ranges")]
     OutsideRanges(IpAddr),
     /// The translation would cut the nodes off from an API server.
@@ -58,7 +55,7 @@ impl ServiceProblem {
         match self {
             Self::FrontendInUse { .. } => "give one of them another address or port",
             Self::ReservedAddress(..) => "use an address outside the cluster, or a NodePort",
-            Self::NodeAddress(_) | Self::OutsideRanges(_) => {
+            Self::OutsideRanges(_) => {
                 "use another address, or add it to \"external_ip_ranges\" (Helm: services.externalIPRanges)"
             }
             Self::ApiServer(_) => {

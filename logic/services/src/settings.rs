@@ -16,7 +16,7 @@ pub struct Settings {
     pub api_servers: Vec<String>,
     pub cluster_cidrs: Vec<IpNetwork>,
     pub conntrack: Conntrack,
-    pub external_ip_ranges: Option<Vec<IpNetwork>>,
+    pub external_ip_ranges: Vec<IpNetwork>,
     pub max_service_elements: Option<usize>,
     pub max_service_elements_per_namespace: Option<usize>,
     pub node_port_addresses: Vec<IpNetwork>,

@@ -35,9 +35,10 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
 /// stay until the address is reused, which never happens if the subnet has changed.
 fn remove_files_of_pods(network: &str, cleanup: &mut Cleanup) {
     let leases = leases::directory(network);
-    cleanup.remove_directory(&leases);
-    cleanup.remove_directory(&ipam::index_directory(&leases));
-    cleanup.remove_directory(&ipam::names_directory(&leases));
+    cleanup.remove_files(&leases, cni::files::belongs_to_leases);
+    // These hidden directories are private to `heddle-host-local`.
+    cleanup.remove_files(&ipam::index_directory(&leases), |_| true);
+    cleanup.remove_files(&ipam::names_directory(&leases), |_| true);
     runtime::local().forget(network);
 }
 

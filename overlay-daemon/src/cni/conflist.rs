@@ -25,7 +25,6 @@ use self::entries::{
 };
 use super::status_file::StatusFile;
 use super::{bridge, foreign_plugins};
-use crate::fast_path;
 
 const TEMPORARY_DIRECTORY: &str = ".heddle";
 
@@ -274,8 +273,9 @@ impl Conflist {
     fn prepares_for_fast_path(&self, old: &Value) -> bool {
         let appended = foreign_plugins::of(old, &self.chained_plugins);
         let mut further = self.chained_plugins.iter().chain(&appended);
-        self.config.fast_path != FastPath::Off
-            && (!fast_path::is_cautious(&self.config) || further.all(foreign_plugins::is_ours))
+        let adds_ingress =
+            |plugin: &Value| !foreign_plugins::is_ours(plugin) && plugin["egressRate"].is_number();
+        self.config.fast_path != FastPath::Off && !further.any(adds_ingress)
     }
 
     /// Whether pods send all packets to the gateway, because kube-proxy's rules see no bridged

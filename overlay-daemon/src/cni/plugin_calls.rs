@@ -13,6 +13,7 @@ use async_util::ticks;
 use cni::files;
 use nix::fcntl::OFlag;
 use node_api::config::Config;
+use node_host::run_files;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
@@ -50,7 +51,7 @@ impl Default for CallDurations {
 
 /// Reads the file periodically. There are no statistics until the file can be created.
 pub async fn run(config: Config, durations: CallDurations) -> Infallible {
-    let file = config.run_dir.join("cni-calls");
+    let file = config.run_dir.join(run_files::CNI_CALLS);
     if let Err(error) = create(&file) {
         warn!(file = %file.display(), %error, "cannot create the file for plugin calls: there are no statistics until it exists");
         while create(&file).is_err() {

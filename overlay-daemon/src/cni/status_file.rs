@@ -11,6 +11,7 @@ use cni::files::{self, Durability};
 use ipnetwork::IpNetwork;
 use node_api::Problem;
 use node_api::config::Config;
+use node_host::run_files;
 use serde_json::json;
 
 use crate::core::conditions::{Condition, Impact};
@@ -35,7 +36,7 @@ pub struct StatusFile(PathBuf);
 
 impl StatusFile {
     pub fn new(config: &Config) -> Self {
-        Self(config.run_dir.join("cni-status"))
+        Self(config.run_dir.join(run_files::CNI_STATUS))
     }
 
     pub fn path(&self) -> &PathBuf {

@@ -1,8 +1,9 @@
 //! `heddle cleanup`: removes everything that the daemon created on this node.
 
 use itertools::Itertools;
-use node_api::Problem;
 use node_api::config::Config;
+use node_api::{Problem, state_files};
+use node_host::run_files;
 
 use super::FEATURES;
 use crate::core::Cleanup;
@@ -27,8 +28,10 @@ pub fn cleanup(config: &Config) -> Result<Cleanup, CleanupError> {
     for feature in FEATURES.iter().rev() {
         feature.cleanup(config, &mut cleanup);
     }
-    cleanup.remove_directory(&config.state_dir);
-    cleanup.remove_directory(&config.run_dir);
+    // The two directories may be the same.
+    let is_own = |name: &str| state_files::is_listed(name) || run_files::is_listed(name);
+    cleanup.remove_files(&config.state_dir, is_own);
+    cleanup.remove_files(&config.run_dir, is_own);
     if cleanup.problems.is_empty() {
         Ok(cleanup)
     } else {

@@ -6,12 +6,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use nix::fcntl::OFlag;
 use node_api::Problem;
 use node_api::config::Config;
+use node_host::run_files;
 
 /// Locks `run_dir` until the returned file is closed. Unprivileged processes must not be able to
 /// open the file at all: flock(2) doesn't need write access, so they could stop the daemon from
 /// starting.
 pub(super) fn lock(config: &Config) -> Result<File, Problem> {
-    let path = config.run_dir.join("lock");
+    let path = config.run_dir.join(run_files::LOCK);
     let failed = |error: std::io::Error| {
         let problem = Problem::new(path.display(), format!("cannot lock the file: {error}"));
         problem.with_remedy("run as root, or set \"run_dir\"")

@@ -43,7 +43,7 @@ pub(super) fn of(config: &Config) -> SharedSettings {
     }
     let level = config.encryption_level();
     settings.insert("encryption".to_owned(), level.word().to_owned());
-    let direct_access = list(config.direct_access.as_deref());
+    let direct_access = list(config.admitted_networks().as_deref());
     settings.insert("direct_access".to_owned(), direct_access);
     // Not the default list, which rightly differs between hosts inside and outside a VPN.
     if config.encryption == Encryption::Auto {

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::{ControlMessage, MsgFlags, getsockopt, recvmsg, sendmsg, sockopt};
 use nix::sys::wait::waitpid;
 use nix::unistd::{Pid, geteuid};
+use node_host::run_files;
 use tracing::debug;
 
 use super::sockets::{self, Listener};
@@ -197,5 +198,5 @@ impl Keeper {
 }
 
 fn path(run_dir: &Path) -> PathBuf {
-    run_dir.join("dns-keeper.sock")
+    run_dir.join(run_files::DNS_KEEPER)
 }

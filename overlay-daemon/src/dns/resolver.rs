@@ -30,7 +30,7 @@ use super::host_files::{FollowedFile, Hosts, MAX_SERVERS};
 use super::message::Query;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::core::State;
-use crate::names::outputs::LocalMembers;
+use crate::names::outputs::{LocalLookups, LocalMembers};
 use crate::names::scope::Viewer;
 
 /// How long a query for an unknown name waits for the other nodes' names to arrive after the daemon
@@ -44,6 +44,7 @@ pub struct Resolver {
     /// Each cluster CIDR, with the prefix length of the pod CIDRs in it.
     node_prefixes: Vec<(IpNetwork, u8)>,
     local_members: watch::Receiver<LocalMembers>,
+    local_lookups: watch::Receiver<LocalLookups>,
     /// The path of the daemon's socket. The `networks` feature lists the addresses that have rules
     /// in a file next to it.
     socket: PathBuf,
@@ -89,6 +90,7 @@ impl Resolver {
             },
             node_prefixes: config.cluster_cidrs.iter().copied().zip(prefixes).collect(),
             local_members: state.watch(),
+            local_lookups: state.watch(),
             socket: config.run_dir.join(SOCKET),
             servers: Mutex::new(FollowedFile::new("/etc/resolv.conf", parse_servers)),
             chosen_servers: Mutex::new(chosen_servers.without_delay()),
@@ -162,12 +164,20 @@ impl Resolver {
         if self.is_host(client) && !query.is_marked() {
             return Some(Viewer::Host);
         }
+        let container = |networks| {
+            let lookups = self.local_lookups.borrow();
+            let namespace = lookups.0.get(&client).and_then(|it| it.namespace.clone());
+            Some(Viewer::Container {
+                networks,
+                namespace,
+            })
+        };
         // Check the leases first: the directory has no local members until this node knows its
         // CIDRs.
         let are_leases_readable = match &self.local_members.borrow().0 {
             Some(members) => {
                 if let Some(local) = members.get(&client) {
-                    return Some(Viewer::Container(local.member.networks.clone()));
+                    return container(local.member.networks.clone());
                 }
                 true
             }
@@ -179,7 +189,7 @@ impl Resolver {
         if networks.are_default() && !are_leases_readable && self.may_have_rules(client) {
             return None;
         }
-        Some(Viewer::Container(networks))
+        container(networks)
     }
 
     /// Whether an address belongs to a host rather than a container: it is outside the cluster
@@ -234,8 +244,14 @@ impl Resolver {
     /// resolve external names like the host, because it chose no servers or one of them is a
     /// gateway address.
     fn servers_chosen_by(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
-        let by_container = self.chosen_servers.lock().read();
-        let servers = by_container.0.get(&client)?.iter().take(MAX_SERVERS);
+        let of_docker = self.chosen_servers.lock().read();
+        let lookups = self.local_lookups.borrow();
+        let of_lease = lookups.0.get(&client).map(|it| &it.servers);
+        let servers = of_lease.filter(|servers| !servers.is_empty());
+        let servers = servers
+            .or(of_docker.0.get(&client))?
+            .iter()
+            .take(MAX_SERVERS);
         let has_gateway = servers.clone().any(|server| self.is_gateway(*server));
         if has_gateway {
             return None;

@@ -151,7 +151,10 @@ fn reverse_lookups_from_docker_omit_the_cluster_domain() {
         table: names::Table::new([record]).0.into(),
     };
     zone.directory.update(|content| content.insert("n2", entry));
-    let viewer = Viewer::Container("shop".parse().unwrap());
+    let viewer = Viewer::Container {
+        networks: "shop".parse().unwrap(),
+        namespace: None,
+    };
     for (mark, name) in [(0, "db.shop.heddle.internal"), (0x40, "db.shop")] {
         let mut bytes = encode("2.1.32.10.in-addr.arpa.", RecordType::PTR);
         bytes[3] |= mark;

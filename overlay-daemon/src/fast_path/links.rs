@@ -19,8 +19,7 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
-use super::{FastPathState, PluginChain, Publisher, is_cautious};
-use crate::overlay::IngressRecord;
+use super::{FastPathState, PluginChain, Publisher};
 use crate::system::ebpf::lacks_tcx;
 use crate::system::poll::wait_readable;
 
@@ -34,9 +33,7 @@ const MIN_UPDATE_GAP: Duration = Duration::from_millis(50);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 const HAS_INGRESS: &str = "has an ingress qdisc, which cannot hold the programs";
-const NEEDS_CONSENT: &str = "needs a clsact qdisc before Linux 6.6: set \"fast_path\" to true";
-const HAD_INGRESS: &str = "gets no clsact qdisc, because it once had an ingress qdisc: set \"fast_path\" to true and reboot";
-const SLOW_PODS: &str = "some veth links lack a clsact qdisc: they were created without the fast path, or with an egress limit or another project's plugin";
+const SLOW_PODS: &str = "some veth links lack a clsact qdisc: they were created without the fast path, or with an egress limit";
 const NEEDS_REBOOT: &str = "was created while the fast path was off; before Linux 6.6, connections through it stay slow until the next reboot";
 
 pub struct Links {
@@ -44,9 +41,6 @@ pub struct Links {
     /// Without encryption, leftover WireGuard devices from an earlier configuration get no
     /// programs.
     has_tunnels: bool,
-    /// See [`is_cautious`].
-    is_cautious: bool,
-    ingress_record: IngressRecord,
     chain: watch::Receiver<PluginChain>,
     route: Handle,
     events: Monitor,
@@ -120,8 +114,6 @@ impl Links {
         Ok(Self {
             bridge: config.bridge.clone(),
             has_tunnels: config.has_tunnels(),
-            is_cautious: is_cautious(config),
-            ingress_record: IngressRecord::new(config),
             chain,
             route: Handle::new()?,
             events: Monitor::links_and_qdiscs()?,
@@ -253,22 +245,14 @@ impl Links {
         index: u32,
         kind: LinkKind,
     ) -> netlink::Result<(Hook, AttachStage)> {
-        let is_wireguard = kind == LinkKind::Wireguard;
         let reason = match self.route.filter_qdisc(index)? {
             // Existing filters must see the packets first, and tcx programs would run before them.
             Some(FilterQdisc::Clsact) => return Ok((Hook::Filter, AttachStage::Prepared)),
-            Some(FilterQdisc::Ingress) => {
-                if is_wireguard {
-                    self.ingress_record.create();
-                }
-                HAS_INGRESS
-            }
+            Some(FilterQdisc::Ingress) => HAS_INGRESS,
             None if !lacks_tcx(index) => return Ok((Hook::Tcx, AttachStage::Prepared)),
             // Adding `clsact` to a device that is in use drops packets, so a WireGuard device only
             // gets it from the overlay, when it is created.
-            None if is_wireguard && self.ingress_record.forbids_clsact() => HAD_INGRESS,
-            None if is_wireguard => NEEDS_REBOOT,
-            None if self.is_cautious => NEEDS_CONSENT,
+            None if kind == LinkKind::Wireguard => NEEDS_REBOOT,
             // This attempt fails, and `KnownLink::attach` then adds `clsact`.
             None => return Ok((Hook::Tcx, AttachStage::Prepared)),
         };

@@ -13,7 +13,7 @@ use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
 use netlink::{Handle, nft, xfrm};
 use nix::net::if_::if_indextoname;
-use node_api::config::Config;
+use node_api::config::{Config, FastPath};
 use node_api::names::DEVICES;
 
 use super::dns_clients::DnsClients;
@@ -82,8 +82,8 @@ pub struct ObstacleFinder {
     qdiscs: Qdiscs,
     vxlan_port: u16,
     has_encryption: bool,
-    /// Whether ebtables-legacy and XDP are obstacles by their mere presence.
-    is_cautious: bool,
+    /// Whether ebtables-legacy and XDP, whose effect cannot be examined, are obstacles.
+    avoids_opaque_filters: bool,
     /// The links of the pods that were found to have no XDP program since the last poll.
     pods_without_xdp: BTreeSet<u32>,
     /// The UDP ports of the guard `overlay_ports`. Unlike our other rules, it depends on the
@@ -138,7 +138,7 @@ impl ObstacleFinder {
             qdiscs: Qdiscs::default(),
             vxlan_port: config.vxlan_port,
             has_encryption: config.has_tunnels(),
-            is_cautious: super::is_cautious(config),
+            avoids_opaque_filters: config.fast_path == FastPath::Auto,
             pods_without_xdp: BTreeSet::new(),
             guarded_ports: config
                 .guarded_ports()
@@ -198,10 +198,10 @@ impl ObstacleFinder {
         let bridge = self.route.link(&self.bridge.name)?;
         self.bridge.index = bridge.as_ref().map_or(0, |bridge| bridge.index);
         self.pods_without_xdp.clear();
-        if self.is_cautious && has_legacy_ebtables()? {
+        if self.avoids_opaque_filters && has_legacy_ebtables()? {
             return Err(Obstacle::Ebtables);
         }
-        if self.is_cautious && bridge.is_some_and(|bridge| bridge.has_xdp) {
+        if self.avoids_opaque_filters && bridge.is_some_and(|bridge| bridge.has_xdp) {
             return Err(Obstacle::Xdp(self.bridge.name.clone()));
         }
         // The programs would take packets past the check that they have arrived encrypted.
@@ -282,7 +282,7 @@ impl ObstacleFinder {
             if !from.is_port && count_programs(from, TcxHook::Ingress)? > 1 {
                 return Err(Obstacle::Program(from.name.clone()));
             }
-            if from.is_port && self.is_cautious {
+            if from.is_port && self.avoids_opaque_filters {
                 self.check_xdp(from)?;
             }
         }

@@ -42,6 +42,8 @@ pub enum ShortcutObstacle {
     Programs(String),
     #[error("the host has a multipath route")]
     Multipath,
+    #[error("an XDP program is attached to {0}")]
+    Xdp(String),
     #[error("{0} has a queueing discipline")]
     Qdisc(String),
     #[error("{0} has receive packet steering (RPS)")]
@@ -135,6 +137,9 @@ fn check_device(device: &Link, qdiscs: &Qdiscs) -> Result<(), ShortcutObstacle> 
     })?;
     if has_steering {
         return Err(ShortcutObstacle::Steering(name));
+    }
+    if device.has_xdp {
+        return Err(ShortcutObstacle::Xdp(name));
     }
     let features = ethtool::active_features(device.index)?;
     let is_active = |wanted: &str| features.iter().any(|feature| feature == wanted);

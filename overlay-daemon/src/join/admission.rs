@@ -89,7 +89,7 @@ impl Admission {
                 networks: trust.networks,
                 has_untrusted_peers: report.has_untrusted_peers,
             }),
-            direct_access: config.direct_access.clone(),
+            direct_access: config.admitted_networks(),
             prefer_ipv4: config.prefer_ipv4,
             nodes: peers + 1,
             other_addresses: applied.other_addresses,

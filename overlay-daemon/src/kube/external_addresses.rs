@@ -58,11 +58,7 @@ struct AddressFilter {
 impl ExternalAddresses {
     pub fn new(reader: ServiceReader, config: &Config, ranges: ExternalRanges) -> Self {
         // The setting restricts only Heddle's own proxy.
-        let allowed = if config.services {
-            config.external_ip_ranges.clone()
-        } else {
-            None
-        };
+        let allowed = config.services.then(|| config.external_ip_ranges.clone());
         Self {
             reader,
             filter: AddressFilter {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use cni::identity;
 use inotify::EventOwned;
-use ipam::{LeaseDetails, NameStore};
+use ipam::{LeaseDetails, Lookups, NameStore};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
@@ -35,6 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The listed names for each address, starting with the container's primary name.
 pub(super) type LeaseNames = BTreeMap<IpAddr, Vec<String>>;
 
+/// The id of the container that has each address.
+pub(super) type LeaseOwners = BTreeMap<IpAddr, String>;
+
 /// The content of the files, by address.
 type StoredDetails = BTreeMap<IpAddr, LeaseDetails>;
 
@@ -43,6 +46,9 @@ type StoredDetails = BTreeMap<IpAddr, LeaseDetails>;
 pub(super) struct Leases {
     pub names: LeaseNames,
     pub members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
+    pub owners: LeaseOwners,
+    /// Only for the containers that differ from the default.
+    pub lookups: BTreeMap<IpAddr, Lookups>,
 }
 
 impl From<&StoredDetails> for Leases {
@@ -52,7 +58,13 @@ impl From<&StoredDetails> for Leases {
             .map(|(address, details)| (*address, listed_names(details)));
         let mut members = members::of_leases(stored);
         let mut local_members = BTreeMap::new();
+        let mut owners = LeaseOwners::new();
+        let mut lookups = BTreeMap::new();
         for (address, details) in stored {
+            owners.insert(*address, details.owner.0.container_id.clone());
+            if details.lookups != Lookups::default() {
+                lookups.insert(*address, details.lookups.clone());
+            }
             if let Some(member) = members.remove(address) {
                 let port = identity::host_link_name(&details.owner.0);
                 local_members.insert(*address, Arc::new(LocalMember { member, port }));
@@ -61,6 +73,8 @@ impl From<&StoredDetails> for Leases {
         Self {
             names: names.collect(),
             members: Arc::new(local_members),
+            owners,
+            lookups,
         }
     }
 }

@@ -9,13 +9,17 @@ use std::net::IpAddr;
 use names::{Origin, Record};
 use serde::{Deserialize, Serialize};
 
-use super::leases::LeaseNames;
+use super::leases::{LeaseNames, Leases};
 
 /// The content of a file in `state_dir`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ManualNames {
-    /// Added names. They stay until removed, even if no container has the address.
+    /// Added names. Unless they are in `bound`, they stay until removed, even if no container has
+    /// the address.
     added: BTreeSet<(String, IpAddr)>,
+    /// The added names that end with a lease, each with the id of its container.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    bound: BTreeSet<(String, IpAddr, String)>,
     /// Names of running containers that are not published.
     removed: BTreeSet<(String, IpAddr)>,
 }
@@ -24,16 +28,30 @@ impl ManualNames {
     pub const fn new() -> Self {
         Self {
             added: BTreeSet::new(),
+            bound: BTreeSet::new(),
             removed: BTreeSet::new(),
         }
     }
 
-    /// Restores a removed name of a container, or else adds a record.
-    pub fn add(&mut self, name: &str, address: IpAddr, leases: &LeaseNames) {
+    /// Restores a removed name of a container, or else adds a record. With an `owner`, the record
+    /// ends when that container loses the address.
+    pub fn add(
+        &mut self,
+        name: &str,
+        address: IpAddr,
+        owner: Option<&String>,
+        leases: &LeaseNames,
+    ) {
         let key = (name.to_owned(), address);
         self.removed.remove(&key);
-        if !has_name(leases, name, address) {
-            self.added.insert(key);
+        if has_name(leases, name, address) {
+            return;
+        }
+        self.added.insert(key);
+        self.bound
+            .retain(|bound| (&*bound.0, bound.1) != (name, address));
+        if let Some(owner) = owner {
+            self.bound.insert((name.to_owned(), address, owner.clone()));
         }
     }
 
@@ -46,6 +64,8 @@ impl ManualNames {
         let count_before = self.added.len();
         self.added
             .retain(|(name, address)| !is_selected(name, *address));
+        self.bound
+            .retain(|(name, address, _)| !is_selected(name, *address));
         let was_added = self.added.len() < count_before;
 
         for record in records_of_containers(leases) {
@@ -60,23 +80,40 @@ impl ManualNames {
         was_added || is_name_of_container
     }
 
-    /// Forgets removals whose containers are gone, so that they don't affect later containers.
+    /// Forgets the changes for containers that are gone, so that they don't affect later ones.
     /// Returns whether there were any.
-    pub fn expire(&mut self, leases: &LeaseNames) -> bool {
-        let count = self.removed.len();
+    pub fn expire(&mut self, leases: &Leases) -> bool {
+        let count = self.removed.len() + self.bound.len();
         self.removed
-            .retain(|(name, address)| has_name(leases, name, *address));
-        self.removed.len() < count
+            .retain(|(name, address)| has_name(&leases.names, name, *address));
+        self.bound.retain(|(name, address, owner)| {
+            let is_current = has_owner(leases, *address, owner);
+            if !is_current {
+                self.added.remove(&(name.clone(), *address));
+            }
+            is_current
+        });
+        self.removed.len() + self.bound.len() < count
     }
 
     /// The records to publish.
-    pub fn records<'a>(&'a self, leases: &'a LeaseNames) -> impl Iterator<Item = Record<'a>> {
-        let added = self.added.iter().map(|(name, address)| Record {
-            name,
-            address: *address,
-            origin: Origin::Manual,
-        });
-        records_of_containers(leases)
+    pub fn records<'a>(&'a self, leases: &'a Leases) -> impl Iterator<Item = Record<'a>> {
+        let ended: BTreeSet<(&String, &IpAddr)> = self
+            .bound
+            .iter()
+            .filter(|(_, address, owner)| !has_owner(leases, *address, owner))
+            .map(|(name, address, _)| (name, address))
+            .collect();
+        let added = self
+            .added
+            .iter()
+            .filter(move |(name, address)| !ended.contains(&(name, address)))
+            .map(|(name, address)| Record {
+                name,
+                address: *address,
+                origin: Origin::Manual,
+            });
+        records_of_containers(&leases.names)
             .filter(|record| !self.is_removed(record))
             .chain(added)
     }
@@ -90,6 +127,10 @@ impl ManualNames {
         self.removed
             .contains(&(record.name.to_owned(), record.address))
     }
+}
+
+fn has_owner(leases: &Leases, address: IpAddr, owner: &String) -> bool {
+    leases.owners.get(&address) == Some(owner)
 }
 
 fn has_name(leases: &LeaseNames, name: &str, address: IpAddr) -> bool {
@@ -118,16 +159,41 @@ fn records_of_containers(leases: &LeaseNames) -> impl Iterator<Item = Record<'_>
 mod tests {
     use super::*;
 
+    const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 32, 1, 2));
+
+    fn leased_to(container: &str) -> Leases {
+        Leases {
+            names: [(ADDRESS, vec![container.into()])].into(),
+            owners: [(ADDRESS, container.into())].into(),
+            ..Leases::default()
+        }
+    }
+
     #[test]
     fn a_removed_name_returns_once_its_container_is_gone() {
-        let address = IpAddr::from([10, 32, 1, 2]);
-        let leases = LeaseNames::from([(address, vec!["web".into()])]);
+        let leases = leased_to("web");
         let mut manual = ManualNames::default();
-        assert!(!manual.remove("db", None, &leases));
-        assert!(manual.remove("web", None, &leases));
+        assert!(!manual.remove("db", None, &leases.names));
+        assert!(manual.remove("web", None, &leases.names));
         assert!(!manual.expire(&leases));
         assert_eq!(manual.records(&leases).count(), 0);
-        assert!(manual.expire(&LeaseNames::new()));
+        assert!(manual.expire(&Leases::default()));
         assert_eq!(manual.records(&leases).count(), 1);
+    }
+
+    #[test]
+    fn a_name_for_a_container_ends_with_its_lease() {
+        let (db, stranger) = (leased_to("db"), leased_to("job"));
+        let names = |manual: &ManualNames, leases| {
+            Vec::from_iter(manual.records(leases).map(|record| record.name.to_owned()))
+        };
+        let mut manual = ManualNames::default();
+        manual.add("billing", ADDRESS, db.owners.get(&ADDRESS), &db.names);
+        manual.add("fixed", ADDRESS, None, &db.names);
+        assert!(!manual.expire(&db));
+        assert_eq!(names(&manual, &db), ["db", "billing", "fixed"]);
+        assert_eq!(names(&manual, &stranger), ["job", "fixed"]);
+        assert!(manual.expire(&stranger));
+        assert_eq!(names(&manual, &db), ["db", "fixed"]);
     }
 }

@@ -9,7 +9,7 @@ use node_api::status::Warning;
 use node_api::{Problem, Severity};
 
 use super::ABOUT;
-use super::leases::LeaseNames;
+use super::leases::Leases;
 use super::manual::ManualNames;
 use crate::core::state_files::{self, WriteRetry};
 
@@ -22,7 +22,7 @@ pub(super) struct ManualFile {
     content: Option<ManualNames>,
     /// Why the last read has failed.
     error: Option<JsonError>,
-    /// Pending while the file still contains expired removals.
+    /// Pending while the file still contains expired changes.
     pub retry: WriteRetry,
 }
 
@@ -102,9 +102,9 @@ impl ManualFile {
         Ok(())
     }
 
-    /// Forgets removals whose containers are gone, and writes the file if there were any. The
+    /// Forgets the changes for containers that are gone, and writes the file if there were any. The
     /// change applies even if the write fails.
-    pub async fn expire_removals(&mut self, leases: &LeaseNames) {
+    pub async fn expire(&mut self, leases: &Leases) {
         let Some(content) = &mut self.content else {
             return;
         };
@@ -146,7 +146,7 @@ mod tests {
 
             fs::write(&path, backup).unwrap();
             file.read_if_unknown();
-            assert_eq!(file.content().records(&LeaseNames::new()).count(), 1);
+            assert_eq!(file.content().records(&Leases::default()).count(), 1);
         }
     }
 }

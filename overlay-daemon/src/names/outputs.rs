@@ -1,9 +1,10 @@
-//! Outputs that network isolation needs in addition to the directory.
+//! Outputs that network isolation and the DNS server need in addition to the directory.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipam::Lookups;
 use names::Table;
 use tokio::sync::oneshot;
 
@@ -20,6 +21,10 @@ pub struct LocalMember {
     /// The name of the member's port on the bridge: the host end of its veth pair.
     pub port: String,
 }
+
+/// How the queries of this node's containers are resolved, where that differs from the default.
+#[derive(Debug, Default, PartialEq)]
+pub struct LocalLookups(pub BTreeMap<IpAddr, Lookups>);
 
 /// The version of this node's table that each peer holds, by peer name.
 #[derive(Debug, Default)]

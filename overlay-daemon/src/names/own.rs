@@ -28,7 +28,7 @@ use super::listing::listed_name;
 use super::manual::ManualNames;
 use super::manual_file::ManualFile;
 use super::members::{self, Member};
-use super::outputs::{LocalMembers, Refresh};
+use super::outputs::{LocalLookups, LocalMembers, Refresh};
 use super::scope::{self, ScopedName};
 use super::warning;
 use crate::core::{State, publish};
@@ -146,7 +146,7 @@ impl OwnNames {
         }
     }
 
-    /// Reads the operator's changes and the leases, and forgets removals whose containers are gone.
+    /// Reads the operator's changes and the leases, and forgets those whose containers are gone.
     async fn read_files(&mut self) {
         let has_manual_changed = self.manual.read_if_unknown();
         if has_manual_changed {
@@ -165,7 +165,7 @@ impl OwnNames {
                 return;
             }
         }
-        self.manual.expire_removals(&self.leases.names).await;
+        self.manual.expire(&self.leases).await;
     }
 
     async fn handle_command(&mut self, command: NameCommand) {
@@ -188,7 +188,7 @@ impl OwnNames {
         self.manual.check_readable()?;
         let mut manual = self.manual.content().clone();
         match action {
-            NameAction::Add => self.add_name(&mut manual, &name, selection.address)?,
+            NameAction::Add => self.add_name(&mut manual, &name, selection)?,
             NameAction::Remove => self.remove_name(&mut manual, &name, selection.address)?,
         }
         self.manual.replace(manual).await
@@ -200,18 +200,25 @@ impl OwnNames {
         &self,
         manual: &mut ManualNames,
         name: &str,
-        address: Option<IpAddr>,
+        selection: &NameSelection,
     ) -> Result<(), Problem> {
-        let address = address.ok_or_else(|| Problem::new(name, "the address is missing"))?;
+        let missing = || Problem::new(name, "the address is missing");
+        let address = selection.address.ok_or_else(missing)?;
         self.check_own_address(address)?;
+        let owner = self.leases.owners.get(&address);
+        if selection.ends_with_lease && owner.is_none() {
+            let problem = Problem::new(address, "its container is not registered for names");
+            return Err(problem.with_remedy("restart the container, or pass the address instead"));
+        }
+        let owner = owner.filter(|_| selection.ends_with_lease);
         let member = match self.leases.members.get(&address) {
             Some(local) => local.member.clone(),
             None => Member::default(),
         };
         for scoped in ScopedName::of_member(name, &member) {
-            manual.add(&scoped.to_string(), address, &self.leases.names);
+            manual.add(&scoped.to_string(), address, owner, &self.leases.names);
         }
-        let (_, excess) = self.table(manual.records(&self.leases.names));
+        let (_, excess) = self.table(manual.records(&self.leases));
         if excess > 0 {
             let problem = Problem::new(name, table_is_full());
             return Err(problem.with_remedy("remove other names first"));
@@ -305,7 +312,7 @@ impl OwnNames {
     /// Builds the table, and updates the directory and all outputs.
     fn publish(&mut self) {
         self.is_outdated = false;
-        let records = self.manual.content().records(&self.leases.names);
+        let records = self.manual.content().records(&self.leases);
         let (owned, mut foreign): (Vec<_>, Vec<_>) =
             records.partition(|record| self.owns(record.address));
         if self.cidrs.is_empty() {
@@ -320,6 +327,8 @@ impl OwnNames {
             Some(_) => None,
         };
         publish(&self.state.output(), LocalMembers(members));
+        let lookups = LocalLookups(self.leases.lookups.clone());
+        publish(&self.state.output(), lookups);
 
         let removed = self.manual.content().removed(&self.leases.names);
         let report = OwnReport {

@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use cni::networks::{DEFAULT, Networks};
+use ipam::DEFAULT_NAMESPACE;
 use itertools::Itertools;
 use names::Index;
 
@@ -28,7 +29,11 @@ pub enum Viewer {
     /// A host can resolve all names, using `NAME.NETWORK` for non-default networks.
     Host,
     /// A container can resolve the names in these networks, as `NAME` or `NAME.NETWORK`.
-    Container(Networks),
+    Container {
+        networks: Networks,
+        /// The namespace of a Nomad job, unless it is the default one.
+        namespace: Option<String>,
+    },
 }
 
 impl<'a> ScopedName<'a> {
@@ -90,17 +95,17 @@ pub(super) fn is_reserved(name: &str) -> bool {
 impl Viewer {
     /// The addresses of a name within the domain.
     pub fn addresses(&self, index: &Index, name: &str) -> Vec<IpAddr> {
-        addresses(index, self.meanings(name))
+        self.resolve(index, self.meanings(name))
     }
 
     /// Resolves a name that lacks the domain. In the default network, a name with a dot is taken to
     /// be outside the cluster.
     pub fn addresses_of_short_name(&self, index: &Index, name: &str) -> Vec<IpAddr> {
         let has_dot = name.contains('.');
-        let is_container = matches!(self, Self::Container(_));
+        let is_container = matches!(self, Self::Container { .. });
         let is_meant =
             |scoped: &ScopedName| !has_dot || (is_container && scoped.network != DEFAULT);
-        addresses(index, self.meanings(name).filter(is_meant))
+        self.resolve(index, self.meanings(name).filter(is_meant))
     }
 
     /// Whether this viewer can resolve any name that ends with a dot followed by `name`.
@@ -124,14 +129,14 @@ impl Viewer {
 
     /// Whether this viewer must not resolve names outside the cluster.
     pub fn is_internal(&self) -> bool {
-        matches!(self, Self::Container(networks) if networks.are_internal())
+        matches!(self, Self::Container { networks, .. } if networks.are_internal())
     }
 
     /// Whether this viewer finds the names of a network.
     fn sees(&self, network: &str) -> bool {
         match self {
             Self::Host => true,
-            Self::Container(networks) => networks.contains(network),
+            Self::Container { networks, .. } => networks.contains(network),
         }
     }
 
@@ -140,7 +145,7 @@ impl Viewer {
     fn meanings<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ScopedName<'a>> {
         let searched = match self {
             Self::Host => vec![DEFAULT],
-            Self::Container(networks) => networks.names().collect(),
+            Self::Container { networks, .. } => networks.names().collect(),
         };
         let unqualified = searched
             .into_iter()
@@ -153,12 +158,37 @@ impl Viewer {
             .chain(qualified)
             .filter(|scoped| !is_reserved(scoped.name))
     }
+
+    /// The addresses of all these names, without duplicates.
+    fn resolve<'a>(
+        &self,
+        index: &Index,
+        names: impl Iterator<Item = ScopedName<'a>>,
+    ) -> Vec<IpAddr> {
+        let addresses = names.flat_map(|scoped| match self {
+            Self::Container {
+                namespace: Some(namespace),
+                ..
+            } => addresses_for_namespace(index, scoped, namespace),
+            _ => index.addresses(&scoped.record_name()),
+        });
+        addresses.unique().collect()
+    }
 }
 
-/// The addresses of all these names, without duplicates.
-fn addresses<'a>(index: &Index, names: impl Iterator<Item = ScopedName<'a>>) -> Vec<IpAddr> {
-    names
-        .flat_map(|scoped| index.addresses(&scoped.record_name()))
-        .unique()
-        .collect()
+/// What a name means to a Nomad job: the job of that name in its own namespace, or else whatever has
+/// that name and is no job. Only the jobs of the default namespace have short names in the tables.
+fn addresses_for_namespace(index: &Index, scoped: ScopedName, namespace: &str) -> Vec<IpAddr> {
+    let jobs_in = |namespace: &str| {
+        let name = &format!("{}.{namespace}", scoped.name);
+        index.addresses(&ScopedName { name, ..scoped }.record_name())
+    };
+    let own = jobs_in(namespace);
+    if !own.is_empty() {
+        return own;
+    }
+    let foreign = jobs_in(DEFAULT_NAMESPACE);
+    let mut addresses = index.addresses(&scoped.record_name());
+    addresses.retain(|address| !foreign.contains(address));
+    addresses
 }

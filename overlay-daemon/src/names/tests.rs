@@ -157,6 +157,7 @@ impl TestNode {
         let selection = NameSelection {
             name: name.to_owned(),
             address,
+            ends_with_lease: false,
         };
         let command = NameCommand {
             action,

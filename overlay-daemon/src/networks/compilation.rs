@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use cni::networks::DEFAULT;
+use cni::networks::{DEFAULT, Networks};
 use policy::Changes;
 use policy::isolation::{self, Isolation, Topology};
 
 use super::ledger::Ledger;
-use super::segment::{BridgePort, BridgePorts};
+use super::segment::{BridgePort, BridgePorts, DefaultNetwork};
 use crate::names::members::{Member, Members};
 use crate::names::outputs::LocalMember;
 
@@ -56,17 +56,25 @@ impl Compilation {
         Arc::clone(&self.ports)
     }
 
-    /// The port of each local member, with its class in the current rules. The class is the name of
-    /// the member's egress chain, which members with the same rules share.
+    /// The port of each local member, with its class in the current rules. The class is named after
+    /// the member's two chains, which members with the same rules share.
     fn current_ports(&self) -> BridgePorts {
-        let chains = &self.isolation.rules().egress;
+        let rules = self.isolation.rules();
         let mut ports = BridgePorts::new();
         for (&address, CompiledMember { local, .. }) in &self.local {
-            let class = chains.get(&address).map_or("", |chain| chain.as_str());
+            let chains = [&rules.egress, &rules.ingress]
+                .map(|chains| chains.get(&address).map_or("", |chain| chain.as_str()));
+            let default_network = if local.member.attached.contains(DEFAULT) {
+                DefaultNetwork::Attached
+            } else if local.member.networks.contains(DEFAULT) {
+                DefaultNetwork::OnOtherInterface
+            } else {
+                DefaultNetwork::Absent
+            };
             let port = BridgePort {
                 address,
-                class: class.to_owned(),
-                is_closed: !local.member.networks.contains(DEFAULT),
+                class: chains.join("-"),
+                default_network,
             };
             ports.insert(local.port.clone(), port);
         }
@@ -147,14 +155,16 @@ fn differences<'a, K: Ord, V: Eq>(
 }
 
 /// Converts a member to the compiler's form, treating it as remote.
-fn for_compiler(Member { networks, .. }: &Member) -> isolation::Member {
+fn for_compiler(Member { networks, attached }: &Member) -> isolation::Member {
+    let others = |networks: &Networks| {
+        let names = networks.names().filter(|name| *name != DEFAULT);
+        names.map(str::to_owned).collect()
+    };
     isolation::Member {
-        networks: networks
-            .names()
-            .filter(|name| *name != DEFAULT)
-            .map(str::to_owned)
-            .collect(),
+        networks: others(networks),
         is_in_default: networks.contains(DEFAULT),
+        attached: others(attached),
+        is_attached_to_default: attached.contains(DEFAULT),
         is_internal: networks.are_internal(),
         ..isolation::Member::default()
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use async_util::ticks;
 use cni::admission::Admission;
+use cni_plugins::disconnection;
 use node_api::config::Config;
 use node_api::{Problem, overlay_addresses};
 use node_host::tables::NETWORKS_TABLE;
@@ -184,7 +185,9 @@ impl<H: Host> EventLoop<H> {
             self.read_local_members()?;
             self.ledger.acknowledge(&self.acknowledged.borrow());
         }
-        self.write_rules()
+        self.write_rules()?;
+        // The rules cover whatever the plugin has blocked in the daemon's absence.
+        Ok(self.host.delete_table(disconnection::TABLE)?)
     }
 
     /// Passes the local members and the peers to the ledger. Returns the addresses of new
@@ -246,14 +249,15 @@ impl<H: Host> EventLoop<H> {
     fn write_rules(&mut self) -> Result<(), Problem> {
         let mut remote = self.directory.read().members().clone();
         remote.remove(&self.config.node_name);
-        self.peer_file.update(self.ledger.members(), &remote);
+        let topology = self.topology();
+        self.peer_file
+            .update(self.ledger.members(), &remote, &topology.hosts);
         self.compilation.set_members(remote, &self.ledger);
         if !self.has_rules() && self.kernel.is_none() {
             // There are no tables to write or to delete, but the ledger's file may list former
             // members.
             return self.ledger.commit(|| Ok(()));
         }
-        let topology = self.topology();
         let fixed_inputs = self.fixed_rule_inputs(&topology);
         let changes = self.compilation.take_changes(topology);
         let kernel = match &mut self.kernel {

@@ -17,6 +17,9 @@ pub(super) trait Host: Clone {
 
     fn has_table(&self, table: Table) -> netlink::Result<bool>;
 
+    /// Deletes a table that the daemon does not write, if it exists.
+    fn delete_table(&self, table: Table) -> netlink::Result<()>;
+
     /// Opens a table. `on_drift` is called, on any thread, when another program has changed the
     /// table.
     fn manage(
@@ -55,6 +58,10 @@ impl Host for LinuxHost {
 
     fn has_table(&self, table: Table) -> netlink::Result<bool> {
         netlink::nft::Handle::new()?.has_table(table)
+    }
+
+    fn delete_table(&self, table: Table) -> netlink::Result<()> {
+        crate::nft::delete_table(table).map(drop)
     }
 
     fn manage(

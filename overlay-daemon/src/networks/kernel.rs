@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::connections::ConnectionSweeper;
 use super::host::Host;
-use super::segment::{self, BridgePorts, Segment};
+use super::segment::{self, BridgePort, BridgePorts, Segment};
 use super::table::{self, FixedRuleInputs};
 use crate::nft::ManagedTable;
 
@@ -108,7 +108,7 @@ impl<H: Host> Kernel<H> {
         // The content stays unknown until the write has succeeded, so that the table is replaced
         // after an error.
         let old = self.segment.take();
-        let has_closed_port = ports.values().any(|port| port.is_closed);
+        let has_closed_port = ports.values().any(BridgePort::is_closed);
         if !has_closed_port {
             self.segment_table.delete()?;
             return Ok(());

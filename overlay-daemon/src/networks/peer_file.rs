@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use cni::network_members::{self, HOSTS, NetworkMembers};
 use cni::networks::DEFAULT;
-use node_host::network_members::{self, NetworkMembers};
 
 use crate::core::state_files::WriteRetry;
 use crate::names::members::Members;
@@ -37,8 +37,12 @@ impl PeerFile {
         &mut self,
         local: &BTreeMap<IpAddr, Arc<LocalMember>>,
         remote: &BTreeMap<String, Arc<Members>>,
+        hosts: &[IpAddr],
     ) {
-        let content = content(local, remote);
+        let mut content = content(local, remote);
+        if !content.is_empty() {
+            content.insert(HOSTS.to_owned(), hosts.iter().copied().collect());
+        }
         if self.written.as_ref() == Some(&content) {
             return;
         }

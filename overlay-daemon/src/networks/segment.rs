@@ -2,8 +2,11 @@
 //! forwards, which netfilter may not see.
 //!
 //! The table matches on bridge ports, so a container's addresses and routes are irrelevant.
-//! Containers that share a chain in the compiled rules form a class, and each class has a set of
-//! the ports that it may reach. The rules are symmetric, so the table needs no connection tracking.
+//! Addresses that share their chains in the compiled rules form a class, and each class has sets of
+//! the ports that it may reach. Most pairs of ports may connect in both directions or in neither,
+//! and need no state. `one_way` has the rules for the others.
+
+mod one_way;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -19,8 +22,12 @@ use policy::isolation::{Isolation, NO_COMMON_NETWORK};
 pub(super) const TABLE: Table = Table::new(Family::Bridge, NETWORKS_TABLE.name);
 /// Maps a port to the chain of its class.
 const CLASSES: &str = "classes";
-/// The ports of containers that are not in the default network.
+/// The ports that are not attached to the default network.
 const CLOSED: &str = "closed";
+/// The closed ports whose containers have another interface in the default network.
+const SIBLINGS: &str = "siblings-of-default";
+const FROM_CLOSED: &str = "from-closed";
+const TO_CLOSED: &str = "to-closed";
 const FORWARD: &str = "forward";
 const INPUT: &str = "input";
 const REFUSE: &str = "refuse";
@@ -45,17 +52,61 @@ pub(super) type BridgePorts = BTreeMap<String, BridgePort>;
 pub(super) struct BridgePort {
     /// One of the member's addresses.
     pub address: IpAddr,
-    /// The name of the member's chain in the compiled rules. It also names the class's chain and
-    /// set.
+    /// The name of the class's chain, and the start of its sets' names.
     pub class: String,
-    pub is_closed: bool,
+    pub default_network: DefaultNetwork,
+}
+
+/// How a port is related to the default network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DefaultNetwork {
+    Attached,
+    /// Its container may connect to the default network through this port, but not the reverse.
+    OnOtherInterface,
+    Absent,
+}
+
+impl BridgePort {
+    pub fn is_closed(&self) -> bool {
+        self.default_network != DefaultNetwork::Attached
+    }
+}
+
+/// Which of two ports may open connections, as seen from the port that sends a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Initiator {
+    Either,
+    Sender,
+    Receiver,
+}
+
+impl Initiator {
+    const ALL: [Self; 3] = [Self::Either, Self::Sender, Self::Receiver];
+
+    /// The set of the ports to which a class has this relation.
+    fn set(self, class: &str) -> String {
+        match self {
+            Self::Either => class.to_owned(),
+            Self::Sender => format!("{class}-servers"),
+            Self::Receiver => format!("{class}-clients"),
+        }
+    }
+
+    fn verdict(self) -> Expr {
+        match self {
+            Self::Either => Expr::accept(),
+            Self::Sender => Expr::goto(one_way::REQUESTS),
+            Self::Receiver => Expr::goto(one_way::REPLIES),
+        }
+    }
 }
 
 /// The content of the table.
 #[derive(Debug, Default)]
 pub(super) struct Segment {
     pub ports: Arc<BridgePorts>,
-    /// The names of the ports that each class reaches.
+    classes: BTreeSet<String>,
+    /// The names of the ports in each of the classes' sets.
     reached: BTreeMap<String, Vec<String>>,
 }
 
@@ -76,21 +127,31 @@ impl Segment {
             .values()
             .map(|port| (&port.class, port.address))
             .collect();
-        let mut reached = BTreeMap::new();
-        for (&class, &source) in &examples {
-            let reached_classes: BTreeSet<&String> = examples
-                .iter()
-                .filter(|(_, destination)| isolation.refusal(source, **destination).is_none())
-                .map(|(class, _)| *class)
-                .collect();
-            let reached_ports = ports
-                .iter()
-                .filter(|(_, port)| reached_classes.contains(&port.class))
-                .map(|(name, _)| name.clone())
-                .collect();
-            reached.insert(class.clone(), reached_ports);
+        let may_connect = |source, destination| isolation.refusal(source, destination).is_none();
+        let mut reached: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (&class, &sender) in &examples {
+            let mut initiators = BTreeMap::new();
+            for (&other, &receiver) in &examples {
+                let initiator = match (may_connect(sender, receiver), may_connect(receiver, sender))
+                {
+                    (true, true) => Initiator::Either,
+                    (true, false) => Initiator::Sender,
+                    (false, true) => Initiator::Receiver,
+                    (false, false) => continue,
+                };
+                initiators.insert(other, initiator.set(class));
+            }
+            for (name, port) in ports.iter() {
+                if let Some(set) = initiators.get(&port.class) {
+                    reached.entry(set.clone()).or_default().push(name.clone());
+                }
+            }
         }
-        Self { ports, reached }
+        Self {
+            classes: examples.into_keys().cloned().collect(),
+            ports,
+            reached,
+        }
     }
 
     /// Adds the whole content to an empty table. `log_group` is `None` if the kernel cannot log
@@ -98,12 +159,13 @@ impl Segment {
     pub fn fill(&self, transaction: &mut Transaction, log_group: Option<u16>) {
         transaction.add_verdict_map(CLASSES, Type::InterfaceName);
         transaction.add_set(CLOSED, Type::InterfaceName);
-        transaction.add_regular_chain(REFUSE);
-        add_rules(transaction, REFUSE, refuse_rules(log_group));
-        transaction.add_base_chain(FORWARD, FORWARD_HOOK);
-        add_rules(transaction, FORWARD, forward_rules());
-        transaction.add_base_chain(INPUT, Hook::LATE_INPUT);
-        add_rules(transaction, INPUT, input_rules());
+        transaction.add_set(SIBLINGS, Type::InterfaceName);
+        transaction.add_chain_with_rules(REFUSE, None, refuse_rules(log_group));
+        one_way::add(transaction, refuse);
+        transaction.add_chain_with_rules(FROM_CLOSED, None, from_closed_rules());
+        transaction.add_chain_with_rules(TO_CLOSED, None, to_closed_rules());
+        transaction.add_chain_with_rules(FORWARD, Some(FORWARD_HOOK), forward_rules());
+        transaction.add_chain_with_rules(INPUT, Some(Hook::LATE_INPUT), input_rules());
         // The classes and the elements are added as the difference from an empty table.
         self.update(transaction, &Self::default());
     }
@@ -111,11 +173,14 @@ impl Segment {
     /// Adds the operations that turn `old` into `self`. Elements refer to the classes' chains, so
     /// new classes are added first and old ones are deleted last.
     pub fn update(&self, transaction: &mut Transaction, old: &Self) {
-        for class in self.classes_missing_in(old) {
-            transaction.add_set(class, Type::InterfaceName);
+        for class in self.classes.difference(&old.classes) {
             transaction.add_regular_chain(class);
-            let rule = Expr::output_interface_in_set(class).then(Expr::accept());
-            transaction.add_rule(class, rule, None);
+            for initiator in Initiator::ALL {
+                let set = initiator.set(class);
+                transaction.add_set(&set, Type::InterfaceName);
+                let rule = Expr::output_interface_in_set(&set).then(initiator.verdict());
+                transaction.add_rule(class, rule, None);
+            }
         }
         let old_elements = old.elements();
         let new_elements = self.elements();
@@ -130,17 +195,13 @@ impl Segment {
             };
             transaction.add_elements(added.set, &[element]);
         }
-        for class in old.classes_missing_in(self) {
+        for class in old.classes.difference(&self.classes) {
             transaction.flush_chain(class);
             transaction.delete_chain(class);
-            transaction.delete_set(class);
+            for initiator in Initiator::ALL {
+                transaction.delete_set(&initiator.set(class));
+            }
         }
-    }
-
-    /// The classes that are in `self` but not in `other`.
-    fn classes_missing_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a String> {
-        let classes = self.reached.keys();
-        classes.filter(|class| !other.reached.contains_key(*class))
     }
 
     /// The elements of all sets and of the map.
@@ -152,47 +213,58 @@ impl Segment {
                 port: name,
                 chain: Some(&port.class),
             });
-            if port.is_closed {
-                elements.insert(PortElement {
-                    set: CLOSED,
-                    port: name,
-                    chain: None,
-                });
-            }
+            let sets: &[&str] = match port.default_network {
+                DefaultNetwork::Attached => &[],
+                DefaultNetwork::OnOtherInterface => &[CLOSED, SIBLINGS],
+                DefaultNetwork::Absent => &[CLOSED],
+            };
+            elements.extend(sets.iter().map(|set| PortElement {
+                set,
+                port: name,
+                chain: None,
+            }));
         }
-        for (class, ports) in &self.reached {
-            for port in ports {
-                elements.insert(PortElement {
-                    set: class,
-                    port,
-                    chain: None,
-                });
-            }
+        for (set, ports) in &self.reached {
+            elements.extend(ports.iter().map(|port| PortElement {
+                set,
+                port,
+                chain: None,
+            }));
         }
         elements
     }
 }
 
-fn add_rules(transaction: &mut Transaction, chain: &str, rules: Vec<Expr>) {
-    for rule in rules {
-        transaction.add_rule(chain, rule, None);
-    }
+/// Refuses `frames`. A frame for the host is only forwarded if `br_netfilter` has translated its
+/// destination, as for a published port, and passes.
+fn refuse(frames: Expr) -> Expr {
+    frames
+        .then(Expr::frame_is_for_other_hosts())
+        .then(Expr::goto(REFUSE))
 }
 
-/// The rules for frames between ports. Frames that the source's class chain does not accept are
-/// refused if either port is closed.
+/// The rules for frames between ports. The classes decide between two members that may talk. A port
+/// that is no member is in the default network.
 fn forward_rules() -> Vec<Expr> {
-    // A frame for the host gets here only if `br_netfilter` has translated its destination, as for
-    // a published port.
-    let refuse = |frames: Expr| {
-        frames
-            .then(Expr::frame_is_for_other_hosts())
-            .then(Expr::goto(REFUSE))
-    };
     vec![
         Expr::input_interface_vmap(CLASSES),
-        refuse(Expr::input_interface_in_set(CLOSED)),
+        Expr::input_interface_in_set(CLOSED).then(Expr::goto(FROM_CLOSED)),
+        Expr::output_interface_in_set(CLOSED).then(Expr::goto(TO_CLOSED)),
+    ]
+}
+
+fn from_closed_rules() -> Vec<Expr> {
+    vec![
         refuse(Expr::output_interface_in_set(CLOSED)),
+        Expr::input_interface_in_set(SIBLINGS).then(Expr::goto(one_way::REQUESTS)),
+        refuse(Expr::default()),
+    ]
+}
+
+fn to_closed_rules() -> Vec<Expr> {
+    vec![
+        Expr::output_interface_in_set(SIBLINGS).then(Expr::goto(one_way::REPLIES)),
+        refuse(Expr::default()),
     ]
 }
 

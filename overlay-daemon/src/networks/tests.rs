@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cni::admission::{self, Admission};
+use cni::network_members;
 use ipnetwork::IpNetwork;
 use names::{NodeTable, Origin, Record};
 use netlink::conntrack::Addresses;
@@ -15,7 +16,6 @@ use netlink::nft::{Key, Table};
 use nix::errno::Errno;
 use node_api::Node;
 use node_api::config::Config;
-use node_host::network_members;
 use node_host::tables::NETWORKS_TABLE;
 use parking_lot::Mutex;
 use policy::isolation::{NO_COMMON_NETWORK, UNACKNOWLEDGED};
@@ -59,6 +59,7 @@ struct HostState {
     /// The time of each attempt.
     sweeps: Vec<Instant>,
     cannot_open_tables: bool,
+    deleted_tables: Vec<Table>,
     cannot_sweep: bool,
 }
 
@@ -88,6 +89,11 @@ impl Host for FakeHost {
 
     fn has_table(&self, table: Table) -> netlink::Result<bool> {
         Ok(self.table(table).content().is_some())
+    }
+
+    fn delete_table(&self, table: Table) -> netlink::Result<()> {
+        self.rest.lock().deleted_tables.push(table);
+        Ok(())
     }
 
     fn manage(
@@ -413,8 +419,16 @@ async fn bridge_ports_reach_only_ports_in_a_shared_network() {
         .set_names()
         .filter(|set| !["classes", "closed"].contains(set))
         .map(hosts_in)
+        .filter(|hosts| !hosts.is_empty())
         .collect();
     assert_eq!(reached, BTreeSet::from([vec![2, 3], vec![4], vec![5]]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn plugins_block_ends_once_the_rules_are_written() {
+    let node = TestNode::running_with(&[(2, "shop")]).await;
+    let deleted = node.host.rest.lock().deleted_tables.clone();
+    assert!(deleted.contains(&cni_plugins::disconnection::TABLE));
 }
 
 #[tokio::test(start_paused = true)]

@@ -92,8 +92,7 @@ pub struct Firewall {
     exclude: Vec<IpNetwork>,
     /// See [`Config::admitted_networks`].
     admitted_networks: Option<Vec<IpNetwork>>,
-    /// Whether the host always uses an address from its pod CIDR to reach other nodes' pods,
-    /// regardless of the path.
+    /// See [`Config::has_overlay_source`].
     has_overlay_source: bool,
     /// The ranges of pod addresses in the whole cluster.
     cluster_cidrs: Vec<IpNetwork>,
@@ -197,7 +196,7 @@ impl Firewall {
             },
             exclude: config.excluded_destinations().collect(),
             admitted_networks: config.admitted_networks(),
-            has_overlay_source: config.direct_access.is_some(),
+            has_overlay_source: config.has_overlay_source(),
             cluster_cidrs: config.cluster_cidrs.clone(),
             vxlan_port: config.vxlan_port,
             local_vxlan_port: config.vxlan_port,

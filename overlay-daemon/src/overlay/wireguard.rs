@@ -11,7 +11,6 @@ pub(super) mod encryption;
 pub mod fail_closed;
 mod first_handshakes;
 pub mod handovers;
-pub(super) mod ingress_record;
 mod key_survey;
 pub mod keys;
 pub(super) mod node_routes;

@@ -20,6 +20,7 @@ use async_util::ticks;
 use node_api::config::Config;
 use node_api::status::PolicyState;
 use node_host::pod_network::PodNetwork;
+use node_host::run_files;
 use policy::ServiceSelector;
 use policy::description::{Description, PodScope, Versions};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -94,7 +95,10 @@ impl<T: ManagedTable, H: Host> EventLoop<T, H> {
         host: H,
         new_pods: mpsc::Sender<NewPod>,
     ) -> Self {
-        let admitted = AdmittedPods::read(&config.network, config.run_dir.join("pods.json"));
+        let admitted = AdmittedPods::read(
+            &config.network,
+            config.run_dir.join(run_files::ADMITTED_PODS),
+        );
         let event_loop = Self {
             inventory: Inventory::new(config, admitted),
             progress: PolicyProgress::new(),

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ipnetwork::IpNetwork;
+use node_api::config::Config;
 use node_api::status::{Peer, PeerPath, PeerState, Status};
 
-use super::fallbacks::StoredFallbacks;
+use super::inherited::StoredFindings;
 use super::lost_ipv6;
 use super::probe::ProbeTable;
 use crate::core::{State, publish};
@@ -21,17 +22,18 @@ use crate::overlay::underlay::ProbeFindings;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TroubledPeers(pub BTreeSet<String>);
 
-/// Publishes the previous daemon's fallbacks, so that the first pass of the overlay keeps them.
-pub(super) fn inherit_fallbacks(state: &State, addresses: BTreeSet<IpAddr>) {
+/// Publishes the previous daemon's findings, so that the first pass of the overlay keeps its paths.
+pub(super) fn inherit_findings(config: &Config, state: &State, stored: &StoredFindings) {
     state.output::<ProbeTable>().send_modify(|probes| {
-        probes.inherited_fallbacks = addresses;
+        probes.inherited_fallbacks = stored.inherited_fallbacks();
+        probes.inherited_filtered = stored.inherited_filtered(config);
         publish(&state.output(), findings_of(probes));
     });
 }
 
 /// Publishes the probe results for the membership source, the relays and the overlay whenever the
 /// probe table changes.
-pub(super) async fn publish_results(state: State, mut stored: StoredFallbacks) -> Infallible {
+pub(super) async fn publish_results(state: State, mut stored: StoredFindings) -> Infallible {
     let mut probes = state.watch::<ProbeTable>();
     let own = state.shared::<OwnNode>();
     let findings = state.output();
@@ -43,7 +45,8 @@ pub(super) async fn publish_results(state: State, mut stored: StoredFallbacks) -
         publish(&own.confirmed, probes.confirmed());
         publish(&troubled, TroubledPeers(probes.troubled()));
         // Store first: a fallback can make the daemon reload in order to start WireGuard.
-        stored.store(probes.fallbacks());
+        stored.fallbacks.store(probes.fallbacks());
+        stored.filtered.store(probes.filtered());
         publish(&findings, findings_of(&probes));
     }
     std::future::pending().await

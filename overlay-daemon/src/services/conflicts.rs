@@ -104,9 +104,7 @@ fn notices_of(compiler: &Compiler) -> BTreeSet<Notice> {
 /// The `reason` of the Kubernetes Event.
 fn reason(problem: &ServiceProblem) -> &'static str {
     match problem {
-        ServiceProblem::FrontendInUse { .. }
-        | ServiceProblem::NodeAddress(_)
-        | ServiceProblem::ApiServer(_) => "AddressConflict",
+        ServiceProblem::FrontendInUse { .. } | ServiceProblem::ApiServer(_) => "AddressConflict",
         _ => "NotServed",
     }
 }

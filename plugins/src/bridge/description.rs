@@ -20,24 +20,15 @@ pub fn describe(call: &Call, links: &HostLinks, contents: &mut Contents) -> Resu
     let conf = BridgeConf::from_call(call)?;
     let result = previous(call)?;
     let addresses: Vec<IpNetwork> = attachment_ips(call, result).map(|ip| ip.address).collect();
-    // Only the MAC spoof check and the source check need the MAC, so look it up lazily.
-    let mac = || -> Result<Mac> {
-        let mut interfaces = result.interfaces.iter();
-        let interface = interfaces.find(|entry| is_container_interface(call, entry));
-        let mac = interface.and_then(|entry| entry.mac.as_ref()?.parse().ok());
-        mac.ok_or_else(|| {
-            Error::invalid_config("its result has no MAC address: create the pod again")
-        })
-    };
     if conf.ip_masq {
         masquerade::describe(contents, call, &addresses);
     }
     if conf.mac_spoof_check {
-        mac_spoof::describe(contents, call, mac()?);
+        mac_spoof::describe(contents, call, container_mac(call)?);
     }
     if conf.source_check.is_some() {
         let sources = PodSources {
-            mac: mac()?,
+            mac: container_mac(call)?,
             addresses: &addresses.iter().map(IpNetwork::ip).collect::<Vec<_>>(),
             exemption: &conf.exemption,
         };
@@ -49,4 +40,12 @@ pub fn describe(call: &Call, links: &HostLinks, contents: &mut Contents) -> Resu
         source_check::describe(contents, call, &sources, options);
     }
     Ok(())
+}
+
+/// The MAC of the container interface in a recorded ADD.
+pub(super) fn container_mac(call: &Call) -> Result<Mac> {
+    let mut interfaces = previous(call)?.interfaces.iter();
+    let interface = interfaces.find(|entry| is_container_interface(call, entry));
+    let mac = interface.and_then(|entry| entry.mac.as_ref()?.parse().ok());
+    mac.ok_or_else(|| Error::invalid_config("its result has no MAC address: create the pod again"))
 }

@@ -9,7 +9,7 @@ use crate::shared::source_check::{self, PodSources, PortOptions};
 use crate::shared::undo::Undo;
 
 /// Adds the configured guards, which drop frames from the pod unless their source is in `sources`.
-/// `options` is called only if the source check is enabled.
+/// `options` is called only if the source check is enabled. Returns whether it is in force.
 pub fn add<'a>(
     nft: &mut LazyHandle,
     call: &'a Call,
@@ -17,7 +17,7 @@ pub fn add<'a>(
     sources: &PodSources,
     options: impl FnOnce() -> PortOptions,
     undo: &mut Undo<'a>,
-) -> Result<()> {
+) -> Result<bool> {
     if conf.mac_spoof_check {
         undo.push("the MAC spoof check", || {
             mac_spoof::remove(&mut rules::open()?, call)
@@ -28,7 +28,7 @@ pub fn add<'a>(
         undo.push("the source check", || {
             source_check::remove(&mut rules::open()?, call)
         });
-        source_check::add(nft.open()?, call, sources, options(), enforcement)?;
+        return source_check::add(nft.open()?, call, sources, options(), enforcement);
     }
-    Ok(())
+    Ok(false)
 }

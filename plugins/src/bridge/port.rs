@@ -10,6 +10,7 @@ use netlink::{Handle, Request, link, sysctl, tc};
 
 use super::conf::{BridgeConf, Vlans};
 use super::device::BridgeDevice;
+use super::flooding;
 use crate::shared::error::{ignore_missing, kernel};
 use crate::shared::ipam::Ipam;
 use crate::shared::lan_mac;
@@ -40,6 +41,13 @@ pub fn veth_settings(
     }
 }
 
+/// A new port of the bridge.
+pub struct NewPort {
+    pub veth: VethPair,
+    /// The port's interface index, if the pod's MAC gets a static FDB entry.
+    pub pinned_index: Option<u32>,
+}
+
 /// Creates the veth pair, with the container end in `netns`. The host end is attached to the bridge
 /// and left down.
 ///
@@ -49,15 +57,17 @@ pub fn create<'a>(
     host: &mut Handle,
     call: &'a Call,
     conf: &BridgeConf,
+    bridge: &BridgeDevice,
     settings: VethSettings,
     netns: &Netns,
     undo: &mut Undo<'a>,
-) -> Result<VethPair> {
+) -> Result<NewPort> {
     let set_alias_and_flags = |port: &str, alias: &str| {
         link::BridgePort {
             alias: Some(alias),
             hairpin: conf.hairpin.then_some(true),
             isolated: conf.isolated.then_some(true),
+            flood: (bridge.is_own && flooding::is_unneeded(conf)).then_some(false),
         }
         .request(port)
     };
@@ -65,12 +75,20 @@ pub fn create<'a>(
     if conf.vlans.any() {
         set_vlans(host, &pair.host_name, conf)?;
     }
-    if conf.clsact {
+    let is_pinned = bridge.is_own && conf.source_check.is_some();
+    let mut pinned_index = None;
+    if conf.clsact || is_pinned {
         let index = links::require(host, &pair.host_name)?.index;
-        // A kernel without this queueing discipline has no fast path either.
-        ignore_missing(host.execute(vec![tc::add_clsact_qdisc(index)]))?;
+        pinned_index = is_pinned.then_some(index);
+        if conf.clsact {
+            // A kernel without this queueing discipline has no fast path either.
+            ignore_missing(host.execute(vec![tc::add_clsact_qdisc(index)]))?;
+        }
     }
-    Ok(pair)
+    Ok(NewPort {
+        veth: pair,
+        pinned_index,
+    })
 }
 
 /// A port needs no IPv6, since all its packets go to the bridge. With IPv6 enabled, the kernel

@@ -103,6 +103,29 @@ fn repair_table(
     })
 }
 
+/// Keeps the unicast frames of running pods from each other, where their ADD has not done so.
+pub fn bridge_ports() -> Outcome {
+    let mut outcome = Outcome::default();
+    if let Err(error) = repair_bridge_ports(&mut outcome) {
+        outcome.failures.push(error);
+    }
+    outcome
+}
+
+fn repair_bridge_ports(outcome: &mut Outcome) -> Result<()> {
+    let Attachments { links, records, .. } = Attachments::read()?;
+    let mut host = netlink::Handle::new().map_err(kernel)?;
+    for record in records.iter().filter(|it| it.kind == RulePlugin::Bridge) {
+        // The repair of the tables reports a record that cannot be read.
+        if let Ok(Some(call)) = record.read()
+            && let Err(error) = bridge::stop_flooding(&mut host, &call, &links)
+        {
+            outcome.record_failure(&record.owner, &error);
+        }
+    }
+    Ok(())
+}
+
 /// Repairs what the `firewall` plugin added to the iptables FORWARD chain and to firewalld's zones.
 pub fn host_firewalls() -> Outcome {
     let mut outcome = Outcome::default();

@@ -64,31 +64,32 @@ pub struct PortOptions {
 }
 
 /// Adds the source check, which drops frames from the attachment's port unless they come from
-/// `sources`.
+/// `sources`. Returns whether the port is checked.
 pub fn add(
     nft: &mut Handle,
     call: &Call,
     sources: &PodSources,
     options: PortOptions,
     enforcement: Enforcement,
-) -> Result<()> {
+) -> Result<bool> {
     if sources.exemption.is_unchecked {
         // An earlier attachment with the same name may have missed its DEL and left elements
         // behind.
-        return remove(nft, call);
+        return remove(nft, call).map(|()| false);
     }
     let objects = PortObjects::new(call, sources, options);
     match objects.commit(nft) {
         // The elements were left by an earlier attachment with the same name that missed its DEL.
         Err(error) if error.is_already_exists() => {
             remove(nft, call)?;
-            objects.commit(nft).map_err(kernel)
+            objects.commit(nft).map_err(kernel)?;
         }
         Err(error) if (error.is_unsupported() || error.is_not_found()) && is_unavailable() => {
-            without_kernel_support(enforcement)
+            return without_kernel_support(enforcement).map(|()| false);
         }
-        outcome => outcome.map_err(kernel),
+        outcome => outcome.map_err(kernel)?,
     }
+    Ok(true)
 }
 
 /// Adds the objects that [`add`] would write to `contents`, for a repair.

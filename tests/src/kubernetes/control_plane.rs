@@ -223,8 +223,8 @@ fn users(workers: &[&str]) -> Vec<(String, &'static str)> {
         ("system:kube-controller-manager", ""),
         ("system:kube-scheduler", ""),
         ("system:kube-proxy", ""),
-        // The DaemonSet's service account, for daemons that a test starts outside of Kubernetes.
-        ("system:serviceaccount:heddle:heddle", ""),
+        // For daemons that a test starts outside of Kubernetes.
+        ("heddle-host", "system:masters"),
     ];
     let nodes = workers
         .iter()

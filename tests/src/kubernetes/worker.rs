@@ -138,7 +138,7 @@ impl Worker {
         node.run(|| -> Result {
             fs::create_dir_all(format!("{CONFIG_DIR}/manifests"))?;
             let kubelet = kubeconfig(&format!("system:node:{name}"));
-            let heddle = kubeconfig("system:serviceaccount:heddle:heddle");
+            let heddle = kubeconfig("heddle-host");
             for (file, text) in [
                 ("ca.crt", ca_certificate),
                 ("kubelet.kubeconfig", &kubelet),

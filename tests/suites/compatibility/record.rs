@@ -45,7 +45,7 @@ pub fn interface_and_state() -> Result {
     Ok(())
 }
 
-/// The key, and the record of an administrator's qdisc.
+/// The key.
 pub fn wireguard_files() -> Result {
     let (programs, release) = programs_and_release()?;
     let fabric = Fabric::new()?;
@@ -53,14 +53,8 @@ pub fn wireguard_files() -> Result {
     let config = format!("{MINIMAL}\nencryption = \"required\"");
     let mut member = Member::new(&fabric, "n1", 1, 11, &config)?;
     programs.install(&member)?;
-    sh(
-        member.node.space(),
-        "ip link add wg.heddle type wireguard; tc qdisc add dev wg.heddle ingress",
-    )?;
     member.start()?;
-    for name in ["wireguard.key", "wireguard-ingress"] {
-        record_state_file(&release, &member, name)?;
-    }
+    record_state_file(&release, &member, "wireguard.key")?;
     Ok(())
 }
 

@@ -29,6 +29,7 @@ pub const RESOLVER: &str = "192.0.1.1";
 pub fn services_config() -> String {
     format!(
         "services = true\nnetwork_policy = true\nflow_history = true\n\
+         external_ip_ranges = [\"{CONTESTED_ADDRESS}/32\"]\n\
          load_balancer = {{ pools = [{{ name = \"lan\", addresses = [\"{LAYER2_ADDRESS}/32\"] }}] }}\n\
          bgp = {{ asn = {ASN}, services = [\"{BGP_ADDRESS}/32\"], \
          peers = [{{ nodes = [\"n1\"], address = \"192.0.1.1\", asn = {ROUTER_ASN} }}] }}"

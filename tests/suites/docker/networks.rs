@@ -167,8 +167,10 @@ impl Site {
             .wait_for_answer("api", &[self.address_in("front")?])
             .with_context(|| self.docker.logs())?;
         let app = self.docker.network_of("app")?;
+        let inspected: serde_json::Value = serde_json::from_str(&self.docker.run("inspect app")?)?;
+        let interfaces = inspected[0]["NetworkSettings"]["Networks"].to_string();
         let local = [
-            Party::new(&app, networks)?,
+            Party::new(&app, networks)?.inspected(&interfaces)?,
             Party::new(&self.docker.network_of("worker")?, "back:internal")?,
         ];
         wait_for_matrix(&[&local[..], &remote.parties()?].concat()).context(networks.to_owned())?;

@@ -48,8 +48,8 @@ pub fn later_tcx_programs_see_each_packet() -> Result {
     Ok(())
 }
 
-pub fn xdp_programs_see_each_packet_with_encryption() -> Result {
-    let config = gossip_config(&["192.0.1.11"], "encryption = \"required\"");
+pub fn xdp_programs_see_each_packet() -> Result {
+    let config = gossip_config(&["192.0.1.11"], "");
     let mut cluster = Cluster::new(&config)?;
     cluster.members.remove(1);
     cluster.start()?;

@@ -16,21 +16,21 @@ const ROUTES: &str =
 const PUBLISHED: [&str; 2] = ["192.0.1.11:8080", "[fd00:1::11]:8080"];
 
 /// A pod on the first node with a published port, to which the router has routes.
-fn routed_server(cluster: &Cluster) -> Result<(Placed, TcpEcho)> {
+pub fn routed_server(cluster: &Cluster) -> Result<(Placed, TcpEcho)> {
     sh(cluster.fabric.space(), ROUTES)?;
     let web = publishing_pod(&cluster.members[0], "web", 8080)?;
     let server = TcpEcho::start(web.pod.space(), "[::]:80".parse()?)?;
     Ok((web, server))
 }
 
-fn expect_open(from: &Space, to: impl Into<SocketAddr>) -> Result {
+pub fn expect_open(from: &Space, to: impl Into<SocketAddr>) -> Result {
     let to = to.into();
     wait::until(wait::TIMEOUT, &to.to_string(), || {
         exchange(from, to, b"x").map(drop)
     })
 }
 
-fn expect_closed(from: &Space, to: impl Into<SocketAddr>) -> Result {
+pub fn expect_closed(from: &Space, to: impl Into<SocketAddr>) -> Result {
     let to = to.into();
     let connection = from.run(|| TcpStream::connect_timeout(&to, Duration::from_millis(500)));
     ensure!(connection.is_err(), "{to} is open");
@@ -38,7 +38,7 @@ fn expect_closed(from: &Space, to: impl Into<SocketAddr>) -> Result {
 }
 
 pub fn outsiders_reach_only_published_ports() -> Result {
-    expect_boundary(&Cluster::fixed("direct_access = []")?)
+    expect_boundary(&Cluster::fixed("")?)
 }
 
 pub fn boundary_holds_without_masquerading() -> Result {
@@ -74,7 +74,7 @@ pub fn expect_boundary(cluster: &Cluster) -> Result {
     expect_closed(outsider, (web.addresses[0], 80))
 }
 
-pub fn listed_networks_and_routers_reach_containers() -> Result {
+pub fn only_listed_networks_reach_containers() -> Result {
     let mut cluster = single_node("direct_access = [\"192.0.1.0/24\"]")?;
     let node = cluster.members[0].node.space().clone();
     sh(&node, "iptables -P FORWARD DROP; ip6tables -P FORWARD DROP")?;
@@ -89,7 +89,7 @@ pub fn listed_networks_and_routers_reach_containers() -> Result {
         r#"sed -i 's/^direct_access.*/direct_access = []\nrouting = "native"/' /etc/heddle/heddle.toml"#,
     )?;
     start(&mut cluster)?;
-    expect_open(cluster.fabric.space(), (web.addresses[1], 80))
+    expect_closed(cluster.fabric.space(), (web.addresses[0], 80))
 }
 
 /// Each firewall stops the other hosts' containers, and closes the published port.
@@ -148,11 +148,6 @@ pub fn new_cluster_sets_direct_access_unless_a_port_is_taken() -> Result {
     sh(
         second.node.space(),
         r#"grep -Fx 'direct_access = ["198.51.100.0/24"]' /etc/heddle/heddle.toml"#,
-    )?;
-    sh(
-        second.node.space(),
-        "sed -i /^direct_access/d /etc/heddle/heddle.toml",
-    )?;
-    assert_eq!(findings(&second, "access")?[0]["verdict"], "note");
-    Ok(())
+    )
+    .map(drop)
 }

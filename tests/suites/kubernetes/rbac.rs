@@ -8,7 +8,7 @@ use lab::kubernetes::Kubectl;
 use lab::probe::http_request_with_body;
 use serde_json::{Value, json};
 
-use crate::shared_cluster::{TIMEOUT, condition, conf};
+use crate::shared_cluster::{TIMEOUT, condition};
 use crate::{cluster_policies, fixture};
 
 /// Removes each verb of the ClusterRole in turn.
@@ -123,14 +123,11 @@ const PERMITTED_CHANGES: [Change; 2] = [
     ),
 ];
 
-/// The token of the service account, as a pod on n1 has it, and the credentials of kubelet, with
-/// `admission-policy.yaml`.
+/// The token of the service account, as a pod on n1 has it, and the credentials of kubelet.
 pub fn stolen_token_changes_no_other_node() -> Result {
     const SOCKET: &str = "/run/stolen-token.sock";
     fixture::with(|cluster| {
         let kubectl = cluster.kubectl();
-        let policy = conf("admission-policy.yaml").display().to_string();
-        kubectl.run(&format!("apply -f {policy}"))?;
         let pods =
             "-n heddle pods -l app.kubernetes.io/name=heddle --field-selector spec.nodeName=n1";
         let pod = first_name(&kubectl.get(pods)?)?;
@@ -157,10 +154,6 @@ pub fn stolen_token_changes_no_other_node() -> Result {
             ensure!(status.contains(code), "{change:?}: {response}");
             Ok(())
         };
-        // The API server applies a new policy after a moment.
-        Kubectl::retry(TIMEOUT, "effect of the policy", || {
-            expect(CHANGES_OF_OTHER_NODES[0], "403")
-        })?;
         for change in CHANGES_OF_OTHER_NODES {
             expect(change, "403")?;
         }
@@ -180,8 +173,7 @@ pub fn stolen_token_changes_no_other_node() -> Result {
             ensure!(refused.contains("kubelet cannot change"), "{refused}");
         }
         annotate("example.org/test=1")?;
-        annotate("example.org/test-")?;
-        kubectl.run(&format!("delete -f {policy}")).map(drop)
+        annotate("example.org/test-").map(drop)
     })
 }
 

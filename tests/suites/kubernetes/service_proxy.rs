@@ -49,7 +49,7 @@ pub fn service_problem_is_reported_by_an_event_and_the_check() -> Result {
                 check(1, &format!("services.externalIPRanges={{{node}/32}}"))?;
                 Kubectl::retry(TIMEOUT, "the Event", || {
                     let description = kubectl.run("describe service echo")?;
-                    ensure!(description.contains("AddressConflict"), "{description}");
+                    ensure!(description.contains("external_ip_ranges"), "{description}");
                     Ok(())
                 })
             })

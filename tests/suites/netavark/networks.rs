@@ -55,7 +55,10 @@ pub fn containers_join_several_networks() -> Result {
         let step = || -> Result {
             run(words)?;
             let app = podman.network_of("app")?;
-            wait_for_matrix(&[remote.parties()?, vec![Party::new(&app, networks)?]].concat())?;
+            let format = "{{json .NetworkSettings.Networks}}";
+            let interfaces = podman.run(&["inspect", "-f", format, "app"])?;
+            let party = Party::new(&app, networks)?.inspected(&interfaces)?;
+            wait_for_matrix(&[remote.parties()?, vec![party]].concat())?;
             run(&format!("exec app ping -c 1 {peer}"))?;
             let _server = TcpEcho::start(&app, "[::]:80".parse()?)?;
             exchange(outside, (HOST, 8080).into(), b"hello")?;

@@ -30,8 +30,8 @@ pub fn udp_replies_come_from_the_asked_address() -> Result {
         &format!(r#"{{"portMappings": [{mapping}]}}"#),
     )?;
     all.connect(n1, "echo", "side")?;
-    all.connect(n1, "near", "side")?;
-    all.connect(n3, "far", "front")?;
+    all.connect(n1, "near", "back:internal,front,side")?;
+    all.connect(n3, "far", "back:internal,front,side")?;
     let server = all["echo"].space();
     let _echo = UdpEcho::start(server, (Ipv6Addr::UNSPECIFIED, PORT).into())?;
     let expect_reply = |client: &Space, address: IpAddr| {

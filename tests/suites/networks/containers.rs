@@ -1,4 +1,5 @@
-//! Containers with their networks, and the comparison of all pairs with the rule "share a network".
+//! Containers with their networks, and the comparison of all pairs with the rule "the
+//! destination address is attached to a network of the source container".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
@@ -24,6 +25,8 @@ pub struct Party {
     pub space: Space,
     pub addresses: Vec<IpAddr>,
     pub networks: BTreeSet<String>,
+    /// The networks of each address's interface, if they are not all of `networks`.
+    attached: BTreeMap<IpAddr, String>,
 }
 
 /// The name of a sender, and the address to which it sends.
@@ -46,7 +49,31 @@ impl Party {
                 .filter(is_ours)
                 .collect(),
             networks: networks.split(',').map(str::to_owned).collect(),
+            attached: BTreeMap::new(),
         })
+    }
+
+    /// Assigns the addresses to their networks by the JSON of `.NetworkSettings.Networks`.
+    pub fn inspected(mut self, interfaces: &str) -> Result<Party> {
+        let interfaces: BTreeMap<String, Value> = serde_json::from_str(interfaces)?;
+        for network in &self.networks {
+            let name = network.trim_end_matches(":internal");
+            let interface = interfaces.get(name).context(name.to_owned())?;
+            for key in ["IPAddress", "GlobalIPv6Address"] {
+                if let Some(Ok(address)) = interface[key].as_str().map(str::parse) {
+                    self.attached.insert(address, network.clone());
+                }
+            }
+        }
+        Ok(self)
+    }
+
+    fn may_reach(&self, other: &Party, address: &IpAddr) -> bool {
+        let is_shared = match other.attached.get(address) {
+            Some(list) => list.split(',').any(|name| self.networks.contains(name)),
+            None => !self.networks.is_disjoint(&other.networks),
+        };
+        is_shared && self.has_family_of(*address)
     }
 
     fn has_family_of(&self, address: IpAddr) -> bool {
@@ -84,7 +111,7 @@ pub fn wrong_cells(parties: &[Party]) -> Result<[Vec<Cell>; 2]> {
                         (*address, listener.local_addr()?.port()),
                     )
                     .with_context(|| format!("{cell:?}"))?;
-                expected.extend((!from.networks.is_disjoint(&to.networks)).then_some(cell));
+                expected.extend(from.may_reach(to, address).then_some(cell));
             }
         }
     }
@@ -110,14 +137,11 @@ pub fn expect_matrix(parties: &[Party]) -> Result {
     expect_no_leak()?;
     for to in parties {
         let echo = TcpEcho::start(&to.space, "[::]:0".parse()?)?;
-        for from in parties
-            .iter()
-            .filter(|from| !from.networks.is_disjoint(&to.networks))
-        {
+        for from in parties {
             for address in to
                 .addresses
                 .iter()
-                .filter(|address| from.has_family_of(**address))
+                .filter(|address| from.may_reach(to, address))
             {
                 let exchanged = exchange(
                     &from.space,
@@ -304,7 +328,12 @@ impl Containers {
         self.0
             .iter()
             .map(|(name, container)| {
-                Party::new(container.space(), &self.networks_of(name).join(","))
+                let mut party = Party::new(container.space(), &self.networks_of(name).join(","))?;
+                for (networks, (_, addresses)) in &container.interfaces {
+                    let attached = addresses.iter().map(|it| (it.ip(), networks.clone()));
+                    party.attached.extend(attached);
+                }
+                Ok(party)
             })
             .collect()
     }

@@ -91,7 +91,7 @@ pub fn endpoints_get_equal_shares_and_changes_fail_no_connection() -> Result {
 }
 
 pub fn udp_flows_and_affinities_end_with_their_endpoint() -> Result {
-    let bed = Testbed::new("")?;
+    let bed = Testbed::new("external_ip_ranges = ['203.0.113.0/24', '2001:db8::/32']")?;
     let sticky = |seconds: u32| {
         service(
             &json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}}),

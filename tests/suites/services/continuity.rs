@@ -101,7 +101,7 @@ pub fn table_survives_restarts_drift_and_a_missing_api_server() -> Result {
 /// The client has a single port, so each connection meets the conntrack entry of the first attempt.
 pub fn stale_conntrack_entries_do_not_block_new_services() -> Result {
     const EXTERNAL_IP: &str = "203.0.113.1";
-    let mut bed = Testbed::new("")?;
+    let mut bed = Testbed::new("external_ip_ranges = ['203.0.113.0/24', '2001:db8::/32']")?;
     bed.set_endpoints(&[1]);
     bed.objects.set("services", service(&json!({})));
     bed.wait_for_element("set frontends6", CLUSTER_IPS[1], true)?;

@@ -64,7 +64,7 @@ pub fn findings(member: &Member) -> Result<Vec<Value>> {
 }
 
 pub fn services_are_listed_with_their_endpoints_and_problems() -> Result {
-    let bed = Testbed::new("")?;
+    let bed = Testbed::new("external_ip_ranges = ['203.0.113.0/24', '2001:db8::/32']")?;
     let member = &bed.cluster.members[0];
     let [first, second, third] = [0, 1, 2].map(|node| &bed.pods[node].addresses[..]);
     set_slices(

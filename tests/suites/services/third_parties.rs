@@ -20,8 +20,10 @@ const OTHER_PORT: u16 = 2222;
 /// The router has an address of the pool, one of the ServiceCIDR, a ClusterIP, and the API server.
 pub fn unrelated_host_addresses_are_not_captured() -> Result {
     let [in_pool, unallocated, cluster_ip] = ["192.0.1.200", "10.96.0.9", "192.0.1.77"];
-    let bed =
-        Testbed::new(r#"load_balancer.pools = [{name = "lan", addresses = ["192.0.1.200/30"]}]"#)?;
+    let bed = Testbed::new(
+        r#"external_ip_ranges = ["192.0.1.1/32"]
+load_balancer.pools = [{name = "lan", addresses = ["192.0.1.200/30"]}]"#,
+    )?;
     let router = bed.cluster.fabric.space();
     for address in [in_pool, unallocated, cluster_ip] {
         sh(router, &format!("ip address add {address}/32 dev sw1"))?;

@@ -62,7 +62,11 @@ fn each_rejected_combination_is_in_the_table() -> Result {
             for source in &sources {
                 let lines: String = [source, first, second].map(line).concat();
                 let text = format!("{BASE}{lines}");
-                let unchecked: Config = toml::from_str(&text)?;
+                let mut unchecked: Config = toml::from_str(&text)?;
+                // This default depends on the membership.
+                if !lines.contains("network_policy") {
+                    unchecked.network_policy = lines.contains("\"kubernetes\"");
+                }
                 if unchecked.violated_exclusions().next().is_none()
                     && let Err(problem) =
                         Config::parse(&text, Path::new("heddle.toml"), json!({}), Vec::new)

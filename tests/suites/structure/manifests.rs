@@ -13,13 +13,13 @@ pub struct Object {
     pub content: Value,
 }
 
-/// Without `heddle.yaml`, which repeats `base`.
+/// Without `heddle.yaml` and the link `admission-policy.yaml`, which repeat `base`.
 pub fn objects() -> Result<Vec<Object>> {
     const DIRECTORY: &str = "conf/kubernetes";
     let mut objects = Vec::new();
     for path in tree::files(DIRECTORY, "yaml") {
         let file = path.strip_prefix(DIRECTORY)?;
-        if file.as_os_str() != "heddle.yaml" {
+        if file != "heddle.yaml" && file != "admission-policy.yaml" {
             let documents: Vec<Value> = serde_saphyr::from_multiple(&tree::read(&path))?;
             objects.extend(documents.into_iter().map(|content| Object {
                 file: file.into(),

@@ -6,7 +6,12 @@ use node_api::state_files;
 use crate::{expect_none, tree};
 
 /// The files that no release writes yet. Recording a release empties this list.
-const UNRELEASED: &[&str] = &["fallbacks.json", "untrusted-peers.json", "wireguard-in-use"];
+const UNRELEASED: &[&str] = &[
+    "fallbacks.json",
+    "filtered-paths.json",
+    "untrusted-peers.json",
+    "wireguard-in-use",
+];
 
 /// The suite `compatibility` opens the recordings.
 #[test]

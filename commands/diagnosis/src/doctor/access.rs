@@ -1,10 +1,10 @@
-//! Checks who can reach the containers and the host: the `direct_access` setting, and whether the
-//! ufw and firewalld entries match it. Only `heddle init` and `join` write those entries.
+//! Checks that the ufw and firewalld entries admit no more than `direct_access` does. Only
+//! `heddle init`, `join` and `upgrade` write those entries.
 
 use std::path::Path;
 
 use cni::files;
-use node_api::config::{Config, MembershipKind};
+use node_api::config::Config;
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -15,22 +15,11 @@ const REMEDY: &str = "heddle init";
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
-    if config.direct_access.is_some() {
-        return Some(
-            [firewalld(context), ufw(config)]
-                .into_iter()
-                .flatten()
-                .collect(),
-        );
-    }
-    if config.membership != MembershipKind::Gossip || config.is_routed() {
+    if !config.has_overlay_source() {
         return None;
     }
-    Some(vec![NodeProblem::warning(
-        "\"direct_access\"",
-        "it is not set, so any machine with a route may reach all ports of the containers",
-        "run `heddle config set direct_access '[]'`, or list the allowed networks, on each host; start with those that run firewalld",
-    )])
+    let problems = [firewalld(context), ufw(config)];
+    Some(problems.into_iter().flatten().collect())
 }
 
 fn firewalld(context: &Context) -> Option<NodeProblem> {

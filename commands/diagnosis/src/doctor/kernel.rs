@@ -68,7 +68,7 @@ fn essential_uses(config: &Config) -> Vec<FeatureUse> {
     if !config.masquerade {
         uses.retain(|used| used.feature != features::MASQUERADE);
     }
-    if config.direct_access.is_none() {
+    if !config.has_overlay_source() {
         uses.retain(|used| used.feature != features::DNAT);
     }
     uses
@@ -104,10 +104,11 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
         Severity::Error,
         "masquerading and host ports do not work",
     );
-    // With `direct_access`, the daemon's table has a rule for source NAT from the same module.
-    let effect = match config.direct_access {
-        Some(_) => "the daemon cannot connect this node",
-        None => "host ports do not work",
+    // The rule for the overlay source needs the same module.
+    let effect = if config.has_overlay_source() {
+        "the daemon cannot connect this node"
+    } else {
+        "host ports do not work"
     };
     add(features::DNAT, Severity::Error, effect);
     match config.source_check_required_by() {

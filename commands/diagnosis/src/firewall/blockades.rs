@@ -11,7 +11,7 @@ use foreign_rules::{FilterHook, FirstPacket};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::{Handle, nft};
-use node_api::config::{Config, MembershipKind};
+use node_api::config::Config;
 use node_api::status::{Peer, PeerPath, Status};
 use overlay_daemon::inspect::{self, Uplink};
 
@@ -286,10 +286,7 @@ impl Blockade {
     /// The commands that make the firewall accept the packets.
     pub fn commands(&self, config: &Config) -> Vec<String> {
         let mut refused = self.openings.clone();
-        // In other setups, accepting all packets to the range would only open the published ports.
-        let serves_outsiders =
-            config.membership == MembershipKind::Kubernetes || config.is_routed();
-        if serves_outsiders && config.admitted_networks().is_none() {
+        if config.admitted_networks().is_none() {
             for opening in &self.openings {
                 if let Opening::Forwarding(to) = *opening {
                     refused.push(Opening::Access { from: None, to });
@@ -303,7 +300,7 @@ impl Blockade {
                 .flat_map(|opening| opening.ufw_rules(interfaces))
                 .map(|rule| format!("ufw {rule}"))
                 .collect(),
-            Filter::Firewalld => firewalld::commands(&refused, config.direct_access.is_some()),
+            Filter::Firewalld => firewalld::commands(&refused, config.has_overlay_source()),
             Filter::Other(Program::Iptables(program)) => {
                 let chain = self.chain.place_of_exception();
                 each.flat_map(|opening| opening.iptables_commands(&program, chain))

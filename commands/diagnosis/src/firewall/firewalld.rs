@@ -50,7 +50,7 @@ fn accepting_rule(addresses: &str, protocol: Protocol, port: u16) -> String {
 /// their runtime's bridge. Adding the rules in this order interrupts no traffic.
 pub fn trusted_rules(config: &Config, own_cidrs: &[IpNetwork]) -> Vec<String> {
     let mut rules = Vec::new();
-    if config.direct_access.is_none() {
+    if !config.has_overlay_source() {
         return rules;
     }
     for cidr in own_cidrs {

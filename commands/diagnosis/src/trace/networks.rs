@@ -70,7 +70,7 @@ async fn ask_for_refusal(config: &Config, src: IpAddr, dst: IpAddr) -> Option<Ho
         Ok(None) => return None,
         Ok(Some(NO_COMMON_NETWORK)) => refusing.lost(
             format!("{src} and {dst} have {NO_COMMON_NETWORK}"),
-            "connect both containers to the same network; `heddle networks` lists the networks",
+            "use the destination's address on a network of the source, or connect both to one network; `heddle networks` lists them",
         ),
         Ok(Some(INTERNAL_NETWORK)) => refusing.lost(
             format!("{src} is only in an {INTERNAL_NETWORK}"),

@@ -60,6 +60,7 @@ impl Sandbox<'_> {
         // container.
         let Some(target) = target.filter(|target| target.address(IpFamily::Ipv4).is_some()) else {
             let isolated = BridgePort {
+                flood: None,
                 alias: None,
                 hairpin: None,
                 isolated: Some(true),

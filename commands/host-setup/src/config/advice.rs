@@ -14,11 +14,6 @@ pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'stati
         "routing" => {
             "set the same value on all other hosts. While the values differ, traffic within a LAN can stop for 25 s, unless all hosts have uplink_source in disabled_guards"
         }
-        // This host is now open to everyone, so don't suggest copying that to the others.
-        "direct_access" if new.direct_access.is_none() => return None,
-        "direct_access" => {
-            "set the same value on all other hosts, starting with those that run firewalld"
-        }
         // An empty list is safe on a single host, because its peers follow it.
         "trusted_networks" if new.encryption_level() == EncryptionLevel::Off => {
             "set the same value on all other hosts: two nodes have no path while only one of them trusts both of their addresses"

@@ -238,10 +238,7 @@ impl Change {
     /// These are warnings and not refusals, because scripts rely on `unset` succeeding.
     fn print_effects(&self, old: Option<&Config>, new: &Config) {
         let removals = self.edits.iter().filter(|(_, value)| value.is_none());
-        let effects = removals
-            .filter_map(|(key, _)| effects::of_removal(key, old, new))
-            .chain(old.and_then(|old| effects::of_routing(old, new)));
-        for effect in effects {
+        for effect in removals.filter_map(|(key, _)| effects::of_removal(key, old, new)) {
             print_error(&format!("warning: {effect}"));
         }
     }

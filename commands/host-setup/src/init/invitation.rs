@@ -28,9 +28,8 @@ enum BinarySource {
 /// What to know before other hosts join: who reaches containers, whether traffic is encrypted, and
 /// the ports that it uses. `vpn` is the configured uplink, if that is a VPN interface.
 pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> String {
-    let access = match config.admitted_networks().as_deref() {
-        None => "any host with a route can reach all container ports".to_owned(),
-        Some([]) => "hosts outside the cluster can reach only published ports".to_owned(),
+    let access = match config.direct_access.as_deref() {
+        None | Some([]) => "hosts outside the cluster can reach only published ports".to_owned(),
         Some(networks) => format!(
             "hosts in {} can reach all container ports\n\
              other hosts can reach only published ports",

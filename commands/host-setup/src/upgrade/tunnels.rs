@@ -1,9 +1,8 @@
 //! Checks that a node can start the tunnels that it will need after the upgrade.
 
 use cli_common::output::{Failure, Result};
-use diagnosis::api;
 use netlink::Handle;
-use node_api::config::{Config, Encryption};
+use node_api::config::Config;
 use node_api::names::TUNNEL;
 use node_api::status::Status;
 use overlay_daemon::{commands, inspect};
@@ -32,18 +31,6 @@ pub fn check(config: &Config, status: Option<&Status>) -> Result<bool> {
     MissingTunnels::check(cause, config, &trust, has_wireguard, obstacle)
         .map_err(|missing| Failure::new(format!("cannot upgrade: {missing}")))?;
     Ok(true)
-}
-
-/// What [`check`] says on a node whose daemon does not encrypt by itself yet. An upgrade by package
-/// has no other check than `heddle config check`.
-pub async fn upgrade_warning(config: &Config) -> Option<String> {
-    let status = api::status(config).await.ok()?;
-    if status.trust.is_some() || config.encryption == Encryption::Required {
-        return None;
-    }
-    check(config, Some(&status))
-        .err()
-        .map(|failure| failure.to_string())
 }
 
 /// What keeps this node from starting WireGuard even if its kernel has it, with the remedy.

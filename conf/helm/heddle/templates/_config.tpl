@@ -27,7 +27,7 @@
 {{- with .Values.apiServers }}{{ $text = printf "%sapi_servers = %s\n" $text (toJson .) }}{{ end }}
 {{- $services := .Values.services | default dict }}
 {{- $serviceKeys := dict }}
-{{- if kindIs "slice" $services.externalIPRanges }}{{ $_ := set $serviceKeys "external_ip_ranges" $services.externalIPRanges }}{{ end }}
+{{- with $services.externalIPRanges }}{{ $_ := set $serviceKeys "external_ip_ranges" . }}{{ end }}
 {{- with $services.nodePortAddresses }}{{ $_ := set $serviceKeys "node_port_addresses" . }}{{ end }}
 {{- with $services.conntrack }}{{ $_ := set $serviceKeys "conntrack" . }}{{ end }}
 {{- range $key, $value := $serviceKeys }}

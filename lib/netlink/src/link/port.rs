@@ -27,6 +27,8 @@ pub struct BridgePort<'a> {
     pub hairpin: Option<bool>,
     /// Do not forward frames between this port and other isolated ports.
     pub isolated: Option<bool>,
+    /// Copy unicast frames for unknown MACs to this port.
+    pub flood: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,17 +36,19 @@ pub struct PortInfo {
     pub forwarding: bool,
     pub hairpin: bool,
     pub isolated: bool,
+    pub flood: bool,
     /// Whether the port has the settings of [`set_multicast_only`].
     pub multicast_only: bool,
 }
 
 impl BridgePort<'_> {
     /// Equivalent to `ip link set dev NAME alias A` and
-    /// `bridge link set dev NAME [hairpin on|off] [isolated on|off]`.
+    /// `bridge link set dev NAME [hairpin on|off] [isolated on|off] [flood on|off]`.
     pub fn request(&self, port: &str) -> Request {
         let mut settings = Vec::new();
         settings.extend(self.hairpin.map(InfoBridgePort::HairpinMode));
         settings.extend(self.isolated.map(InfoBridgePort::Isolated));
+        settings.extend(self.flood.map(InfoBridgePort::UnicastFlood));
         set(port, self.alias, settings)
     }
 }
@@ -74,6 +78,7 @@ impl PortInfo {
             forwarding: settings.contains(&InfoBridgePort::State(BridgePortState::Forwarding)),
             hairpin: settings.contains(&InfoBridgePort::HairpinMode(true)),
             isolated: settings.contains(&InfoBridgePort::Isolated(true)),
+            flood: settings.contains(&InfoBridgePort::UnicastFlood(true)),
             multicast_only: MULTICAST_ONLY
                 .iter()
                 .all(|setting| settings.contains(setting)),

@@ -94,6 +94,7 @@ pub fn port_settings_change_only_if_given() {
     };
     assert_eq!(shown(), (json!(null), json!(false), json!(false)));
     let all = BridgePort {
+        flood: Some(false),
         alias: Some("a port"),
         hairpin: Some(true),
         isolated: Some(true),

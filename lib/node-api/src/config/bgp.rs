@@ -108,10 +108,6 @@ fn default_local_preference() -> u32 {
 }
 
 impl Bgp {
-    pub(super) fn has_secrets(&self) -> bool {
-        self.peers.iter().any(|peer| peer.password.is_some())
-    }
-
     pub fn peers_of(&self, node_name: &str) -> Vec<&BgpPeer> {
         let peers = self.peers.iter();
         peers.filter(|peer| peer.is_used_by(node_name)).collect()

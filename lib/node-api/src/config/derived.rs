@@ -58,12 +58,25 @@ impl Config {
 
     /// The networks outside the cluster that may open connections to pods; `None` if all may.
     pub fn admitted_networks(&self) -> Option<Vec<IpNetwork>> {
-        let listed = self.direct_access.as_ref()?;
-        if listed.is_empty() && self.is_routed() {
+        if self.membership == MembershipKind::Kubernetes && self.leaves_access_unstated() {
             return None;
         }
         // Clear the host bits, as firewalls do when they list a network.
-        Some(listed.iter().copied().map(subnet_of).collect())
+        let listed = self.direct_access.iter().flatten();
+        Some(listed.copied().map(subnet_of).collect())
+    }
+
+    /// Whether `direct_access` is missing, or lists no client although routers deliver packets to
+    /// the pods.
+    pub fn leaves_access_unstated(&self) -> bool {
+        let listed = self.direct_access.as_ref();
+        listed.is_none_or(|listed| listed.is_empty() && self.is_routed())
+    }
+
+    /// Whether the node reaches other nodes' pods from an address in its own pod CIDR on every
+    /// path, so that their firewalls need to admit only the cluster CIDRs.
+    pub fn has_overlay_source(&self) -> bool {
+        self.membership != MembershipKind::Kubernetes || self.direct_access.is_some()
     }
 
     /// The maximum number of connections per pod; `None` if unlimited.

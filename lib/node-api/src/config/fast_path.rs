@@ -14,7 +14,8 @@ const AUTO: &str = "auto";
 pub enum FastPath {
     /// Where the kernel and the capabilities of the daemon allow it.
     Auto,
-    /// As `Auto`, but the daemon logs a warning where the fast path is not possible.
+    /// As `Auto`, but also past XDP programs and ebtables-legacy. The daemon logs a warning where
+    /// the fast path is not possible.
     On,
     /// Never.
     Off,

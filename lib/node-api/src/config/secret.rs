@@ -12,6 +12,9 @@ pub const REDACTED: &str = "(redacted)";
 pub struct Secret(String);
 
 impl Secret {
+    /// A shorter secret cannot be searched for, because it occurs in other text by chance.
+    pub const RECOGNIZABLE_LENGTH: usize = 8;
+
     pub fn reveal(&self) -> &str {
         &self.0
     }

@@ -57,10 +57,7 @@ impl Config {
 
     fn validate_service_ranges(&self) -> Result<(), Problem> {
         for (key, count) in [
-            (
-                "external_ip_ranges",
-                self.external_ip_ranges.as_ref().map_or(0, Vec::len),
-            ),
+            ("external_ip_ranges", self.external_ip_ranges.len()),
             ("node_port_addresses", self.node_port_addresses.len()),
         ] {
             if count > MAX_RANGES {

@@ -63,6 +63,8 @@ pub struct NameSelection {
     pub name: String,
     /// `None` for all addresses of the name on this node.
     pub address: Option<IpAddr>,
+    /// Whether an added name is for the container that has the address, and ends with its lease.
+    pub ends_with_lease: bool,
 }
 
 impl NameSelection {
@@ -72,6 +74,9 @@ impl NameSelection {
         query.append_pair("name", &self.name);
         if let Some(address) = self.address {
             query.append_pair("address", &address.to_string());
+        }
+        if self.ends_with_lease {
+            query.append_pair("until", "release");
         }
         format!("{PATH}?{}", query.finish())
     }
@@ -85,6 +90,7 @@ impl NameSelection {
         Some(Self {
             name: parameter(query, "name")?,
             address,
+            ends_with_lease: parameter(query, "until").is_some(),
         })
     }
 }

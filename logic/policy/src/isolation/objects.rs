@@ -3,6 +3,10 @@
 //! Each [`Member`] becomes a pod whose labels say where it runs and which networks it is in.
 //! Policies in the `Admin` tier select on these labels. A denying policy's priority determines the
 //! reason that is reported for a refusal.
+//!
+//! As a source, an address has all its container's networks, because the container's routes may
+//! choose any of its addresses. As a destination, it has only those to which its interface is
+//! *attached*. An address is *closed* if the default network is not among these.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -32,6 +36,8 @@ const REMOTE: &str = "remote";
 const INTERNAL: &str = "internal";
 const WITH_DEFAULT: &str = "with-default";
 const WITHOUT_DEFAULT: &str = "without-default";
+const OPEN: &str = "open";
+const CLOSED: &str = "closed";
 const WITH_UNAWARE_NODES: &str = "with-unaware-nodes";
 
 /// An address of a container that is in a non-default network.
@@ -41,13 +47,17 @@ pub struct Member {
     pub networks: Vec<String>,
     /// Whether the container is in the default network too.
     pub is_in_default: bool,
+    /// The networks of the address's interface, except for the default one.
+    pub attached: Vec<String>,
+    /// Whether the interface is in the default network too.
+    pub is_attached_to_default: bool,
     /// Whether all its networks are internal.
     pub is_internal: bool,
     /// Whether it runs on the node that the rules are for.
     pub is_local: bool,
     /// For a local address: the nodes that haven't acknowledged which networks it is in. Our view
-    /// of their containers may be out of date too, so the address is closed to them. Only addresses
-    /// outside the default network need this, because two containers inside it may always talk.
+    /// of their containers may be out of date too, so the address is closed to them. Only closed
+    /// addresses need this, because two addresses in the default network may always talk.
     pub unaware_nodes: BTreeSet<String>,
 }
 
@@ -87,6 +97,20 @@ impl Peers {
             to: vec![peer],
         }
     }
+
+    fn ingress(peer: ClusterPeer) -> Self {
+        Self {
+            from: vec![peer],
+            to: Vec::new(),
+        }
+    }
+
+    fn egress(peer: ClusterPeer) -> Self {
+        Self {
+            from: Vec::new(),
+            to: vec![peer],
+        }
+    }
 }
 
 /// The pod that stands for a member. Its UID is the address.
@@ -97,7 +121,12 @@ pub fn pod(address: IpAddr, member: &Member) -> Pod {
     } else {
         WITHOUT_DEFAULT
     };
-    let mut keys = vec![place.to_owned(), default.to_owned()];
+    let openness = if member.is_attached_to_default {
+        OPEN
+    } else {
+        CLOSED
+    };
+    let mut keys = Vec::from([place, default, openness].map(str::to_owned));
     if member.is_internal {
         keys.push(INTERNAL.to_owned());
     }
@@ -105,6 +134,7 @@ pub fn pod(address: IpAddr, member: &Member) -> Pod {
         keys.push(WITH_UNAWARE_NODES.to_owned());
     }
     keys.extend(member.networks.iter().map(|name| network_label(name)));
+    keys.extend(member.attached.iter().map(|name| attached_label(name)));
     keys.extend(member.unaware_nodes.iter().map(|name| node_label(name)));
     let uid: Arc<str> = address.to_string().into();
     Pod {
@@ -132,14 +162,13 @@ pub fn policies<'a>(
     let networks: BTreeSet<&String> = local.clone().flat_map(|member| &member.networks).collect();
     let unaware_nodes: BTreeSet<&String> = local.flat_map(|member| &member.unaware_nodes).collect();
     let mut all = fixed_policies(&topology.cluster_cidrs);
-    // A container outside the default network is closed to the nodes that have not acknowledged its
-    // networks.
+    // A closed address is cut off from the nodes that have not acknowledged its networks.
     for node in unaware_nodes {
         if let Some(cidrs) = topology.node_cidrs.get(node)
             && !cidrs.is_empty()
         {
             let label = node_label(node);
-            let subject = [WITHOUT_DEFAULT, &label];
+            let subject = [CLOSED, &label];
             let peers = Peers::both_directions(blocks(cidrs));
             all.push(policy(
                 Priority::UnawareNodes,
@@ -150,17 +179,21 @@ pub fn policies<'a>(
             ));
         }
     }
-    // The members of a network reach each other.
+    // The containers of a network reach the addresses that are attached to it.
     for network in networks {
-        let label = network_label(network);
-        let peers = Peers::both_directions(pods(&[&label]));
-        all.push(policy(
-            Priority::CommonNetwork,
-            &label,
-            &[LOCAL, &label],
-            "Accept",
-            peers,
-        ));
+        let (source, destination) = (network_label(network), attached_label(network));
+        for (subject, peers) in [
+            (&source, Peers::egress(pods(&[&destination]))),
+            (&destination, Peers::ingress(pods(&[&source]))),
+        ] {
+            all.push(policy(
+                Priority::CommonNetwork,
+                subject,
+                &[LOCAL, subject],
+                "Accept",
+                peers,
+            ));
+        }
     }
     all
 }
@@ -188,7 +221,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
         policy(
             Priority::UnawareHosts,
             "unaware hosts",
-            &[WITHOUT_DEFAULT, WITH_UNAWARE_NODES],
+            &[CLOSED, WITH_UNAWARE_NODES],
             "Accept",
             Peers::both_directions(hosts.clone()),
         ),
@@ -196,7 +229,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
         policy(
             Priority::Hosts,
             "hosts",
-            &[WITHOUT_DEFAULT],
+            &[CLOSED],
             "Accept",
             Peers::both_directions(hosts),
         ),
@@ -204,29 +237,40 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
         policy(
             Priority::CommonNetwork,
             "decided for the local end",
-            &[REMOTE, WITHOUT_DEFAULT],
+            &[REMOTE, CLOSED],
             "Accept",
             Peers::both_directions(pods(&[LOCAL])),
         ),
-        // Being in the default network gives no access to members outside it.
+        // Being in the default network gives no access to closed addresses, nor the reverse.
         policy(
             Priority::NoCommonNetwork,
-            &format!("{NO_COMMON_NETWORK} with a member"),
+            &format!("{NO_COMMON_NETWORK} with the destination"),
             &[LOCAL, WITH_DEFAULT],
             "Deny",
-            Peers::both_directions(pods(&[WITHOUT_DEFAULT])),
+            Peers::egress(pods(&[CLOSED])),
         ),
-        // A container outside the default network accepts nothing else, and reaches nothing else in
-        // the cluster.
+        policy(
+            Priority::NoCommonNetwork,
+            &format!("{NO_COMMON_NETWORK} with the source"),
+            &[LOCAL, OPEN],
+            "Deny",
+            Peers::ingress(pods(&[WITHOUT_DEFAULT])),
+        ),
+        // A closed address accepts nothing else.
+        policy(
+            Priority::NoCommonNetwork,
+            CLOSED,
+            &[CLOSED],
+            "Deny",
+            Peers::ingress(everything_except(&[])),
+        ),
+        // A container outside the default network reaches nothing else in the cluster.
         policy(
             Priority::NoCommonNetwork,
             NO_COMMON_NETWORK,
             &[WITHOUT_DEFAULT],
             "Deny",
-            Peers {
-                from: vec![everything_except(&[])],
-                to: vec![blocks(cluster_cidrs)],
-            },
+            Peers::egress(blocks(cluster_cidrs)),
         ),
     ]
 }
@@ -254,13 +298,18 @@ fn network_label(name: &str) -> String {
     format!("network {name}")
 }
 
+/// Extends [`network_label`], so that [`is_network_rule`] recognises both.
+fn attached_label(name: &str) -> String {
+    format!("{} attached", network_label(name))
+}
+
 /// The label of a member whose networks the node `name` has not acknowledged.
 fn node_label(name: &str) -> String {
     format!("{UNACKNOWLEDGED} by {name}")
 }
 
-/// A policy for the pods with all labels in `subject`. It has one egress rule, and one ingress rule
-/// unless `peers.from` is empty.
+/// A policy for the pods with all labels in `subject`. It has one rule for each direction that has
+/// peers.
 fn policy(
     priority: Priority,
     name: &str,
@@ -272,18 +321,18 @@ fn policy(
         action: action.to_owned(),
         ..ClusterRule::default()
     };
-    let ingress = if peers.from.is_empty() {
-        None
-    } else {
-        Some(vec![ClusterRule {
+    let ingress = (!peers.from.is_empty()).then(|| {
+        vec![ClusterRule {
             from: Some(peers.from),
             ..rule()
-        }])
-    };
-    let egress = Some(vec![ClusterRule {
-        to: Some(peers.to),
-        ..rule()
-    }]);
+        }]
+    });
+    let egress = (!peers.to.is_empty()).then(|| {
+        vec![ClusterRule {
+            to: Some(peers.to),
+            ..rule()
+        }]
+    });
     ClusterNetworkPolicy {
         name: name.to_owned(),
         spec: ClusterPolicySpec {

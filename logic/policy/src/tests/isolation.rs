@@ -1,4 +1,5 @@
-//! The objects for networks against the rule "share a network", and against the oracle.
+//! The objects for networks against the rule "the destination is attached to a network of the
+//! source", and against the oracle.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,8 +13,8 @@ use crate::isolation::{
 };
 use crate::{Decision, Direction, Labels};
 
-/// The networks of a container are bits. The first is the default network, and the last an internal
-/// one.
+/// The networks of an address are four bits. The first is the default network, and the last an
+/// internal one. The upper four bits are the networks of the container's other interfaces.
 const DEFAULT: u8 = 1;
 const INTERNAL: u8 = 8;
 const HOST: [u8; 4] = [10, 32, 1, 1];
@@ -32,21 +33,36 @@ fn address(container: usize) -> IpAddr {
     [10, 32, container as u8 % 2, container as u8 + 2].into()
 }
 
+fn attached(bits: u8) -> u8 {
+    bits & 15
+}
+
+fn of_container(bits: u8) -> u8 {
+    attached(bits) | bits >> 4
+}
+
+fn any_address() -> impl Strategy<Value = u8> {
+    let siblings = prop_oneof![Just(0), 0..16_u8];
+    (prop_oneof![1..16_u8, 1..3_u8], siblings).prop_map(|(own, siblings)| own | siblings << 4)
+}
+
 fn members(containers: &[u8]) -> BTreeMap<IpAddr, Member> {
     let members = containers
         .iter()
         .enumerate()
-        .filter(|(_, bits)| **bits != DEFAULT);
+        .filter(|(_, bits)| of_container(**bits) != DEFAULT);
+    let names = |bits: u8| {
+        let others = [2, 4, 8].into_iter().filter(|bit| bits & bit != 0);
+        others.map(|bit| bit.to_string()).collect()
+    };
     members
-        .map(|(number, bits)| {
+        .map(|(number, &bits)| {
             let member = Member {
-                networks: [2, 4, 8]
-                    .iter()
-                    .filter(|bit| bits & **bit != 0)
-                    .map(u8::to_string)
-                    .collect(),
-                is_in_default: bits & DEFAULT != 0,
-                is_internal: *bits == INTERNAL,
+                networks: names(of_container(bits)),
+                is_in_default: of_container(bits) & DEFAULT != 0,
+                attached: names(bits),
+                is_attached_to_default: bits & DEFAULT != 0,
+                is_internal: of_container(bits) == INTERNAL,
                 is_local: number % 2 == 0,
                 ..Member::default()
             };
@@ -105,7 +121,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn single_node_enforces_isolation_by_shared_networks(steps in prop::collection::vec([1..16_u8, 1..16, 1..16, 1..16, 1..3, 1..3], 3)) {
+    fn single_node_enforces_isolation_by_shared_networks(steps in prop::collection::vec(prop::array::uniform6(any_address()), 3)) {
         let mut isolation = Isolation::default();
         for containers in steps {
             let oracle = oracle(&members(&containers));
@@ -117,12 +133,12 @@ proptest! {
             for (local, own) in containers.iter().enumerate().step_by(2) {
                 let local = address(local);
                 for (peer, other) in containers.iter().enumerate() {
-                    expect(local, address(peer), own & other == 0, NO_COMMON_NETWORK);
-                    expect(address(peer), local, own & other == 0, NO_COMMON_NETWORK);
+                    expect(local, address(peer), of_container(*own) & other == 0, NO_COMMON_NETWORK);
+                    expect(address(peer), local, of_container(*other) & own == 0, NO_COMMON_NETWORK);
                     expect(OUTSIDE.into(), address(peer), other & DEFAULT == 0, NO_COMMON_NETWORK);
                 }
-                expect(local, HOST.into(), *own == INTERNAL, INTERNAL_NETWORK);
-                expect(local, OUTSIDE.into(), *own == INTERNAL, INTERNAL_NETWORK);
+                expect(local, HOST.into(), of_container(*own) == INTERNAL, INTERNAL_NETWORK);
+                expect(local, OUTSIDE.into(), of_container(*own) == INTERNAL, INTERNAL_NETWORK);
                 expect(HOST.into(), local, false, "");
             }
         }
@@ -130,7 +146,7 @@ proptest! {
 
     #[test]
     fn rule_of_a_network_needs_no_other_chain(
-        containers in [1..16_u8, 1..16, 1..16, 1..16, 1..16],
+        containers in prop::array::uniform5(any_address()),
         unacknowledged in 0..5_usize,
     ) {
         let mut members = members(&containers);
@@ -143,7 +159,7 @@ proptest! {
             for (destination, other) in containers.iter().enumerate() {
                 let (from, to) = (address(source), address(destination));
                 let is_allowed = isolation.refusal(from, to).is_none();
-                let share_a_network = own & other & !DEFAULT != 0;
+                let share_a_network = of_container(*own) & other & !DEFAULT != 0;
                 for (end, container) in [(Direction::Egress, source), (Direction::Ingress, destination)] {
                     let is_local = container % 2 == 0;
                     assert_eq!(
@@ -198,6 +214,7 @@ fn networks_of_other_nodes_add_no_chain_and_no_set() {
                 IpAddr::from([10, 33, high, low]),
                 Member {
                     networks: vec![format!("n{number}")],
+                    attached: vec![format!("n{number}")],
                     ..Member::default()
                 },
             )

@@ -120,6 +120,7 @@ fn elements_of_one_service_are_bounded() {
         ServiceProblem::TooMany("endpoints", MAX_ENDPOINTS)
     );
 
+    world.compiler.next_environment_mut().external_ip_ranges = vec!["10.2.0.0/16".parse().unwrap()];
     let mut large = service(1, &[]);
     large["spec"]["externalIPs"] = addresses(3000).collect();
     large["spec"]["ports"] = (1..=100)

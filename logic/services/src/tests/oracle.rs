@@ -30,8 +30,7 @@ fn any_contains(ranges: &[IpNetwork], address: IpAddr) -> bool {
 }
 
 pub fn outcome(world: &World, environment: &Environment, client: IpAddr, to: Frontend) -> Outcome {
-    let is_usable_outside = !environment.all_node_addresses.contains(&to.address)
-        && !any_contains(&environment.cluster_cidrs, to.address)
+    let is_usable_outside = !any_contains(&environment.cluster_cidrs, to.address)
         && !any_contains(&environment.service_cidrs, to.address);
     let mut is_cluster_ip = false;
     for (name, service) in &world.services {
@@ -49,7 +48,8 @@ pub fn outcome(world: &World, environment: &Environment, client: IpAddr, to: Fro
         let is_balancer = spec["type"] == "LoadBalancer"
             && items(&service["status"]["loadBalancer"]["ingress"])
                 .any(|entry| is(&entry["ip"], to.address) && entry["ipMode"] != "Proxy");
-        let is_external = items(&spec["externalIPs"]).any(|ip| is(ip, to.address));
+        let is_external = items(&spec["externalIPs"]).any(|ip| is(ip, to.address))
+            && any_contains(&environment.external_ip_ranges, to.address);
         for port in items(&spec["ports"]).filter(|port| port["protocol"] == to.protocol.to_string())
         {
             let via = match port["port"] == to.port {

@@ -87,19 +87,20 @@ fn external_ips_follow_the_ranges_and_never_take_an_api_server() {
         with_external_ips(&["192.0.2.2", "192.0.2.9", "203.0.113.1"]),
     );
     world.compiler.next_environment_mut().api_servers = [(ip("192.0.2.9"), 6443).into()].into();
+    let lan = "192.0.2.0/24".parse().unwrap();
     for (ranges, served) in [
-        (None, "203.0.113.1"),
-        (Some(vec!["192.0.2.0/24".parse().unwrap()]), "192.0.2.2"),
+        (vec![], &["10.96.0.1"][..]),
+        (vec![lan], &["10.96.0.1", "192.0.2.2"]),
     ] {
         world.compiler.next_environment_mut().external_ip_ranges = ranges;
         world.update();
         let addresses: Vec<_> = world
             .compiler
             .routes()
-            .map(|(frontend, ..)| frontend.address)
+            .map(|(frontend, ..)| frontend.address.to_string())
             .collect();
-        assert_eq!(addresses, [ip("10.96.0.1"), ip(served)]);
-        assert_eq!(world.compiler.problem_count(), 2);
+        assert_eq!(addresses, served);
+        assert_eq!(world.compiler.problem_count(), 4 - served.len());
     }
 }
 

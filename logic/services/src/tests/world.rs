@@ -44,6 +44,7 @@ pub fn environment() -> Environment {
         cluster_cidrs: networks(["10.1.0.0/16", "fd01::/16"]),
         service_cidrs: networks(["10.96.0.0/16", "fd96::/112"]),
         all_node_addresses: ["192.0.2.1", "192.0.2.2", "fd00::1"].map(ip).into(),
+        external_ip_ranges: networks(["203.0.113.0/24", "2001:db8::/32"]),
         ..Environment::default()
     }
 }

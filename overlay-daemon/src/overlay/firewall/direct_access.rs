@@ -29,8 +29,7 @@ impl Firewall {
             Expr::ct_status_dnat(),
             // The source check decides which addresses a pod may use.
             Expr::input_interface(&self.bridge, Op::Equal),
-            // On a direct path, a peer that doesn't set `direct_access` sends from its underlay
-            // address.
+            // On a direct path, a peer without an overlay source sends from its underlay address.
             Expr::source_in_set(IpFamily::Ipv4, PEERS_V4),
             Expr::source_in_set(IpFamily::Ipv6, PEERS_V6),
         ];

@@ -18,7 +18,6 @@ use tracing::{debug, info};
 use crate::overlay::stale::StaleObjects;
 use crate::overlay::sysctls;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
-use crate::overlay::wireguard::ingress_record::IngressRecord;
 use crate::overlay::wireguard::state::{Endpoint, TunnelPeer, TunnelState};
 use crate::overlay::wireguard::tunnel_device::TunnelDevice;
 use crate::system::ebpf::lacks_tcx;
@@ -211,7 +210,6 @@ impl Tunnels {
         let created = self.read(route, name)?;
         if let Some(created) = &created
             && desired.config.fast_path != FastPath::Off
-            && !IngressRecord::new(desired.config).forbids_clsact()
         {
             prepare_for_fast_path(route, &created.link);
         }

@@ -73,6 +73,8 @@ pub struct ProbeTable {
     pub(super) last_traffic: Option<Instant>,
     /// The previous daemon's fallbacks whose peers have not appeared yet.
     pub inherited_fallbacks: BTreeSet<IpAddr>,
+    /// The previous daemon's filtered paths whose peers are not probed yet.
+    pub inherited_filtered: BTreeSet<IpAddr>,
     endpoint_tests: EndpointTests,
     /// How often a peer without a path has been tested.
     pathless_tests: usize,
@@ -221,7 +223,7 @@ impl ProbeTable {
 
     /// The underlay addresses of the peers whose direct paths lose packets with pod addresses.
     pub fn filtered(&self) -> BTreeSet<IpAddr> {
-        self.direct_paths.filtered()
+        &self.direct_paths.filtered() | &self.inherited_filtered
     }
 
     fn names(&self, is_wanted: impl Fn(&str, &PeerProbe) -> bool) -> BTreeSet<String> {
@@ -317,6 +319,14 @@ impl ProbeTable {
             let mut probe = PeerProbe::new(target);
             probe.addresses = addresses(target.address, paths);
             probe.limit = former_limit.filter(|limit| *limit < target.mtu);
+            if let Some(addresses) = probe.addresses
+                && self.inherited_filtered.remove(&addresses.endpoint)
+            {
+                self.direct_paths.close(addresses, now);
+                // The underlay or `routing` may have changed since the path was closed.
+                self.direct_paths.test_now(addresses.endpoint, now);
+                self.state_changes += 1;
+            }
             self.peers.insert(Arc::clone(name), Box::new(probe));
             self.schedule.add_first(Arc::clone(name));
         }

@@ -90,6 +90,8 @@ impl KeyPart {
 pub struct Concatenation {
     family: IpFamily,
     parts: Vec<KeyPart>,
+    /// Whether the key is for a table of the family `bridge`.
+    is_in_frame: bool,
 }
 
 /// A position in a key or value: the zero-based index of a 4-byte register.
@@ -101,13 +103,24 @@ impl Concatenation {
         Self {
             family,
             parts: parts.to_vec(),
+            is_in_frame: false,
+        }
+    }
+
+    /// A key for a table of the family `bridge`, where the frame's type tells the address family.
+    pub fn in_frame(family: IpFamily, parts: &[KeyPart]) -> Self {
+        Self {
+            is_in_frame: true,
+            ..Self::new(family, parts)
         }
     }
 
     /// `KEY . PART`.
     #[must_use]
     pub fn and(&self, part: KeyPart) -> Self {
-        Self::new(self.family, &[&self.parts[..], &[part]].concat())
+        let mut key = self.clone();
+        key.parts.push(part);
+        key
     }
 
     /// `KEY @SET`.
@@ -151,7 +164,7 @@ impl Concatenation {
     pub fn record(&self, map: &str, parts: &[KeyPart], timeout: Duration) -> Expr {
         const NFTA_DYNSET_SREG_DATA: u16 = 5;
         const NFTA_DYNSET_TIMEOUT: u16 = 6;
-        let mut rule = Expr::of_family(self.family);
+        let mut rule = self.family_check();
         let value_position = self.push_loads(&self.parts, Position(0), &mut rule.0);
         self.push_loads(parts, value_position, &mut rule.0);
         let milliseconds = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
@@ -166,9 +179,17 @@ impl Concatenation {
         rule.then(Expr(vec![update_set(map, &fields.concat())]))
     }
 
+    fn family_check(&self) -> Expr {
+        if self.is_in_frame {
+            Expr::frame_of_family(self.family)
+        } else {
+            Expr::of_family(self.family)
+        }
+    }
+
     /// Checks the address family, then loads the key starting at the first register.
     fn load_key(&self) -> Expr {
-        let mut rule = Expr::of_family(self.family);
+        let mut rule = self.family_check();
         self.push_loads(&self.parts, Position(0), &mut rule.0);
         rule
     }

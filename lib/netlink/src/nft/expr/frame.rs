@@ -214,7 +214,7 @@ impl Expr {
     pub fn igmp() -> Self {
         /// `IPPROTO_IGMP`.
         const IGMP: u8 = 2;
-        Self(vec![load_meta(MetaKey::L4Proto), compare(vec![IGMP])])
+        Self::transport(IGMP)
     }
 
     /// `meta protocol ETHERTYPE`.
@@ -223,6 +223,23 @@ impl Expr {
             load_meta(MetaKey::EtherTypeProtocol),
             compare(ether_type.to_be_bytes().to_vec()),
         ])
+    }
+
+    /// `meta protocol ip`, or `ip6`.
+    pub fn frame_of_family(family: IpFamily) -> Self {
+        // `ETH_P_IP` and `ETH_P_IPV6`, include/uapi/linux/if_ether.h.
+        Self::protocol(family.choose(0x0800, 0x86dd))
+    }
+
+    /// `meta l4proto PROTOCOL`.
+    pub fn transport(protocol: u8) -> Self {
+        Self(vec![load_meta(MetaKey::L4Proto), compare(vec![protocol])])
+    }
+
+    /// `icmp type echo-request`, or `icmpv6 type echo-request`, in a frame.
+    pub fn frame_with_echo_request(family: IpFamily) -> Self {
+        let (protocol, message_type) = family.choose((1, 8), (ICMPV6, 128));
+        Self::frame_of_family(family).then(Self::icmp(protocol, message_type))
     }
 
     /// `meta l4proto != ipv6-icmp`.

@@ -21,6 +21,11 @@ impl Expr {
         Self::handshake(Self::destination_port(port), SYN)
     }
 
+    /// `tcp flags & (syn | ack) == syn`.
+    pub fn tcp_connection_attempt() -> Self {
+        Self::handshake(Self::default(), SYN)
+    }
+
     /// `tcp flags & (syn | ack) == syn | ack`.
     pub fn accepted_tcp_connection() -> Self {
         let any_port = Self::default();

@@ -1,9 +1,6 @@
-# Generated from conf/kubernetes/admission-policy.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
-# Restricts each daemon to its own Node (Kubernetes 1.30 or later): `kubectl apply -f conf/kubernetes/admission-policy.yaml`.
-#
-# The API server adds the name of the node to the credentials of a pod's service account token. With this policy, a token that was stolen
-# from one node cannot change the annotations or the status of another one. The credentials of kubelet cannot change the annotations of
-# Heddle at all.
+# Generated from conf/kubernetes/base/admission-policy.yaml by `HEDDLE_WRITE_DOCS=1 cargo test --test structure`.
+# Restricts each daemon to its own Node. The API server adds the name of the node to the credentials of a pod's service account token. With
+# this policy, a token that was stolen from one node cannot change the annotations or the status of another one.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -24,7 +21,7 @@ spec:
       expression: request.userInfo.extra[?"authentication.kubernetes.io/node-name"][0].orValue("")
   validations:
     - expression: variables.nodeName != "" && variables.nodeName == request.name
-      message: the service account heddle can only change the Node on which it runs
+      message: the service account heddle can only change the Node on which its pod runs; give a daemon outside a pod its own account
       reason: Forbidden
     # Peers accept only underlay addresses that are in the Node's status.
     - expression: object.status.?addresses.orValue([]) == oldObject.status.?addresses.orValue([])
@@ -43,6 +40,7 @@ spec:
   policyName: heddle-own-node
   validationActions: [Deny]
 ---
+# The credentials of kubelet cannot change Heddle's annotations at all.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -67,7 +65,7 @@ spec:
     - expression: >-
         variables.after.all(key, !key.startsWith("heddle.dev/") || variables.before[?key].orValue("") == variables.after[key]) &&
         variables.before.all(key, !key.startsWith("heddle.dev/") || key in variables.after)
-      message: kubelet cannot change the annotations heddle.dev/*
+      message: kubelet cannot change the annotations heddle.dev/*; give a daemon outside a pod its own account
       reason: Forbidden
 ---
 apiVersion: admissionregistration.k8s.io/v1

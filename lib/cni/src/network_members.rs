@@ -1,15 +1,19 @@
-//! The file in which the daemon tells the Docker driver which container interface leads to which
-//! peer.
+//! The file in which the daemon lists the members of some networks. Docker's driver routes a
+//! container's peers by it, and the `bridge` plugin ends a container's access by it while the daemon
+//! is stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 
-use cni::files::{self, Durability, Limit};
+use crate::files::{self, Durability, Limit};
 
 /// The name of the file in `run_dir`.
 pub const FILE: &str = "network-members.json";
+
+/// The entry with the nodes' own addresses. No network can have this name.
+pub const HOSTS: &str = "-hosts";
 
 /// The member addresses, across all nodes, of each network that a local multi-interface container
 /// is in. The default network is left out.

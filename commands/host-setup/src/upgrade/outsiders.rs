@@ -1,0 +1,111 @@
+//! Finds the machines outside the cluster that use container ports which are not published, on a
+//! host whose `direct_access` does not say whether they may. The new daemon would refuse them.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use gossip::transit;
+use netlink::conntrack::{self, Addresses};
+use node_api::Guard;
+use node_api::config::Config;
+use node_api::status::Status;
+use node_host::host_addresses;
+use provision::UnlistedClients;
+
+/// `status` is that of the running daemon, which knows the peers.
+pub fn find(config: &Config, status: &Status) -> Option<UnlistedClients> {
+    if !is_closing(config) {
+        return None;
+    }
+    let own = BTreeSet::from_iter(host_addresses());
+    let nodes: BTreeSet<IpAddr> = status.peer_addresses().chain(own.clone()).collect();
+    let is_wanted = |addresses: &Addresses| {
+        !own.contains(&addresses.destination) && enters_directly(addresses, config, &nodes)
+    };
+    let mut clients = BTreeSet::new();
+    // A kernel that tracks no connections has none to report.
+    let mut handle = conntrack::Handle::new().ok()?;
+    let visited = handle.visit_open(is_wanted, |connection| {
+        // A ping is no sign that anything depends on the access.
+        if connection.ports.is_some() {
+            clients.insert(connection.addresses.initiator);
+        }
+    });
+    visited.ok()?;
+    (!clients.is_empty()).then(|| UnlistedClients {
+        addresses: clients.into_iter().collect(),
+        cluster_cidrs: config.cluster_cidrs.clone(),
+    })
+}
+
+/// Whether the new daemon refuses outsiders although the operator has not asked for that.
+pub fn is_closing(config: &Config) -> bool {
+    config.leaves_access_unstated()
+        && config.admitted_networks().is_some()
+        && !config.disabled_guards.contains(&Guard::DirectAccess)
+}
+
+/// Whether a machine outside the cluster has connected to a container's own address.
+fn enters_directly(addresses: &Addresses, config: &Config, nodes: &BTreeSet<IpAddr>) -> bool {
+    let is_in_cluster = |address| {
+        let mut ranges = config.cluster_cidrs.iter().chain([&transit::PREFIX]);
+        ranges.any(|range| range.contains(address))
+    };
+    addresses.destination == addresses.responder
+        && is_in_cluster(addresses.destination)
+        && !is_in_cluster(addresses.initiator)
+        && !nodes.contains(&addresses.initiator)
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::config::{MembershipKind, Routing};
+
+    use super::*;
+
+    #[test]
+    fn only_unpublished_ports_of_containers_count() {
+        let config = Config {
+            cluster_cidrs: vec!["10.32.0.0/12".parse().unwrap()],
+            ..Config::default()
+        };
+        let nodes = BTreeSet::from(["192.168.1.2".parse().unwrap()]);
+        for (initiator, destination, responder, expected) in [
+            ("192.168.1.9", "10.32.0.5", "10.32.0.5", true),
+            ("192.168.1.9", "192.168.1.1", "10.32.0.5", false),
+            ("192.168.1.9", "192.168.1.1", "192.168.1.1", false),
+            ("192.168.1.2", "10.32.0.5", "10.32.0.5", false),
+            ("10.32.1.7", "10.32.0.5", "10.32.0.5", false),
+        ] {
+            let addresses = Addresses {
+                initiator: initiator.parse().unwrap(),
+                destination: destination.parse().unwrap(),
+                responder: responder.parse().unwrap(),
+                reply_destination: initiator.parse().unwrap(),
+                is_closed: false,
+                is_unanswered: false,
+            };
+            let found = enters_directly(&addresses, &config, &nodes);
+            assert_eq!(found, expected, "{initiator} to {destination}");
+        }
+    }
+
+    #[test]
+    fn stated_access_needs_no_check() {
+        let closes = |list: Option<&[&str]>, routing, membership| {
+            let parse = |list: &[&str]| list.iter().map(|it| it.parse().unwrap()).collect();
+            is_closing(&Config {
+                direct_access: list.map(parse),
+                routing,
+                membership,
+                ..Config::default()
+            })
+        };
+        use MembershipKind::{Gossip, Kubernetes};
+        assert!(closes(None, Routing::Auto, Gossip));
+        assert!(closes(Some(&[]), Routing::Native, Gossip));
+        assert!(!closes(Some(&[]), Routing::Auto, Gossip));
+        assert!(!closes(Some(&["10.32.0.0/12"]), Routing::Native, Gossip));
+        assert!(!closes(None, Routing::Auto, Kubernetes));
+    }
+}

@@ -1,0 +1,22 @@
+//! The refusal of an upgrade that would lock out clients of a host's containers.
+
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+
+/// The number of clients that the message names.
+const LISTED: usize = 5;
+
+/// Machines outside the cluster have open connections to ports that are not published.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "containers have connections from {} to ports that are not published, and the new daemon refuses networks that \"direct_access\" does not list: \
+     run `heddle config set direct_access NETWORK,...` with their networks (0.0.0.0/0,::/0 admits everyone, and {} admits no outsider)",
+    base::short_list(addresses, LISTED),
+    cluster_cidrs.iter().join(",")
+)]
+pub struct UnlistedClients {
+    pub addresses: Vec<IpAddr>,
+    pub cluster_cidrs: Vec<IpNetwork>,
+}

@@ -1,0 +1,72 @@
+//! Finds the servers of `podman run --dns`. podman leaves them out of the container's resolv.conf
+//! once a driver names a server, and netavark does not pass them to drivers.
+//!
+//! `podman inspect` would wait for the lock that the calling podman holds, so the container's
+//! configuration is read from the database that podman has open.
+
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::process::parent_id;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::sqlite;
+use crate::{Error, Result};
+
+/// The `CNI_ARGS` key with the servers, separated by commas.
+pub const CHOSEN_SERVERS: &str = "HEDDLE_CHOSEN_SERVERS";
+const DATABASE: &str = "db.sql";
+
+/// The part of podman's `ContainerConfig` that matters here.
+#[derive(Deserialize)]
+struct ContainerConfig {
+    id: String,
+    #[serde(default, rename = "dnsServer")]
+    servers: Vec<IpAddr>,
+}
+
+/// The servers that the user has chosen for a container.
+///
+/// # Errors
+/// Code 7 if podman's command line has the option, but its database cannot be read.
+pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
+    let Some(podman) = podman_process() else {
+        return Ok(Vec::new());
+    };
+    if let Ok(Some(config)) = read_config(&podman, container_id) {
+        return Ok(config.servers);
+    }
+    let command_line = fs::read(podman.join("cmdline")).unwrap_or_default();
+    let mut words = command_line.split(|byte| *byte == 0);
+    if words.any(|word| word == b"--dns" || word.starts_with(b"--dns=")) {
+        return Err(Error::invalid_config(
+            "--dns cannot be applied, because podman does not store its containers in SQLite: remove the option, or run `podman system migrate --migrate-db`",
+        ));
+    }
+    Ok(Vec::new())
+}
+
+/// The directory in `/proc` of the process that has run netavark.
+fn podman_process() -> Option<PathBuf> {
+    let status = fs::read_to_string(format!("/proc/{}/status", parent_id())).ok()?;
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+    Some(Path::new("/proc").join(parent.trim()))
+}
+
+fn read_config(podman: &Path, id: &str) -> io::Result<Option<ContainerConfig>> {
+    let is_database = |link: &PathBuf| fs::read_link(link).is_ok_and(|to| to.ends_with(DATABASE));
+    let descriptors = fs::read_dir(podman.join("fd"))?.flatten();
+    let Some(database) = descriptors.map(|entry| entry.path()).find(is_database) else {
+        return Ok(None);
+    };
+    // The rows of several tables begin with the id, and end with a JSON object.
+    let parse = |row: &Vec<u8>| {
+        let start = row.iter().position(|byte| *byte == b'{')?;
+        let config: ContainerConfig = serde_json::from_slice(&row[start..]).ok()?;
+        (config.id == id).then_some(config)
+    };
+    let rows = sqlite::rows_starting_with(&database, id.as_bytes())?;
+    Ok(rows.iter().find_map(parse))
+}

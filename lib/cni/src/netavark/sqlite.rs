@@ -1,0 +1,138 @@
+//! Reads rows from a SQLite database (sqlite.org/fileformat2.html). The library would add a third
+//! to the size of the plugins, for one lookup.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
+
+/// The bytes on which readers hold a lock, so that no commit is in progress.
+const SHARED_LOCK_START: libc::off_t = 0x4000_0002;
+const SHARED_LOCK_LENGTH: libc::off_t = 510;
+const PAGE_SIZE_OFFSET: usize = 16;
+/// The first byte of a page with the rows of a table, and the length of its header.
+const TABLE_LEAF: u8 = 13;
+const LEAF_HEADER: usize = 8;
+/// The smallest page that the format allows.
+const MIN_PAGE_SIZE: usize = 512;
+
+/// The concatenated values of each row, in any table, whose first value begins with `key`.
+pub fn rows_starting_with(path: &Path, key: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+    let mut file = File::open(path)?;
+    let lock = libc::flock {
+        l_type: libc::F_RDLCK as libc::c_short,
+        l_whence: libc::SEEK_SET as libc::c_short,
+        l_start: SHARED_LOCK_START,
+        l_len: SHARED_LOCK_LENGTH,
+        l_pid: 0,
+    };
+    fcntl(&file, FcntlArg::F_SETLKW(&lock))?;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    Ok(find_rows(&bytes, key))
+}
+
+fn find_rows(database: &[u8], key: &[u8]) -> Vec<Vec<u8>> {
+    let size = number(database, PAGE_SIZE_OFFSET, 2).unwrap_or_default();
+    let pages: Vec<&[u8]> = database.chunks_exact(size.max(MIN_PAGE_SIZE)).collect();
+    let mut rows = Vec::new();
+    for page in pages.iter().filter(|page| page[0] == TABLE_LEAF) {
+        let count = number(page, 3, 2).unwrap_or_default();
+        let cells =
+            (0..count).filter_map(|cell| page.get(number(page, LEAF_HEADER + 2 * cell, 2)?..));
+        rows.extend(cells.filter_map(|cell| read_row(&pages, cell, key)));
+    }
+    rows
+}
+
+/// A cell has the record's length, the row id, the start of the record, and the number of the page
+/// on which the record continues. A record's header begins with its own length.
+fn read_row(pages: &[&[u8]], cell: &[u8], key: &[u8]) -> Option<Vec<u8>> {
+    let (length, rest) = varint(cell)?;
+    let (_, rest) = varint(rest)?;
+    let local = local_length(length, pages[0].len());
+    let (header, _) = varint(rest)?;
+    let mut values = rest.get(header..local)?;
+    if !values.starts_with(key) {
+        return None;
+    }
+    let mut row = values.to_vec();
+    let mut next = number(rest, local, 4);
+    // A damaged chain could be a loop.
+    for _ in pages {
+        if header + row.len() >= length {
+            row.truncate(length - header);
+            return Some(row);
+        }
+        let page = pages.get(next?.checked_sub(1)?)?;
+        next = number(page, 0, 4);
+        values = &page[4..];
+        row.extend(values);
+    }
+    None
+}
+
+/// How much of a record is in its cell.
+fn local_length(length: usize, page_size: usize) -> usize {
+    let (most, least) = (page_size - 35, (page_size - 12) * 32 / 255 - 23);
+    if length <= most {
+        return length;
+    }
+    let with_full_pages = least + (length - least) % (page_size - 4);
+    if with_full_pages <= most {
+        with_full_pages
+    } else {
+        least
+    }
+}
+
+/// A big-endian number.
+fn number(bytes: &[u8], offset: usize, length: usize) -> Option<usize> {
+    let digits = bytes.get(offset..offset + length)?.iter();
+    Some(digits.fold(0, |number, byte| number << 8 | usize::from(*byte)))
+}
+
+/// A number with seven bits in each byte, and the bytes after it.
+fn varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let last = bytes.iter().take(8).position(|byte| byte & 0x80 == 0)?;
+    let (digits, rest) = bytes.split_at(last + 1);
+    let number = digits
+        .iter()
+        .fold(0, |number, byte| number << 7 | usize::from(byte & 0x7f));
+    Some((number, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Written by SQLite 3.40 with pages of 512 bytes. It has rows `(idN, "x" * N)`.
+    const DATABASE: &[u8] = include_bytes!("rows.sqlite");
+
+    #[test]
+    fn rows_are_read_across_pages() {
+        for length in [1, 460, 480, 1000, 1500] {
+            let key = format!("id{length:04}");
+            let row = format!("{key}{}", "x".repeat(length));
+            assert_eq!(find_rows(DATABASE, key.as_bytes()), [row.as_bytes()]);
+        }
+        assert!(find_rows(DATABASE, b"other").is_empty());
+    }
+
+    proptest! {
+        #[test]
+        fn damaged_file_causes_no_panic(
+            changes in prop::collection::vec((0..DATABASE.len(), any::<u8>()), 0..200),
+        ) {
+            let mut bytes = DATABASE.to_vec();
+            for (offset, byte) in changes {
+                bytes[offset] = byte;
+            }
+            prop_assert!(find_rows(&bytes, b"id").iter().all(|row| row.len() <= bytes.len()));
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! The files in `run_dir`.
+
+use node_api::config::{PAGE_SOCKET, SOCKET};
+
+use crate::resolver_files::ChosenServers;
+use crate::volumes;
+
+/// Held by the running daemon.
+pub const LOCK: &str = "lock";
+/// The durations of the plugins' calls.
+pub const CNI_CALLS: &str = "cni-calls";
+/// The plugins' response to STATUS.
+pub const CNI_STATUS: &str = "cni-status";
+/// The socket of the process that holds the DNS sockets during a restart.
+pub const DNS_KEEPER: &str = "dns-keeper.sock";
+/// The pods whose NetworkPolicies are in force.
+pub const ADMITTED_PODS: &str = "pods.json";
+
+/// Whether Heddle writes a file of this name. Some state files have a copy in `run_dir` too.
+pub fn is_listed(name: &str) -> bool {
+    [
+        SOCKET,
+        PAGE_SOCKET,
+        LOCK,
+        CNI_CALLS,
+        CNI_STATUS,
+        DNS_KEEPER,
+        ADMITTED_PODS,
+        cni::admission::FILE,
+        cni::network_members::FILE,
+        volumes::FILE,
+        ChosenServers::FILE,
+    ]
+    .contains(&name)
+}

@@ -1,0 +1,52 @@
+//! The rules for two ports of which only one may open connections. That happens when a container
+//! with several interfaces connects from its address on a network that the server is not on.
+//!
+//! Connection tracking in the `bridge` family would slow down every frame on every bridge of the
+//! host. TCP and ICMP show their direction in each packet, and a set remembers the flows of UDP and
+//! SCTP.
+
+use std::time::Duration;
+
+use base::Protocol;
+use netlink::nft::KeyPart::{Destination, Port, Source, SourcePort};
+use netlink::nft::{Concatenation, DynamicSet, Expr, IpFamily, Transaction, Type};
+
+/// The chain for frames from the port that may open connections.
+pub const REQUESTS: &str = "requests";
+/// The chain for frames in the other direction.
+pub const REPLIES: &str = "replies";
+/// As long as conntrack remembers a UDP stream in most distributions.
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// Replies to further flows are refused.
+const MAX_FLOWS: u32 = 65_535;
+
+/// Adds both chains and their sets. `refuse` completes a rule that refuses some frames.
+pub fn add(transaction: &mut Transaction, refuse: fn(Expr) -> Expr) {
+    let mut requests = Vec::new();
+    let mut replies = vec![refuse(Expr::tcp_connection_attempt())];
+    for family in IpFamily::ALL {
+        let set = family.choose("flows4", "flows6");
+        transaction.add_dynamic_set(&DynamicSet {
+            name: set,
+            key: family.choose(Type::Ipv4Flow, Type::Ipv6Flow),
+            size: MAX_FLOWS,
+            timeout: Some(TIMEOUT),
+        });
+        let request = Concatenation::in_frame(family, &[Source, SourcePort, Port, Destination]);
+        let reply = Concatenation::in_frame(family, &[Destination, Port, SourcePort, Source]);
+        for protocol in [Protocol::Udp, Protocol::Sctp] {
+            let packets = || Expr::transport(protocol.number());
+            requests.push(packets().then(request.record(set, &[], TIMEOUT)));
+            // A later fragment has no ports, so it matches neither rule. It is useless without the
+            // first one.
+            replies.push(refuse(packets().then(reply.not_in_set(set))));
+            let is_known = packets().then(reply.in_set(set));
+            replies.push(is_known.then(reply.record(set, &[], TIMEOUT)));
+        }
+        replies.push(refuse(Expr::frame_with_echo_request(family)));
+    }
+    for (chain, mut rules) in [(REQUESTS, requests), (REPLIES, replies)] {
+        rules.push(Expr::accept());
+        transaction.add_chain_with_rules(chain, None, rules);
+    }
+}

@@ -1,0 +1,92 @@
+//! Who reaches the containers, and on which path.
+
+use std::net::{SocketAddr, TcpStream};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::ensure;
+use lab::inspect::sh;
+use lab::overlay::{Cluster, NODES};
+use lab::probe::{LossMeter, UdpEcho};
+use lab::{Result, wait};
+use serde_json::{Value, json};
+
+use super::{start_previous, upgrade};
+use crate::compatibility::programs::Programs;
+use crate::host::access::{expect_closed, expect_open, routed_server};
+use crate::host::single_node;
+
+pub fn outsiders_are_announced_refused_and_admitted_again() -> Result {
+    for config in ["", "direct_access = []\nrouting = \"native\""] {
+        let mut cluster = single_node(config)?;
+        start_previous(&mut cluster)?;
+        let (web, _server) = routed_server(&cluster)?;
+        let (outsider, member) = (cluster.fabric.space(), &mut cluster.members[0]);
+        let server = SocketAddr::new(web.addresses[0], 80);
+        Programs::current()?.install(member)?;
+        let clients = || -> Result<Value> {
+            let facts: Value = serde_json::from_str(&member.heddle("facts --json").ok()?)?;
+            Ok(facts["daemon"]["unlisted_clients"].clone())
+        };
+        let _own = member.node.run(|| TcpStream::connect(server))?;
+        assert_eq!(clients()?, json!([]));
+        let _open = outsider.run(|| TcpStream::connect(server))?;
+        assert_eq!(clients()?, json!(["192.0.1.1"]));
+        let warning = member.heddle("config check").output()?.stderr;
+        ensure!(warning.contains("connections from 192.0.1.1"), "{warning}");
+
+        upgrade(member, "")?;
+        for &address in &web.addresses {
+            expect_closed(outsider, (address, 80))?;
+        }
+        wait::until(wait::TIMEOUT, "the doctor's advice", || {
+            let report = member.heddle("doctor").output()?.stdout;
+            ensure!(report.contains("add their network to"), "{report}");
+            Ok(())
+        })?;
+
+        upgrade(
+            member,
+            r#"/^direct_access/d; $a direct_access = ["0.0.0.0/0", "::/0"]"#,
+        )?;
+        for &address in &web.addresses {
+            expect_open(outsider, (address, 80))?;
+        }
+    }
+    Ok(())
+}
+
+/// Through the upgrade, a restart, and the loss of the kernel's state as in a reboot.
+pub fn filtered_direct_path_is_not_tried_again() -> Result {
+    let mut cluster = Cluster::new("membership = \"static\"")?;
+    cluster.members.truncate(2);
+    cluster.write_nodes(&NODES[..2])?;
+    sh(
+        cluster.fabric.space(),
+        "nft add table bridge cloud
+         nft 'add chain bridge cloud ports { type filter hook forward priority 0; }'
+         nft add rule bridge cloud ports ip saddr 10.32.0.0/16 drop
+         nft add rule bridge cloud ports ip6 saddr fd32::/48 drop",
+    )?;
+    start_previous(&mut cluster)?;
+    for (member, peer) in cluster.members.iter().zip(["n2", "n1"]) {
+        member.wait_for("VXLAN", |status| status["peers"][peer]["path"] == "vxlan")?;
+    }
+    let pods = cluster.pods()?;
+    let echo = UdpEcho::start(pods[1].pod.space(), (pods[1].addresses[0], 0).into())?;
+    let meter = LossMeter::start(pods[0].pod.space(), echo.address())?;
+    let member = &mut cluster.members[0];
+    for _ in 0..2 {
+        upgrade(member, "")?;
+        thread::sleep(Duration::from_secs(1));
+    }
+    let lost = meter.stop()?.lost;
+    ensure!(lost.is_empty(), "{} datagrams were lost", lost.len());
+
+    member.stop(false)?;
+    sh(member.node.space(), "ip link delete vxlan.heddle")?;
+    member.start()?;
+    let status = member.wait_for("a path", |status| status["peers"]["n2"]["path"].is_string())?;
+    assert_eq!(status["peers"]["n2"]["path"], "vxlan");
+    Ok(())
+}
