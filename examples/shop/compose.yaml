@@ -50,6 +50,7 @@ networks:
     driver: heddle
     ipam: {driver: heddle}
     internal: true
+    driver_opts: {ports: "5432"}
 
 volumes:
   certificates:

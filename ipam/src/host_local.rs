@@ -11,6 +11,7 @@ pub mod fuzzing;
 mod index;
 mod lease;
 mod lock;
+mod memory;
 mod name_sources;
 mod names;
 mod range;
@@ -22,10 +23,13 @@ use std::net::IpAddr;
 use cni::networks::Networks;
 use cni::{AddResult, Attachment, Call, Code, Error, Plugin, Result};
 
-pub use self::conf::{default_directory, index_directory, names_directory};
+pub use self::conf::{
+    HOLDER_ARG, default_directory, index_directory, memory_directory, names_directory,
+};
 pub use self::index::read_current_leases;
 pub use self::lease::{Lease, Owner, read as read_lease, read_all as read_leases};
-pub use self::name_sources::{DEFAULT_NAMESPACE, nomad_namespace};
+pub use self::memory::{Memory, MemoryFile, Record, holder};
+pub use self::name_sources::{DEFAULT_NAMESPACE, MAX_NAMES, nomad_namespace};
 pub use self::names::{LeaseDetails, Lookups, NameStore};
 
 use self::conf::{Conf, DataDir};
@@ -43,7 +47,8 @@ impl Plugin for HostLocal {
         let conf = Conf::new(call)?;
         let networks = Networks::of_args(&call.args)?;
         let mut store = Store::create(&conf.data_dir)?;
-        let ips = allocate::allocate(&mut store, &conf, &call.attachment)?;
+        let holder = memory::holder_of(call, &networks);
+        let ips = allocate::allocate(&mut store, &conf, &call.attachment, holder.as_deref())?;
         if conf.data_dir.stores_names {
             let addresses = ips.iter().map(|ip| ip.address.ip());
             // The remaining fields, the owner and the container id, come from the attachment.

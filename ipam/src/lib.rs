@@ -18,6 +18,7 @@
 //!   - `store`: the leases of a network, protected by a lock
 //!   - `lease`, `lock`, `index`: the files of the store
 //!   - `names`, `name_sources`: the DNS names of leases, and where runtimes pass them
+//!   - `memory`: the addresses that containers had before
 //! - `static_addresses`: the plugin [`Static`]
 //! - `requests`: keys of the configuration that both plugins use
 
@@ -28,8 +29,9 @@ mod static_addresses;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use host_local::fuzzing;
 pub use host_local::{
-    DEFAULT_NAMESPACE, HostLocal, Lease, LeaseDetails, Lookups, NameStore, Owner,
-    default_directory, index_directory, leased_addresses, names_directory, nomad_namespace,
-    read_current_leases, read_lease, read_leases,
+    DEFAULT_NAMESPACE, HOLDER_ARG, HostLocal, Lease, LeaseDetails, Lookups, MAX_NAMES, Memory,
+    MemoryFile, NameStore, Owner, Record, default_directory, holder, index_directory,
+    leased_addresses, memory_directory, names_directory, nomad_namespace, read_current_leases,
+    read_lease, read_leases,
 };
 pub use static_addresses::Static;

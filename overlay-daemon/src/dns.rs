@@ -29,6 +29,7 @@ mod host_files;
 mod keeper;
 mod limit;
 mod message;
+mod node_names;
 mod redirect;
 mod resolved;
 mod resolver;

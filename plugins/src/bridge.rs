@@ -205,8 +205,15 @@ fn add<'a>(
             None => interface.configure(&mut handle, &result, connect)?,
         };
         // The pod works without this preference, so only warn on failure.
+        let mut prefer_ipv4 = || {
+            handle.prefer_ipv4(&netns, interface.name, &ips)?;
+            if conf.allows_other_sources() {
+                handle.pin_ipv6_source(index, &ips)?;
+            }
+            netlink::Result::Ok(())
+        };
         if conf.prefer_ipv4
-            && let Err(error) = handle.prefer_ipv4(&netns, interface.name, &ips)
+            && let Err(error) = prefer_ipv4()
         {
             cni::warn(format_args!("cannot apply \"preferIPv4\": {error}"));
         }

@@ -28,6 +28,13 @@ impl Snapshot {
     pub fn with_files(space: &Space, roots: &[&str]) -> Result<Snapshot> {
         let mut lines = kernel::lines(space)?;
         lines.extend(files(space, roots)?);
+        // These records are meant to outlive the containers.
+        let is_record = |line: &String| {
+            ["/heddle-parents/", "/heddle-addresses/"]
+                .iter()
+                .any(|it| line.contains(it))
+        };
+        lines.retain(|line| !is_record(line));
         Ok(Snapshot {
             lines: lines.into_iter().collect(),
         })

@@ -22,6 +22,7 @@ pub fn cases() -> Vec<Case> {
         settings::no_written_key_is_safer_than_its_absence,
         reachability::outsiders_are_announced_refused_and_admitted_again: PREVIOUS,
         reachability::filtered_direct_path_is_not_tried_again: PREVIOUS,
+        reachability::static_cluster_needs_no_cluster_cidrs,
         isolation::idle_containers_are_not_overheard: PREVIOUS,
         isolation::address_is_closed_to_the_other_networks_of_its_container,
         isolation::disconnection_needs_no_daemon,

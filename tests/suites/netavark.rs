@@ -150,7 +150,7 @@ fn wait_for_names(member: &Member, is_expected: impl Fn(&str) -> bool) -> Result
 /// No lease, name, cached result, link or published port remains.
 fn expect_no_container(member: &Member) -> Result {
     let space = member.node.space();
-    let files = "find /var/lib/cni -type f ! -name lock ! -name 'last_reserved_ip*'";
+    let files = "find /var/lib/cni -type f ! -name lock ! -path '*/heddle-addresses/*' ! -name 'last_reserved_ip*'";
     let remains = sh(space, &format!("{files}; ip link | grep ': veth' || true"))?;
     ensure!(remains.is_empty(), "{remains}");
     let rules = ruleset(space)?;

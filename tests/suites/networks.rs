@@ -5,6 +5,7 @@ pub mod boundaries;
 mod changes;
 mod commands;
 pub mod containers;
+mod ports;
 mod without_names;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,7 +14,7 @@ use anyhow::ensure;
 use lab::etcd::Store;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, NEEDS, gossip_config};
-use lab::{Case, Need, Result, cases};
+use lab::{Case, Need, Result, cases, releases};
 
 use self::containers::Containers;
 
@@ -30,6 +31,12 @@ pub fn cases() -> Vec<Case> {
         changes::disconnecting_ends_what_only_the_server_sends: [Need::Program("conntrack")],
         changes::rules_hold_without_the_daemon_and_after_a_boot,
         changes::addresses_reused_during_a_partition_inherit_nothing,
+        ports::random_lists_give_the_expected_connectivity,
+        ports::lists_hold_beside_the_previous_release: [Need::Release(releases::PREVIOUS)],
+        ports::allowed_ports_work_and_others_are_explained,
+        ports::stream_to_a_silent_client_survives_a_restart,
+        addresses::server_connects_back_to_a_client_with_two_interfaces,
+        commands::hosts_have_names_and_ignored_names_are_reported,
         commands::names_belong_to_networks: [Need::Program("dig")],
         commands::refusals_are_explained,
         commands::mistakes_leave_nothing,

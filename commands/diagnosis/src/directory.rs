@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use cni::networks::DEFAULT;
 use itertools::Itertools;
 use node_api::config::Config;
 use node_api::socket::names::{ListedName, NameOrigin, NameState, PATH};
@@ -83,6 +84,52 @@ impl Directory {
             });
         }
         Ok(containers.pop().unwrap_or_default())
+    }
+
+    /// Resolves `text` as the local container `client` does. Empty unless that makes a difference,
+    /// because the name is in some of the client's networks and also in others.
+    pub fn addresses_for(&self, client: &str, text: &str) -> Vec<IpAddr> {
+        let networks = self.networks_of(client);
+        let name = self.relative_name(text);
+        let (visible, hidden): (Vec<_>, Vec<_>) = self
+            .names
+            .iter()
+            .filter(|listed| without_network(listed) == name && listed.state != NameState::Removed)
+            .partition(|listed| networks.contains(&network_of(listed)));
+        let is_in_several = !hidden.is_empty() || !visible.iter().map(|it| &it.name).all_equal();
+        let visible = visible.iter().filter(|_| is_in_several);
+        visible.map(|listed| listed.address).sorted().collect()
+    }
+
+    /// The networks in which a container has a name.
+    pub fn networks_of(&self, container: &str) -> Vec<&str> {
+        let local = self.pods.iter().filter(|pod| is_called(pod, container));
+        let mut addresses = local.flat_map(|pod| pod.addresses.clone()).collect_vec();
+        if addresses.is_empty() {
+            addresses = self.addresses(container).unwrap_or_default();
+        }
+        let own = self
+            .names
+            .iter()
+            .filter(|it| addresses.contains(&it.address));
+        own.map(network_of).unique().collect()
+    }
+
+    /// Whether a container on any node has a name in this network.
+    pub fn has_network(&self, network: &str) -> bool {
+        let mut networks = self.names.iter().map(network_of);
+        networks.any(|known| known.eq_ignore_ascii_case(network))
+    }
+
+    /// The addresses of `text` in the network in which it has `address`.
+    pub fn addresses_beside(&self, text: &str, address: IpAddr) -> Option<Vec<IpAddr>> {
+        let name = self.relative_name(text);
+        let is_meant = |it: &&ListedName| it.address == address && has_name(it, &name);
+        let listed = self.names.iter().find(is_meant)?;
+        listed
+            .network
+            .is_some()
+            .then(|| self.addresses_of_record(&listed.name))
     }
 
     /// The DNS records that assign `name` to `container`, in any of its networks.
@@ -169,6 +216,10 @@ fn has_name(listed: &ListedName, name: &str) -> bool {
     let may_have_network = listed.network.is_some() || listed.state == NameState::Removed;
     let unqualified = listed.name.rsplit_once('.').map(|(start, _)| start);
     listed.name == name || (may_have_network && unqualified == Some(name))
+}
+
+fn network_of(listed: &ListedName) -> &str {
+    listed.network.as_deref().unwrap_or(DEFAULT)
 }
 
 /// Strips the network from a `NAME.NETWORK` record. Other names are returned unchanged.
@@ -272,6 +323,12 @@ mod tests {
         let records = directory.records("db", "docker-sh").unwrap();
         assert_eq!(records.len(), 1);
         assert_eq!(records[0].address, address(5));
+    }
+
+    #[test]
+    fn name_of_several_networks_resolves_as_for_the_client() {
+        assert_eq!(directory().addresses_for("api", "db"), [address(5)]);
+        assert!(directory().addresses_for("web", "db").is_empty());
     }
 
     #[test]

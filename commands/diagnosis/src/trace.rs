@@ -72,8 +72,8 @@ pub enum Error {
         /// How to find the name or address on this host.
         remedy: String,
     },
-    #[error("{0} is not on a Heddle network: run `docker network connect heddle {0}`")]
-    ForeignContainer(String),
+    #[error("{name} is not on a Heddle network: {remedy}")]
+    ForeignContainer { name: String, remedy: String },
     #[error(transparent)]
     Ambiguous(#[from] crate::directory::Ambiguous),
     #[error(

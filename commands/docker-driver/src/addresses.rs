@@ -1,184 +1,116 @@
-//! Gives a restarted container its previous addresses.
+//! Tells `host-local` whose previous addresses a new endpoint should get.
 //!
-//! Docker doesn't say which container an address request is for. Its own IPAM gives each network
-//! the lowest free subnet and each container the lowest free address in it, and many projects rely
-//! on that. Our networks all share one range, so we emulate this with pools. A pool lists the
-//! addresses that a network's containers have had. Each network gets the lowest free pool, and each
-//! container the first free address in it.
+//! Since version 29, Docker names the container in its request. Older versions pass only a MAC,
+//! which identifies the container if the user has fixed it. Otherwise [`starting`](crate::starting)
+//! asks Docker's API. At boot, the API is silent, so the driver has to guess, and corrects the
+//! record once it learns the name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::HashSet;
 use std::net::IpAddr;
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
-use cni::files::{self, Durability};
-use node_api::config::Config;
-use node_api::state_files::DOCKER_ADDRESSES;
-use serde::{Deserialize, Serialize};
-use tracing::warn;
+use cni::networks::Networks;
+use ipam::{Memory, Record};
+use netlink::Mac;
 
-use super::error::Error;
+use super::endpoint::Endpoint;
+use super::pools::Slot;
 use super::protocol::PoolId;
-use super::stored;
 
-/// A request within this time after a release is probably part of a restart.
-const RESTART: Duration = Duration::from_secs(10);
-/// A restarting container skips addresses that have been free this long, such as a finished job's.
-const LONG_FREE: Duration = Duration::from_secs(60);
+const RUNTIME: &str = "docker";
 
-/// The addresses of one endpoint, one of each family.
-pub type Slot = Vec<IpAddr>;
+/// The records that an endpoint in one network could take over, because their addresses are free.
+#[derive(Debug, Default)]
+pub struct Vacancies {
+    /// With the names of their containers; most recently used first.
+    named: Vec<(String, Record)>,
+    /// The holder of the pool's first slot.
+    slot: Option<String>,
+}
 
-/// The pools of all networks, and the addresses that containers have had in them.
+/// Whose addresses an endpoint should get.
 #[derive(Debug)]
-pub struct Pools {
-    path: PathBuf,
-    stored: StoredPools,
-    has_write_failed: bool,
-    /// The slots that were released within [`LONG_FREE`].
-    released: BTreeMap<Slot, Instant>,
+pub enum Claim {
+    Certain(String),
+    /// The first of the [`Vacancies`] among these containers; `None` stands for all containers.
+    Among(Option<Vec<String>>),
 }
 
-#[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
-#[serde(default)]
-struct StoredPools {
-    /// The ids of the numbered pools that belong to a network.
-    taken: BTreeSet<String>,
-    /// Each pool's slots in order of preference, keyed by pool id. Slots outlive the network, so
-    /// that addresses survive `compose down` and `up`.
-    slots: BTreeMap<String, Vec<Slot>>,
-}
-
-impl Pools {
-    pub fn load(config: &Config) -> Self {
-        let path = DOCKER_ADDRESSES.path(&config.state_dir);
-        Self {
-            stored: stored::load(&path),
-            has_write_failed: false,
-            released: BTreeMap::new(),
-            path,
-        }
-    }
-
-    /// Takes the lowest free pool for a new network.
-    pub fn take(&mut self) -> PoolId {
-        // The pool id holds this number in place of an address; it doesn't denote an address range.
-        let mut number = 1;
-        while self
-            .stored
-            .taken
-            .contains(&PoolId::numbered(number).to_string())
-        {
-            number += 1;
-        }
-        let pool = PoolId::numbered(number);
-        self.stored.taken.insert(pool.to_string());
-        self.store();
-        pool
-    }
-
-    /// Frees the pool of a removed network. The next network that takes the pool inherits its
-    /// slots.
-    pub fn give_back(&mut self, pool: PoolId) {
-        let was_taken = self.stored.taken.remove(&pool.to_string());
-        if was_taken {
-            self.store();
-        }
-    }
-
-    /// Picks the pool's first free slot for the next endpoint. During a restart, only slots
-    /// released within [`LONG_FREE`] count. Returns `None` if the endpoint needs new addresses.
-    pub fn choose(
-        &self,
+impl Vacancies {
+    /// `networks` is `None` if the pool's network is unknown.
+    pub fn new(
+        memory: &Memory,
         pool: PoolId,
-        is_free: impl Fn(IpAddr) -> bool,
-        now: Instant,
-    ) -> Option<Slot> {
-        let slots = self.stored.slots.get(&pool.to_string())?;
-        let mut free = slots
-            .iter()
-            .filter(|slot| slot.iter().all(|address| is_free(*address)));
-        let is_released_within = |slot: &Slot, time| {
-            let released = self.released.get(slot);
-            released.is_some_and(|released| now.duration_since(*released) < time)
+        networks: Option<&Networks>,
+        leased: &HashSet<IpAddr>,
+    ) -> Self {
+        let is_free = |record: &&Record| !record.addresses.iter().any(|it| leased.contains(it));
+        let free = memory.records().iter().filter(is_free);
+        let prefix = networks.map(|networks| holder(networks, ""));
+        let named = free.clone().rev().filter_map(|record| {
+            let name = record.holder.strip_prefix(prefix.as_ref()?)?;
+            Some((name.to_owned(), record.clone()))
+        });
+        let slots = slot_holder(&pool.to_string(), "");
+        let mut holders = free.map(|record| &record.holder);
+        Self {
+            named: named.collect(),
+            slot: holders.find(|it| it.starts_with(&slots)).cloned(),
+        }
+    }
+
+    /// The holder whose container had this MAC.
+    pub fn with_mac(&self, mac: Mac) -> Option<String> {
+        let mac = mac.to_string();
+        let found = self.named.iter().find(|(_, record)| record.mac == mac);
+        found.map(|(_, record)| record.holder.clone())
+    }
+
+    /// The containers that a request with an unknown MAC may be for, most recently used first.
+    pub fn candidates(&self) -> impl Iterator<Item = (&str, &Record)> {
+        let named = self.named.iter().filter(|(_, it)| !it.is_mac_fixed);
+        named.map(|(name, record)| (name.as_str(), record))
+    }
+
+    /// The holder for `claim`; `None` for a container that needs new addresses.
+    pub fn grant(&self, claim: &Claim) -> Option<String> {
+        let names = match claim {
+            Claim::Certain(holder) => return Some(holder.clone()),
+            Claim::Among(names) => names.as_ref(),
         };
-        let is_restart = free.clone().any(|slot| is_released_within(slot, RESTART));
-        let chosen = if is_restart {
-            free.find(|slot| is_released_within(slot, LONG_FREE))
-        } else {
-            free.next()
-        };
-        chosen.cloned()
-    }
-
-    /// Adds `new` to this pool and removes overlapping slots from all pools. It takes the place of
-    /// this pool's first overlapping slot, or goes last if there is none.
-    pub fn assign(&mut self, pool: PoolId, new: Slot) {
-        let overlaps = |slot: &Slot| slot.iter().any(|address| new.contains(address));
-        let own = self.stored.slots.entry(pool.to_string()).or_default();
-        if own.contains(&new) {
-            return;
-        }
-        let position = own.iter().position(overlaps).unwrap_or(own.len());
-        for slots in self.stored.slots.values_mut() {
-            slots.retain(|slot| !overlaps(slot));
-        }
-        let own = self.stored.slots.entry(pool.to_string()).or_default();
-        own.insert(position, new);
-        self.store();
-    }
-
-    /// Removes a slot whose addresses another runtime has leased.
-    pub fn forget(&mut self, taken: &Slot) {
-        for slots in self.stored.slots.values_mut() {
-            slots.retain(|slot| slot != taken);
-        }
-        self.store();
-    }
-
-    /// Records when a slot was freed, so that `choose` can recognize a restart. Addresses chosen
-    /// with `--ip` aren't slots, and the caller must not pass them.
-    pub fn release(&mut self, slot: Slot, now: Instant) {
-        self.released
-            .retain(|_, released| now.duration_since(*released) < LONG_FREE);
-        self.released.insert(slot, now);
-    }
-
-    /// Adds the released slot containing `address` to `pool`, unless a pool already has the
-    /// address. This covers addresses that were leased before the pool file was lost. They predate
-    /// the other slots, so they go first.
-    pub fn adopt(&mut self, pool: PoolId, address: IpAddr) {
-        let mut known = self.stored.slots.values().flatten();
-        if known.any(|slot| slot.contains(&address)) {
-            return;
-        }
-        let released = self.released.keys().find(|slot| slot.contains(&address));
-        if let Some(slot) = released.cloned() {
-            let own = self.stored.slots.entry(pool.to_string()).or_default();
-            own.insert(0, slot);
-            self.store();
-        }
-    }
-
-    pub fn repeat_failed_write(&mut self) {
-        if self.has_write_failed {
-            self.store();
-        }
-    }
-
-    /// Skips fsync: if the file is lost, containers merely get different addresses.
-    fn store(&mut self) {
-        let written = stored::store(&self.path, &self.stored, Durability::None);
-        if let Err(error) = &written
-            && !self.has_write_failed
-        {
-            warn!(%error, path = %self.path.display(), "cannot save the containers' addresses, so they may change after the driver restarts");
-        }
-        self.has_write_failed = written.is_err();
+        let is_meant = |name: &str| names.is_none_or(|names| names.iter().any(|it| it == name));
+        let found = self.candidates().find(|(name, _)| is_meant(name));
+        let holder = found.map(|(_, record)| &record.holder);
+        holder.or(self.slot.as_ref()).cloned()
     }
 }
 
-pub fn remove(config: &Config) -> Result<(), Error> {
-    let path = DOCKER_ADDRESSES.path(&config.state_dir);
-    files::remove(&path).map_err(Error::io(format!("remove {}", path.display())))
+pub fn holder(networks: &Networks, name: &str) -> String {
+    ipam::holder(RUNTIME, networks, name)
+}
+
+/// The record of an endpoint; `None` until the name of its container is known.
+pub fn record(endpoint: &Endpoint) -> Option<Record> {
+    let description = endpoint.details.description.as_ref();
+    let requested = endpoint.requested();
+    let dynamic = endpoint.leased().filter(|it| !requested.contains(it));
+    Some(Record {
+        holder: holder(&endpoint.details.networks, endpoint.name()?),
+        addresses: dynamic.collect(),
+        mac: endpoint.mac().to_owned(),
+        is_mac_fixed: endpoint.details.is_mac_fixed
+            || description.is_some_and(|it| it.has_chosen_mac && !endpoint.details.is_additional),
+    })
+}
+
+/// The record for a pool's slot. It lasts until a container takes it over.
+pub fn slot_record(pool: &str, slot: Slot) -> Option<Record> {
+    Some(Record {
+        holder: slot_holder(pool, &slot.first()?.to_string()),
+        addresses: slot,
+        ..Record::default()
+    })
+}
+
+fn slot_holder(pool: &str, address: &str) -> String {
+    format!("{RUNTIME}-pool/{pool}/{address}")
 }

@@ -45,8 +45,8 @@ impl Catalog {
     /// Returns the cluster network for Docker's network `id`. The first call for an id queries
     /// Docker's API and stores the answer.
     pub async fn get(&self, id: &str) -> Result<Networks, Error> {
-        if let Some(networks) = self.known.lock().await.networks.get(id) {
-            return Ok(networks.clone());
+        if let Some(networks) = self.known(id).await {
+            return Ok(networks);
         }
         let networks = network::inspect(&self.api, id)
             .await?
@@ -56,6 +56,11 @@ impl Catalog {
         known.networks.insert(id.to_owned(), networks.clone());
         self.store(&mut known).await;
         Ok(networks)
+    }
+
+    /// Like [`Catalog::get`], but never asks Docker.
+    pub async fn known(&self, id: &str) -> Option<Networks> {
+        self.known.lock().await.networks.get(id).cloned()
     }
 
     pub async fn remove(&self, id: &str) {

@@ -6,6 +6,7 @@
 //!   its interfaces, the driver completes their routes and unplugs the `docker_gwbridge` interface.
 //! - `describing`: when Docker's API describes the container, the driver sets its names, and passes
 //!   its ports to `portmap`.
+//! - `remembering`: the addresses are recorded under the container's name, for its next start.
 //! - `deleting`: DeleteEndpoint runs DEL, and so does ReleaseAddress without CreateEndpoint.
 //!
 //! Docker retries a call if the response is lost. The endpoints are read from disk only once, so
@@ -15,6 +16,7 @@ mod deleting;
 mod describing;
 mod joining;
 mod leasing;
+mod remembering;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -26,12 +28,13 @@ use node_api::config::Config;
 use parking_lot::Mutex;
 use tracing::warn;
 
-use super::addresses::Pools;
+pub use self::leasing::LeaseRequest;
 use super::container::Container;
 use super::endpoint::Endpoint;
 use super::error::Error;
 use super::host::Host;
 use super::locks::{ContainerLock, ContainerLocks};
+use super::pools::Pools;
 use super::settings::DockerSettings;
 
 #[derive(Debug)]
@@ -62,6 +65,7 @@ impl Driver {
             recent: Mutex::default(),
             containers: ContainerLocks::default(),
         };
+        driver.remember_inherited();
         driver.delete_without_link()?;
         Ok(driver)
     }

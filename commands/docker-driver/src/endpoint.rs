@@ -9,7 +9,7 @@ use base::IpFamily;
 use cni::networks::Networks;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use cni::{AddResult, Attachment, IpConfig};
-use ipam::{Lease, Owner};
+use ipam::{HOLDER_ARG, Lease, Owner};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::Mac;
@@ -25,6 +25,7 @@ use super::protocol::PoolId;
 const NAME_ARG: &str = "K8S_POD_NAME";
 /// The argument that requests addresses.
 const ADDRESS_ARG: &str = "IP";
+const MAC_ARG: &str = "MAC";
 /// Prefix of every endpoint's CNI container id.
 pub const ID_PREFIX: &str = "docker-";
 
@@ -55,6 +56,12 @@ pub struct Details {
     pub dns: Option<Vec<IpAddr>>,
     /// Whether the addresses come from a user-defined network's pool.
     pub is_of_user: bool,
+    /// The id of that pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+    /// Whether the user has chosen the MAC. Set by CreateEndpoint.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_mac_fixed: bool,
     /// Docker's id for the user-defined network. Set by CreateEndpoint.
     pub network_id: Option<String>,
     /// The single cluster network that the Docker network maps to.
@@ -80,6 +87,9 @@ pub struct Description {
     pub names: Vec<String>,
     /// All of the container's networks, including other drivers'.
     pub docker_networks: Vec<String>,
+    /// Whether the user has chosen a MAC. 0.6.0 has not recorded that at CreateEndpoint.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub has_chosen_mac: bool,
     /// The Compose service, if the container has a writable volume.
     pub service_with_volume: Option<String>,
 }
@@ -105,7 +115,7 @@ impl Endpoint {
         // does not know.
         let args = vec![
             ("IgnoreUnknown".to_owned(), "1".to_owned()),
-            ("MAC".to_owned(), mac.to_string()),
+            (MAC_ARG.to_owned(), mac.to_string()),
         ];
         Self {
             conf: RuntimeConf {
@@ -116,6 +126,7 @@ impl Endpoint {
             result: AddResult::default(),
             details: Details {
                 is_of_user: pool.is_of_user,
+                pool: pool.is_of_user.then(|| pool.to_string()),
                 ..Details::default()
             },
         }
@@ -172,16 +183,33 @@ impl Endpoint {
     /// Asks ADD to lease these addresses; it still picks freely for other families. An empty list
     /// clears the request.
     pub fn request(&mut self, addresses: &[IpAddr]) {
-        self.conf.args.retain(|(key, _)| key != ADDRESS_ARG);
-        if !addresses.is_empty() {
-            let list = addresses.iter().join(",");
-            self.conf.args.push((ADDRESS_ARG.to_owned(), list));
-        }
+        let list = (!addresses.is_empty()).then(|| addresses.iter().join(","));
+        self.set_arg(ADDRESS_ARG, list);
     }
 
-    /// Whether `--ip` or `--ip6` has chosen an address.
-    pub fn has_requested_addresses(&self) -> bool {
-        self.conf.args.iter().any(|(key, _)| key == ADDRESS_ARG)
+    /// The addresses of `--ip` and `--ip6`.
+    pub fn requested(&self) -> Vec<IpAddr> {
+        let list = self.arg(ADDRESS_ARG).unwrap_or_default();
+        list.split(',').flat_map(str::parse).collect()
+    }
+
+    /// Asks ADD for the addresses that this holder had last.
+    pub fn set_holder(&mut self, holder: Option<String>) {
+        self.set_arg(HOLDER_ARG, Some(holder.unwrap_or_default()));
+    }
+
+    pub fn mac(&self) -> &str {
+        self.arg(MAC_ARG).unwrap_or_default()
+    }
+
+    fn arg(&self, key: &str) -> Option<&str> {
+        let found = self.conf.args.iter().find(|(known, _)| known == key);
+        found.map(|(_, value)| value.as_str())
+    }
+
+    fn set_arg(&mut self, key: &str, value: Option<String>) {
+        self.conf.args.retain(|(known, _)| known != key);
+        self.conf.args.extend(value.map(|it| (key.to_owned(), it)));
     }
 
     pub fn has_address(&self, address: IpAddr) -> bool {
@@ -287,15 +315,13 @@ impl Endpoint {
 
     /// The name of the container, once it is known.
     pub fn name(&self) -> Option<&str> {
-        let name = self.conf.args.iter().find(|(key, _)| key == NAME_ARG);
-        name.map(|(_, name)| name.as_str())
+        self.arg(NAME_ARG)
     }
 
     /// Sets the description, and its first name as the container's name in `heddle pods`.
     pub fn set_description(&mut self, description: Description) {
         let name = description.names.first().cloned().unwrap_or_default();
-        self.conf.args.retain(|(key, _)| key != NAME_ARG);
-        self.conf.args.push((NAME_ARG.to_owned(), name));
+        self.set_arg(NAME_ARG, Some(name));
         self.details.description = Some(description);
     }
 }

@@ -61,6 +61,8 @@ pub enum Error {
         "{0}; `--opt name=NAME`, or `driver_opts: {{name: NAME}}` in Compose, sets a network's name in the cluster"
     )]
     NetworkName(#[from] InvalidNetworks),
+    #[error(transparent)]
+    Ports(#[from] base::InvalidPorts),
     /// An endpoint in a user-defined network has no IPv4 address.
     #[error(
         "with Docker, names in other networks than \"heddle\" need IPv4: remove `--ipv4=false`, or add an IPv4 range to \"cluster_cidrs\""

@@ -10,18 +10,25 @@ use super::api::Api;
 /// The answer only improves an error message, so don't wait long for a busy dockerd.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether Docker has a running container with this name; false if we can't tell. Call this after
-/// failing to find the name among Heddle's containers.
-pub async fn is_foreign_container(name: &str) -> bool {
+/// The networks of Docker's running container with this name; `None` if there is none, or if we
+/// can't tell. Call this after failing to find the name among Heddle's containers.
+pub async fn networks_of_container(name: &str) -> Option<Vec<String>> {
     let api = Api::local();
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     if !name.bytes().all(is_allowed) || !api.is_running() {
-        return false;
+        return None;
     }
     let path = format!("/containers/{name}/json");
     let Ok(Ok(Some(container))) = timeout(TIMEOUT, api.get::<Value>(&path)).await else {
-        return false;
+        return None;
     };
     // Docker also finds a container by a prefix of its id, such as "db".
-    container["Name"] == format!("/{name}") && container["State"]["Running"] == true
+    let is_meant = container["Name"] == format!("/{name}") && container["State"]["Running"] == true;
+    let networks = container["NetworkSettings"]["Networks"].as_object();
+    is_meant.then(|| {
+        networks
+            .into_iter()
+            .flat_map(|it| it.keys().cloned())
+            .collect()
+    })
 }

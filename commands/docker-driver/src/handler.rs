@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use base::IpFamily;
 use cni::Code;
+use cni::networks::Networks;
 use ipnetwork::IpNetwork;
+use netlink::Mac;
 use node_api::config::Config;
 use node_api::gateway;
 use serde_json::{Value, json};
@@ -14,15 +16,16 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::info;
 
+use super::addresses::{self, Claim};
 use super::api::Api;
 use super::catalog::Catalog;
-use super::driver::Driver;
+use super::driver::{Driver, LeaseRequest};
 use super::endpoint::Endpoint;
 use super::error::Error;
 use super::host::Host;
 use super::protocol::{AddressRequest, Call, MANAGED, NAME, NewEndpoint, PoolId, PoolRequest};
 use super::upkeep::Upkeep;
-use super::{network, options};
+use super::{network, options, starting};
 
 /// Docker tries only once to start a container at boot, so for this long after the driver starts,
 /// calls wait for the node to become ready.
@@ -87,6 +90,11 @@ impl Handler {
             }
             Call::CreateNetwork(new) => {
                 options::validate(&new, || Ok(driver.host.node()?.mtu))?;
+                let assign = move |driver: &Arc<Driver>| {
+                    driver.pools.lock().assign_newest(&new.id);
+                    Ok(())
+                };
+                driver.call(assign).await?;
                 json!({})
             }
             Call::DeleteNetwork(old) => {
@@ -98,10 +106,10 @@ impl Handler {
                 let address = self.request_address(request).await?;
                 json!({"Address": address.to_string()})
             }
-            Call::ReleaseAddress(AddressRequest { pool, address, .. }) => {
+            Call::ReleaseAddress(AddressRequest { address, .. }) => {
                 if let Some(address) = address {
                     driver
-                        .call(move |driver| driver.release_address(pool, address))
+                        .call(move |driver| driver.release_address(address))
                         .await?;
                 }
                 json!({})
@@ -162,10 +170,11 @@ impl Handler {
             .options
             .mac
             .ok_or_else(|| Error::AddressOption("`--gateway` or `--aux-address`".into()))?;
-        let add =
-            move |driver: &Arc<Driver>| driver.request_address(mac, request.pool, request.address);
+        let request = Arc::new(self.identify(mac, request).await?);
         let mut is_logged = false;
         loop {
+            let request = Arc::clone(&request);
+            let add = move |driver: &Arc<Driver>| driver.request_address(&request);
             let result = self.driver.call(add).await;
             let is_transient = match &result {
                 Err(Error::Cni(error)) => error.code == Code::TryAgainLater,
@@ -182,10 +191,63 @@ impl Handler {
             sleep(RETRY_DELAY).await;
         }
     }
+
+    /// Finds out which network and container a request is for, as far as that is possible.
+    async fn identify(&self, mac: Mac, request: AddressRequest) -> Result<LeaseRequest, Error> {
+        let pool = request.pool;
+        let mut identified = LeaseRequest {
+            mac,
+            pool,
+            wanted: request.address,
+            networks: None,
+            claim: Claim::Among(Some(Vec::new())),
+        };
+        // The first request has leased both addresses.
+        if self.driver.find(|it| it.has_mac(mac)).is_some() {
+            return Ok(identified);
+        }
+        let api = self.upkeep.responding_api().await;
+        let Some(networks) = self.networks_of(pool, api.is_some()).await? else {
+            return Ok(identified);
+        };
+        identified.networks = Some(networks.clone());
+        if let Some(name) = &request.options.name {
+            identified.claim = Claim::Certain(addresses::holder(&networks, name));
+            return Ok(identified);
+        }
+        let read = move |driver: &Arc<Driver>| Ok(driver.vacancies(pool, Some(&networks)));
+        let vacancies = self.driver.call(read).await?;
+        let candidates: Vec<_> = vacancies.candidates().map(|it| it.0.to_owned()).collect();
+        if let Some(holder) = vacancies.with_mac(mac) {
+            identified.claim = Claim::Certain(holder);
+        } else if let Some(api) = api {
+            if !candidates.is_empty() {
+                identified.claim = Claim::Among(Some(starting::among(api, candidates).await));
+            }
+        // A container with `--ip` must not use up the guess that another one needs.
+        } else if request.address.is_none() {
+            identified.claim = Claim::Among(None);
+        }
+        Ok(identified)
+    }
+
+    /// The cluster network of a pool; `None` if it is unknown.
+    async fn networks_of(&self, pool: PoolId, can_ask: bool) -> Result<Option<Networks>, Error> {
+        if !pool.is_of_user {
+            return Ok(Some(Networks::default()));
+        }
+        let read = move |driver: &Arc<Driver>| Ok(driver.pools.lock().network(pool));
+        Ok(match self.driver.call(read).await? {
+            // CreateEndpoint reports a failure.
+            Some(id) if can_ask => self.catalog.get(&id).await.ok(),
+            Some(id) => self.catalog.known(&id).await,
+            None => None,
+        })
+    }
 }
 
 /// Handles RequestPool. A user-defined network's IPv4 request takes a numbered pool from
-/// [`addresses`](crate::addresses).
+/// [`pools`](crate::pools).
 fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> {
     let is_of_user = !request.options.contains_key(MANAGED);
     let cidr = if is_of_user {

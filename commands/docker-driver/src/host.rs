@@ -3,13 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::net::IpAddr;
 use std::time::Duration;
 
-use base::address_number;
 use cni::runtime::Conflist;
+use ipam::{Memory, Record};
 use ipnetwork::IpNetwork;
-use node_api::gateway;
 use node_host::own_conflist::OwnConflist;
 use node_host::port_mapping::PortMapping;
 
@@ -33,6 +31,12 @@ pub trait Host: Debug + Send + Sync {
     /// Runs ADD and stores the result in the endpoint. The interface is left in the host's
     /// namespace for Docker to pick up.
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error>;
+
+    /// The addresses that containers had before; empty if they cannot be read.
+    fn memory(&self) -> Memory;
+
+    /// Adds the records to [`Host::memory`], in this order.
+    fn remember(&self, records: Vec<Record>) -> Result<(), Error>;
 
     /// Writes the endpoint's file.
     fn save(&self, endpoint: &Endpoint) -> Result<(), Error>;
@@ -142,8 +146,6 @@ pub enum Gateway {
 #[derive(Clone, Debug)]
 pub struct NodeNetwork {
     pub cidrs: Vec<IpNetwork>,
-    /// How many addresses after each gateway are reserved for `--ip`.
-    pub reserved: u64,
     pub mtu: u64,
 }
 
@@ -153,17 +155,7 @@ impl NodeNetwork {
         let conflist = OwnConflist::of(&serde_json::from_slice(&list.bytes)?);
         Ok(Self {
             cidrs: conflist.pod_cidrs(),
-            reserved: conflist.bridge.ipam.reserved_addresses,
             mtu: conflist.bridge.mtu,
-        })
-    }
-
-    /// Whether a container without `--ip` may get the address: it is in a pod CIDR, after the
-    /// gateway and the reserved addresses.
-    pub fn is_dynamic(&self, address: IpAddr) -> bool {
-        self.cidrs.iter().any(|cidr| {
-            let offset = address_number(address).saturating_sub(address_number(gateway(*cidr)));
-            cidr.contains(address) && offset > self.reserved.into()
         })
     }
 }

@@ -57,6 +57,8 @@ struct Health {
 #[serde(rename_all = "PascalCase", default)]
 struct ContainerConfig {
     hostname: String,
+    /// Empty unless the user has chosen the MAC.
+    mac_address: String,
     #[serde(deserialize_with = "nullable")]
     labels: BTreeMap<String, String>,
 }
@@ -150,6 +152,7 @@ impl Inspection {
         Some(Description {
             container: self.id.clone(),
             names,
+            has_chosen_mac: !self.config.mac_address.is_empty(),
             docker_networks: networks.keys().cloned().collect(),
             service_with_volume: service.filter(|_| has_volume).cloned(),
         })

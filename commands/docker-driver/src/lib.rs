@@ -12,14 +12,15 @@
 //!   `heddle`; all others are *user-defined*.
 //! - The containers of an *internal* network may reach only each other. A container is internal if
 //!   all its networks are.
-//! - A network's *pool* lists the addresses that its containers have had. Each entry is a *slot*.
+//! - A *pool* is how Docker refers to a network when it requests an address.
 //! - Docker publishes ports through an extra interface, on its `docker_gwbridge` network.
 //!
 //! # Layout
 //! - `server`, `protocol`, `handler`, `options`: the plugin socket, Docker's calls, and our
 //!   responses
 //! - `driver`, `endpoint`, `container`, `locks`: what each call does, and the state that it keeps
-//! - `addresses`, `catalog`, `stored`: each network's addresses and cluster name, and their files
+//! - `pools`, `catalog`, `stored`: each network's pool and cluster name, and their files
+//! - `addresses`, `starting`: whose previous addresses a new endpoint gets
 //! - `api`, `events`, `network`, `inspection`, `settings`, `foreign`: what the driver learns from
 //!   Docker
 //! - `upkeep`, `published`: what happens between calls: names, ports, and removal of stale
@@ -55,6 +56,7 @@ mod locks;
 mod network;
 mod options;
 mod peer_routes;
+mod pools;
 mod ports;
 mod protocol;
 mod published;
@@ -62,6 +64,7 @@ mod queries;
 mod sandbox;
 mod server;
 mod settings;
+mod starting;
 mod stored;
 mod system;
 #[cfg(test)]
@@ -84,7 +87,7 @@ use self::api::Api;
 use self::endpoint::Endpoint;
 pub use self::endpoint::ID_PREFIX;
 pub use self::error::Error;
-pub use self::foreign::is_foreign_container;
+pub use self::foreign::networks_of_container;
 use self::handler::Handler;
 pub use self::queries::RESOLVER;
 use self::settings::DockerSettings;
@@ -93,7 +96,8 @@ use self::system::System;
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Serves Docker until SIGTERM or SIGINT. Containers keep their connectivity afterwards.
+/// Serves Docker until SIGTERM or SIGINT, and then finishes the calls in progress. Containers keep
+/// their connectivity afterwards.
 ///
 /// # Errors
 /// If the socket is in use, or the process lacks a privilege.
@@ -103,12 +107,16 @@ pub async fn run(config: &Config) -> Result<(), Error> {
     let mut interrupt = handle(SignalKind::interrupt())?;
     let (listener, handler) = start(config)?;
     tracing::info!("the driver is serving Docker at {}", server::SOCKET);
+    let stop = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
     tokio::select! {
-        never = server::serve(listener, handler.clone()) => match never {},
+        () = server::serve(listener, handler.clone(), stop) => Ok(()),
         never = handler.upkeep.run() => match never {},
         never = handler.repeat_failed_writes() => match never {},
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
     }
 }
 
@@ -124,18 +132,14 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
     if api.is_running() {
         // Docker calls the driver while it removes the network.
         let (listener, handler) = start(config)?;
-        let removed = tokio::select! {
-            never = server::serve(listener, handler) => match never {},
-            removed = network::remove(&api) => removed,
-        };
-        has_removed = removed?;
+        has_removed = server::serve(listener, handler, network::remove(&api)).await?;
         gwbridge::network::remove(&api).await?;
     }
     server::remove_socket()?;
     // With an empty list of endpoints, this removes the files.
     daemon_files::write(&config.run_dir, &[])?;
     gwbridge::remove()?;
-    addresses::remove(config)?;
+    pools::remove(config)?;
     Ok(has_removed)
 }
 
@@ -171,6 +175,8 @@ pub struct Engine {
     pub has_driver: bool,
     /// Problems caused by the existing `docker_gwbridge` network.
     pub gwbridge_harms: Vec<String>,
+    /// The names of the networks with other drivers.
+    pub foreign_networks: Vec<String>,
 }
 
 /// Asks dockerd for its version and the driver's network. Returns `None` if it isn't running.
@@ -183,6 +189,7 @@ pub async fn engine() -> Result<Option<Engine>, Error> {
     let harms = gwbridge.map(|it| gwbridge::network::harms(&it, &DockerSettings::read(&api)));
     Ok(Some(Engine {
         gwbridge_harms: harms.unwrap_or_default(),
+        foreign_networks: network::foreign_names(&api).await?,
         version: api.version().await?,
         has_network: network::inspect_default(&api).await?.is_some(),
         has_driver: server::is_served(),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base::{IpFamily, all_addresses, lenient, nullable};
 use cni::identity;
-use cni::networks::{Access, InvalidNetworks, Networks};
+use cni::networks::{Access, InvalidNetworks, Networks, PORTS_OPTION};
 use ipnetwork::IpNetwork;
 use node_host::resolver_files::configured_servers;
 use serde::Deserialize;
@@ -64,13 +64,14 @@ impl Network {
     /// else after the Docker network, sanitized if necessary.
     pub fn in_cluster(&self) -> Result<Networks, Error> {
         let access = Access::of_flag(self.internal);
-        if let Some(name) = self.options.get(NAME_OPTION) {
-            return Ok(Networks::single(name, access)?);
-        }
-        match Networks::single(&self.name, access) {
-            Err(InvalidNetworks::Name(_)) => Ok(Networks::single(&as_label(&self.name), access)?),
-            networks => Ok(networks?),
-        }
+        let networks = match self.options.get(NAME_OPTION) {
+            Some(name) => Networks::single(name, access),
+            None => match Networks::single(&self.name, access) {
+                Err(InvalidNetworks::Name(_)) => Networks::single(&as_label(&self.name), access),
+                networks => networks,
+            },
+        };
+        Ok(networks?.with_ports_option(self.options.get(PORTS_OPTION))?)
     }
 
     /// The link name of a bridge network. Unless an option sets it, Docker derives it from the id.
@@ -174,6 +175,17 @@ pub async fn create(api: &Api, cidrs: &[IpNetwork]) -> Result<(), Error> {
         "IPAM": {"Driver": NAME, "Config": Value::from_iter(pools), "Options": {MANAGED: "true"}},
     });
     api.post("/networks/create", &network).await
+}
+
+/// The names of the user-defined networks with other drivers.
+pub async fn foreign_names(api: &Api) -> Result<Vec<String>, Error> {
+    let all: Vec<Network> = api.get("/networks").await?.unwrap_or_default();
+    let is_built_in = |name: &String| ["bridge", "host", "none"].contains(&name.as_str());
+    let foreign = all.into_iter().filter(|network| network.driver != NAME);
+    Ok(foreign
+        .map(|it| it.name)
+        .filter(|it| !is_built_in(it))
+        .collect())
 }
 
 /// Removes all networks of the driver. Returns whether there was one.

@@ -1,7 +1,8 @@
 //! Validates a new network's options. The bridge driver's options are accepted if they match how
 //! Heddle behaves anyway.
 
-use cni::networks::{Access, Networks};
+use base::PortList;
+use cni::networks::{Access, Networks, PORTS_OPTION};
 
 use super::error::Error;
 use super::protocol::{NAME, NAME_OPTION, NewNetwork};
@@ -42,7 +43,10 @@ pub fn validate(network: &NewNetwork, mtu: impl Fn() -> Result<u64, Error>) -> R
     }
     for (key, value) in &network.options.generic {
         if key == NAME_OPTION {
-            Networks::single(value, Access::of_flag(network.options.is_internal))?;
+            Networks::single(value, Access::of_flag(network.options.is_internal))?
+                .with_ports_option(network.options.generic.get(PORTS_OPTION))?;
+        } else if key == PORTS_OPTION {
+            PortList::parse(value.split(','))?;
         } else {
             validate_bridge_option(key, value, &mtu)?;
         }

@@ -73,6 +73,8 @@ pub struct PoolRelease {
 
 #[derive(Debug, Deserialize)]
 pub struct NewNetwork {
+    #[serde(rename = "NetworkID", default)]
+    pub id: String,
     #[serde(rename = "IPv4Data", default, deserialize_with = "nullable")]
     pub ipv4_pools: Vec<Pool>,
     #[serde(rename = "IPv6Data", default, deserialize_with = "nullable")]
@@ -159,6 +161,10 @@ pub struct AddressOptions {
     #[serde(rename = "com.docker.network.endpoint.macaddress")]
     #[serde(default, deserialize_with = "optional")]
     pub mac: Option<Mac>,
+    /// The container's name. Docker sends it since version 29.
+    #[serde(rename = "com.docker.network.endpoint.name")]
+    #[serde(default, deserialize_with = "optional")]
+    pub name: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -191,6 +197,12 @@ pub struct EndpointOptions {
 }
 
 impl EndpointOptions {
+    /// Whether the user has chosen the MAC.
+    pub fn has_mac(&self) -> bool {
+        self.others
+            .contains_key("com.docker.network.endpoint.macaddress")
+    }
+
     /// Refuses an interface name and the options of `--driver-opt`. Docker applies its other
     /// options itself, such as the sysctls of the interface.
     pub fn validate(&self) -> Result<(), Error> {

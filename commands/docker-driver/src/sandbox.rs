@@ -99,7 +99,8 @@ impl<'a> Sandbox<'a> {
             return;
         }
         let own: Vec<_> = endpoint.leased().collect();
-        if let Err(error) = self.inside.prefer_ipv4(&self.netns, &link.name, &own) {
+        let preferred = self.inside.prefer_ipv4(&self.netns, &link.name, &own);
+        if let Err(error) = preferred.and_then(|()| self.inside.pin_ipv6_source(link.index, &own)) {
             warn!(%error, "cannot apply \"prefer_ipv4\" to a container");
         }
     }

@@ -1,22 +1,24 @@
 //! The plugin socket, on which Docker finds the driver by its name.
 
-use std::convert::Infallible;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
 use cni::files;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
+use hyper::header::CONNECTION;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::json;
-use tokio::net::UnixListener;
-use tokio::time::sleep;
-use tracing::{debug, error};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::{debug, error, warn};
 
 use super::error::Error;
 use super::handler::Handler;
@@ -26,6 +28,33 @@ const DIRECTORY: &str = "/run/docker/plugins";
 pub const SOCKET: &str = "/run/docker/plugins/heddle.sock";
 const MAX_HEADER: usize = 64 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The driver exits once it has had no call for this long. Docker may have sent one that we have
+/// yet to read.
+const QUIET: Duration = Duration::from_millis(50);
+/// Longer than a call waits for the node, and shorter than systemd waits for the driver.
+const STOP_TIMEOUT: Duration = Duration::from_secs(70);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Activity {
+    calls: usize,
+    is_stopping: bool,
+}
+
+/// Counts a call until it is dropped.
+struct ActiveCall(watch::Sender<Activity>);
+
+impl ActiveCall {
+    fn begin(activity: &watch::Sender<Activity>) -> Self {
+        activity.send_modify(|it| it.calls += 1);
+        Self(activity.clone())
+    }
+}
+
+impl Drop for ActiveCall {
+    fn drop(&mut self) {
+        self.0.send_modify(|it| it.calls -= 1);
+    }
+}
 
 /// Binds the socket, which only root can use. Fails if another driver serves it.
 pub fn listen() -> Result<UnixListener, Error> {
@@ -57,41 +86,74 @@ pub fn remove_socket() -> Result<(), Error> {
         .map_err(Error::io(format!("remove {SOCKET} (this needs root)")))
 }
 
-/// Serves connections from root, and closes all others.
+/// Serves Docker until `stop` completes, and then finishes the calls in progress. Docker repeats a
+/// call that cannot connect, but if a call breaks off, it repeats it without its body.
 ///
 /// We can't use `async_util::http_connections`: it closes idle connections, which Docker keeps for
 /// later calls.
-pub async fn serve(listener: UnixListener, handler: Handler) -> Infallible {
-    loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+pub async fn serve<T>(
+    listener: UnixListener,
+    handler: Handler,
+    stop: impl Future<Output = T>,
+) -> T {
+    let (activity, mut changes) = watch::channel(Activity::default());
+    let mut stop = pin!(stop);
+    let stopped = loop {
+        let accepted = tokio::select! {
+            // Connections that are already waiting come first.
+            biased;
+            accepted = listener.accept() => accepted,
+            stopped = &mut stop => break stopped,
+        };
+        match accepted {
+            Ok((stream, _)) => serve_connection(stream, handler.clone(), activity.clone()),
             Err(error) => {
                 // Usually the process is out of file descriptors.
                 debug!(%error, "cannot accept a connection of Docker");
-                sleep(RETRY_DELAY).await;
-                continue;
+                if let Ok(stopped) = timeout(RETRY_DELAY, &mut stop).await {
+                    break stopped;
+                }
             }
-        };
-        // A peer whose credentials cannot be read does not count as root.
-        let is_root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
-        if !is_root {
-            continue;
         }
-        let handler = handler.clone();
-        let service = service_fn(move |request| respond(handler.clone(), request));
-        let connection = hyper::server::conn::http1::Builder::new()
-            .max_buf_size(MAX_HEADER)
-            .serve_connection(TokioIo::new(stream), service);
-        tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                debug!(%error, "a connection of Docker has broken");
+    };
+    drop(listener);
+    activity.send_modify(|it| it.is_stopping = true);
+    let quiet = async {
+        // `activity` outlives this loop, so waiting cannot fail.
+        while changes.wait_for(|it| it.calls == 0).await.is_ok() {
+            if timeout(QUIET, changes.changed()).await.is_err() {
+                break;
             }
-        });
+        }
+    };
+    if timeout(STOP_TIMEOUT, quiet).await.is_err() {
+        warn!("the driver exits before it has answered all of Docker's calls");
     }
+    stopped
+}
+
+/// Serves a connection from root, and closes any other.
+fn serve_connection(stream: UnixStream, handler: Handler, activity: watch::Sender<Activity>) {
+    // A peer whose credentials cannot be read does not count as root.
+    let is_root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
+    if !is_root {
+        return;
+    }
+    let service =
+        service_fn(move |request| respond(handler.clone(), ActiveCall::begin(&activity), request));
+    let connection = hyper::server::conn::http1::Builder::new()
+        .max_buf_size(MAX_HEADER)
+        .serve_connection(TokioIo::new(stream), service);
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            debug!(%error, "a connection of Docker has broken");
+        }
+    });
 }
 
 async fn respond(
     handler: Handler,
+    call: ActiveCall,
     request: Request<Incoming>,
 ) -> hyper::http::Result<Response<Full<Bytes>>> {
     let path = request.uri().path().to_owned();
@@ -115,7 +177,12 @@ async fn respond(
             (StatusCode::INTERNAL_SERVER_ERROR, body)
         }
     };
-    Response::builder()
+    let mut response = Response::builder();
+    if call.0.borrow().is_stopping {
+        // Docker's next call then waits for the next driver.
+        response = response.header(CONNECTION, "close");
+    }
+    response
         .status(status)
         .header("content-type", "application/vnd.docker.plugins.v1.2+json")
         .body(body.to_string().into())

@@ -10,7 +10,7 @@ use cni::admission::{self, Admission};
 use cni::daemon::{self, NoResponse};
 use cni::identity;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
-use ipam::NameStore;
+use ipam::{Memory, MemoryFile, NameStore, Record};
 use netlink::netns::Netns;
 use netlink::{Handle, link};
 use node_api::config::{Config, SOCKET};
@@ -48,6 +48,7 @@ pub struct System {
     names_port: u16,
     runtime: Runtime,
     names: NameStore,
+    memory: MemoryFile,
     scratch: Netns,
     gwbridge: Gwbridge,
     confinement: Confinement,
@@ -65,6 +66,7 @@ impl System {
             names_port: config.names_port,
             runtime: runtime::local(),
             names: NameStore::new(&leases::directory(&config.network)),
+            memory: MemoryFile::new(&leases::directory(&config.network)),
             scratch: Netns::create(Path::new(SCRATCH))?,
             gwbridge: Gwbridge::resume(
                 &config.cluster_cidrs,
@@ -134,6 +136,16 @@ impl Host for System {
             }
         }
         added
+    }
+
+    fn memory(&self) -> Memory {
+        self.memory.change(|it| it.clone()).unwrap_or_default()
+    }
+
+    fn remember(&self, records: Vec<Record>) -> Result<(), Error> {
+        let insert = |memory: &mut Memory| records.into_iter().for_each(|it| memory.insert(it));
+        let changed = self.memory.change(insert);
+        changed.map_err(Error::io("record the addresses of containers"))
     }
 
     fn save(&self, endpoint: &Endpoint) -> Result<(), Error> {

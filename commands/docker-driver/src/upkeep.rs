@@ -95,6 +95,11 @@ impl Upkeep {
         }
     }
 
+    /// Docker's API, unless it is silent, as it is while dockerd starts containers at boot.
+    pub async fn responding_api(&self) -> Option<&Api> {
+        self.api_responds.lock().await.then_some(&self.api)
+    }
+
     /// Starts the next pass early.
     pub fn wake(&self) {
         self.wake.notify_one();

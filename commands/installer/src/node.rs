@@ -28,9 +28,12 @@ const LEASES: &str = "/var/lib/cni/networks/heddle";
 const LEASE_INDEX: &str = "/var/lib/cni/networks/.heddle/heddle";
 /// The names of the containers that have these leases.
 const LEASE_NAMES: &str = "/var/lib/cni/networks/.heddle/.names/heddle";
+/// The addresses that these containers had before.
+const LEASE_MEMORY: &str = "/var/lib/cni/heddle-addresses/heddle";
 /// Container runtimes and plugins create these directories when they need them.
-const SHARED_DIRS: [&str; 5] = [
+const SHARED_DIRS: [&str; 6] = [
     "/var/lib/cni",
+    "/var/lib/cni/heddle-addresses",
     "/var/lib/cni/networks",
     "/var/lib/cni/networks/.heddle",
     "/var/lib/cni/networks/.heddle/.names",
@@ -108,7 +111,7 @@ fn belongs_to_pod(link: &Link, own_bridges: &[&Link]) -> bool {
 fn remove_state_dirs(dry_run: bool) -> Result<Vec<String>> {
     let mut dirs = vec![RUN_DIR];
     if !has_lease(Path::new(LEASES))? {
-        dirs.extend([LEASES, LEASE_INDEX, LEASE_NAMES]);
+        dirs.extend([LEASES, LEASE_INDEX, LEASE_NAMES, LEASE_MEMORY]);
     }
     let mut removed = Vec::new();
     for dir in dirs.into_iter().filter(|dir| Path::new(dir).exists()) {

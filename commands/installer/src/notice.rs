@@ -26,6 +26,8 @@ pub enum Notice {
     Unchanged(PathBuf, Option<PathBuf>),
     /// These files belong to other programs, and `--replace` was not given.
     Skipped(Files),
+    /// This runtime searches none of the directories with the skipped plugins.
+    Lacking(&'static str),
     /// The file was modified after its installation, so it is not removed, and neither is the
     /// backup.
     Modified {
@@ -133,6 +135,10 @@ impl fmt::Display for Notice {
             Self::Skipped(files) => write!(
                 f,
                 "skipped: {files} belong to other programs (replace them with --replace)"
+            ),
+            Self::Lacking(runtime) => write!(
+                f,
+                "note: {runtime} will not find the skipped plugins: if its networks need them, add their directory to its search path, or use --replace"
             ),
             Self::Modified { path, backup } => {
                 write!(

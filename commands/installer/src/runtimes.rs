@@ -190,11 +190,14 @@ pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
     found.chain(known).map(|dir| resolve(&dir)).collect()
 }
 
-/// For each runtime that searches `bin`, the directories that it searches afterwards.
-pub fn searched_after(bin: &Path) -> Result<Vec<Vec<PathBuf>>> {
+/// For each runtime that searches `bin`, its name and the directories that it searches afterwards.
+pub fn searched_after(bin: &Path) -> Result<Vec<(&'static str, Vec<PathBuf>)>> {
     let mut runtimes = configured_runtimes()?;
     if runtimes.is_empty() && is_in_path("containerd") {
-        runtimes.push(FoundRuntime::default());
+        runtimes.push(FoundRuntime {
+            reason: "containerd",
+            ..FoundRuntime::default()
+        });
     }
     if let Some(mut nomad) = nomad()? {
         if nomad.dirs.search_path.is_empty() && nomad_version() >= Some(NOMAD_PATH_SINCE) {
@@ -202,21 +205,16 @@ pub fn searched_after(bin: &Path) -> Result<Vec<Vec<PathBuf>>> {
         }
         runtimes.push(nomad);
     }
-    let mut search_paths: Vec<Vec<PathBuf>> = runtimes
+    let mut search_paths: Vec<(&str, Vec<PathBuf>)> = runtimes
         .into_iter()
-        .map(|runtime| runtime.dirs.search_path)
+        .map(|runtime| (runtime.reason, runtime.dirs.search_path))
         .collect();
     if is_in_path("podman") {
-        search_paths.push(
-            PODMAN
-                .iter()
-                .chain(&[DEFAULT_BIN])
-                .map(PathBuf::from)
-                .collect(),
-        );
+        let dirs = PODMAN.iter().chain(&[DEFAULT_BIN]).map(PathBuf::from);
+        search_paths.push(("podman", dirs.collect()));
     }
     let mut later = Vec::new();
-    for mut dirs in search_paths {
+    for (name, mut dirs) in search_paths {
         if dirs.is_empty() {
             dirs.push(DEFAULT_BIN.into());
         }
@@ -224,7 +222,7 @@ pub fn searched_after(bin: &Path) -> Result<Vec<Vec<PathBuf>>> {
             .iter()
             .position(|dir| resolve(dir).is_ok_and(|dir| dir == bin))
         {
-            later.push(dirs.split_off(position + 1));
+            later.push((name, dirs.split_off(position + 1)));
         }
     }
     Ok(later)

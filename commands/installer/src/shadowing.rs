@@ -1,5 +1,6 @@
 //! Standard names that would hide another project's plugin later in a runtime's search path.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::error::Result;
@@ -18,23 +19,30 @@ pub fn leave_out(bin: &Path, files: &mut Vec<(PathBuf, Content)>, report: Report
     let search_paths = runtimes::searched_after(bin)?;
     let manifest = Manifest::read(bin)?;
     let mut kept = Vec::new();
+    let mut lacking = BTreeSet::new();
     files.retain(|(path, content)| {
         if !matches!(content, Content::Standard { .. }) || path.exists() || manifest.lists(path) {
             return true;
         }
         let name = path.file_name().unwrap_or_default();
-        let found: Vec<PathBuf> = search_paths
-            .iter()
-            .filter_map(|dirs| {
-                dirs.iter()
-                    .map(|dir| dir.join(name))
-                    .find(|file| is_foreign(file))
-            })
-            .collect();
-        let is_needed = name == LOOPBACK && found.len() < search_paths.len();
-        match found.into_iter().next() {
+        let mut found = None;
+        let mut without = Vec::new();
+        for (runtime, dirs) in &search_paths {
+            match dirs
+                .iter()
+                .map(|dir| dir.join(name))
+                .find(|file| is_foreign(file))
+            {
+                Some(file) => found = found.or(Some(file)),
+                None => without.push(*runtime),
+            }
+        }
+        let is_needed = name == LOOPBACK && !without.is_empty();
+        match found {
             Some(hidden) if !is_needed => {
                 kept.push((Action::Kept, hidden));
+                // podman has searched the usual directories before `bin`.
+                lacking.extend(without.into_iter().filter(|it| *it != "podman"));
                 false
             }
             _ => true,
@@ -42,6 +50,9 @@ pub fn leave_out(bin: &Path, files: &mut Vec<(PathBuf, Content)>, report: Report
     });
     for Change { files, .. } in Change::group(kept) {
         report(&Notice::Skipped(files));
+    }
+    for runtime in lacking {
+        report(&Notice::Lacking(runtime));
     }
     Ok(())
 }

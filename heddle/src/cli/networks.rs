@@ -19,10 +19,14 @@ fn text(networks: &[ListedNetwork], columns: usize) -> String {
     let mut rows = vec![["NETWORK", "CONTAINER", "NODE", "ADDRESSES"].map(str::to_owned)];
     for ListedNetwork { name, containers } in networks {
         rows.extend(containers.iter().map(|container| {
-            let note = if container.internal {
-                " (internal)"
-            } else {
-                ""
+            let internal = container.internal.then(|| "internal".to_owned());
+            let ports = container
+                .ports
+                .as_ref()
+                .map(|it| format!("ports {}", it.join(",")));
+            let note = match internal.into_iter().chain(ports).join(", ") {
+                notes if notes.is_empty() => notes,
+                notes => format!(" ({notes})"),
             };
             [
                 format!("{name}{note}"),

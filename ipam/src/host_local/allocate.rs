@@ -1,16 +1,24 @@
 //! Chooses an attachment's addresses, one from each range set: the requested address if there is
-//! one, otherwise the next free one.
+//! one, otherwise the container's previous one, otherwise the next free one.
 
+use std::collections::HashSet;
 use std::net::IpAddr;
 
 use cni::{Attachment, Code, Error, IpConfig, Result};
 
 use super::conf::Conf;
+use super::memory::Memory;
 use super::range::RangeSet;
 use super::store::Store;
 
 /// Number of addresses to try before reading the whole directory to find a free one.
 const MAX_PROBES: usize = 16;
+
+/// The addresses that the container had before, and those of all containers.
+struct Previous<'a> {
+    own: &'a [IpAddr],
+    all: &'a Memory,
+}
 
 /// Leases one address from each set and returns the addresses with their gateways. On failure, the
 /// new leases are rolled back.
@@ -18,10 +26,22 @@ const MAX_PROBES: usize = 16;
 /// # Errors
 /// Code 11 if a set has no free address, code 7 if a requested address is not available, code 4 if
 /// the attachment already has a lease.
-pub fn allocate(store: &mut Store, conf: &Conf, attachment: &Attachment) -> Result<Vec<IpConfig>> {
+pub fn allocate(
+    store: &mut Store,
+    conf: &Conf,
+    attachment: &Attachment,
+    holder: Option<&str>,
+) -> Result<Vec<IpConfig>> {
+    let memory = store.memory();
+    let record = holder.and_then(|holder| memory.get(holder));
+    let previous = Previous {
+        own: record.map(|it| &it.addresses[..]).unwrap_or_default(),
+        all: &memory,
+    };
     let mut leased = Vec::new();
-    match allocate_sets(store, conf, attachment, &mut leased) {
+    match allocate_sets(store, conf, attachment, &previous, &mut leased) {
         Ok(addresses) => {
+            store.remember(|it| it.record_add(holder, &leased, &conf.requested));
             store.commit(attachment, leased);
             Ok(addresses)
         }
@@ -38,6 +58,7 @@ fn allocate_sets(
     store: &mut Store,
     conf: &Conf,
     attachment: &Attachment,
+    previous: &Previous,
     leased: &mut Vec<IpAddr>,
 ) -> Result<Vec<IpConfig>> {
     let mut existing = store.addresses_of(attachment)?;
@@ -75,7 +96,7 @@ fn allocate_sets(
         // `unreserved[index]` is this set without the addresses that are assigned only on request.
         let allocated = match request {
             Some(address) => allocate_requested(store, set, address, attachment),
-            None => allocate_next(store, &conf.unreserved[index], index, attachment),
+            None => allocate_dynamic(store, &conf.unreserved[index], index, attachment, previous),
         };
         let address = allocated.map_err(in_set)?;
         leased.push(address);
@@ -145,38 +166,60 @@ fn allocate_requested(
     )))
 }
 
-/// Leases the next free address in range set number `index`. If the set is full, reclaims the
-/// leases of pods that no longer exist and tries again.
-fn allocate_next(
+/// Leases an address in range set number `index`: the container's previous one, or the next one
+/// that no container remembers. If there is none, reclaims the leases of pods that no longer exist
+/// and tries again. The last resort is the remembered address that has been unused for longest.
+fn allocate_dynamic(
     store: &mut Store,
     set: &RangeSet,
     index: usize,
     attachment: &Attachment,
+    previous: &Previous,
 ) -> Result<IpAddr> {
-    if let Some(address) = lease_next(store, set, index, attachment)? {
+    if let Some(address) = first_assignable(set, previous.own) {
+        match allocate_requested(store, set, address, attachment) {
+            // Another container has it.
+            Err(error) if error.code == Code::InvalidConfig => {}
+            allocated => return allocated,
+        }
+    }
+    let remembered = previous.all.addresses().collect();
+    if let Some(address) = lease_next(store, set, index, attachment, &remembered)? {
         return Ok(address);
     }
     let reclaimed = store.reclaim(set)?;
-    if reclaimed == 0 {
-        return Err(exhausted(set));
+    if reclaimed > 0
+        && let Some(address) = lease_next(store, set, index, attachment, &remembered)?
+    {
+        return Ok(address);
     }
-    let address = lease_next(store, set, index, attachment)?;
-    address.ok_or_else(|| exhausted(set))
+    let leased = store.leased_addresses()?;
+    // Reclaiming has changed the order.
+    let memory = store.memory();
+    let free = memory.addresses().filter(|it| !leased.contains(it));
+    let oldest = first_assignable(set, &Vec::from_iter(free)).ok_or_else(|| exhausted(set))?;
+    allocate_requested(store, set, oldest, attachment)
 }
 
-/// Leases the first free address after the last leased one; `None` if there is none.
+/// Leases the first free address after the last leased one that is not `avoided`; `None` if there
+/// is none.
 fn lease_next(
     store: &mut Store,
     set: &RangeSet,
     index: usize,
     attachment: &Attachment,
+    avoided: &HashSet<IpAddr>,
 ) -> Result<Option<IpAddr>> {
     let pending = store.prepare_lease(attachment)?;
     let last = store.last_reserved(index);
     // Start by simply trying each address. After `MAX_PROBES` misses, it is cheaper to list the
     // directory once.
     let mut leased = None;
-    for (probes, address) in set.after(last).enumerate() {
+    for (probes, address) in set
+        .after(last)
+        .filter(|it| !avoided.contains(it))
+        .enumerate()
+    {
         if probes == MAX_PROBES {
             leased = Some(store.leased_addresses()?);
         }

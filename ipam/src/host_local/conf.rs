@@ -12,8 +12,14 @@ use serde::Deserialize;
 use super::range::{Range, RangeSet};
 use crate::requests::{KNOWN_ARGS, RawRange, Requests, parse_ipam};
 
+/// The `CNI_ARGS` key by which the Docker driver names a container's [holder](super::holder). The
+/// value is empty if the driver doesn't know the container yet.
+pub const HOLDER_ARG: &str = "HEDDLE_HOLDER";
+
 /// The default `dataDir`, same as the reference plugin's.
 const DEFAULT_DATA_DIR: &str = "/var/lib/cni/networks";
+
+const MEMORY_DIRECTORY: &str = "/var/lib/cni/heddle-addresses";
 
 /// The subdirectory of `dataDir` for files that the reference plugin doesn't use. It cannot collide
 /// with a network's directory, because network names must not start with a dot.
@@ -26,6 +32,8 @@ pub struct DataDir {
     network: String,
     /// Whether to store each lease's DNS names and networks (`storeNames`).
     pub stores_names: bool,
+    /// Whether to remember the addresses that containers had.
+    pub has_memory: bool,
 }
 
 #[derive(Debug)]
@@ -65,10 +73,12 @@ impl DataDir {
         } else {
             path
         };
+        let stores_names = call.conf.parse_key(&["ipam", "storeNames"])?;
         Ok(Self {
             path: path.into(),
             network: call.conf.name.clone(),
-            stores_names: call.conf.parse_key(&["ipam", "storeNames"])?,
+            stores_names,
+            has_memory: stores_names || call.args.value(HOLDER_ARG).is_some(),
         })
     }
 
@@ -93,7 +103,7 @@ impl DataDir {
         let leases = self.leases();
         reject(&leases)?;
         reject(&index_directory(&leases))?;
-        if self.stores_names {
+        if self.has_memory {
             reject(&names_directory(&leases))?;
         }
         Ok(())
@@ -145,6 +155,15 @@ pub fn index_directory(leases: &Path) -> PathBuf {
 pub fn names_directory(leases: &Path) -> PathBuf {
     let all_networks = leases.with_file_name(PRIVATE_DIRECTORY).join(".names");
     all_networks.join(leases.file_name().unwrap_or_default())
+}
+
+/// The directory for the addresses that a network's containers had before. It avoids the default data
+/// directory, which podman's packages empty at every boot.
+pub fn memory_directory(leases: &Path) -> PathBuf {
+    match leases.strip_prefix(DEFAULT_DATA_DIR) {
+        Ok(network) => Path::new(MEMORY_DIRECTORY).join(network),
+        Err(_) => names_directory(leases),
+    }
 }
 
 impl Conf {

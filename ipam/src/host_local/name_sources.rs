@@ -9,8 +9,8 @@ use serde_json::Value;
 
 /// The Nomad namespace whose jobs have short names for all clients outside Nomad.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// The maximum number of names per address. Any more are ignored.
-const MAX_NAMES: usize = 16;
+/// The maximum number of names per address. The daemon reports any more.
+pub const MAX_NAMES: usize = 16;
 /// The maximum length of a name. Leaves room for the domain within RFC 1035's limit of 253 bytes.
 const MAX_LENGTH: usize = 128;
 const MAX_LABEL_LENGTH: usize = 63;
@@ -49,13 +49,13 @@ pub fn nomad_namespace(call: &Call) -> Option<String> {
 }
 
 /// Parses a list with commas. Other words than addresses are skipped, as in resolv.conf.
-pub fn parse_servers(list: &str) -> Vec<IpAddr> {
+pub fn parse_addresses(list: &str) -> Vec<IpAddr> {
     list.split(',').flat_map(str::parse).collect()
 }
 
 /// The name servers that the user has chosen for the container.
 pub fn chosen_servers(call: &Call) -> Vec<IpAddr> {
-    parse_servers(call.args.value(CHOSEN_SERVERS).unwrap_or_default())
+    parse_addresses(call.args.value(CHOSEN_SERVERS).unwrap_or_default())
 }
 
 /// The first [`MAX_NAMES`] distinct names that can be [converted](convert).
@@ -70,6 +70,16 @@ pub fn normalise<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
         }
     }
     valid
+}
+
+/// How many of `names` are not among the `stored` result of [`normalise`].
+pub fn count_ignored(names: &[String], stored: &[String]) -> usize {
+    let is_ignored = |name: &&String| convert(name).is_none_or(|it| !stored.contains(&it));
+    names
+        .iter()
+        .filter(|it| !it.is_empty())
+        .filter(is_ignored)
+        .count()
 }
 
 /// Lowercases the name, replaces everything but letters, digits, `_` and `.` with `-`, and trims

@@ -20,10 +20,13 @@ use super::conf::names_directory;
 use super::index::read_boot_id;
 use super::lease::{self, Lease, Owner};
 use super::lock;
-use super::name_sources::{normalise, parse_servers};
+use super::name_sources::{count_ignored, normalise, parse_addresses};
 
 const NETWORKS: &str = ".networks=";
+/// The networks with their ports. 0.6.0 cannot parse these, and must still find [`NETWORKS`].
+const PORTS: &str = ".ports=";
 const CONTAINER: &str = ".container=";
+const IGNORED: &str = ".ignored=";
 const NAMESPACE: &str = ".namespace=";
 const SERVERS: &str = ".servers=";
 /// `ENOMEM`, `ENFILE` and `EMFILE`: the reader ran out of resources, which says nothing about the
@@ -41,6 +44,8 @@ pub struct NameStore {
 pub struct LeaseDetails {
     /// The DNS names, primary name first.
     pub names: Vec<String>,
+    /// How many more names the runtime has passed, which are invalid or exceed the limit.
+    pub ignored_names: usize,
     /// The networks of this attachment. The container's other attachments may be in more.
     pub networks: Networks,
     /// A one-word id shared by all of the container's attachments. It equals the owner's container
@@ -71,6 +76,7 @@ impl From<Owner> for LeaseDetails {
     fn from(owner: Owner) -> Self {
         Self {
             names: Vec::new(),
+            ignored_names: 0,
             networks: Networks::default(),
             container: owner.0.container_id.clone(),
             owner,
@@ -149,7 +155,10 @@ impl NameStore {
     /// # Errors
     /// If waiting for the lease lock times out, or if a file cannot be read or written.
     pub fn set(&self, lease: &Lease, names: &[String]) -> io::Result<()> {
-        self.change(lease, |details| details.names = names.to_vec())
+        self.change(lease, |details| {
+            details.names = names.to_vec();
+            details.ignored_names = 0;
+        })
     }
 
     /// Applies `change` to the details of `lease`. Nothing changes if the lease is gone or has
@@ -173,7 +182,9 @@ impl NameStore {
     /// Replaces an address's file. The caller must hold the lock and ensure that `details.owner`
     /// owns the lease.
     pub(super) fn write(&self, address: IpAddr, mut details: LeaseDetails) -> io::Result<()> {
-        details.names = Self::would_store(&details.names);
+        let stored = Self::would_store(&details.names);
+        details.ignored_names += count_ignored(&details.names, &stored);
+        details.names = stored;
         let record = NameRecord {
             boot_id: read_boot_id()?,
             details,
@@ -239,15 +250,16 @@ impl NameRecord {
         let mut details = LeaseDetails::from(Owner::parse(owner)?);
         // `normalise` drops the words that begin with a dot, because their first label is empty.
         details.names = normalise(words.split(' '));
-        if let Some(list) = value(NETWORKS) {
+        if let Some(list) = value(PORTS).or_else(|| value(NETWORKS)) {
             details.networks = list.parse().ok()?;
         }
+        details.ignored_names = value(IGNORED).and_then(|it| it.parse().ok()).unwrap_or(0);
         if let Some(container) = value(CONTAINER) {
             container.clone_into(&mut details.container);
         }
         details.lookups = Lookups {
             namespace: value(NAMESPACE).map(str::to_owned),
-            servers: parse_servers(value(SERVERS).unwrap_or_default()),
+            servers: parse_addresses(value(SERVERS).unwrap_or_default()),
         };
         Some(Self {
             boot_id: boot_id.to_owned(),
@@ -260,6 +272,7 @@ impl NameRecord {
     fn content(&self) -> Vec<u8> {
         let LeaseDetails {
             names,
+            ignored_names,
             networks,
             container,
             owner,
@@ -267,7 +280,14 @@ impl NameRecord {
         } = &self.details;
         let mut words = names.clone();
         if !networks.are_default() {
-            words.push(format!("{NETWORKS}{networks}"));
+            let without_ports: Networks = networks.iter().collect();
+            words.push(format!("{NETWORKS}{without_ports}"));
+            if without_ports != *networks {
+                words.push(format!("{PORTS}{networks}"));
+            }
+        }
+        if *ignored_names > 0 {
+            words.push(format!("{IGNORED}{ignored_names}"));
         }
         if *container != owner.0.container_id {
             words.push(format!("{CONTAINER}{container}"));

@@ -19,6 +19,7 @@ use super::conf::DataDir;
 use super::index::Index;
 use super::lease::{self, Lease, Owner, PendingLease};
 use super::lock;
+use super::memory::{Memory, MemoryFile};
 use super::names::{LeaseDetails, NameStore};
 use super::range::RangeSet;
 
@@ -36,6 +37,7 @@ pub struct Store {
     index: Option<Index>,
     /// `None` without `storeNames`.
     names: Option<NameStore>,
+    memory: Option<MemoryFile>,
     _lock: File,
 }
 
@@ -88,6 +90,7 @@ impl Store {
             index: open_index().ok(),
             directory,
             names: data_dir.stores_names.then(|| NameStore::new(&path)),
+            memory: data_dir.has_memory.then(|| MemoryFile::new(&path)),
             path,
             _lock: lock,
         })
@@ -215,6 +218,24 @@ impl Store {
         Ok(())
     }
 
+    pub fn memory(&self) -> Memory {
+        self.memory
+            .as_ref()
+            .map(MemoryFile::read)
+            .unwrap_or_default()
+    }
+
+    /// A failure is only a warning, because containers work without the records.
+    pub fn remember(&self, change: impl FnOnce(&mut Memory)) {
+        if let Some(file) = &self.memory
+            && let Err(error) = file.change_locked(change)
+        {
+            cni::warn(format!(
+                "the container's addresses may change at its next start: {error}"
+            ));
+        }
+    }
+
     /// Removes the leases of an ADD that failed before [`Store::commit`].
     pub fn revert(&mut self, addresses: &[IpAddr]) -> Result<()> {
         addresses
@@ -230,6 +251,7 @@ impl Store {
         if addresses.is_empty() {
             return Ok(());
         }
+        self.remember(|memory| memory.record_del(&addresses));
         self.release_all(addresses.into_iter().map(|address| Lease {
             address,
             owner: Some(owner.clone()),
@@ -276,6 +298,12 @@ impl Store {
     pub fn reclaim(&mut self, set: &RangeSet) -> Result<usize> {
         let reclaimable = self.reclaimable(set)?;
         if !reclaimable.is_empty() {
+            // These addresses were in use until the host went down.
+            self.remember(|memory| {
+                reclaimable
+                    .iter()
+                    .for_each(|it| memory.record_del(&[it.address]))
+            });
             let leases = lease::read_all(&self.path).map_err(self.error("read the leases in"))?;
             let owners: HashSet<_> = reclaimable
                 .iter()

@@ -115,3 +115,52 @@ fn names_are_not_stored_without_store_names() {
     add("k1", "K8S_POD_NAME=web", &conf);
     assert!(!names.directory().exists());
 }
+
+#[test]
+fn podman_container_gets_its_previous_address_until_the_range_is_full() {
+    let data_dir = DataDir::new();
+    // Five addresses, 10.0.0.2 to 10.0.0.6.
+    let mut conf = data_dir.conf(json!({"subnet": "10.0.0.0/29", "storeNames": true}));
+    conf["runtimeConfig"] = json!({"aliases": {}});
+    let start = |id: &str, name: &str| add(id, &format!("K8S_POD_NAME={name}"), &conf).to_string();
+    let stop = |id: &str| call("DEL", id, &conf).unwrap();
+    assert_eq!(
+        [start("1", "db"), start("2", "app")],
+        ["10.0.0.2", "10.0.0.3"]
+    );
+    stop("2");
+    stop("1");
+    // The round robin skips them, and then takes the one that was released first.
+    let new = ["a", "b", "c", "d"].map(|name| start(name, name));
+    assert_eq!(new, ["10.0.0.4", "10.0.0.5", "10.0.0.6", "10.0.0.3"]);
+    stop("b");
+    stop("a");
+    assert_eq!(start("3", "a"), "10.0.0.4");
+    assert_eq!(start("4", "db"), "10.0.0.2");
+    // The same name in another network is another container.
+    stop("4");
+    assert_eq!(start("5", "db;HEDDLE_NETWORKS=shop"), "10.0.0.5");
+}
+
+#[test]
+fn containers_without_names_rotate_through_a_range_full_of_records() {
+    let data_dir = DataDir::new();
+    let mut conf = data_dir.conf(json!({"subnet": "10.0.0.0/29", "storeNames": true}));
+    conf["runtimeConfig"] = json!({"aliases": {}});
+    let run = |args: &str| {
+        let address = add("id", args, &conf);
+        call("DEL", "id", &conf).unwrap();
+        address
+    };
+    let named = ["a", "b", "c", "d", "e"].map(|name| run(&format!("K8S_POD_NAME={name}")));
+    assert_eq!([(); 5].map(|()| run("NOMAD_JOB_ID=job")), named);
+}
+
+#[test]
+fn other_runtimes_keep_the_round_robin() {
+    let (_data_dir, conf, names) = network();
+    let first = add("1", "K8S_POD_NAME=db", &conf);
+    call("DEL", "1", &conf).unwrap();
+    assert_eq!(file_count(&names), 0);
+    assert_ne!(add("2", "K8S_POD_NAME=db", &conf), first);
+}

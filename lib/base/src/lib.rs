@@ -1,5 +1,5 @@
 //! Types and helpers that most crates share: address families, IP networks, MAC addresses,
-//! transport protocols, errors with remedies, escaping of untrusted text, lists in messages,
+//! transport protocols and ports, errors with remedies, escaping of untrusted text, lists in messages,
 //! back-off, threads and lenient deserialization. The crate builds on any operating system.
 
 mod backoff;
@@ -11,6 +11,7 @@ mod list;
 mod mac;
 mod network;
 mod nullable;
+mod port_list;
 mod problem;
 mod protocol;
 mod severity;
@@ -25,6 +26,7 @@ pub use network::{
     address_number, all_addresses, networks_between, overlap, subnet_of, with_prefix,
 };
 pub use nullable::nullable;
+pub use port_list::{InvalidPorts, PortList, PortRange};
 pub use problem::{Fatal, Problem, error_chain};
 pub use protocol::Protocol;
 pub use severity::Severity;

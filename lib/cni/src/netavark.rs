@@ -13,6 +13,7 @@ mod siblings;
 mod sqlite;
 
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread::sleep;
@@ -94,7 +95,13 @@ fn setup(request: &Request) -> Result<Value> {
     let mut conf = request.runtime_conf(&list.name)?;
     precedence::mark(&mut conf);
     siblings::adapt(&runtime, &list, &mut conf);
-    add_chosen_servers(&list, &mut conf)?;
+    let servers = servers_of_user(&list, &conf)?;
+    // The daemon cannot reach a server on the container's loopback address.
+    let has_own_server = servers.iter().any(IpAddr::is_loopback);
+    if !servers.is_empty() && !has_own_server {
+        let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
+        conf.args.push((CHOSEN_SERVERS.into(), servers.join(",")));
+    }
     delete_previous_attachment(&runtime, &list, &conf)?;
     let mut result = add_despite_orphans(&runtime, &list, &conf)?;
     // If a sibling already uses the result's name servers, `adapt` may have picked a replacement.
@@ -104,22 +111,21 @@ fn setup(request: &Request) -> Result<Value> {
     {
         result.dns.nameservers = vec![server.clone()];
     }
+    if has_own_server {
+        // podman applies `--dns` itself if no network names a server.
+        result.dns.nameservers.clear();
+    }
     Ok(status(&result))
 }
 
-/// Passes on the servers of `--dns`, if the daemon is the container's name server. Otherwise podman
-/// applies the option itself.
-fn add_chosen_servers(list: &Conflist, conf: &mut RuntimeConf) -> Result<()> {
+/// The servers of `--dns`, if the daemon is the container's name server. Otherwise podman applies
+/// the option itself.
+fn servers_of_user(list: &Conflist, conf: &RuntimeConf) -> Result<Vec<IpAddr>> {
     let first_plugin = list.plugins.first();
     if first_plugin.is_none_or(|plugin| plugin.string("networkSocket").is_none()) {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    let servers = chosen_servers::find(&conf.attachment.container_id)?;
-    if !servers.is_empty() {
-        let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
-        conf.args.push((CHOSEN_SERVERS.into(), servers.join(",")));
-    }
-    Ok(())
+    chosen_servers::find(&conf.attachment.container_id)
 }
 
 /// Runs DEL if this attachment is still cached. netavark skips the teardown when the namespace is

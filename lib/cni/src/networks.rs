@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use base::{InvalidPorts, PortList};
 use ipnetwork::Ipv4Network;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +24,9 @@ pub const NAME_SERVERS: Ipv4Network =
     Ipv4Network::new_checked(Ipv4Addr::new(169, 254, 53, 32), 27).expect("a valid prefix length");
 /// A network name must fit in one DNS label.
 const MAX_NAME: usize = 63;
-const INTERNAL_SUFFIX: &str = ":internal";
+const INTERNAL: &str = "internal";
+/// The option of Docker's and podman's networks that lists their ports.
+pub const PORTS_OPTION: &str = "ports";
 
 /// What a network gives access to, besides its containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,10 +37,18 @@ pub enum Access {
     Outside,
 }
 
-/// A set of networks, written as `front,back:internal`. Defaults to just [`DEFAULT`].
+/// A set of networks, written as `front,back:internal,pg:5432:53/udp`. Defaults to just
+/// [`DEFAULT`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Networks(BTreeMap<String, Access>);
+pub struct Networks(BTreeMap<String, Network>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Network {
+    access: Access,
+    /// `None` if its containers reach each other on all ports, and with all protocols.
+    ports: Option<PortList>,
+}
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidNetworks {
@@ -48,6 +59,12 @@ pub enum InvalidNetworks {
     Name(String),
     #[error("the network \"{DEFAULT}\" cannot be internal: choose another name")]
     InternalDefault,
+    #[error("the network \"{DEFAULT}\" cannot be limited to some ports: choose another name")]
+    LimitedDefault,
+    #[error(transparent)]
+    Ports(#[from] InvalidPorts),
+    #[error("the network {0:?} has two lists of ports: write only one")]
+    TwoLists(String),
     /// The list is too long. The value is its length.
     #[error(
         "a container can be in at most {MAX_PER_CONTAINER} networks, not in {0}: remove some of them"
@@ -85,7 +102,55 @@ impl Networks {
         if name == DEFAULT && access == Access::Internal {
             return Err(InvalidNetworks::InternalDefault);
         }
-        Ok(Self([(name, access)].into()))
+        Ok(Self::from_iter([(name.as_str(), access)]))
+    }
+
+    /// Limits the networks to the value of the [`PORTS_OPTION`], if there is one.
+    ///
+    /// # Errors
+    /// If the value is invalid, or if the network is the default one.
+    pub fn with_ports_option(self, value: Option<&String>) -> Result<Self, InvalidNetworks> {
+        match value {
+            Some(list) => self.limited(PortList::parse(list.split(','))?),
+            None => Ok(self),
+        }
+    }
+
+    fn limited(mut self, ports: PortList) -> Result<Self, InvalidNetworks> {
+        if self.contains(DEFAULT) {
+            return Err(InvalidNetworks::LimitedDefault);
+        }
+        for network in self.0.values_mut() {
+            network.ports = Some(ports.clone());
+        }
+        Ok(self)
+    }
+
+    /// Gives each network the ports that `ports_of` returns for its name.
+    #[must_use]
+    pub fn with_ports(mut self, ports_of: impl Fn(&str) -> Option<PortList>) -> Self {
+        for (name, network) in &mut self.0 {
+            network.ports = ports_of(name);
+        }
+        self
+    }
+
+    /// The ports of a network; `None` if it is not limited.
+    pub fn ports(&self, name: &str) -> Option<&PortList> {
+        self.0.get(name)?.ports.as_ref()
+    }
+
+    /// Parses one item of a list.
+    fn parse_item(item: &str) -> Result<Self, InvalidNetworks> {
+        let mut words = item.trim().split(':');
+        let name = words.next().unwrap_or_default();
+        let is_internal = words.clone().any(|word| word == INTERNAL);
+        let network = Self::single(name, Access::of_flag(is_internal))?;
+        let ports = words.filter(|word| *word != INTERNAL);
+        if ports.clone().next().is_none() {
+            return Ok(network);
+        }
+        network.limited(PortList::parse(ports)?)
     }
 
     /// Reads the networks from `CNI_ARGS`.
@@ -108,7 +173,7 @@ impl Networks {
 
     /// The networks with their access, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Access)> + Clone {
-        self.0.iter().map(|(name, access)| (name.as_str(), *access))
+        self.0.iter().map(|(name, it)| (name.as_str(), it.access))
     }
 
     /// The names of the networks, sorted.
@@ -126,7 +191,7 @@ impl Networks {
     }
 
     pub fn are_internal(&self) -> bool {
-        self.0.values().all(|access| *access == Access::Internal)
+        self.0.values().all(|it| it.access == Access::Internal)
     }
 }
 
@@ -136,15 +201,18 @@ impl Default for Networks {
     }
 }
 
-/// Collects networks whose names are already validated. A network that appears more than once is
-/// internal if any occurrence is.
+/// Collects networks without ports, whose names are already validated. A network that appears more
+/// than once is internal if any occurrence is.
 impl<'a> FromIterator<(&'a str, Access)> for Networks {
     fn from_iter<I: IntoIterator<Item = (&'a str, Access)>>(networks: I) -> Self {
         let mut all = BTreeMap::new();
         for (name, access) in networks {
-            let known = all.entry(name.to_owned()).or_insert(access);
+            let known = all.entry(name.to_owned()).or_insert(Network {
+                access,
+                ports: None,
+            });
             if access == Access::Internal {
-                *known = Access::Internal;
+                known.access = Access::Internal;
             }
         }
         Self(all)
@@ -159,26 +227,34 @@ impl FromStr for Networks {
         if count > MAX_PER_CONTAINER {
             return Err(InvalidNetworks::TooMany(count));
         }
-        let parse = |item: &str| match item.strip_suffix(INTERNAL_SUFFIX) {
-            Some(name) => Self::single(name, Access::Internal),
-            None => Self::single(item, Access::Outside),
-        };
-        let singles: Vec<Self> = list
-            .split(',')
-            .map(str::trim)
-            .map(parse)
-            .collect::<Result<_, _>>()?;
-        Ok(singles.iter().flat_map(Self::iter).collect())
+        let items = list.split(',').map(Self::parse_item);
+        let singles: Vec<Self> = items.collect::<Result<_, _>>()?;
+        let mut all: Self = singles.iter().flat_map(Self::iter).collect();
+        for (name, network) in &mut all.0 {
+            let mut lists = singles.iter().filter_map(|single| single.ports(name));
+            network.ports = lists.next().cloned();
+            if lists.any(|other| Some(other) != network.ports.as_ref()) {
+                return Err(InvalidNetworks::TwoLists(name.clone()));
+            }
+        }
+        Ok(all)
     }
 }
 
 impl fmt::Display for Networks {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        let items = self.iter().map(|(name, access)| match access {
-            Access::Internal => format!("{name}{INTERNAL_SUFFIX}"),
-            Access::Outside => name.to_owned(),
-        });
-        f.write_str(&Vec::from_iter(items).join(","))
+        let mut separator = "";
+        for (name, network) in &self.0 {
+            write!(f, "{separator}{name}")?;
+            if network.access == Access::Internal {
+                write!(f, ":{INTERNAL}")?;
+            }
+            for range in network.ports.iter().flat_map(PortList::ranges) {
+                write!(f, ":{range}")?;
+            }
+            separator = ",";
+        }
+        Ok(())
     }
 }
 
@@ -210,11 +286,18 @@ mod tests {
             read("HEDDLE_NETWORKS=Shop, back:internal,back"),
             Ok("back:internal,shop".into())
         );
+        assert_eq!(
+            read("HEDDLE_NETWORKS=pg,pg:53/udp:internal:5432"),
+            Ok("pg:internal:5432:53/udp".into())
+        );
+        for invalid in ["heddle:80", "pg:80,pg:81", "pg:", "pg:http"] {
+            assert!(invalid.parse::<Networks>().is_err(), "{invalid}");
+        }
     }
 
     proptest! {
         #[test]
-        fn network_list_round_trips_without_spaces_or_dots(list in "([aB_, .é-]|:internal|heddle){0,6}") {
+        fn network_list_round_trips_without_spaces_or_dots(list in "([aB_, .é-]|:internal|:8|/udp|heddle){0,6}") {
             if let Ok(networks) = list.parse::<Networks>() {
                 assert!(!networks.to_string().contains([' ', '.']));
                 assert_eq!(networks.to_string().parse(), Ok(networks));

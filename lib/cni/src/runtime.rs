@@ -239,6 +239,11 @@ impl Runtime {
         cache::attachments_in(&self.cache_dir, network, any_file_prefix)
     }
 
+    /// The cached parameters of one attachment; `None` if its file is missing or unreadable.
+    pub fn attachment(&self, network: &str, attachment: &Attachment) -> Option<RuntimeConf> {
+        cache::attachment(&self.cache_dir, network, attachment)
+    }
+
     /// Removes the cached results of a network that has no pods any more.
     pub fn forget(&self, network: &str) {
         for conf in self.attachments(network) {

@@ -57,6 +57,7 @@ pub use self::exemptions::{Exemption, nat_exemptions};
 pub use self::first_packet::FirstPacket;
 pub use self::legacy::{LegacyTable, has_legacy_ebtables};
 pub use self::nat::{NatRule, nat_rules, reachable_chains};
+pub use self::nftables::has_owner_rule;
 use self::packet_flow::BaseChain;
 pub use self::packet_flow::{Interface, PacketFlow, Role};
 pub use self::port_forwards::{PortForward, port_forwards};

@@ -151,6 +151,29 @@ pub(super) fn all_rules(
     Ok(rules)
 }
 
+/// Whether any rule in the handle's namespace matches the user, group or cgroup of a packet's
+/// socket.
+pub fn has_owner_rule(nft: &mut netlink::nft::Handle) -> Result<bool> {
+    const NFTA_META_KEY: u16 = 2;
+    /// `NFT_META_SKUID`, `NFT_META_SKGID` and `NFT_META_CGROUP`.
+    const OWNER_KEYS: [u32; 3] = [10, 11, 23];
+    let matches_owner = |expression: Attributes<'_>| {
+        let data = expression.nested(NFTA_EXPR_DATA);
+        match expression.text(NFTA_EXPR_NAME).as_str() {
+            "meta" => data
+                .number(NFTA_META_KEY)
+                .is_some_and(|key| OWNER_KEYS.contains(&key)),
+            "match" => ["owner", "cgroup"].contains(&data.text(NFTA_MATCH_NAME).as_str()),
+            name => name == "socket",
+        }
+    };
+    let rules = list(nft.socket(), GET_RULE, NFPROTO_UNSPEC, &[])?;
+    Ok(rules.iter().any(|rule| {
+        let mut expressions = Attributes(body(rule)).nested(NFTA_RULE_EXPRESSIONS).all();
+        expressions.any(|(_, expression)| matches_owner(expression))
+    }))
+}
+
 /// Parses a rule, fetching the elements of the sets that it refers to as needed.
 fn read_rule(socket: &mut Socket, family: u8, table: &str, message: &[u8]) -> Result<DecodedRule> {
     parse_rule(message, &mut |set| {

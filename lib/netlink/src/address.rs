@@ -14,7 +14,7 @@ use nix::libc::{
 };
 
 pub use self::leased::LeasedAddress;
-pub(crate) use self::preference::prefer_ipv4;
+pub(crate) use self::preference::{pinned_routes, prefer_ipv4};
 use crate::attributes::{ip, number, split_header, try_each_attribute};
 use crate::error::Result;
 use crate::request::{Request, emit};

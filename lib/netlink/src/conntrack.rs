@@ -99,6 +99,8 @@ pub struct Addresses {
     pub responder: IpAddr,
     /// Destination of the reply direction: the source after SNAT.
     pub reply_destination: IpAddr,
+    /// The protocol and the port of `destination`, if the protocol has ports.
+    pub port: Option<(base::Protocol, u16)>,
     /// Whether the entry is a TCP connection in the state `TIME_WAIT` or `CLOSE`.
     pub is_closed: bool,
     /// Whether the entry is a TCP connection in the state `SYN_SENT`.
@@ -323,8 +325,8 @@ pub(crate) fn parse_entry(
     Ok(Some(EntryKey(key)))
 }
 
-/// Parses only an entry's addresses and TCP state, because a table can have millions of entries.
-/// Returns `None` if the entry lacks a tuple.
+/// Parses only an entry's addresses, port and TCP state, because a table can have millions of
+/// entries. Returns `None` if the entry lacks a tuple.
 fn parse_addresses(payload: &[u8]) -> Result<Option<Addresses>> {
     const TCP_CONNTRACK_SYN_SENT: u8 = 1;
     const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
@@ -332,10 +334,11 @@ fn parse_addresses(payload: &[u8]) -> Result<Option<Addresses>> {
     let (_, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
     let mut original = None;
     let mut reply = None;
+    let mut port = None;
     let mut state = None;
     try_each_attribute(ABOUT, attributes, &mut |kind, value| {
         match kind {
-            CTA_TUPLE_ORIG => original = tuple_addresses(value)?,
+            CTA_TUPLE_ORIG => (original, port) = (tuple_addresses(value)?, tuple_port(value)?),
             CTA_TUPLE_REPLY => reply = tuple_addresses(value)?,
             CTA_PROTOINFO => state = tcp_state(value)?,
             _ => {}
@@ -353,6 +356,7 @@ fn parse_addresses(payload: &[u8]) -> Result<Option<Addresses>> {
         destination,
         responder,
         reply_destination,
+        port,
         is_closed: matches!(state, Some(TCP_CONNTRACK_TIME_WAIT | TCP_CONNTRACK_CLOSE)),
         is_unanswered: state == Some(TCP_CONNTRACK_SYN_SENT),
     }))
@@ -373,6 +377,29 @@ fn tcp_state(protocol_info: &[u8]) -> Result<Option<u8>> {
         })
     })?;
     Ok(state)
+}
+
+/// Protocol and destination port of an encoded tuple.
+fn tuple_port(tuple: &[u8]) -> Result<Option<(base::Protocol, u16)>> {
+    const CTA_TUPLE_PROTO: u16 = 2;
+    const CTA_PROTO_NUM: u16 = 1;
+    const CTA_PROTO_DST_PORT: u16 = 3;
+    let mut protocol = None;
+    let mut port = None;
+    try_each_attribute(ABOUT, tuple, &mut |part, fields| {
+        if part != CTA_TUPLE_PROTO {
+            return Ok(());
+        }
+        try_each_attribute(ABOUT, fields, &mut |kind, value| {
+            match (kind, value) {
+                (CTA_PROTO_NUM, &[number]) => protocol = base::Protocol::from_number(number),
+                (CTA_PROTO_DST_PORT, &[high, low]) => port = Some(u16::from_be_bytes([high, low])),
+                _ => {}
+            }
+            Ok(())
+        })
+    })?;
+    Ok(protocol.zip(port))
 }
 
 /// Source and destination of an encoded tuple.

@@ -189,6 +189,13 @@ impl Handle {
         address::prefer_ipv4(&mut self.0, netns, link, own)
     }
 
+    /// Makes the link's IPv6 routes, except the default route, use its `own` address as the source.
+    /// After [`Self::prefer_ipv4`], the kernel would choose any virtual address that is added later.
+    pub fn pin_ipv6_source(&mut self, index: u32, own: &[IpAddr]) -> Result<()> {
+        let routes = self.routes(RouteFilter::link(index))?;
+        self.execute(address::pinned_routes(routes, own))
+    }
+
     /// The expiring addresses, on any link, that `LeasedAddress::replace` added with this `mark` as
     /// their metric.
     pub fn leased_addresses(&mut self, mark: u32) -> Result<Vec<LeasedAddress>> {

@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use base::{IpFamily, subnet_of};
 use ipnetwork::IpNetwork;
 
-pub use self::peers::{PeerRoute, PeerRoutes, route_peers};
+pub use self::peers::{PeerRoute, PeerRoutes, add_peers, route_peers};
 use crate::error::Result;
 use crate::handle::Handle;
 use crate::netns::Netns;

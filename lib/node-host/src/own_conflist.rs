@@ -38,8 +38,6 @@ pub struct BridgeEntry {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct IpamEntry {
-    #[serde(deserialize_with = "lenient::field")]
-    pub reserved_addresses: u64,
     #[serde(deserialize_with = "lenient::list")]
     ranges: Vec<RangeSet>,
 }
@@ -106,7 +104,6 @@ mod tests {
             ["10.32.1.0/24".parse::<IpNetwork>().unwrap()]
         );
         assert_eq!(conflist.bridge.mtu, 0);
-        assert_eq!(conflist.bridge.ipam.reserved_addresses, 5);
         assert!(conflist.routes_via_gateway());
         assert!(!OwnConflist::of(&Value::Null).routes_via_gateway());
     }

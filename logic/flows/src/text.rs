@@ -3,7 +3,7 @@
 use std::fmt;
 
 use policy::Protocol;
-use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
+use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK, PORT_NOT_ALLOWED};
 
 use crate::end::End;
 use crate::flow::{Flow, Reason, Verdict};
@@ -56,7 +56,9 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Network isolation reasons are stored in `guard`, but are shown without the "guard"
         // prefix.
-        if let Some(reason @ (NO_COMMON_NETWORK | INTERNAL_NETWORK)) = self.guard.as_deref() {
+        if let Some(reason @ (NO_COMMON_NETWORK | INTERNAL_NETWORK | PORT_NOT_ALLOWED)) =
+            self.guard.as_deref()
+        {
             return f.write_str(reason);
         }
         let parts = [

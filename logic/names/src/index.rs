@@ -149,13 +149,22 @@ impl Index {
         keys.map(|key| self.hash(key)).collect()
     }
 
-    /// The entries that are not hidden and may contain a name or suffix. Hashes can collide, so the
-    /// caller has to search their tables.
+    /// Whether a node that is down has this name.
+    pub fn is_hidden(&self, name: &str) -> bool {
+        let mut hidden = self.all_candidates(name).filter(|entry| entry.is_hidden);
+        hidden.any(|entry| entry.table.find(name).any(|it| entry.owns(it.address)))
+    }
+
     fn candidates(&self, key: &str) -> impl Iterator<Item = &NodeTable> {
+        self.all_candidates(key).filter(|entry| !entry.is_hidden)
+    }
+
+    /// The entries that may contain a name or suffix. Hashes can collide, so the caller has to
+    /// search their tables.
+    fn all_candidates(&self, key: &str) -> impl Iterator<Item = &NodeTable> {
         let hash = self.hash(key);
         let keys = self.keys.range((hash, 0)..=(hash, u32::MAX));
         keys.map(|(_, position)| &self.entries[*position as usize])
-            .filter(|entry| !entry.is_hidden)
     }
 
     fn hash(&self, key: &str) -> u32 {

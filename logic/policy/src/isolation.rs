@@ -17,8 +17,11 @@ use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::{PortList, Protocol};
+
 pub use self::objects::{
-    INTERNAL_NETWORK, Member, NO_COMMON_NETWORK, Topology, UNACKNOWLEDGED, is_network_rule,
+    INTERNAL_NETWORK, Member, NO_COMMON_NETWORK, PORT_NOT_ALLOWED, Topology, UNACKNOWLEDGED,
+    is_network_rule,
 };
 use crate::changes::Changes;
 use crate::cluster_spec::ClusterNetworkPolicy;
@@ -101,11 +104,27 @@ impl Isolation {
         self.compiler.rules()
     }
 
+    /// The ports of the local members' limited networks.
+    pub fn port_lists(&self) -> BTreeMap<String, PortList> {
+        objects::port_lists(self.local.values())
+    }
+
+    /// Like [`Self::port_refusal`], for a protocol without ports, which only unlimited networks
+    /// allow.
+    pub fn refusal(&self, source: IpAddr, destination: IpAddr) -> Option<&'static str> {
+        self.port_refusal(source, destination, None)
+    }
+
     /// Why this node refuses a connection: [`NO_COMMON_NETWORK`], [`INTERNAL_NETWORK`] or
     /// [`UNACKNOWLEDGED`].
-    pub fn refusal(&self, source: IpAddr, destination: IpAddr) -> Option<&'static str> {
-        // Network isolation rules don't depend on protocol or port.
-        let decision = self.rules().decide(source, destination, None, None);
+    pub fn port_refusal(
+        &self,
+        source: IpAddr,
+        destination: IpAddr,
+        port: Option<(Protocol, u16)>,
+    ) -> Option<&'static str> {
+        let (protocol, port) = port.unzip();
+        let decision = self.rules().decide(source, destination, protocol, port);
         let Decision::Refused { rule, .. } = decision else {
             return None;
         };

@@ -39,6 +39,7 @@ fn remove_files_of_pods(network: &str, cleanup: &mut Cleanup) {
     // These hidden directories are private to `heddle-host-local`.
     cleanup.remove_files(&ipam::index_directory(&leases), |_| true);
     cleanup.remove_files(&ipam::names_directory(&leases), |_| true);
+    cleanup.remove_files(&ipam::memory_directory(&leases), |_| true);
     runtime::local().forget(network);
 }
 

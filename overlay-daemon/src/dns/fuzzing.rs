@@ -7,10 +7,13 @@ use base::Protocol;
 use hickory_proto::op::Message;
 use names::{NodeTable, Origin, Record, Table};
 use node_host::resolver_files::{ChosenServers, parse_servers};
+use tokio::sync::watch;
 
 use super::host_files::Hosts;
 use super::message::{InvalidQuery, Query};
+use super::node_names::NodeNames;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
+use crate::membership::Membership;
 use crate::names::directory::Directory;
 use crate::names::scope::Viewer;
 
@@ -83,5 +86,10 @@ pub(super) fn zone() -> Zone {
         domain: "heddle.internal".into(),
         cluster_cidrs: cidrs,
         directory,
+        nodes: NodeNames {
+            own_name: "n1".into(),
+            own_endpoints: watch::channel(vec![[192, 0, 2, 1].into()]).1,
+            membership: watch::channel(Membership::default()).1,
+        },
     }
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use cni::files::is_missing;
 use node_host::resolver_files::words;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::system::file_version::FileVersion;
 
@@ -81,6 +81,12 @@ impl<T> FollowedFile<T> {
         if version.is_some() {
             let file = File::open(&self.path)?;
             file.take(MAX_FILE_SIZE).read_to_end(&mut bytes)?;
+            if bytes.len() as u64 == MAX_FILE_SIZE {
+                warn!(
+                    "containers get only the first {MAX_FILE_SIZE} bytes of {}: shorten the file",
+                    self.path.display()
+                );
+            }
         }
         self.content = Arc::new((self.parse)(&String::from_utf8_lossy(&bytes)));
         self.version = version;

@@ -28,8 +28,10 @@ use super::counters::{Outcome, QueryCounters};
 use super::forward::Forwarder;
 use super::host_files::{FollowedFile, Hosts, MAX_SERVERS};
 use super::message::Query;
+use super::node_names::NodeNames;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::core::State;
+use crate::membership::source::OwnNode;
 use crate::names::outputs::{LocalLookups, LocalMembers};
 use crate::names::scope::Viewer;
 
@@ -87,6 +89,11 @@ impl Resolver {
                 domain: config.names_domain.clone(),
                 cluster_cidrs: config.cluster_cidrs.clone(),
                 directory: state.shared(),
+                nodes: NodeNames {
+                    own_name: config.node_name.clone(),
+                    own_endpoints: state.shared::<OwnNode>().endpoints.subscribe(),
+                    membership: state.watch(),
+                },
             },
             node_prefixes: config.cluster_cidrs.iter().copied().zip(prefixes).collect(),
             local_members: state.watch(),

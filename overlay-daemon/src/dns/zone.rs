@@ -11,6 +11,7 @@ use names::is_valid_name;
 
 use super::host_files::Hosts;
 use super::message::{Query, RecordData};
+use super::node_names::{self, NodeNames};
 use crate::names::directory::{Content, Directory};
 use crate::names::scope::{ScopedName, Viewer};
 
@@ -26,6 +27,7 @@ pub struct Zone {
     pub domain: String,
     pub cluster_cidrs: Vec<IpNetwork>,
     pub directory: Directory,
+    pub nodes: NodeNames,
 }
 
 /// What this node knows about the name of a query.
@@ -54,7 +56,7 @@ impl Zone {
         }
         let names = self.directory.read();
         if let Some(relative) = relative_name(&query.name, &self.domain) {
-            return look_up_in_domain(query, relative, &names, viewer);
+            return self.look_up_in_domain(query, relative, &names, viewer);
         }
         if let Some(reverse) = ReverseName::parse(&query.name)
             && self.is_in_cluster(reverse.network)
@@ -65,10 +67,41 @@ impl Zone {
         if is_for_addresses(query) {
             let addresses = viewer.addresses_of_short_name(&names.index, &query.name);
             if !addresses.is_empty() {
-                return address_records(query, &addresses);
+                return address_records(query, &names.prefer_unlimited(addresses));
+            }
+            // The host's resolver could take seconds to deny the name, as with LLMNR.
+            if viewer.is_short_name_down(&names.index, &query.name) {
+                return Lookup::Missing;
             }
         }
         Lookup::Foreign
+    }
+
+    /// Looks up a name in the domain. `relative` is the name without the domain.
+    fn look_up_in_domain(
+        &self,
+        query: &Query,
+        relative: &str,
+        names: &Content,
+        viewer: &Viewer,
+    ) -> Lookup {
+        let mut addresses = names.prefer_unlimited(viewer.addresses(&names.index, relative));
+        // Containers and networks take precedence over the hosts' names.
+        if addresses.is_empty() && !viewer.is_internal() {
+            addresses = self.nodes.addresses(relative);
+            if !addresses.is_empty() && viewer.has_descendants(&names.index, node_names::LABEL) {
+                addresses.clear();
+            }
+        }
+        let is_apex = relative.is_empty();
+        if is_apex || !addresses.is_empty() {
+            return address_records(query, &addresses);
+        }
+        // NXDOMAIN would deny all names below this one (RFC 8020).
+        if names.is_complete && viewer.has_descendants(&names.index, relative) {
+            return Lookup::Found(Vec::new());
+        }
+        unknown(names)
     }
 
     /// Builds the response. `records` holds the records of the requested type, or is `None` if the
@@ -146,20 +179,6 @@ impl Zone {
         let mut ranges = self.cluster_cidrs.iter();
         ranges.any(|range| node_api::contains(*range, network))
     }
-}
-
-/// Looks up a name in the domain. `relative` is the name without the domain.
-fn look_up_in_domain(query: &Query, relative: &str, names: &Content, viewer: &Viewer) -> Lookup {
-    let addresses = viewer.addresses(&names.index, relative);
-    let is_apex = relative.is_empty();
-    if is_apex || !addresses.is_empty() {
-        return address_records(query, &addresses);
-    }
-    // NXDOMAIN would deny all names below this one (RFC 8020).
-    if names.is_complete && viewer.has_descendants(&names.index, relative) {
-        return Lookup::Found(Vec::new());
-    }
-    unknown(names)
 }
 
 /// Strips the domain from a name. Returns an empty string for the domain itself, and `None` for a

@@ -161,6 +161,7 @@ mod tests {
                     reply_destination: *source,
                     is_closed: false,
                     is_unanswered: false,
+                    port: None,
                 };
                 !node.is_outdated(&entry, &pods, &ExemptDestinations::new(&Config::default()))
             });

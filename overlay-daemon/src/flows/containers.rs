@@ -12,13 +12,13 @@ use std::sync::Arc;
 
 use cni::Attachment;
 use cni::runtime::{CACHE_DIR, Runtime};
-use flows::Pod;
+use flows::{Flow, Pod};
 use ipam::NameStore;
 use jiff::{SignedDuration, Timestamp};
 use node_api::config::{Config, MembershipKind};
 use node_host::leases;
 use node_host::pod_name::PodName;
-use policy::{Labels, unknown_labels};
+use policy::{Labels, Protocol, unknown_labels};
 use tracing::debug;
 
 use crate::core::State;
@@ -173,8 +173,8 @@ impl Containers {
             path: Vec::new(),
             cache_dir: CACHE_DIR.into(),
         };
-        let cached = runtime.attachments(&self.network);
-        let name = PodName::of(cached.iter().find(|conf| conf.attachment == *attachment)?)?;
+        let cached = runtime.attachment(&self.network, attachment)?;
+        let name = PodName::of(&cached)?;
         Some((
             name.namespace().map(str::to_owned),
             name.without_namespace(),
@@ -198,10 +198,11 @@ impl Containers {
         Some((namespace, name))
     }
 
-    /// Whether the containers with these addresses are in a common network.
-    pub fn share_network(&self, ends: [IpAddr; 2]) -> bool {
-        let [one, other] = ends.map(|address| self.directory.read().networks(address));
-        one.names().any(|name| other.contains(name))
+    /// See [`Content::allows_port`](crate::names::directory::Content::allows_port).
+    pub fn allows_port(&self, flow: &Flow) -> Option<bool> {
+        let port = Protocol::from_number(flow.protocol).zip(flow.port);
+        let directory = self.directory.read();
+        directory.allows_port(flow.client.address, flow.server.address, port)
     }
 
     /// Looks up a container on another node, if that node publishes its name.

@@ -8,7 +8,7 @@ use flows::{End, Flow, Outcome, Service, Sighting, Verdict};
 use jiff::Timestamp;
 use node_api::config::Config;
 use policy::Protocol;
-use policy::isolation::NO_COMMON_NETWORK;
+use policy::isolation::{NO_COMMON_NETWORK, PORT_NOT_ALLOWED};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -49,13 +49,17 @@ impl Naming {
             let explanation = explanations.next().unwrap_or_default();
             flows.push(self.flow(sighting, explanation));
         }
-        // The bridge floods frames addressed to an idle container, and the copies sent to other
-        // ports are refused. Don't report those as refusals.
-        flows.retain(|flow| {
-            flow.reason.guard.as_deref() != Some(NO_COMMON_NETWORK)
-                || !self
-                    .containers
-                    .share_network([flow.client.address, flow.server.address])
+        flows.retain_mut(|flow| {
+            if flow.reason.guard.as_deref() != Some(NO_COMMON_NETWORK) {
+                return true;
+            }
+            let is_allowed = self.containers.allows_port(flow);
+            if is_allowed == Some(false) {
+                flow.reason.guard = Some(PORT_NOT_ALLOWED.into());
+            }
+            // The bridge can flood a frame, and the copies sent to other ports are refused. Don't
+            // report those as refusals.
+            is_allowed != Some(true)
         });
         flows
     }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use base::Protocol;
 use cni::networks::Networks;
 use names::{Index, NodeTable};
 use parking_lot::RwLock;
@@ -64,6 +65,54 @@ impl Content {
             Some(member) => member.networks.clone(),
             None => Networks::default(),
         }
+    }
+
+    /// Whether a common network allows a connection to this port; `None` if the source is in none of
+    /// the destination's networks. The lists of all members on both ends' nodes apply.
+    pub fn allows_port(
+        &self,
+        source: IpAddr,
+        destination: IpAddr,
+        port: Option<(Protocol, u16)>,
+    ) -> Option<bool> {
+        let has_end =
+            |node: &&Arc<Members>| [source, destination].iter().any(|it| node.contains_key(it));
+        let members = self
+            .members
+            .values()
+            .filter(has_end)
+            .flat_map(|it| it.values());
+        let allows = |network: &str| {
+            let mut lists = members.clone().filter_map(|it| it.attached.ports(network));
+            lists.all(|list| port.is_some_and(|(protocol, port)| list.contains(protocol, port)))
+        };
+        let networks = self.networks(source);
+        let attached = self
+            .member(destination)
+            .cloned()
+            .unwrap_or_default()
+            .attached;
+        let common = attached.names().filter(|name| networks.contains(name));
+        common.map(allows).max()
+    }
+
+    /// Drops an address that is limited to some ports, if the list has an unlimited one of a
+    /// container with the same networks. A client picks any address, and would hang on that one.
+    pub fn prefer_unlimited(&self, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+        let is_limited = |Member { attached, .. }: &Member| {
+            attached.names().all(|name| attached.ports(name).is_some())
+        };
+        let members = addresses.iter().filter_map(|address| self.member(*address));
+        let unlimited: Vec<&Member> = members.filter(|it| !is_limited(it)).collect();
+        if !unlimited.is_empty() {
+            let has_better =
+                |it: &Member| unlimited.iter().any(|other| other.networks == it.networks);
+            addresses.retain(|it| {
+                self.member(*it)
+                    .is_none_or(|it| !is_limited(it) || !has_better(it))
+            });
+        }
+        addresses
     }
 
     /// Reports the changes of [`Self::members`].

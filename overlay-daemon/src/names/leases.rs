@@ -49,6 +49,8 @@ pub(super) struct Leases {
     pub owners: LeaseOwners,
     /// Only for the containers that differ from the default.
     pub lookups: BTreeMap<IpAddr, Lookups>,
+    /// The first address with names that could not be stored, and their number.
+    pub ignored_names: Option<(IpAddr, usize)>,
 }
 
 impl From<&StoredDetails> for Leases {
@@ -75,6 +77,10 @@ impl From<&StoredDetails> for Leases {
             members: Arc::new(local_members),
             owners,
             lookups,
+            ignored_names: stored
+                .iter()
+                .map(|(address, it)| (*address, it.ignored_names))
+                .find(|(_, count)| *count > 0),
         }
     }
 }

@@ -6,6 +6,7 @@
 //! | `-.shop.-attached` | its interface is in the network `shop` |
 //! | `-.shop.-sibling` | another interface of its container is in `shop` |
 //! | `-.shop.-internal` | that network is internal |
+//! | `-.shop.53_udp.-ports.-name` | an item in the ports of that network, for its interface. 0.6.0 takes it for a name in a network that nobody is in |
 //!
 //! A container that is only in the default network has no such record.
 //!
@@ -15,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use base::PortList;
 use cni::networks::{Access, Networks};
 use ipam::LeaseDetails;
 use itertools::Itertools;
@@ -23,10 +25,11 @@ use names::{ESSENTIAL, Record};
 const ATTACHED: &str = "-attached";
 const SIBLING: &str = "-sibling";
 const INTERNAL: &str = "-internal";
+const PORTS_SUFFIX: &str = ".-ports.-name";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// The networks of the address's interface, in which its names resolve.
+    /// The networks of the address's interface, in which its names resolve, with their ports.
     pub attached: Networks,
     /// The networks of all the container's interfaces. A packet's source address doesn't show which
     /// of them the sender means.
@@ -38,7 +41,7 @@ pub type Members = BTreeMap<IpAddr, Member>;
 /// What one record says about its address.
 pub(super) struct NetworkRecord<'a> {
     network: &'a str,
-    /// [`ATTACHED`], [`SIBLING`] or [`INTERNAL`].
+    /// [`ATTACHED`], [`SIBLING`], [`INTERNAL`], or a range that ends with [`PORTS_SUFFIX`].
     kind: &'a str,
 }
 
@@ -62,7 +65,8 @@ pub(super) fn of_leases(leases: &BTreeMap<IpAddr, LeaseDetails>) -> Members {
             let attached = networks
                 .iter()
                 .filter(|(name, _)| details.networks.contains(name))
-                .collect();
+                .collect::<Networks>()
+                .with_ports(|name| details.networks.ports(name).cloned());
             let member = Member {
                 attached,
                 networks: networks.clone(),
@@ -85,6 +89,11 @@ pub(super) fn encode(member: &Member) -> Vec<String> {
         names.push(format!("{ESSENTIAL}{network}.{kind}"));
         if access == Access::Internal {
             names.push(format!("{ESSENTIAL}{network}.{INTERNAL}"));
+        }
+        let ports = member.attached.ports(network);
+        for range in ports.into_iter().flat_map(PortList::ranges) {
+            let label = range.to_string().replace('/', "_");
+            names.push(format!("{ESSENTIAL}{network}.{label}{PORTS_SUFFIX}"));
         }
     }
     names
@@ -113,16 +122,26 @@ fn decode_member(records: &[NetworkRecord]) -> Member {
             .iter()
             .any(|record| record.network == network && record.kind == ATTACHED)
     };
+    let ports_of = |network: &str| {
+        let own = records.iter().filter(|record| record.network == network);
+        let labels = own.filter_map(|record| record.kind.strip_suffix(PORTS_SUFFIX));
+        let items: Vec<String> = labels.map(|label| label.replace('_', "/")).collect();
+        // A peer's list is only shown, so an invalid one can be ignored.
+        let list = PortList::parse(items.iter().map(String::as_str)).ok();
+        list.filter(|_| !items.is_empty())
+    };
     let attached = networks
         .iter()
         .filter(|(network, _)| is_attached(network))
-        .collect();
+        .collect::<Networks>()
+        .with_ports(ports_of);
     Member { attached, networks }
 }
 
-/// Parses the name of a record. `None` unless it has one of the three forms of this module.
+/// Parses the name of a record. `None` unless it has one of the forms of this module.
 pub(super) fn parse(name: &str) -> Option<NetworkRecord<'_>> {
     let (network, kind) = name.strip_prefix(ESSENTIAL)?.split_once('.')?;
-    let is_known_kind = [ATTACHED, SIBLING, INTERNAL].contains(&kind);
+    let is_known_kind =
+        [ATTACHED, SIBLING, INTERNAL].contains(&kind) || kind.ends_with(PORTS_SUFFIX);
     is_known_kind.then_some(NetworkRecord { network, kind })
 }

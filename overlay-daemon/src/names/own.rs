@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipam::MAX_NAMES;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use names::{MAX_TABLE_SIZE, NodeTable, Origin, Record, Table, is_valid_name};
@@ -398,6 +399,13 @@ impl OwnNames {
         if excess > 0 {
             let text = format!("some names are not published, because {}", table_is_full());
             warnings.push(warning(text, "use fewer or shorter aliases"));
+        }
+        if let Some((address, count)) = self.leases.ignored_names {
+            let text = format!("{count} of the names of the container {address} are not published");
+            let remedy = format!(
+                "give it at most {MAX_NAMES} valid DNS names, each with up to 128 characters and 63 per label"
+            );
+            warnings.push(warning(text, &remedy));
         }
         if let Some(error) = &self.read_error {
             let directory = self.watch.names_directory().display();

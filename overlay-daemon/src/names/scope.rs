@@ -101,11 +101,20 @@ impl Viewer {
     /// Resolves a name that lacks the domain. In the default network, a name with a dot is taken to
     /// be outside the cluster.
     pub fn addresses_of_short_name(&self, index: &Index, name: &str) -> Vec<IpAddr> {
+        self.resolve(index, self.short_meanings(name))
+    }
+
+    /// Whether a name that lacks the domain belongs to a container on a node that is down.
+    pub fn is_short_name_down(&self, index: &Index, name: &str) -> bool {
+        self.short_meanings(name)
+            .any(|scoped| index.is_hidden(&scoped.record_name()))
+    }
+
+    fn short_meanings<'a>(&'a self, name: &'a str) -> impl Iterator<Item = ScopedName<'a>> {
         let has_dot = name.contains('.');
         let is_container = matches!(self, Self::Container { .. });
-        let is_meant =
-            |scoped: &ScopedName| !has_dot || (is_container && scoped.network != DEFAULT);
-        self.resolve(index, self.meanings(name).filter(is_meant))
+        self.meanings(name)
+            .filter(move |scoped| !has_dot || (is_container && scoped.network != DEFAULT))
     }
 
     /// Whether this viewer can resolve any name that ends with a dot followed by `name`.

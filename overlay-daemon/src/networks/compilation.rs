@@ -10,7 +10,7 @@ use policy::Changes;
 use policy::isolation::{self, Isolation, Topology};
 
 use super::ledger::Ledger;
-use super::segment::{BridgePort, BridgePorts, DefaultNetwork};
+use super::segment::{BridgePort, BridgePorts};
 use crate::names::members::{Member, Members};
 use crate::names::outputs::LocalMember;
 
@@ -64,17 +64,10 @@ impl Compilation {
         for (&address, CompiledMember { local, .. }) in &self.local {
             let chains = [&rules.egress, &rules.ingress]
                 .map(|chains| chains.get(&address).map_or("", |chain| chain.as_str()));
-            let default_network = if local.member.attached.contains(DEFAULT) {
-                DefaultNetwork::Attached
-            } else if local.member.networks.contains(DEFAULT) {
-                DefaultNetwork::OnOtherInterface
-            } else {
-                DefaultNetwork::Absent
-            };
             let port = BridgePort {
                 address,
                 class: chains.join("-"),
-                default_network,
+                local: Arc::clone(local),
             };
             ports.insert(local.port.clone(), port);
         }
@@ -164,6 +157,10 @@ fn for_compiler(Member { networks, attached }: &Member) -> isolation::Member {
         networks: others(networks),
         is_in_default: networks.contains(DEFAULT),
         attached: others(attached),
+        ports: attached
+            .names()
+            .filter_map(|name| Some((name.to_owned(), attached.ports(name)?.clone())))
+            .collect(),
         is_attached_to_default: attached.contains(DEFAULT),
         is_internal: networks.are_internal(),
         ..isolation::Member::default()

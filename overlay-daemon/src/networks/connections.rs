@@ -92,10 +92,12 @@ fn is_refused(entry: &Addresses, own_addresses: &BTreeSet<IpAddr>, rules: &RuleS
     // This host may send to any container, including DNS responses.
     let has_host_end =
         own_addresses.contains(&entry.initiator) || own_addresses.contains(&entry.responder);
-    !has_host_end && refuses(rules, entry.initiator, entry.destination)
+    let (protocol, port) = entry.port.unzip();
+    let decide = || rules.decide(entry.initiator, entry.destination, protocol, port);
+    !has_host_end && decide().is_refused()
 }
 
-/// Whether the rules refuse a connection. Network rules ignore protocol and port.
+/// Whether the rules refuse at least some ports.
 fn refuses(rules: &RuleSet, source: IpAddr, destination: IpAddr) -> bool {
     rules.decide(source, destination, None, None).is_refused()
 }

@@ -11,12 +11,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use async_util::ticks;
+use base::Protocol;
 use cni::admission::Admission;
 use cni_plugins::disconnection;
 use node_api::config::Config;
 use node_api::{Problem, overlay_addresses};
 use node_host::tables::NETWORKS_TABLE;
-use policy::isolation::Topology;
+use policy::isolation::{NO_COMMON_NETWORK, PORT_NOT_ALLOWED, Topology};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
@@ -54,6 +55,7 @@ pub(super) enum NetworkRequest {
     Explain {
         source: IpAddr,
         destination: IpAddr,
+        port: Option<(Protocol, u16)>,
         reply: oneshot::Sender<Option<&'static str>>,
     },
 }
@@ -335,9 +337,17 @@ impl<H: Host> EventLoop<H> {
             NetworkRequest::Explain {
                 source,
                 destination,
+                port,
                 reply,
             } => {
-                let reason = self.compilation.isolation.refusal(source, destination);
+                let isolation = &self.compilation.isolation;
+                let mut reason = isolation.port_refusal(source, destination, port);
+                // The list may also be that of the destination's node.
+                if matches!(reason, None | Some(NO_COMMON_NETWORK))
+                    && self.directory.read().allows_port(source, destination, port) == Some(false)
+                {
+                    reason = Some(PORT_NOT_ALLOWED);
+                }
                 let _ = reply.send(reason);
             }
         }

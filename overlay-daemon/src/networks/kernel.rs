@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use itertools::Itertools;
+use netlink::nft::Element;
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::Isolation;
 use policy::{Changes, RuleSet};
@@ -15,6 +17,9 @@ use super::host::Host;
 use super::segment::{self, BridgePort, BridgePorts, Segment};
 use super::table::{self, FixedRuleInputs};
 use crate::nft::ManagedTable;
+
+/// More flows could make the transaction that replaces the bridge's table too large.
+const MAX_KEPT_FLOWS: usize = 8192;
 
 /// This feature's kernel objects.
 pub(super) struct Kernel<H: Host> {
@@ -121,9 +126,22 @@ impl<H: Host> Kernel<H> {
             None => false,
         };
         if !is_patched {
+            // Without the recorded flows, a server could not go on sending to a silent client.
+            let mut flows = Vec::new();
+            for set in segment::FLOW_SETS {
+                // A listing can repeat an element while the set changes.
+                let keys = self.segment_table.keys(set)?.into_iter().unique();
+                flows.push((
+                    set,
+                    Vec::from_iter(keys.take(MAX_KEPT_FLOWS).map(Element::from)),
+                ));
+            }
             self.segment_table
                 .replace_with_log(self.log_group, |transaction, log_group| {
-                    new.fill(transaction, log_group)
+                    new.fill(transaction, log_group);
+                    for (set, elements) in &flows {
+                        transaction.add_elements(set, elements);
+                    }
                 })?;
         }
         self.segment = Some(new);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cni::admission::{Admission, UNAVAILABLE};
 use cni::networks::{InvalidNetworks, MAX_PER_CONTAINER};
-use names::MAX_TABLE_SIZE;
+use names::{MAX_TABLE_SIZE, NodeTable, Table};
 use node_api::Problem;
 
 use crate::names::directory::Content;
@@ -16,6 +16,8 @@ use crate::names::outputs::LocalMember;
 /// The maximum number of networks in a cluster. It can be exceeded if several nodes add networks
 /// concurrently.
 const MAX_PER_CLUSTER: usize = 4096;
+/// More than any record of a member takes in a table.
+const MAX_RECORD_SIZE: usize = 128;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
@@ -65,14 +67,24 @@ pub(super) fn check(
         return Ok(());
     }
     // The directory only has the members that fit into this node's table, and peers can learn no
-    // more than that.
-    let are_all_published = local
-        .iter()
-        .all(|(address, local)| directory.member(*address) == Some(&local.member));
-    if !are_all_published {
+    // more than that. Other members may also differ because they have just come or gone.
+    let is_published = |address: &IpAddr| {
+        let published = directory.member(*address).map(|it| &it.attached);
+        published == local.get(address).map(|it| &it.member.attached)
+    };
+    let is_own = |entry: &&NodeTable| new.addresses.iter().any(|it| entry.owns(*it));
+    let mut entries = directory.index.entries().map(|(_, entry)| entry);
+    let own = entries.find(is_own);
+    if !new.addresses.iter().all(is_published) || own.is_some_and(|it| is_full(&it.table)) {
         return Err(Refusal::TableFull);
     }
     check_networks_of_cluster(new, directory)
+}
+
+/// Whether the table has no room left for a record of a member.
+fn is_full(table: &Table) -> bool {
+    table.bytes().len() + MAX_RECORD_SIZE > MAX_TABLE_SIZE
+        && table.essential_records().count() == table.records().count()
 }
 
 /// Fails if the attachment adds a network to a cluster that has [`MAX_PER_CLUSTER`] already.
@@ -105,7 +117,7 @@ fn check_networks_of_cluster(new: &Admission, directory: &Content) -> Result<(),
 #[cfg(test)]
 mod tests {
 
-    use names::{NodeTable, Origin, Record, Table};
+    use names::{Origin, Record};
 
     use super::*;
 
@@ -137,15 +149,13 @@ mod tests {
             attached: networks(),
             networks: networks(),
         };
-        let local = [(
-            new,
-            LocalMember {
-                member,
-                port: String::new(),
-            }
-            .into(),
-        )]
-        .into();
+        let member = Arc::new(LocalMember {
+            member,
+            port: String::new(),
+        });
+        // Another container has just left the directory.
+        let gone = IpAddr::from([10, 32, 0, 4]);
+        let local = [(new, Arc::clone(&member)), (gone, member)].into();
         format!(
             "{:?}",
             check(

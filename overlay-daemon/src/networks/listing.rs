@@ -36,6 +36,9 @@ pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
                             name: name.clone(),
                             node: node.to_owned(),
                             addresses: Vec::new(),
+                            ports: member.attached.ports(network).map(|list| {
+                                list.ranges().iter().map(ToString::to_string).collect()
+                            }),
                             internal: access == Access::Internal,
                         });
                 container.addresses.push(address);

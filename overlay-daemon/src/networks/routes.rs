@@ -3,10 +3,11 @@
 
 use std::net::IpAddr;
 
-use axum::extract::{self, Path};
+use axum::extract::{self, Path, RawQuery};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
+use base::PortRange;
 use cni::admission::Admission;
 use node_api::socket::networks::{ListedNetwork, PATH, REFUSAL_PATH};
 use tokio::sync::oneshot;
@@ -54,10 +55,14 @@ async fn admit(
 async fn explain(
     extract::State(state): extract::State<State>,
     Path((source, destination)): Path<(IpAddr, IpAddr)>,
+    RawQuery(port): RawQuery,
 ) -> Result<Json<Option<&'static str>>, Rejection> {
+    let port = port.map(|port| port.parse::<PortRange>()).transpose();
+    let port = port.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     let request = |reply| NetworkRequest::Explain {
         source,
         destination,
+        port: port.map(|port| (port.protocol, port.first)),
         reply,
     };
     let reason = ask(&state, request).await?;

@@ -4,20 +4,26 @@
 //! The table matches on bridge ports, so a container's addresses and routes are irrelevant.
 //! Addresses that share their chains in the compiled rules form a class, and each class has sets of
 //! the ports that it may reach. Most pairs of ports may connect in both directions or in neither,
-//! and need no state. `one_way` has the rules for the others.
+//! and need no state. `one_way` has the rules for the others, and `port_lists` those for networks
+//! that are limited to some ports.
 
 mod one_way;
+mod port_lists;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use cni::networks::DEFAULT;
 use ipnetwork::{IpNetwork, Ipv6Network};
 use netlink::nft::{
     Element, Expr, Family, FrameSource, Hook, Key, Table, Transaction, Type, Value,
 };
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{Isolation, NO_COMMON_NETWORK};
+
+pub(super) use self::one_way::FLOW_SETS;
+use crate::names::outputs::LocalMember;
 
 pub(super) const TABLE: Table = Table::new(Family::Bridge, NETWORKS_TABLE.name);
 /// Maps a port to the chain of its class.
@@ -54,12 +60,12 @@ pub(super) struct BridgePort {
     pub address: IpAddr,
     /// The name of the class's chain, and the start of its sets' names.
     pub class: String,
-    pub default_network: DefaultNetwork,
+    pub local: Arc<LocalMember>,
 }
 
 /// How a port is related to the default network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DefaultNetwork {
+enum DefaultNetwork {
     Attached,
     /// Its container may connect to the default network through this port, but not the reverse.
     OnOtherInterface,
@@ -68,7 +74,17 @@ pub(super) enum DefaultNetwork {
 
 impl BridgePort {
     pub fn is_closed(&self) -> bool {
-        self.default_network != DefaultNetwork::Attached
+        self.default_network() != DefaultNetwork::Attached
+    }
+
+    fn default_network(&self) -> DefaultNetwork {
+        if self.local.member.attached.contains(DEFAULT) {
+            DefaultNetwork::Attached
+        } else if self.local.member.networks.contains(DEFAULT) {
+            DefaultNetwork::OnOtherInterface
+        } else {
+            DefaultNetwork::Absent
+        }
     }
 }
 
@@ -106,7 +122,8 @@ impl Initiator {
 pub(super) struct Segment {
     pub ports: Arc<BridgePorts>,
     classes: BTreeSet<String>,
-    /// The names of the ports in each of the classes' sets.
+    lists: port_lists::Lists,
+    /// The names of the ports in each set of a class or of a limited network.
     reached: BTreeMap<String, Vec<String>>,
 }
 
@@ -147,7 +164,26 @@ impl Segment {
                 }
             }
         }
+        let lists = isolation.port_lists();
+        for (name, port) in ports.iter() {
+            let member = &port.local.member;
+            let is_limited = |network: &&str| lists.contains_key(*network);
+            let clients = member
+                .networks
+                .names()
+                .filter(is_limited)
+                .map(port_lists::clients);
+            let servers = member
+                .attached
+                .names()
+                .filter(is_limited)
+                .map(port_lists::servers);
+            for set in clients.chain(servers) {
+                reached.entry(set).or_default().push(name.clone());
+            }
+        }
         Self {
+            lists,
             classes: examples.into_keys().cloned().collect(),
             ports,
             reached,
@@ -162,6 +198,7 @@ impl Segment {
         transaction.add_set(SIBLINGS, Type::InterfaceName);
         transaction.add_chain_with_rules(REFUSE, None, refuse_rules(log_group));
         one_way::add(transaction, refuse);
+        port_lists::add_chains(transaction);
         transaction.add_chain_with_rules(FROM_CLOSED, None, from_closed_rules());
         transaction.add_chain_with_rules(TO_CLOSED, None, to_closed_rules());
         transaction.add_chain_with_rules(FORWARD, Some(FORWARD_HOOK), forward_rules());
@@ -176,12 +213,17 @@ impl Segment {
         for class in self.classes.difference(&old.classes) {
             transaction.add_regular_chain(class);
             for initiator in Initiator::ALL {
+                if initiator == Initiator::Receiver {
+                    // The chain for replies refuses every request, also one to a listed port.
+                    transaction.add_rule(class, Expr::jump(port_lists::CHAIN), None);
+                }
                 let set = initiator.set(class);
                 transaction.add_set(&set, Type::InterfaceName);
                 let rule = Expr::output_interface_in_set(&set).then(initiator.verdict());
                 transaction.add_rule(class, rule, None);
             }
         }
+        port_lists::update(transaction, &old.lists, &self.lists);
         let old_elements = old.elements();
         let new_elements = self.elements();
         for removed in old_elements.difference(&new_elements) {
@@ -195,6 +237,7 @@ impl Segment {
             };
             transaction.add_elements(added.set, &[element]);
         }
+        port_lists::delete_sets(transaction, &old.lists, &self.lists);
         for class in old.classes.difference(&self.classes) {
             transaction.flush_chain(class);
             transaction.delete_chain(class);
@@ -213,7 +256,7 @@ impl Segment {
                 port: name,
                 chain: Some(&port.class),
             });
-            let sets: &[&str] = match port.default_network {
+            let sets: &[&str] = match port.default_network() {
                 DefaultNetwork::Attached => &[],
                 DefaultNetwork::OnOtherInterface => &[CLOSED, SIBLINGS],
                 DefaultNetwork::Absent => &[CLOSED],

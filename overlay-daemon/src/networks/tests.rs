@@ -249,6 +249,7 @@ impl TestNode {
         let request = NetworkRequest::Explain {
             source,
             destination,
+            port: None,
             reply,
         };
         self.state.queue().send(request).await.unwrap();
@@ -320,6 +321,7 @@ fn connection(initiator: IpAddr, destination: IpAddr) -> Addresses {
         reply_destination: initiator,
         is_closed: false,
         is_unanswered: false,
+        port: None,
     }
 }
 
@@ -788,7 +790,7 @@ async fn the_driver_learns_the_peers_of_a_container_with_several_interfaces() {
     let members = network_members::read(&node.config.run_dir).unwrap();
     assert_eq!(
         format!("{members:?}"),
-        r#"{"shop": {10.32.1.2, 10.32.2.2}}"#
+        r#"{"-hosts": {10.32.1.0, 10.32.1.1, 10.32.2.0, 10.32.2.1}, "shop": {10.32.1.2, 10.32.2.2}}"#
     );
 }
 

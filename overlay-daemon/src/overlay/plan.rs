@@ -131,7 +131,7 @@ pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> De
         untrusted_subnets: BTreeMap::new(),
         routes: BTreeMap::new(),
         appends_routes: !config.previous_devices.is_empty(),
-        firewall: Firewall::new(own, underlay, config),
+        firewall: Firewall::new(own, underlay, config).admitting_pods_of(view.nodes(), config),
         peers: BTreeMap::new(),
         has_id_collision: false,
     };

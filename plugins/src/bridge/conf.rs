@@ -193,6 +193,13 @@ impl Raw {
 }
 
 impl BridgeConf {
+    /// Whether the pod may send from other addresses than its own.
+    pub fn allows_other_sources(&self) -> bool {
+        self.source_check.is_none()
+            || self.exemption.is_unchecked
+            || !self.exemption.ranges.is_empty()
+    }
+
     /// Reads and validates the configuration.
     ///
     /// # Errors

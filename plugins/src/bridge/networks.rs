@@ -10,8 +10,8 @@ use std::net::IpAddr;
 
 use cni::admission::{self, Admission};
 use cni::networks::{ARGUMENT, Networks};
-use cni::{AddResult, Call, Error, Result};
-use netlink::multihoming::AdditionalInterface;
+use cni::{AddResult, Call, Error, Result, network_members};
+use netlink::multihoming::{self, AdditionalInterface, PeerRoute, PeerRoutes};
 use netlink::netns::Netns;
 use netlink::{Handle, link};
 
@@ -33,13 +33,21 @@ pub fn requested(call: &Call, conf: &BridgeConf) -> Result<Networks> {
             "{ARGUMENT}={networks}: {}",
             admission::UNAVAILABLE
         )))
-    } else if conf.exemption.is_unchecked || !conf.exemption.ranges.is_empty() {
+    } else if conf.allows_other_sources() {
         Err(Error::invalid_config(format!(
             "{ARGUMENT}={networks}: a container with other source addresses cannot be isolated: remove its exemption from the source check"
         )))
     } else {
         Ok(networks)
     }
+}
+
+/// An interface whose routes yield to those of the container's other interfaces.
+pub struct Additional {
+    interface: AdditionalInterface,
+    /// The routes to the current members of its networks. They make the container connect from this
+    /// interface's address, which is the only one that those members can connect back to.
+    peers: PeerRoutes,
 }
 
 /// Waits until the rules for the addresses in `result` are applied. Returns a special interface
@@ -53,7 +61,7 @@ pub fn admit(
     networks: Networks,
     netns: &Netns,
     result: &AddResult,
-) -> Result<Option<AdditionalInterface>> {
+) -> Result<Option<Additional>> {
     let Some(socket) = &conf.network_socket else {
         return Ok(None);
     };
@@ -83,14 +91,14 @@ pub fn admit(
     if needs_admission {
         let admission = Admission {
             addresses,
-            networks,
+            networks: networks.clone(),
         };
         admission.request(socket)?;
     }
     if !is_additional {
         return Ok(None);
     }
-    Ok(Some(AdditionalInterface {
+    let interface = AdditionalInterface {
         addresses: result
             .ips
             .iter()
@@ -98,7 +106,26 @@ pub fn admit(
             .collect(),
         destinations: result.routes.iter().map(|route| route.dst).collect(),
         has_spare_default_route: true,
-    }))
+    };
+    let mut peers = PeerRoutes::new();
+    if !earlier.is_empty()
+        && let Some(directory) = socket.parent()
+    {
+        // Without these routes, the container still reaches the members from its first address.
+        let members = network_members::read(directory).unwrap_or_default();
+        for peer in networks
+            .names()
+            .filter_map(|name| members.get(name))
+            .flatten()
+        {
+            let mut own = interface.addresses.iter();
+            if let Some(&(source, gateway)) = own.find(|it| it.0.is_ipv4() == peer.is_ipv4()) {
+                let gateway = (!source.contains(*peer)).then_some(gateway);
+                peers.insert((*peer).into(), PeerRoute { source, gateway });
+            }
+        }
+    }
+    Ok(Some(Additional { interface, peers }))
 }
 
 /// Configures an additional interface, calls `connect`, and waits until the addresses are usable,
@@ -107,7 +134,10 @@ pub fn admit(
 pub fn configure(
     interface: &ContainerInterface,
     pod: &mut Handle,
-    additional: &AdditionalInterface,
+    Additional {
+        interface: additional,
+        peers,
+    }: &Additional,
     connect: impl FnOnce() -> Result<()>,
 ) -> Result<u32> {
     let link = links::require(pod, interface.name)?;
@@ -118,6 +148,9 @@ pub fn configure(
     additional
         .configure(interface.netns, pod, &link)
         .map_err(kernel)?;
+    if !peers.is_empty() {
+        multihoming::add_peers(pod, peers).map_err(kernel)?;
+    }
     connect()?;
     let addresses = additional.addresses.iter().map(|(address, _)| address.ip());
     interface

@@ -30,7 +30,8 @@ pub fn veth_settings(
     mtu: u32,
 ) -> VethSettings {
     // A bridge that we didn't create may be connected to a LAN.
-    let lan_mac = (!bridge.is_own).then(|| lan_mac::derive(call, ipam, Some(bridge.mac)));
+    let lan_mac =
+        (!bridge.is_own).then(|| lan_mac::derive(call, ipam, &bridge.name, Some(bridge.mac)));
     VethSettings {
         mtu,
         // Reuse the bridge's MAC. The bridge keeps a static FDB entry for each distinct port MAC,

@@ -109,7 +109,12 @@ impl ChildLinkConf {
         let mac = match link.mac {
             ChildMac::Inherited => None,
             ChildMac::Configured(mac) => Some(mac),
-            ChildMac::Derived => Some(lan_mac::derive(call, builder.ipam.as_ref(), parent.mac)),
+            ChildMac::Derived => Some(lan_mac::derive(
+                call,
+                builder.ipam.as_ref(),
+                &parent.name,
+                parent.mac,
+            )),
         };
         let settings = NewLink {
             lower: Some(parent.index),

@@ -1,23 +1,69 @@
 //! Chooses the MAC for a pod that may share a LAN with pods on other hosts.
 
+use std::fs;
+use std::path::Path;
+
+use cni::files::{self, Durability};
 use cni::{Call, identity};
 use netlink::Mac;
 
 use crate::shared::ipam::Ipam;
 
-/// Derives the MAC from the attachment. `host_mac` belongs to the link that leads to the LAN.
+/// Has a file for each link without a permanent MAC: the first MAC that it had, and a digest of
+/// the machine's ids.
+const FIRST_MACS: &str = "/var/lib/cni/heddle-parents";
+
+/// Derives the MAC from the attachment. `host_mac` belongs to `link`, which leads to the LAN.
 ///
 /// A container ID that is based on a name can recur on another host, so for such IDs we mix in
 /// `host_mac`. The exception is a pod that may use DHCP, through the IPAM plugin or its own client,
 /// because a reservation on the DHCP server depends on its MAC.
-pub fn derive(call: &Call, ipam: Option<&Ipam>, host_mac: Option<Mac>) -> Mac {
+pub fn derive(call: &Call, ipam: Option<&Ipam>, link: &str, host_mac: Option<Mac>) -> Mac {
     let may_repeat = !is_random_id(&call.attachment.container_id);
     let may_use_dhcp = ipam.is_none_or(Ipam::needs_interface);
     let end = match host_mac {
-        Some(host_mac) if may_repeat && !may_use_dhcp => format!("container on {host_mac}"),
+        Some(host_mac) if may_repeat && !may_use_dhcp => {
+            format!("container on {}", lasting_mac(link, host_mac))
+        }
         _ => "container".to_owned(),
     };
     Mac::from(identity::mac(&call.attachment, &end))
+}
+
+/// A MAC that stands for the link at every boot, even if the link gets a random one each time.
+fn lasting_mac(link: &str, current: Mac) -> String {
+    let current = current.to_string();
+    let read = |path: &Path| {
+        fs::read_to_string(path)
+            .unwrap_or_default()
+            .trim()
+            .to_owned()
+    };
+    // `/sys` may show another namespace. The type 0 is `NET_ADDR_PERM`.
+    let device = Path::new("/sys/class/net").join(link);
+    if read(&device.join("address")) == current && read(&device.join("addr_assign_type")) == "0" {
+        return current;
+    }
+    // A cloned disk must not pass the MAC on to another machine.
+    let ids = ["/etc/machine-id", "/sys/class/dmi/id/product_uuid"].map(|it| read(Path::new(it)));
+    if ids.concat().is_empty() {
+        return current;
+    }
+    let machine = format!(" on {}", identity::digest(&ids.concat(), 16));
+    let file = Path::new(FIRST_MACS).join(link);
+    if let Some(first) = read(&file).strip_suffix(&machine) {
+        return first.to_owned();
+    }
+    let content = format!("{current}{machine}");
+    let written = fs::create_dir_all(FIRST_MACS)
+        .and_then(|()| files::replace(&file, content.as_bytes(), 0o644, Durability::Fsync));
+    if let Err(error) = written {
+        cni::warn(format_args!(
+            "the pod's MAC may change at the next boot: cannot write {}: {error}",
+            file.display()
+        ));
+    }
+    current
 }
 
 /// Whether a container ID is a UUID or at least 128 bits of hex, like the IDs that podman, nerdctl,

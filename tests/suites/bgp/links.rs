@@ -179,7 +179,7 @@ pub fn node_without_pods_rejects_packets_to_its_cidrs() -> Result {
 fn with_second_link(peer: &str) -> Result<Cluster> {
     let mut cluster = Cluster::with(|_, _| {
         format!(
-            "membership = \"static\"\n[bgp]\nasn = {ASN}\n[[bgp.peers]]\nasn = {ROUTER_ASN}\n{peer}"
+            "membership = \"static\"\ndirect_access = [\"0.0.0.0/0\", \"::/0\"]\n[bgp]\nasn = {ASN}\n[[bgp.peers]]\nasn = {ROUTER_ASN}\n{peer}"
         )
     })?;
     cluster.write_nodes(&NODES[..1])?;

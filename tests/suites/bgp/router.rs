@@ -26,7 +26,8 @@ pub fn nodes(options: impl Fn(&str) -> String) -> Result<Cluster> {
 pub fn prepared_nodes(router_asn: u32, options: impl Fn(&str) -> String) -> Result<Cluster> {
     let cluster = Cluster::with(|name, switch| {
         format!(
-            "membership = \"static\"\nrouting = \"native\"\n[bgp]\nasn = {ASN}\n[[bgp.peers]]\n\
+            "membership = \"static\"\nrouting = \"native\"\ndirect_access = [\"0.0.0.0/0\", \"::/0\"]\n\
+             [bgp]\nasn = {ASN}\n[[bgp.peers]]\n\
              address = \"192.0.{switch}.1\"\nasn = {router_asn}\n{}",
             options(name)
         )

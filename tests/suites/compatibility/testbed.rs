@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::programs::Programs;
 use super::release::Release;
 use super::usage;
+use super::usage::CONTESTED_ADDRESS;
 use crate::bgp::router::{ASN, Bird, ROUTER_ASN};
 
 /// For all states that the cases wait for.
@@ -109,6 +110,14 @@ impl Testbed {
     pub fn restored_from(setup: &'static str, release: &Release, folder: &str) -> Result<Self> {
         let testbed = Self::new(setup, &Programs::current()?)?;
         release.restore(folder, &testbed.first.node)?;
+        if setup == "services" {
+            // The changelog's step for a cluster that has relied on the former default.
+            let script = format!(
+                "cd /etc/heddle; grep -q ^external_ip_ranges heddle.toml || \
+                 sed -i '1i external_ip_ranges = [\"{CONTESTED_ADDRESS}/32\"]' heddle.toml"
+            );
+            sh(testbed.first.node.space(), &script)?;
+        }
         let state_dir = release.path(folder).join("var/lib/heddle");
         if OBSOLETE.iter().any(|file| file.path(&state_dir).exists()) {
             testbed.supply_journals()?;

@@ -19,7 +19,7 @@ use crate::network_policy::cluster_policies::{KIND, define_kind};
 pub const LAYER2_ADDRESS: &str = "192.0.1.200";
 pub const BGP_ADDRESS: &str = "203.0.113.5";
 /// Two Services claim this address.
-const CONTESTED_ADDRESS: &str = "198.51.100.9";
+pub const CONTESTED_ADDRESS: &str = "198.51.100.9";
 /// The name that the ClusterNetworkPolicy allows, its address, and the address of the DNS Service.
 pub const DOMAIN: &str = "git.test";
 pub const DOMAIN_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);

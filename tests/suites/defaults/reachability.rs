@@ -90,3 +90,23 @@ pub fn filtered_direct_path_is_not_tried_again() -> Result {
     assert_eq!(status["peers"]["n2"]["path"], "vxlan");
     Ok(())
 }
+
+pub fn static_cluster_needs_no_cluster_cidrs() -> Result {
+    for config in ["", "masquerade = false"] {
+        let mut cluster = Cluster::new(&format!("membership = \"static\"\n{config}"))?;
+        for member in &cluster.members {
+            sh(
+                member.node.space(),
+                "sed -i /^cluster_cidrs/d /etc/heddle/heddle.toml",
+            )?;
+        }
+        cluster.write_nodes(&NODES)?;
+        cluster.start()?;
+        cluster.ready()?;
+        let pods = cluster.pods()?;
+        wait::until(wait::TIMEOUT, "echo of all pods", || {
+            lab::overlay::ping_all(&pods)
+        })?;
+    }
+    Ok(())
+}

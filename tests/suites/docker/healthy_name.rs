@@ -63,11 +63,7 @@ impl Site {
         assert_eq!(restored.stderr, "");
         expect_records("active")?;
 
-        let added = self
-            .docker
-            .command(HEDDLE, "names add extra old")
-            .output()?;
-        assert!(added.stderr.contains("--network-alias"), "{added:?}");
+        self.heddle("names add extra old")?;
         self.no_command_shows_an_ipv6_lease()?;
         self.heddle("names remove extra old")?;
         self.docker.run("rm -f old").map(drop)

@@ -286,7 +286,9 @@ pub fn history_survives_a_restart_unless_it_is_damaged_or_off() -> Result {
     expect_shown("82/TCP")?;
     expect_shown("gaps in the records of n1")?;
 
-    let script = format!("truncate -s -3 {FILE}; sed -i /network_policy/d /etc/heddle/heddle.toml");
+    let script = format!(
+        "truncate -s -3 {FILE}; sed -i '/network_policy/s/true/false/' /etc/heddle/heddle.toml"
+    );
     let (damaged, _) = restart(member, &script)?;
     ensure!(
         damaged.flows.is_empty() && damaged.nodes[0].since > later.until,

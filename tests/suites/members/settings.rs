@@ -81,7 +81,7 @@ pub fn unset_warns_of_its_consequences() -> Result {
     let output = unset()?;
     ensure!(
         output.status.success()
-            && output.stderr.contains("can now reach all ports")
+            && !output.stderr.contains("direct_access")
             && output.stderr.contains("no longer resolve")
             && !output.stdout.contains("firewalld"),
         "{output:?}"

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use lab::inspect::sh;
 use lab::probe::{TcpEcho, UdpEcho, exchange, exchange_datagram, uninterrupted};
 use lab::{Result, Space, wait};
@@ -89,16 +89,29 @@ pub fn hosts_connect_from_each_of_their_addresses() -> Result {
             replied.with_context(|| format!("from {source} of {}", host.name()))?;
         }
     }
+    Ok(())
+}
 
-    // The address by which the peers know a host is not translated.
-    let _echo = TcpEcho::start(web, (Ipv6Addr::UNSPECIFIED, PORT).into())?;
-    let neighbour = cluster.members[1].node.space();
-    wait::until(wait::TIMEOUT, "direct route", || {
-        let seen = exchange(neighbour, (all["web"].ipv4(), PORT).into(), b"hello")?.seen;
-        ensure!(
-            seen.ip().to_canonical().to_string() == "192.0.1.12",
-            "{seen}"
-        );
-        Ok(())
-    })
+pub fn server_connects_back_to_a_client_with_two_interfaces() -> Result {
+    let cluster = cluster("")?;
+    let mut all = Containers::default();
+    all.connect(&cluster.members[1], "near", "back")?;
+    all.connect(&cluster.members[2], "far", "back")?;
+    for network in ["front", "back"] {
+        all.connect(&cluster.members[1], "app", network)?;
+    }
+    let listen =
+        |name: &str| TcpEcho::start(all[name].space(), (Ipv6Addr::UNSPECIFIED, PORT).into());
+    let _echoes = [listen("app")?, listen("near")?, listen("far")?];
+    for server in ["near", "far"] {
+        for address in all[server].addresses() {
+            let seen = exchange(all["app"].space(), (address, PORT).into(), b"hello")?.seen;
+            exchange(
+                all[server].space(),
+                (seen.ip().to_canonical(), PORT).into(),
+                b"hello",
+            )?;
+        }
+    }
+    Ok(())
 }

@@ -48,7 +48,7 @@ fn link_local(space: &Space, interface: &str) -> Result<String> {
 }
 
 pub fn hosts_and_published_ports_are_open_except_to_internal_networks() -> Result {
-    let cluster = cluster("")?;
+    let cluster = cluster("direct_access = [\"0.0.0.0/0\", \"::/0\"]")?;
     let outside = cluster.fabric.space();
     let mapping = |protocol| {
         format!(r#"{{"hostPort": {PORT}, "containerPort": {PORT}, "protocol": "{protocol}"}}"#)

@@ -239,7 +239,7 @@ pub fn mistakes_leave_nothing() -> Result {
     for (name, networks, text) in [
         ("new", "shop,", r#""" is not the name of a network"#),
         ("new", "shop,my.net", r#""my.net" is not the name"#),
-        ("new", "back:intern", "is not the name"),
+        ("new", "back:intern", "is not valid in a network's ports"),
         ("new", &"n".repeat(64), "1 to 63 letters"),
         ("new", "heddle:internal", "cannot be internal"),
         ("new", "a;HEDDLE_NETWORKS=b", "has it twice"),
@@ -259,4 +259,32 @@ pub fn mistakes_leave_nothing() -> Result {
     expect_output(member, "status", false, &[r#""names" is false"#])?;
     ensure_fails_with(all.connect(member, "new", "shop"), "names = true")?;
     all.expect_matrix()
+}
+
+pub fn hosts_have_names_and_ignored_names_are_reported() -> Result {
+    let mut cluster = cluster("")?;
+    let mut all = Containers::default();
+    let aliases = Vec::from_iter((0..20).map(|number| format!("a{number}")));
+    let aliases = serde_json::json!({"aliases": {"heddle": aliases}}).to_string();
+    all.connect_with(&cluster.members[0], "monitor", "heddle", "", &aliases)?;
+    all.connect(&cluster.members[2], "db", "heddle")?;
+    let monitor = &all["monitor"];
+    monitor.wait_for_answer("db", &[all["db"].ipv4()])?;
+    let is_reported = |status: &serde_json::Value| status.to_string().contains("5 of the names");
+    cluster.members[0].wait_for("a warning", is_reported)?;
+
+    cluster.members[2].stop(true)?;
+    // The lab has no other name server, so a forwarded query would end in SERVFAIL.
+    monitor.expect_failure("db", "NXDomain")?;
+    let client = lab::probe::dns::Client::new(monitor.space(), monitor.gateways()[0])?;
+    for (name, expected) in [
+        ("n3.hosts", "[192.0.2.13]"),
+        ("hosts", "[192.0.1.11, 192.0.1.12, 192.0.2.13]"),
+    ] {
+        let mut found = client.resolve(&format!("{name}.heddle.internal."))?;
+        found.retain(std::net::IpAddr::is_ipv4);
+        found.sort();
+        assert_eq!(format!("{found:?}"), expected);
+    }
+    Ok(())
 }

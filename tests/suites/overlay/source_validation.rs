@@ -10,6 +10,8 @@ use lab::{Pod, Result, Space};
 
 use crate::overlay::errors::hold_vxlan_port;
 
+/// Keeps the guard `direct_access` from dropping what the tested rules let through.
+const OPEN: &str = r#"direct_access = ["0.0.0.0/0", "::/0"]"#;
 const PACKETS: usize = 10;
 /// The inner source address of forged VXLAN packets.
 const FORGED: &str = "10.99.0.1";
@@ -20,7 +22,7 @@ const NO_PORT_CHECK: &str =
 
 /// A host on the same switch that is not a member sends VXLAN packets.
 pub fn vxlan_packets_of_strangers_are_dropped() -> Result {
-    let mut cluster = Cluster::fixed("")?;
+    let mut cluster = Cluster::fixed(OPEN)?;
     let pods = cluster.pods()?;
     let sender = cluster.fabric.space().clone();
     forge_vxlan(&cluster, &sender, "192.0.1.1", 0)?;
@@ -37,7 +39,7 @@ pub fn vxlan_packets_of_strangers_are_dropped() -> Result {
 /// The same while another program holds the VXLAN port of the node, so that its VXLAN device has
 /// another port.
 pub fn vxlan_packets_to_a_replaced_port_are_dropped() -> Result {
-    let mut cluster = Cluster::fixed("")?;
+    let mut cluster = Cluster::fixed(OPEN)?;
     let pods = cluster.pods()?;
     let first = &mut cluster.members[0];
     let _holder = hold_vxlan_port(first)?;
@@ -51,7 +53,7 @@ pub fn vxlan_packets_to_a_replaced_port_are_dropped() -> Result {
 /// A pod sends VXLAN packets to another node, which sees them with the address of the pod's node, a
 /// peer.
 pub fn vxlan_packets_of_pods_are_dropped() -> Result {
-    let mut cluster = Cluster::fixed("")?;
+    let mut cluster = Cluster::fixed(OPEN)?;
     let pods = cluster.pods()?;
     let sender = pods[0].pod.space();
     forge_vxlan(&cluster, sender, &pods[0].addresses[0].to_string(), 1)?;
@@ -61,7 +63,7 @@ pub fn vxlan_packets_of_pods_are_dropped() -> Result {
 /// A container that another program has connected to the node sends VXLAN packets with the address
 /// of a peer.
 pub fn vxlan_packets_with_the_address_of_a_peer_are_dropped() -> Result {
-    let mut cluster = Cluster::fixed("")?;
+    let mut cluster = Cluster::fixed(OPEN)?;
     let pods = cluster.pods()?;
     let container = container(&cluster)?;
     sh(container.space(), "ip address add 192.0.1.12/32 dev lo")?;
@@ -73,7 +75,7 @@ pub fn vxlan_packets_with_the_address_of_a_peer_are_dropped() -> Result {
 /// Such a container sends VXLAN packets to another node, which sees them with the address of the
 /// container's node, a peer.
 pub fn masqueraded_vxlan_packets_are_dropped() -> Result {
-    let mut cluster = Cluster::fixed("")?;
+    let mut cluster = Cluster::fixed(OPEN)?;
     let pods = cluster.pods()?;
     let container = container(&cluster)?;
     sh(
@@ -113,7 +115,7 @@ fn container(cluster: &Cluster) -> Result<Pod> {
 /// reached through VXLAN.
 pub fn forged_pod_addresses_are_dropped() -> Result {
     for (family, source) in ["10.32.3.99", "fd32:0:0:3::99"].into_iter().enumerate() {
-        let mut cluster = Cluster::fixed("")?;
+        let mut cluster = Cluster::fixed(OPEN)?;
         let pods = cluster.pods()?;
         let sender = cluster.fabric.space().clone();
         sh(

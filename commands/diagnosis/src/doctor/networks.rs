@@ -1,5 +1,7 @@
-//! Finds gaps in network isolation: interfaces from other drivers, and networks that are internal
-//! for only some of their containers.
+//! Finds gaps in network isolation: interfaces from other drivers, and networks whose options
+//! differ between their containers.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use cni::networks::DEFAULT;
 use itertools::Itertools;
@@ -38,6 +40,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     }
     problems.extend(networks.iter().filter_map(partly_internal));
+    problems.extend(networks.iter().filter_map(differing_ports));
     Some(problems)
 }
 
@@ -101,6 +104,30 @@ fn partly_internal(network: &ListedNetwork) -> Option<NodeProblem> {
     Some(NodeProblem::warning(
         format!("network {}", network.name),
         format!("it is internal for some containers, but not for those on {nodes}"),
+        "create it with the same options on all hosts",
+    ))
+}
+
+/// A warning if a network's ports differ between its containers.
+fn differing_ports(network: &ListedNetwork) -> Option<NodeProblem> {
+    let mut nodes = BTreeMap::<_, BTreeSet<&str>>::new();
+    for container in &network.containers {
+        let ports = container.ports.as_ref().map(|ports| ports.join(","));
+        nodes.entry(ports).or_default().insert(&container.node);
+    }
+    if nodes.len() < 2 {
+        return None;
+    }
+    let lists = nodes.iter().map(|(ports, nodes)| {
+        let ports = ports.as_deref().unwrap_or("all");
+        format!("{ports} on {}", nodes.iter().join(", "))
+    });
+    Some(NodeProblem::warning(
+        format!("network {}", network.name),
+        format!(
+            "its ports differ, so the stricter list applies: {}",
+            lists.format("; ")
+        ),
         "create it with the same options on all hosts",
     ))
 }

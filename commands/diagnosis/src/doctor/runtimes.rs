@@ -6,7 +6,9 @@ use docker_driver::Engine;
 use installer::Podman;
 use installer::platform::{DOCKER_SNAP, DOCKER_SNAP_REMEDY, uses_docker_snap};
 use node_api::config::MembershipKind;
+use node_api::socket::networks::{self, ListedNetwork};
 
+use super::containers::fetch;
 use super::context::{Context, wait_for};
 use super::problem::NodeProblem;
 
@@ -51,6 +53,7 @@ fn docker(context: &Context) -> Vec<NodeProblem> {
     let mut problems = Vec::new();
     problems.extend(crash(&engine));
     problems.push(driver(context, &engine));
+    problems.extend(namesakes(context, &engine));
     if engine.has_driver && !engine.gwbridge_harms.is_empty() {
         problems.push(NodeProblem::warning(
             "docker_gwbridge",
@@ -59,6 +62,31 @@ fn docker(context: &Context) -> Vec<NodeProblem> {
         ));
     }
     problems
+}
+
+/// Warns of Docker's networks that are named like one of the cluster's, but have another driver.
+fn namesakes(context: &Context, engine: &Engine) -> Vec<NodeProblem> {
+    if !engine.has_driver || engine.foreign_networks.is_empty() {
+        return Vec::new();
+    }
+    // The check of the networks reports a daemon that doesn't answer.
+    let networks: Vec<ListedNetwork> = fetch(context.config, networks::PATH).unwrap_or_default();
+    let is_known = |name: &&String| networks.iter().any(|it| it.name.eq_ignore_ascii_case(name));
+    let warn = |name: &String| {
+        NodeProblem::warning(
+            format!("network {name}"),
+            "it has another driver on this host, so its containers do not reach those of Heddle's network with this name",
+            format!(
+                "if they should, replace it with `docker network create -d heddle --ipam-driver heddle {name}`"
+            ),
+        )
+    };
+    engine
+        .foreign_networks
+        .iter()
+        .filter(is_known)
+        .map(warn)
+        .collect()
 }
 
 /// An error if Docker uses Heddle and has one of the [`CRASHING_DOCKERS`].
@@ -157,6 +185,7 @@ mod tests {
                 has_network: false,
                 has_driver,
                 gwbridge_harms: Vec::new(),
+                foreign_networks: Vec::new(),
             };
             crash(&engine).is_some()
         };

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use cni::networks::DEFAULT;
 use node_api::config::{Config, MembershipKind};
 use node_api::status::Status;
 
@@ -29,17 +30,21 @@ pub async fn resolve(
     } else {
         resolve_end(config, status, &directory, from, to).await?
     };
-    let destination = resolve_end(config, status, &directory, to, from).await?;
+    let destination = match preferred(&directory.addresses_for(from, to), from) {
+        Some(address) if !is_node => address,
+        _ => resolve_end(config, status, &directory, to, from).await?,
+    };
     Ok([source, destination])
 }
 
 /// The destination's address in the opposite family from `traced`. Returns `None` if `to` is itself
 /// an address, or has only one family.
 pub async fn in_other_family(config: &Config, to: &str, traced: IpAddr) -> Option<IpAddr> {
-    let addresses = match lookup::find(&config.network, to) {
-        Ok(end) => end.addresses,
-        Err(_) => Directory::read(config).await.addresses(to).ok()?,
-    };
+    let directory = Directory::read(config).await;
+    let addresses = directory
+        .addresses_beside(to, traced)
+        .or_else(|| Some(lookup::find(&config.network, to).ok()?.addresses))
+        .or_else(|| directory.addresses(to).ok())?;
     addresses
         .into_iter()
         .find(|address| address.is_ipv4() != traced.is_ipv4())
@@ -65,19 +70,49 @@ async fn resolve_end(
     {
         addresses = addresses_of_node(status, text);
     }
-    let wants_ipv6 = matches!(other_end.parse(), Ok(IpAddr::V6(_)));
-    let preferred = addresses
-        .iter()
-        .find(|address| address.is_ipv6() == wants_ipv6);
-    match preferred.or(addresses.first()) {
-        Some(address) => Ok(address.to_string()),
-        None if docker_driver::is_foreign_container(text).await => {
-            Err(Error::ForeignContainer(text.to_owned()))
-        }
-        None => Err(Error::UnknownEnd {
+    if let Some(address) = preferred(&addresses, other_end) {
+        return Ok(address);
+    }
+    Err(match docker_driver::networks_of_container(text).await {
+        Some(networks) => Error::ForeignContainer {
+            name: text.to_owned(),
+            remedy: foreign_remedy(directory, text, &networks, other_end),
+        },
+        None => Error::UnknownEnd {
             remedy: remedy(config.membership, &cause),
             cause,
-        }),
+        },
+    })
+}
+
+/// The first address in the family of `other_end`, or else the first one.
+fn preferred(addresses: &[IpAddr], other_end: &str) -> Option<String> {
+    let wants_ipv6 = matches!(other_end.parse(), Ok(IpAddr::V6(_)));
+    let of_family = addresses.iter().find(|it| it.is_ipv6() == wants_ipv6);
+    of_family.or(addresses.first()).map(IpAddr::to_string)
+}
+
+/// Tells how a Docker container in other drivers' `networks` can reach `other_end`.
+fn foreign_remedy(
+    directory: &Directory,
+    name: &str,
+    networks: &[String],
+    other_end: &str,
+) -> String {
+    let create = |it: &str| format!("`docker network create -d heddle --ipam-driver heddle {it}`");
+    if let Some(network) = networks.iter().find(|it| directory.has_network(it)) {
+        return format!(
+            "its network {network} has another driver on this host, so replace it with {}",
+            create(network)
+        );
+    }
+    let wanted = directory.networks_of(other_end);
+    match wanted.first().filter(|_| !wanted.contains(&DEFAULT)) {
+        Some(network) => format!(
+            "run `docker network connect {network} {name}`, after {} if this host lacks that network",
+            create(network)
+        ),
+        None => format!("run `docker network connect {DEFAULT} {name}`"),
     }
 }
 

@@ -11,7 +11,7 @@ use node_api::socket::networks::REFUSAL_PATH;
 use node_api::status::Status;
 use node_host::resolver_files::DNS_PORT;
 use node_host::tables::NETWORKS_TABLE;
-use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK};
+use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK, PORT_NOT_ALLOWED};
 
 use super::result::{Hop, HopKind, Packet, Trace};
 use crate::client;
@@ -44,7 +44,7 @@ pub async fn apply_networks(
     if !leaves_pod || is_dns_query || !may_have_networks() {
         return;
     }
-    let Some(refusal) = ask_for_refusal(config, src, dst).await else {
+    let Some(refusal) = ask_for_refusal(config, src, dst, packet).await else {
         return;
     };
     trace.hops.truncate(hops_in_pod);
@@ -61,16 +61,32 @@ fn may_have_networks() -> bool {
 
 /// Asks the daemon about packets from `src` to `dst`. Returns the hop at which they are lost;
 /// `None` if they are allowed.
-async fn ask_for_refusal(config: &Config, src: IpAddr, dst: IpAddr) -> Option<Hop> {
+async fn ask_for_refusal(config: &Config, src: IpAddr, dst: IpAddr, packet: Packet) -> Option<Hop> {
+    let protocol = packet.protocol.unwrap_or_default().keyword();
+    let port = packet.port.map(|port| format!("{port}/{protocol}"));
+    let query = port
+        .as_ref()
+        .map(|port| format!("?{port}"))
+        .unwrap_or_default();
     let hop = Hop::new("node", "networks", "").of_heddle();
-    let refusal: Result<Option<String>, _> =
-        client::get_slowly(&config.run_dir, &format!("{REFUSAL_PATH}/{src}/{dst}")).await;
+    let refusal: Result<Option<String>, _> = client::get_slowly(
+        &config.run_dir,
+        &format!("{REFUSAL_PATH}/{src}/{dst}{query}"),
+    )
+    .await;
     let refusing = hop.clone().with_kind(HopKind::Refusal);
     let lost = match refusal.as_ref().map(Option::as_deref) {
         Ok(None) => return None,
         Ok(Some(NO_COMMON_NETWORK)) => refusing.lost(
             format!("{src} and {dst} have {NO_COMMON_NETWORK}"),
             "use the destination's address on a network of the source, or connect both to one network; `heddle networks` lists them",
+        ),
+        Ok(Some(PORT_NOT_ALLOWED)) => refusing.lost(
+            format!(
+                "{PORT_NOT_ALLOWED}: the networks that {src} shares with {dst} do not list {}",
+                port.as_deref().unwrap_or("packets without a port")
+            ),
+            "trace to one of the ports that `heddle networks` shows, or create the network again with this port",
         ),
         Ok(Some(INTERNAL_NETWORK)) => refusing.lost(
             format!("{src} is only in an {INTERNAL_NETWORK}"),

@@ -12,9 +12,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::thread;
 
-use netlink::Handle;
 use netlink::conntrack::{self, Tuple};
 use netlink::netns::Netns;
+use netlink::{Handle, nft};
 use node_api::config::Config;
 
 use self::finding::{Attempt, Finding};
@@ -72,6 +72,10 @@ fn probe(config: &Config, trace: &mut Trace, from: &str, port: u16) -> io::Resul
     // listening even though the probe got a reset.
     let server = LocalServer::find(trace, to);
     let response = source.probe(to)?;
+    if source.may_refuse_only_root(&response, trace) {
+        let reason = "the source's firewall refuses the probe, but has rules for certain users";
+        return Ok(Finding::NotTested(reason.into()));
+    }
     let finding = Attempt { trace, to, server }.interpret(response);
     if !matches!(finding, Finding::NotTested(_)) {
         probe_backends(trace, &source);
@@ -158,6 +162,18 @@ impl Source {
             let _ = forget_probe(from, to);
         }
         Ok(response)
+    }
+
+    /// Whether the source has refused the probe, which root sends, while its rules depend on the
+    /// sender.
+    fn may_refuse_only_root(&self, response: &Response, trace: &Trace) -> bool {
+        let has_owner_rule = || {
+            let found =
+                nft::Handle::new().and_then(|mut it| foreign_rules::has_owner_rule(&mut it));
+            found.map_err(io::Error::other)
+        };
+        response.is_refused_in_source(trace.leaves_pod())
+            && run_in(self.netns.as_ref(), has_owner_rule).unwrap_or(false)
     }
 
     /// Whether this is a Kata Containers pod, whose namespace forwards all received packets to a

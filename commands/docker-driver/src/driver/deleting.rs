@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cni::identity;
 use tracing::{debug, info, warn};
@@ -117,13 +117,6 @@ impl Driver {
         };
         self.host.del(&endpoint)?;
         self.endpoints.lock().remove(&endpoint.conf.attachment);
-        // Release the slot, so that a restarting container gets its addresses back. `--ip`
-        // addresses don't belong to a pool.
-        if !endpoint.has_requested_addresses() {
-            self.pools
-                .lock()
-                .release(endpoint.leased().collect(), Instant::now());
-        }
         if daemon_files::mention(&endpoint) {
             self.inform_daemon();
         }

@@ -113,6 +113,7 @@ impl Driver {
         let endpoint = self.find(|endpoint| endpoint.has_id(id));
         let mut endpoint = endpoint.ok_or(Error::UnknownEndpoint)?;
         endpoint.set_description(description);
+        self.remember(&endpoint);
         if endpoint.details.leaves_ports_to_docker && !endpoint.details.is_additional {
             // CHECK uses the stored result, and would fail on the missing route via the node's
             // gateway.

@@ -1,39 +1,46 @@
 //! RequestAddress, ReleaseAddress and CreateEndpoint: the life of an endpoint before it has a
 //! container.
 
-use std::collections::HashSet;
 use std::net::IpAddr;
 use std::time::Instant;
 
 use base::IpFamily;
-use cni::Code;
+use cni::AddResult;
 use cni::networks::Networks;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 
 use super::Driver;
+use crate::addresses::Claim;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::protocol::{NewEndpoint, PoolId};
 
+/// What is known about a RequestAddress.
+#[derive(Debug)]
+pub struct LeaseRequest {
+    pub mac: Mac,
+    pub pool: PoolId,
+    /// The `--ip` or `--ip6` address.
+    pub wanted: Option<IpAddr>,
+    /// The pool's network, if it is known.
+    pub networks: Option<Networks>,
+    pub claim: Claim,
+}
+
 impl Driver {
-    /// Leases addresses for the endpoint with this MAC, and returns the one in `pool`'s family.
-    /// `wanted` is the `--ip` or `--ip6` address.
-    pub fn request_address(
-        &self,
-        mac: Mac,
-        pool: PoolId,
-        wanted: Option<IpAddr>,
-    ) -> Result<IpNetwork, Error> {
-        let mut leased = self.lease(mac, pool, wanted);
+    /// Leases addresses for the endpoint with the request's MAC, and returns the one in the family
+    /// of its pool.
+    pub fn request_address(&self, request: &LeaseRequest) -> Result<IpNetwork, Error> {
+        let mut leased = self.lease(request);
         if let Err(Error::MacInUse(_) | Error::Cni(_)) = leased {
             // The MAC or address may belong to a container that exited without Docker telling us.
             let deleted = self.delete_without_link()?;
             if deleted > 0 {
-                leased = self.lease(mac, pool, wanted);
+                leased = self.lease(request);
             }
         }
-        let family = IpFamily::of(pool.cidr.ip());
+        let family = IpFamily::of(request.pool.cidr.ip());
         let endpoint = leased?;
         let mut addresses = endpoint.result.ips.iter().map(|ip| ip.address);
         addresses
@@ -42,11 +49,8 @@ impl Driver {
     }
 
     /// Reverts [`Driver::request_address`] if Docker has not created the endpoint.
-    pub fn release_address(&self, pool: PoolId, address: IpAddr) -> Result<(), Error> {
-        self.delete(|endpoint| endpoint.details.id.is_none() && endpoint.has_address(address))?;
-        // If the pool file was lost, only this call reveals the pool of the address.
-        self.pools.lock().adopt(pool, address);
-        Ok(())
+    pub fn release_address(&self, address: IpAddr) -> Result<(), Error> {
+        self.delete(|endpoint| endpoint.details.id.is_none() && endpoint.has_address(address))
     }
 
     /// Stores CreateEndpoint's details in the endpoint with the same MAC. `networks` is `None` for
@@ -63,6 +67,10 @@ impl Driver {
         if endpoint.details.id.is_some() && !endpoint.has_id(&new.id) {
             return Err(Error::MacInUse(mac));
         }
+        if let Some(pool) = &endpoint.details.pool {
+            self.pools.lock().assign(pool, &new.network_id);
+        }
+        endpoint.details.is_mac_fixed = new.options.has_mac();
         endpoint.details.id = Some(new.id);
         endpoint.details.network_id = networks.is_some().then_some(new.network_id);
         endpoint.details.networks = networks.unwrap_or_default();
@@ -76,71 +84,44 @@ impl Driver {
 
     /// Returns the endpoint with this MAC. The first request for the MAC adds the endpoint, with an
     /// address of each family.
-    fn lease(&self, mac: Mac, pool: PoolId, wanted: Option<IpAddr>) -> Result<Endpoint, Error> {
-        match (self.find(|endpoint| endpoint.has_mac(mac)), wanted) {
+    fn lease(&self, request: &LeaseRequest) -> Result<Endpoint, Error> {
+        let mac = request.mac;
+        match (self.find(|endpoint| endpoint.has_mac(mac)), request.wanted) {
             // An endpoint only gets its id in CreateEndpoint, after its address requests, so this
             // one belongs to another container.
             (Some(other), _) if other.details.id.is_some() => Err(Error::MacInUse(mac)),
-            // `--ip6` arrives after the request for IPv4, which has leased both addresses.
-            (Some(own), Some(wanted)) if !own.has_address(wanted) => {
-                self.delete(|endpoint| endpoint.has_mac(mac))?;
-                let other_family = own
-                    .leased()
-                    .filter(|address| address.is_ipv4() != wanted.is_ipv4());
-                let mut addresses: Vec<IpAddr> = other_family.collect();
-                addresses.push(wanted);
-                self.add_requested(Endpoint::new(mac, pool), &addresses)
+            (Some(own), Some(wanted)) => self.replace_address(own, wanted),
+            (Some(own), None) => Ok(own),
+            (None, wanted) => {
+                let mut endpoint = Endpoint::new(mac, request.pool);
+                endpoint.request(wanted.as_slice());
+                let pools = self.pools.lock();
+                let vacancies = self.vacancies(request.pool, request.networks.as_ref());
+                endpoint.set_holder(vacancies.grant(&request.claim));
+                self.add(&mut endpoint)?;
+                drop(pools);
+                self.save_new(&endpoint)?;
+                Ok(endpoint)
             }
-            (Some(own), _) => Ok(own),
-            (None, Some(wanted)) => self.add_requested(Endpoint::new(mac, pool), &[wanted]),
-            (None, None) => self.add_from_pool(Endpoint::new(mac, pool), pool),
         }
     }
 
-    /// Adds the endpoint with user-chosen addresses, which don't become part of a pool.
-    fn add_requested(
-        &self,
-        mut endpoint: Endpoint,
-        addresses: &[IpAddr],
-    ) -> Result<Endpoint, Error> {
-        endpoint.request(addresses);
-        // The pools are not used, but their mutex is also the lock for ADD.
-        let pools = self.pools.lock();
-        self.add(&mut endpoint)?;
-        drop(pools);
-        self.save_new(&endpoint)?;
-        Ok(endpoint)
-    }
-
-    /// Adds the endpoint with a free slot of its pool, or else with new addresses, which become a
-    /// slot.
-    fn add_from_pool(&self, mut endpoint: Endpoint, pool: PoolId) -> Result<Endpoint, Error> {
-        let node = self.host.node()?;
-        let mut pools = self.pools.lock();
-        let leased: HashSet<IpAddr> = self
-            .endpoints
-            .lock()
-            .values()
-            .flat_map(Endpoint::leased)
-            .collect();
-        let is_free = |address| node.is_dynamic(address) && !leased.contains(&address);
-        loop {
-            let slot = pools.choose(pool, is_free, Instant::now());
-            // Without a slot, nothing is requested, and ADD chooses the addresses.
-            endpoint.request(slot.as_deref().unwrap_or_default());
-            let added = self.add(&mut endpoint);
-            match (added, slot) {
-                // Another runtime has leased an address of the slot.
-                (Err(Error::Cni(error)), Some(slot)) if error.code == Code::InvalidConfig => {
-                    pools.forget(&slot);
-                }
-                (added, _) => break added?,
-            }
+    /// Applies `--ip6`, which arrives after the request for IPv4 has leased both addresses.
+    fn replace_address(&self, mut endpoint: Endpoint, wanted: IpAddr) -> Result<Endpoint, Error> {
+        let is_other_family = |address: &IpAddr| address.is_ipv4() != wanted.is_ipv4();
+        let mut chosen = endpoint.requested();
+        chosen.retain(is_other_family);
+        chosen.push(wanted);
+        if !endpoint.has_address(wanted) {
+            let kept = endpoint.leased().filter(is_other_family);
+            let addresses: Vec<IpAddr> = kept.chain([wanted]).collect();
+            self.delete(|other| other.conf.attachment == endpoint.conf.attachment)?;
+            endpoint.result = AddResult::default();
+            endpoint.request(&addresses);
+            let _pools = self.pools.lock();
+            self.add(&mut endpoint)?;
         }
-        pools.assign(pool, endpoint.leased().collect());
-        drop(pools);
-        // Only addresses that the user requested are kept in the stored arguments.
-        endpoint.request(&[]);
+        endpoint.request(&chosen);
         self.save_new(&endpoint)?;
         Ok(endpoint)
     }

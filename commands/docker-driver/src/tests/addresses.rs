@@ -1,148 +1,150 @@
-//! A container gets its addresses again wherever it would on Docker's bridge.
+//! A container gets the addresses that its name had last.
 
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
 
-use node_api::config::Config;
 use node_api::state_files::DOCKER_ADDRESSES;
-use serde_json::json;
-use tempfile::TempDir;
+use serde_json::{Value, json};
 
 use super::fake_docker::{FakeDocker, NetworkOptions};
-use crate::addresses::Pools;
 
 const DUAL_STACK: NetworkOptions = NetworkOptions {
     is_internal: false,
     has_ipv6: true,
 };
 
+/// With a driver that uses Docker's API.
 async fn with_networks(names: &[&str]) -> FakeDocker {
-    let docker = FakeDocker::new();
+    let mut docker = FakeDocker::new();
+    docker.start_upkeep().await;
+    docker.wait_for_api().await;
     for name in names {
         docker.create_network(name, DUAL_STACK).await;
     }
     docker
 }
 
+/// Returns once the driver has learned the container's name.
+async fn run(docker: &mut FakeDocker, name: &str, network: &str, options: Value) -> Vec<IpAddr> {
+    docker.connect(name, network, options).await;
+    let upkeep = &docker.handler.as_ref().unwrap().upkeep;
+    upkeep.read(name).await.unwrap();
+    docker.addresses(name, network)
+}
+
 #[tokio::test]
-async fn restart_keeps_both_addresses_whatever_other_networks_have_released() {
-    let mut docker = with_networks(&["blog", "shop"]).await;
+async fn single_starts_are_identified_through_the_api() {
     for network in ["heddle", "shop"] {
-        docker.start("job", "blog").await;
-        let first = docker.start("app", network).await;
-        docker.disconnect("app", network).await;
-        docker.disconnect("job", "blog").await;
-        assert_eq!(docker.start("app", network).await, first, "{network}");
+        let mut docker = with_networks(&["shop"]).await;
+        let mut before = Vec::new();
+        for name in ["db", "cache", "app"] {
+            before.push((name, run(&mut docker, name, network, json!({})).await));
+        }
+        for (name, _) in &before {
+            docker.disconnect(name, network).await;
+        }
+        // A new container takes none of the addresses.
+        docker.start("new", network).await;
+        for (name, addresses) in before {
+            assert_eq!(docker.start(name, network).await, addresses, "{name}");
+        }
     }
 }
 
 #[tokio::test]
-async fn each_network_of_a_container_keeps_its_address_in_any_order() {
-    let mut docker = with_networks(&["front", "back"]).await;
-    let front = docker.start("app", "front").await;
-    let back = docker.start("app", "back").await;
-    docker.disconnect("app", "front").await;
-    docker.disconnect("app", "back").await;
-    assert_eq!(docker.start("app", "back").await, back);
-    assert_eq!(docker.start("app", "front").await, front);
+async fn names_and_fixed_macs_need_no_api() {
+    for sends_names in [true, false] {
+        let mut docker = with_networks(&["shop"]).await;
+        docker.state().sends_names = sends_names;
+        let options = |number: u8| match sends_names {
+            true => json!({}),
+            false => json!({"mac": format!("02:11:00:00:00:0{number}")}),
+        };
+        let db = run(&mut docker, "db", "shop", options(1)).await;
+        let app = run(&mut docker, "app", "shop", options(2)).await;
+        docker.disconnect("db", "shop").await;
+        docker.disconnect("app", "shop").await;
+        docker.start_driver();
+        docker.start("stranger", "shop").await;
+        assert_eq!(run(&mut docker, "db", "shop", options(1)).await, db);
+        assert_eq!(run(&mut docker, "app", "shop", options(2)).await, app);
+    }
 }
 
 #[tokio::test]
-async fn project_keeps_its_addresses_after_down_and_a_restart_of_the_driver() {
+async fn guess_at_boot_is_the_address_that_the_network_has_used_last() {
     let mut docker = with_networks(&["blog", "shop"]).await;
-    let db = docker.start("db", "shop").await;
-    let app = docker.start("app", "shop").await;
-    docker.disconnect("db", "shop").await;
+    run(&mut docker, "job", "shop", json!({})).await;
+    docker.disconnect("job", "shop").await;
+    let app = run(&mut docker, "app", "shop", json!({})).await;
+    run(&mut docker, "wiki", "blog", json!({})).await;
     docker.disconnect("app", "shop").await;
-    docker.remove_network("shop").await;
+    docker.disconnect("wiki", "blog").await;
     docker.start_driver();
-    docker.start("other", "blog").await;
-    docker.create_network("shop", DUAL_STACK).await;
-    assert_eq!(docker.start("db", "shop").await, db);
     assert_eq!(docker.start("app", "shop").await, app);
 }
 
 #[tokio::test]
-async fn container_of_an_older_driver_keeps_its_addresses() {
-    let mut docker = FakeDocker::new();
-    let first = docker.start("app", "heddle").await;
-    std::fs::remove_file(DOCKER_ADDRESSES.path(docker.state_dir())).unwrap();
+async fn project_keeps_its_addresses_when_its_networks_swap_pools() {
+    let mut docker = with_networks(&["front", "back"]).await;
+    let front = run(&mut docker, "app", "front", json!({})).await;
+    let back = run(&mut docker, "app", "back", json!({})).await;
+    for network in ["front", "back"] {
+        docker.disconnect("app", network).await;
+        docker.remove_network(network).await;
+    }
+    for network in ["back", "front"] {
+        docker.create_network(network, DUAL_STACK).await;
+    }
+    assert_eq!(docker.start("app", "front").await, front);
+    assert_eq!(docker.start("app", "back").await, back);
+}
+
+#[tokio::test]
+async fn static_address_is_never_guessed() {
+    let mut docker = with_networks(&[]).await;
+    let fixed = run(&mut docker, "db", "heddle", json!({"ip": "10.32.0.200"})).await;
+    docker.disconnect("db", "heddle").await;
     docker.start_driver();
-    docker.start("job", "heddle").await;
-    docker.disconnect("job", "heddle").await;
+    assert_ne!(docker.start("app", "heddle").await[0], fixed[0]);
+}
+
+#[tokio::test]
+async fn running_container_of_an_older_driver_is_recorded() {
+    let mut docker = with_networks(&[]).await;
+    let first = run(&mut docker, "app", "heddle", json!({})).await;
+    docker.stop_driver();
+    docker.host.state().memory = ipam::Memory::default();
+    docker.start_driver();
     docker.disconnect("app", "heddle").await;
     assert_eq!(docker.start("app", "heddle").await, first);
 }
 
 #[tokio::test]
-async fn address_that_another_runtime_has_leased_is_replaced() {
-    let mut docker = FakeDocker::new();
-    let first = docker.start("app", "heddle").await;
-    docker.disconnect("app", "heddle").await;
-    docker.host.state().leases.insert(first[0]);
-    let second = docker.start("app", "heddle").await;
-    assert_ne!(second[0], first[0]);
-    docker.host.state().leases.remove(&first[0]);
-    docker.disconnect("app", "heddle").await;
-    assert_eq!(docker.start("app", "heddle").await, second);
-}
-
-#[tokio::test]
-async fn fixed_and_reserved_addresses_go_to_no_other_container() {
-    let mut docker = FakeDocker::new();
-    docker
-        .connect("fixed", "heddle", json!({"ip": "10.32.0.200"}))
-        .await;
-    docker.disconnect("fixed", "heddle").await;
-    assert_eq!(
-        docker.start("app", "heddle").await[0].to_string(),
-        "10.32.0.3"
-    );
-    docker.disconnect("app", "heddle").await;
-    docker.host.state().reserved = 2;
-    assert_eq!(
-        docker.start("app", "heddle").await[0].to_string(),
-        "10.32.0.4"
-    );
-}
-
-#[test]
-fn restart_skips_the_address_of_a_job_that_has_long_ended() {
-    let directory = TempDir::new().unwrap();
-    let mut pools = Pools::load(&Config {
-        state_dir: directory.path().to_owned(),
-        ..Config::default()
-    });
-    let pool = pools.take();
-    let [job, app] = [2, 3].map(|last| vec![IpAddr::from([10, 32, 0, last])]);
-    let start = Instant::now();
-    let after = |seconds| start + Duration::from_secs(seconds);
-    pools.assign(pool, job.clone());
-    pools.assign(pool, app.clone());
-    pools.release(job.clone(), start);
-    pools.release(app.clone(), after(100));
-    assert_eq!(pools.choose(pool, |_| true, after(101)), Some(app));
-    assert_eq!(pools.choose(pool, |_| true, after(200)), Some(job));
-}
-
-#[test]
-fn pool_file_of_release_0_3_round_trips() {
+async fn slots_of_release_0_3_go_to_the_next_containers() {
     let recorded = include_str!(
         "../../../../tests/fixtures/releases/0b3aa207/docker/var/lib/heddle/docker-addresses.json"
     );
-    let directory = TempDir::new().unwrap();
-    let file = DOCKER_ADDRESSES.path(directory.path());
+    let mut docker = FakeDocker::new();
+    let file = DOCKER_ADDRESSES.path(docker.state_dir());
     std::fs::write(&file, recorded).unwrap();
-    let mut pools = Pools::load(&Config {
-        state_dir: directory.path().to_owned(),
-        ..Config::default()
-    });
-    // Both calls store what was loaded.
-    let pool = pools.take();
-    pools.give_back(pool);
-    let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
-    assert_eq!(
-        parse(&std::fs::read_to_string(file).unwrap()),
-        parse(recorded)
-    );
+    docker.start_driver();
+    let recorded: Value = serde_json::from_str(recorded).unwrap();
+    let pools = recorded["slots"].as_object().unwrap();
+    let slots: Vec<_> = pools
+        .values()
+        .flat_map(|it| it.as_array().unwrap())
+        .collect();
+    let memory = docker.host.state().memory.clone();
+    let migrated = memory.records().iter().map(|it| &it.addresses);
+    assert_eq!(json!(Vec::from_iter(migrated)), json!(slots));
+
+    let slots = json!({"10.32.0.0/22": [["10.32.0.9"], ["10.32.0.7"]]});
+    let stored = json!({"taken": recorded["taken"], "slots": slots});
+    std::fs::write(&file, stored.to_string()).unwrap();
+    docker.start_driver();
+    for (name, address) in [("db", "10.32.0.9"), ("app", "10.32.0.7")] {
+        assert_eq!(docker.start(name, "heddle").await[0].to_string(), address);
+    }
+    let stored: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    assert_eq!(stored, json!({"taken": recorded["taken"]}));
 }

@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::handler::Handler;
 use crate::protocol::Call;
 
+const MAC_OPTION: &str = "com.docker.network.endpoint.macaddress";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct FakeDocker {
@@ -46,6 +47,10 @@ pub struct DockerState {
     pub containers: BTreeMap<String, Value>,
     /// The paths of all requests.
     pub requests: Vec<String>,
+    /// Whether address requests name the container, as since Docker 29.
+    pub sends_names: bool,
+    /// The container whose lock is held, so that requests about it hang.
+    starting: Option<String>,
     subscriber: Option<mpsc::UnboundedSender<Value>>,
 }
 
@@ -141,6 +146,13 @@ impl FakeDocker {
         until("subscription", || self.state().subscriber.is_some()).await;
     }
 
+    pub async fn wait_for_api(&self) {
+        let upkeep = &self.handler.as_ref().unwrap().upkeep;
+        while upkeep.responding_api().await.is_none() {
+            sleep(Duration::from_millis(2)).await;
+        }
+    }
+
     pub async fn wait_for(&self, what: &str, is_reached: impl Fn(&HostState) -> bool) {
         until(what, || is_reached(&self.host.state())).await;
     }
@@ -173,6 +185,8 @@ impl FakeDocker {
             endpoints: BTreeMap::new(),
         };
         self.state().networks.insert(name.to_owned(), network);
+        self.call("NetworkDriver.CreateNetwork", json!({"NetworkID": name}))
+            .await;
     }
 
     pub async fn remove_network(&self, name: &str) {
@@ -191,19 +205,24 @@ impl FakeDocker {
         self.addresses(container, network)
     }
 
-    /// `options` are those of Join, and `"ip"` for `--ip`. Returns the response to Join.
+    /// `options` are those of Join, `"ip"` for `--ip`, and `"mac"` for `--mac-address`. Returns the response to Join.
     pub async fn connect(&mut self, container: &str, network: &str, options: Value) -> Value {
         self.endpoint_count += 1;
         let id = format!("endpoint{}", self.endpoint_count);
         let [high, low] = self.endpoint_count.to_be_bytes();
         let mac = format!("02:00:00:00:{high:02x}:{low:02x}");
+        let mac = options["mac"].as_str().unwrap_or(&mac);
         let mut interface = json!({"MacAddress": mac});
+        let mut identity = json!({MAC_OPTION: mac});
+        if self.state().sends_names {
+            identity["com.docker.network.endpoint.name"] = json!(container);
+        }
+        self.state().starting = Some(container.to_owned());
         let mut addresses = Vec::new();
         let pools = self.state().networks[network].pools.clone();
         let families = [("Address", &options["ip"]), ("AddressIPv6", &Value::Null)];
         for (pool, (key, wanted)) in pools.iter().zip(families) {
-            let mac = json!({"com.docker.network.endpoint.macaddress": mac});
-            let request = json!({"PoolID": pool, "Address": wanted, "Options": mac});
+            let request = json!({"PoolID": pool, "Address": wanted, "Options": identity});
             let response = self.call("IpamDriver.RequestAddress", request).await;
             let (address, _) = response["Address"]
                 .as_str()
@@ -213,7 +232,10 @@ impl FakeDocker {
             addresses.push(address.parse().unwrap());
             interface[key] = response["Address"].clone();
         }
-        let new = json!({"NetworkID": network, "EndpointID": id, "Interface": interface});
+        let mut new = json!({"NetworkID": network, "EndpointID": id, "Interface": interface});
+        if options["mac"].is_string() {
+            new["Options"] = json!({MAC_OPTION: mac});
+        }
         self.call("NetworkDriver.CreateEndpoint", new).await;
         let join = json!({"EndpointID": id, "SandboxKey": format!("/netns/{container}"), "Options": options});
         let response = self.call("NetworkDriver.Join", join).await;
@@ -221,6 +243,7 @@ impl FakeDocker {
             .await;
 
         let mut state = self.state();
+        state.starting = None;
         let document = state.containers.entry(container.to_owned()).or_default();
         document["Id"] = json!(container);
         document["Name"] = json!(format!("/{container}"));
@@ -292,6 +315,11 @@ impl DockerState {
         match Vec::from_iter(path.split('/').skip(1))[..] {
             ["version"] => Some(json!({"Version": "28.5.2"})),
             ["containers", id, "json"] => self.containers.get(id).cloned(),
+            ["containers", list] if list.starts_with("json?") => {
+                let is_stopped = |it: &&Value| it["NetworkSettings"]["Networks"] == json!({});
+                let stopped = self.containers.values().filter(is_stopped);
+                Some(stopped.map(|it| json!({"Names": [it["Name"]]})).collect())
+            }
             ["networks", id @ "docker_gwbridge"] => {
                 Some(json!({"Id": id, "Name": id, "Driver": "bridge"}))
             }
@@ -345,6 +373,14 @@ async fn respond(stream: UnixStream, state: Arc<Mutex<DockerState>>) -> std::io:
         }
         return Ok(());
     }
+    let is_unlocked = || {
+        state
+            .lock()
+            .starting
+            .as_deref()
+            .is_none_or(|it| path.split('/').nth(2) != Some(it))
+    };
+    until("a container's lock", is_unlocked).await;
     let document = state.lock().document(path);
     let response = match document {
         Some(document) => format!("HTTP/1.1 200 OK\r\n\r\n{document}"),

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cni::{Attachment, IpConfig, identity};
+use ipam::{HOLDER_ARG, Memory, Record};
 use ipnetwork::IpNetwork;
 use node_host::port_mapping::PortMapping;
 use parking_lot::{Mutex, MutexGuard};
@@ -29,7 +30,7 @@ pub struct HostState {
     /// Also those of other runtimes.
     pub leases: BTreeSet<IpAddr>,
     last_number: u16,
-    pub reserved: u64,
+    pub memory: Memory,
     /// As before Docker 28, until the container starts.
     pub lacks_namespaces: bool,
     /// Where Docker puts the gateway of a container with ports; by default in `docker_gwbridge`.
@@ -87,7 +88,6 @@ impl Host for FakeHost {
     fn node(&self) -> Result<NodeNetwork, Error> {
         Ok(NodeNetwork {
             cidrs: CIDRS.map(|cidr| cidr.parse().unwrap()).into(),
-            reserved: self.work(1).reserved,
             mtu: 1450,
         })
     }
@@ -104,27 +104,24 @@ impl Host for FakeHost {
         Ok(links)
     }
 
-    /// As `host-local`: the requested addresses, or the next ones of a round robin.
+    /// As `host-local`: the requested addresses, the previous ones, or the next ones of a round robin.
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error> {
         let mut state = self.work(1);
-        let arguments = endpoint.conf.args.iter().filter(|(key, _)| key == "IP");
-        let requested: Vec<IpAddr> = arguments
-            .flat_map(|(_, list)| list.split(','))
-            .map(|address| address.parse().unwrap())
-            .collect();
+        let requested = endpoint.requested();
+        let holder = endpoint.conf.args.iter().find(|it| it.0 == HOLDER_ARG);
+        let holder = holder.map(|it| it.1.clone()).filter(|it| !it.is_empty());
+        let record = holder.as_ref().and_then(|holder| state.memory.get(holder));
+        let mut known = record.cloned().unwrap_or_default().addresses;
+        known.retain(|it| !state.leases.contains(it));
+        known.splice(..0, requested.clone());
         if requested.iter().any(|it| state.leases.contains(it)) {
             return Err(cni::Error::invalid_config("the address is leased").into());
         }
-        if requested.len() < CIDRS.len() {
-            state.last_number = state
-                .last_number
-                .max(1 + u16::try_from(state.reserved).unwrap())
-                + 1;
-        }
+        state.last_number = state.last_number.max(1) + 1;
         let next = addresses(state.last_number);
         for ((cidr, next), gateway) in CIDRS.into_iter().zip(next).zip(addresses(1)) {
             let cidr: IpNetwork = cidr.parse().unwrap();
-            let wanted = requested.iter().find(|address| cidr.contains(**address));
+            let wanted = known.iter().find(|address| cidr.contains(**address));
             let address = wanted.copied().unwrap_or(next);
             state.leases.insert(address);
             endpoint.result.ips.push(IpConfig {
@@ -135,6 +132,20 @@ impl Host for FakeHost {
         }
         let port = identity::host_link_name(&endpoint.conf.attachment);
         state.links.insert(port);
+        let leased = Vec::from_iter(endpoint.leased());
+        state
+            .memory
+            .record_add(holder.as_deref(), &leased, &requested);
+        Ok(())
+    }
+
+    fn memory(&self) -> Memory {
+        self.work(1).memory.clone()
+    }
+
+    fn remember(&self, records: Vec<Record>) -> Result<(), Error> {
+        let mut state = self.work(1);
+        records.into_iter().for_each(|it| state.memory.insert(it));
         Ok(())
     }
 
@@ -152,6 +163,7 @@ impl Host for FakeHost {
         state.added.remove(attachment);
         state.links.remove(&identity::host_link_name(attachment));
         state.links.remove(&endpoint.link_name());
+        state.memory.record_del(&Vec::from_iter(endpoint.leased()));
         for address in endpoint.leased() {
             state.leases.remove(&address);
             state.names.remove(&address);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use gossip::transit;
+use ipnetwork::IpNetwork;
 use netlink::conntrack::{self, Addresses};
 use node_api::Guard;
 use node_api::config::Config;
@@ -19,8 +20,13 @@ pub fn find(config: &Config, status: &Status) -> Option<UnlistedClients> {
     }
     let own = BTreeSet::from_iter(host_addresses());
     let nodes: BTreeSet<IpAddr> = status.peer_addresses().chain(own.clone()).collect();
+    let mut ranges = config.cluster_cidrs.clone();
+    if ranges.is_empty() {
+        let of_peers = status.peers.values().flat_map(|peer| &peer.pod_cidrs);
+        ranges.extend(status.pod_cidrs.iter().chain(of_peers));
+    }
     let is_wanted = |addresses: &Addresses| {
-        !own.contains(&addresses.destination) && enters_directly(addresses, config, &nodes)
+        !own.contains(&addresses.destination) && enters_directly(addresses, &ranges, &nodes)
     };
     let mut clients = BTreeSet::new();
     // A kernel that tracks no connections has none to report.
@@ -34,7 +40,7 @@ pub fn find(config: &Config, status: &Status) -> Option<UnlistedClients> {
     visited.ok()?;
     (!clients.is_empty()).then(|| UnlistedClients {
         addresses: clients.into_iter().collect(),
-        cluster_cidrs: config.cluster_cidrs.clone(),
+        cluster_cidrs: ranges,
     })
 }
 
@@ -46,9 +52,9 @@ pub fn is_closing(config: &Config) -> bool {
 }
 
 /// Whether a machine outside the cluster has connected to a container's own address.
-fn enters_directly(addresses: &Addresses, config: &Config, nodes: &BTreeSet<IpAddr>) -> bool {
+fn enters_directly(addresses: &Addresses, ranges: &[IpNetwork], nodes: &BTreeSet<IpAddr>) -> bool {
     let is_in_cluster = |address| {
-        let mut ranges = config.cluster_cidrs.iter().chain([&transit::PREFIX]);
+        let mut ranges = ranges.iter().chain([&transit::PREFIX]);
         ranges.any(|range| range.contains(address))
     };
     addresses.destination == addresses.responder
@@ -65,10 +71,7 @@ mod tests {
 
     #[test]
     fn only_unpublished_ports_of_containers_count() {
-        let config = Config {
-            cluster_cidrs: vec!["10.32.0.0/12".parse().unwrap()],
-            ..Config::default()
-        };
+        let ranges = ["10.32.0.0/12".parse().unwrap()];
         let nodes = BTreeSet::from(["192.168.1.2".parse().unwrap()]);
         for (initiator, destination, responder, expected) in [
             ("192.168.1.9", "10.32.0.5", "10.32.0.5", true),
@@ -84,8 +87,9 @@ mod tests {
                 reply_destination: initiator.parse().unwrap(),
                 is_closed: false,
                 is_unanswered: false,
+                port: None,
             };
-            let found = enters_directly(&addresses, &config, &nodes);
+            let found = enters_directly(&addresses, &ranges, &nodes);
             assert_eq!(found, expected, "{initiator} to {destination}");
         }
     }

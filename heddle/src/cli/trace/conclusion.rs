@@ -19,6 +19,16 @@ pub fn notes(trace: &Trace) -> Vec<String> {
         if let Some(cause) = cause.or(port.detail.as_ref()) {
             notes.push(format!("over {} to {}: {cause}", family(other), other.dst));
         }
+        let is_closed = |it: &PortTest| it.result == PortResult::NothingListens;
+        if other.dst.is_ipv6()
+            && port.result == PortResult::Answers
+            && trace.port.as_ref().is_some_and(is_closed)
+        {
+            notes.push(
+                "with prefer_ipv4, clients try IPv4 first: listen on both families, or turn it off"
+                    .to_owned(),
+            );
+        }
     }
     notes
 }

@@ -39,10 +39,16 @@ pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
         return Ok(config.servers);
     }
     let command_line = fs::read(podman.join("cmdline")).unwrap_or_default();
-    let mut words = command_line.split(|byte| *byte == 0);
-    if words.any(|word| word == b"--dns" || word.starts_with(b"--dns=")) {
+    // The container's own arguments may have such an option too, but hardly with an address.
+    let command_line = String::from_utf8_lossy(&command_line).replace("--dns=", "--dns\0");
+    let mut values = command_line.split("\0--dns\0").skip(1);
+    if values.any(|rest| {
+        rest.split(['\0', ','])
+            .next()
+            .is_some_and(|it| it.parse::<IpAddr>().is_ok())
+    }) {
         return Err(Error::invalid_config(
-            "--dns cannot be applied, because podman does not store its containers in SQLite: remove the option, or run `podman system migrate --migrate-db`",
+            "--dns cannot be applied, because podman does not store its containers in SQLite: remove the option, or move podman to SQLite",
         ));
     }
     Ok(Vec::new())

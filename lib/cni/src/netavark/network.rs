@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::networks::{Access, Networks};
+use crate::networks::{Access, Networks, PORTS_OPTION};
 use crate::{Error, Result, files, format_json, go_json, identity};
 
 /// The name of the driver, of its executable, and of the network that the installer creates.
@@ -92,13 +92,17 @@ fn is_foreign(conflist: &Path) -> bool {
 /// (`--internal`) only gives access to its own containers. The default network cannot be internal.
 pub fn networks(network: &Value) -> Result<Networks> {
     let access = Access::of_flag(network["internal"] == true);
-    match options(network)?.get(NAME_OPTION) {
-        Some(name) => {
-            Networks::single(name, access).map_err(|error| Error::invalid_config(error.to_string()))
+    let options = options(network)?;
+    let ports = options.get(PORTS_OPTION);
+    match options.get(NAME_OPTION) {
+        Some(name) => Networks::single(name, access)
+            .and_then(|networks| networks.with_ports_option(ports))
+            .map_err(|error| Error::invalid_config(error.to_string())),
+        None if access == Access::Internal || ports.is_some() => {
+            Err(Error::invalid_config(format!(
+                "--internal and --opt {PORTS_OPTION} need the daemon's conflist and another name than {DRIVER:?}: remove the option"
+            )))
         }
-        None if access == Access::Internal => Err(Error::invalid_config(format!(
-            "--internal needs the daemon's conflist and another name than {DRIVER:?}: remove the option"
-        ))),
         None => Ok(Networks::default()),
     }
 }
@@ -110,10 +114,10 @@ fn options(network: &Value) -> Result<BTreeMap<String, String>> {
         .unwrap_or_default();
     match options
         .keys()
-        .find(|key| ![CONFLIST_OPTION, NAME_OPTION].contains(&key.as_str()))
+        .find(|key| ![CONFLIST_OPTION, NAME_OPTION, PORTS_OPTION].contains(&key.as_str()))
     {
         Some(unknown) => Err(Error::invalid_config(format!(
-            "the driver {DRIVER} has no option {unknown:?}: its options are {CONFLIST_OPTION:?} and {NAME_OPTION:?}"
+            "the driver {DRIVER} has no option {unknown:?}: its options are {CONFLIST_OPTION:?}, {NAME_OPTION:?} and {PORTS_OPTION:?}"
         ))),
         None => Ok(options),
     }
@@ -170,6 +174,10 @@ mod tests {
             (json!({"options": {"mtu": "1400"}}), "no option \"mtu\""),
             (json!({"options": {"conflist": "a"}}), "absolute path"),
             (json!({"name": "a.b"}), "not the name of a network"),
+            (
+                json!({"name": "pg", "options": {"ports": "80,x"}}),
+                "\"x\" is not valid",
+            ),
             (json!([]), "JSON object"),
         ] {
             let error = create(network).unwrap_err();

@@ -131,6 +131,15 @@ pub(crate) fn configuration(
     serde_json::from_slice(&bytes).ok()
 }
 
+pub(super) fn attachment(
+    cache_dir: &Path,
+    network: &str,
+    attachment: &Attachment,
+) -> Option<RuntimeConf> {
+    let bytes = files::read_own(&path(cache_dir, network, attachment)).ok()?;
+    parse_attachment(&bytes, network)
+}
+
 /// Like [`configuration`], but searches all cache files, for when the network's name is unknown.
 pub(crate) fn conflist(cache_dir: &Path, attachment: &Attachment) -> Option<Conflist> {
     let cached = list_files(cache_dir)

@@ -15,6 +15,7 @@ use super::{message, object, parse_with_flags};
 use crate::error::Result;
 use crate::netns::Netns;
 use crate::request::{Request, emit};
+use crate::route::Route;
 use crate::socket::Socket;
 use crate::sysctl;
 
@@ -48,6 +49,28 @@ pub(crate) fn prefer_ipv4(
     let key = format!("net/ipv6/conf/{link}/use_oif_addrs_only");
     netns.run(|| sysctl::set(&key, "1"))??;
     socket.execute(&requests)
+}
+
+/// See [`Handle::pin_ipv6_source`](crate::Handle::pin_ipv6_source).
+pub(crate) fn pinned_routes(routes: Vec<Route>, own: &[IpAddr]) -> Vec<Request> {
+    let Some(source) = own.iter().copied().find(IpAddr::is_ipv6) else {
+        return Vec::new();
+    };
+    let leads_to_containers = |route: &Route| match route.dst {
+        IpNetwork::V6(to) => to.prefix() > 0 && !to.ip().is_unicast_link_local(),
+        IpNetwork::V4(_) => false,
+    };
+    let routes = routes.into_iter().filter(leads_to_containers);
+    routes
+        .filter(|route| route.src.is_none())
+        .map(|route| {
+            Route {
+                src: Some(source),
+                ..route
+            }
+            .replace()
+        })
+        .collect()
 }
 
 /// Equivalent to `ip address change ADDRESS/LEN dev NAME preferred_lft 0`. The request replaces the

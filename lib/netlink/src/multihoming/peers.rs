@@ -42,11 +42,21 @@ pub type PeerRoutes = BTreeMap<IpNetwork, PeerRoute>;
 /// Replaces the container's peer routes with `wanted`. `handle` must be open in the container's
 /// namespace. Returns false if some routes were skipped because their interface doesn't exist yet.
 pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
+    let existing = handle.routes(RouteFilter::table(TABLE))?;
+    replace_routes(handle, existing, wanted)
+}
+
+/// Like [`route_peers`], but keeps the routes to other peers.
+pub fn add_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
+    replace_routes(handle, Vec::new(), wanted)
+}
+
+fn replace_routes(handle: &mut Handle, existing: Vec<Route>, wanted: &PeerRoutes) -> Result<bool> {
     let addresses = handle.addresses(None)?.into_iter();
     let interfaces: BTreeMap<IpAddr, u32> = addresses
         .map(|address| (address.network.ip(), address.index))
         .collect();
-    let existing = handle.routes(RouteFilter::table(TABLE))?.into_iter();
+    let existing = existing.into_iter();
     // Each wanted route is taken out of `stale`, and those that remain are deleted.
     let mut stale: BTreeMap<IpNetwork, Route> = existing.map(|route| (route.dst, route)).collect();
     let mut batch = Vec::new();

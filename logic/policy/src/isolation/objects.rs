@@ -12,10 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use base::{PortList, PortRange, Protocol};
 use ipnetwork::IpNetwork;
 
 use crate::cluster_spec::{
-    ClusterNetworkPolicy, ClusterPeer, ClusterPolicySpec, ClusterRule, NamespacedPods, PodPeer,
+    ClusterNetworkPolicy, ClusterPeer, ClusterPolicySpec, ClusterProtocol, ClusterRule,
+    DestinationPort, DestinationRange, NamespacedPods, PodPeer, ProtocolMatch,
 };
 use crate::network;
 use crate::object::{Labels, Pod};
@@ -25,6 +27,8 @@ use crate::spec::LabelSelector;
 
 /// Refusal reason for traffic between containers, or from a client outside the cluster.
 pub const NO_COMMON_NETWORK: &str = "no common network";
+/// Replaces [`NO_COMMON_NETWORK`] in reports if the common networks are limited to other ports.
+pub const PORT_NOT_ALLOWED: &str = "port not allowed";
 /// Refusal reason for a client whose networks are all internal.
 pub const INTERNAL_NETWORK: &str = "internal network";
 /// Refusal reason for traffic blocked by [`Member::unaware_nodes`].
@@ -51,6 +55,8 @@ pub struct Member {
     pub attached: Vec<String>,
     /// Whether the interface is in the default network too.
     pub is_attached_to_default: bool,
+    /// The ports of those `attached` networks that are limited. Only a local member's count.
+    pub ports: BTreeMap<String, PortList>,
     /// Whether all its networks are internal.
     pub is_internal: bool,
     /// Whether it runs on the node that the rules are for.
@@ -160,6 +166,7 @@ pub fn policies<'a>(
 ) -> Vec<ClusterNetworkPolicy> {
     let local = members.filter(|member| member.is_local);
     let networks: BTreeSet<&String> = local.clone().flat_map(|member| &member.networks).collect();
+    let lists = port_lists(local.clone());
     let unaware_nodes: BTreeSet<&String> = local.flat_map(|member| &member.unaware_nodes).collect();
     let mut all = fixed_policies(&topology.cluster_cidrs);
     // A closed address is cut off from the nodes that have not acknowledged its networks.
@@ -181,21 +188,64 @@ pub fn policies<'a>(
     }
     // The containers of a network reach the addresses that are attached to it.
     for network in networks {
+        let ranges = lists.get(network).map(PortList::ranges);
+        // A rule with an empty list would allow everything.
+        if ranges.is_some_and(<[_]>::is_empty) {
+            continue;
+        }
         let (source, destination) = (network_label(network), attached_label(network));
         for (subject, peers) in [
             (&source, Peers::egress(pods(&[&destination]))),
             (&destination, Peers::ingress(pods(&[&source]))),
         ] {
-            all.push(policy(
+            let mut accepting = policy(
                 Priority::CommonNetwork,
                 subject,
                 &[LOCAL, subject],
                 "Accept",
                 peers,
-            ));
+            );
+            let ClusterPolicySpec {
+                ingress, egress, ..
+            } = &mut accepting.spec;
+            for rule in ingress.iter_mut().chain(egress).flatten() {
+                rule.protocols = ranges.map(|ranges| ranges.iter().map(protocol).collect());
+            }
+            all.push(accepting);
         }
     }
     all
+}
+
+/// The ports of the limited networks on a node with these members. Where the members' lists differ,
+/// only the ports in all of them are allowed.
+pub fn port_lists<'a>(local: impl Iterator<Item = &'a Member>) -> BTreeMap<String, PortList> {
+    let mut lists = BTreeMap::<String, PortList>::new();
+    for (network, list) in local.flat_map(|member| &member.ports) {
+        let common = lists.get(network).unwrap_or(list).intersection(list);
+        lists.insert(network.clone(), common);
+    }
+    lists
+}
+
+fn protocol(range: &PortRange) -> ClusterProtocol {
+    let (start, end) = (range.first.into(), range.last.into());
+    // A range must have more than one port.
+    let port = DestinationPort {
+        number: (start == end).then_some(start),
+        range: (start != end).then_some(DestinationRange { start, end }),
+    };
+    let of = |protocol: Protocol| {
+        (range.protocol == protocol).then(|| ProtocolMatch {
+            destination_port: Some(port.clone()),
+        })
+    };
+    ClusterProtocol {
+        tcp: of(Protocol::Tcp),
+        udp: of(Protocol::Udp),
+        sctp: of(Protocol::Sctp),
+        destination_named_port: None,
+    }
 }
 
 /// The policies that do not depend on the members.

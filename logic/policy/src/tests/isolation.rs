@@ -61,6 +61,7 @@ fn members(containers: &[u8]) -> BTreeMap<IpAddr, Member> {
                 networks: names(of_container(bits)),
                 is_in_default: of_container(bits) & DEFAULT != 0,
                 attached: names(bits),
+                ports: [].into(),
                 is_attached_to_default: bits & DEFAULT != 0,
                 is_internal: of_container(bits) == INTERNAL,
                 is_local: number % 2 == 0,

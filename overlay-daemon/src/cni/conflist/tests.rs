@@ -39,14 +39,14 @@ fn recorded_conflists_are_rendered_unchanged() {
 }
 
 #[test]
-fn encrypted_nodes_leave_the_ingress_qdisc_to_other_plugins() {
+fn ingress_qdisc_is_left_to_other_plugins_that_need_it() {
     let limit = json!({"type": "bandwidth", "egressRate": 1000, "egressBurst": 1000});
     let own = json!({"type": "heddle-tuning"});
     for (encryption, fast_path, plugin, expected) in [
         (Encryption::Required, FastPath::Auto, &limit, false),
         (Encryption::Required, FastPath::Auto, &own, true),
-        (Encryption::Required, FastPath::On, &limit, true),
-        (Encryption::Auto, FastPath::Auto, &limit, true),
+        (Encryption::Required, FastPath::On, &limit, false),
+        (Encryption::Auto, FastPath::Auto, &limit, false),
     ] {
         let configured = vec![plugin.as_object().unwrap().clone()];
         let appended = json!({"plugins": [plugin]});

@@ -15,17 +15,20 @@ use netlink::nft::{Concatenation, DynamicSet, Expr, IpFamily, Transaction, Type}
 pub const REQUESTS: &str = "requests";
 /// The chain for frames in the other direction.
 pub const REPLIES: &str = "replies";
+/// The sets of the flows, for IPv4 and IPv6.
+pub const FLOW_SETS: [&str; 2] = ["flows4", "flows6"];
 /// As long as conntrack remembers a UDP stream in most distributions.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// Replies to further flows are refused.
-const MAX_FLOWS: u32 = 65_535;
+/// Shorter, so that many unanswered flows don't fill the set.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// As in the usual conntrack table. Replies to further flows are refused.
+const MAX_FLOWS: u32 = 262_144;
 
 /// Adds both chains and their sets. `refuse` completes a rule that refuses some frames.
 pub fn add(transaction: &mut Transaction, refuse: fn(Expr) -> Expr) {
     let mut requests = Vec::new();
     let mut replies = vec![refuse(Expr::tcp_connection_attempt())];
-    for family in IpFamily::ALL {
-        let set = family.choose("flows4", "flows6");
+    for (family, set) in IpFamily::ALL.into_iter().zip(FLOW_SETS) {
         transaction.add_dynamic_set(&DynamicSet {
             name: set,
             key: family.choose(Type::Ipv4Flow, Type::Ipv6Flow),
@@ -36,7 +39,7 @@ pub fn add(transaction: &mut Transaction, refuse: fn(Expr) -> Expr) {
         let reply = Concatenation::in_frame(family, &[Destination, Port, SourcePort, Source]);
         for protocol in [Protocol::Udp, Protocol::Sctp] {
             let packets = || Expr::transport(protocol.number());
-            requests.push(packets().then(request.record(set, &[], TIMEOUT)));
+            requests.push(packets().then(request.record(set, &[], REQUEST_TIMEOUT)));
             // A later fragment has no ports, so it matches neither rule. It is useless without the
             // first one.
             replies.push(refuse(packets().then(reply.not_in_set(set))));

@@ -1,12 +1,15 @@
 //! The `direct_access` guard. Outsiders, including containers on other drivers' networks, can only
 //! reach a pod's published ports.
 
+use std::ops::Deref;
+
 use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::Guard;
+use node_api::config::Config;
 use node_api::names::{DEVICE, TUNNEL};
 
 use super::rules::FirewallRules;
-use super::{Firewall, PEERS_V4, PEERS_V6};
+use super::{Firewall, Node, PEERS_V4, PEERS_V6};
 
 pub(super) const FORWARD: &str = "forward";
 /// The chain for packets that may be entering the pod ranges from outside.
@@ -20,6 +23,23 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 3] = [
 ];
 
 impl Firewall {
+    /// Without cluster CIDRs, only the nodes' own CIDRs tell their pods from outsiders. That matters
+    /// on direct paths, unless the pods' packets are masqueraded there.
+    pub fn admitting_pods_of(
+        mut self,
+        nodes: impl Iterator<Item = impl Deref<Target = Node>>,
+        config: &Config,
+    ) -> Self {
+        let is_masqueraded = config.masquerade && config.masquerade_exclude.is_empty();
+        match &mut self.admitted_networks {
+            Some(admitted) if self.cluster_cidrs.is_empty() && !is_masqueraded => {
+                admitted.extend(nodes.flat_map(|node| node.pod_cidrs.clone()));
+                self.with_rules_id()
+            }
+            _ => self,
+        }
+    }
+
     pub(super) fn add_access_guard(&self, rules: &mut FirewallRules) {
         let Some(networks) = &self.admitted_networks else {
             return;
@@ -33,6 +53,10 @@ impl Firewall {
             Expr::source_in_set(IpFamily::Ipv4, PEERS_V4),
             Expr::source_in_set(IpFamily::Ipv6, PEERS_V6),
         ];
+        if self.cluster_cidrs.is_empty() {
+            // Only peers can send through the overlay.
+            admitted.extend([DEVICE, TUNNEL].map(|it| Expr::input_interface_prefix(it, Op::Equal)));
+        }
         let sources = networks.iter().chain(self.pod_ranges());
         admitted.extend(sources.map(|network| Expr::source(*network, Op::Equal)));
         for packets in admitted {

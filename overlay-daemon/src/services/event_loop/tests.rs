@@ -80,6 +80,7 @@ impl Node {
         let config = Config {
             node_name: "n1".into(),
             state_dir: state_dir.into(),
+            external_ip_ranges: vec!["0.0.0.0/0".parse().unwrap()],
             ..Config::default()
         };
         let context = Context::new(config.clone(), &[&Services]);

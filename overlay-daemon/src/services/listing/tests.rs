@@ -33,6 +33,7 @@ impl Node {
         let slice: ApiSlice = serde_json::from_value(slice).unwrap();
         let mut compiler = self.compiler.lock();
         compiler.next_environment_mut().node = "n1".into();
+        compiler.next_environment_mut().external_ip_ranges = vec!["0.0.0.0/0".parse().unwrap()];
         compiler.next_environment_mut().zone = Some("a".into());
         compiler.set_service(name.into(), service.into_model().map(Arc::new));
         compiler.set_slice(name.into(), slice.into_model().map(Arc::new));

@@ -94,6 +94,7 @@ fn only_untranslated_handshakes_with_a_service_are_deleted() {
         reply_destination: pod(999),
         is_closed: false,
         is_unanswered: true,
+        port: None,
     };
     let early = handshake(cluster_ip(1), cluster_ip(1));
     let translated = handshake(cluster_ip(1), pod(1));

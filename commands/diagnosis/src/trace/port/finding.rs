@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use cli_common::output::counted;
 use itertools::Itertools;
-use nix::libc;
 
 use super::server::LocalServer;
 use super::syn::{Origin, Response};
@@ -37,13 +36,8 @@ impl Attempt<'_> {
                 return Finding::NotTested("a proxy in the source intercepts connections".into());
             }
             Response::Accepted(_) => return Finding::Answers,
-            Response::Reset(Origin::Loopback) if self.trace.leaves_pod() => {
-                self.refused_in_source()
-            }
+            _ if response.is_refused_in_source(self.trace.leaves_pod()) => self.refused_in_source(),
             Response::Reset(_) => return self.explain_reset(),
-            Response::NotSent(error) if error.raw_os_error() == Some(libc::EPERM) => {
-                self.refused_in_source()
-            }
             Response::NotSent(error) => self.hop(self.source_place()).lost(
                 format!("the source cannot send to {}: {error}", self.to.ip()),
                 "check the source's routes with `ip rule` and `ip route`",

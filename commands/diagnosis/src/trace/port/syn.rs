@@ -42,6 +42,17 @@ pub enum Response {
     Silence,
 }
 
+impl Response {
+    /// Whether the source's own firewall has refused a probe, which may or may not leave its pod.
+    pub fn is_refused_in_source(&self, leaves_pod: bool) -> bool {
+        match self {
+            Self::Reset(Origin::Loopback) => leaves_pod,
+            Self::NotSent(error) => error.raw_os_error() == Some(libc::EPERM),
+            _ => false,
+        }
+    }
+}
+
 /// Where a TCP segment came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {

@@ -242,6 +242,12 @@ impl Expr {
         Self::frame_of_family(family).then(Self::icmp(protocol, message_type))
     }
 
+    /// `icmp type destination-unreachable`, or the same for ICMPv6, in a frame.
+    pub fn frame_with_unreachable(family: IpFamily) -> Self {
+        let (protocol, message_type) = family.choose((1, 3), (ICMPV6, 1));
+        Self::frame_of_family(family).then(Self::icmp(protocol, message_type))
+    }
+
     /// `meta l4proto != ipv6-icmp`.
     pub fn not_icmpv6() -> Self {
         Self(vec![

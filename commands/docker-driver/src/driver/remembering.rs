@@ -1,0 +1,53 @@
+//! Keeps `host-local`'s records of previous addresses in line with what Docker reveals.
+
+use std::collections::HashSet;
+use std::net::IpAddr;
+
+use cni::networks::Networks;
+use tracing::warn;
+
+use super::Driver;
+use crate::addresses::{self, Vacancies};
+use crate::endpoint::Endpoint;
+use crate::protocol::PoolId;
+
+impl Driver {
+    pub fn vacancies(&self, pool: PoolId, networks: Option<&Networks>) -> Vacancies {
+        let memory = self.host.memory();
+        let endpoints = self.endpoints.lock();
+        let leased: HashSet<IpAddr> = endpoints.values().flat_map(Endpoint::leased).collect();
+        Vacancies::new(&memory, pool, networks, &leased)
+    }
+
+    /// Records the endpoint's addresses under the name of its container.
+    pub(super) fn remember(&self, endpoint: &Endpoint) {
+        let record = addresses::record(endpoint);
+        if let Err(error) = self.host.remember(Vec::from_iter(record)) {
+            warn!(%error, "a container's addresses may change at its next start");
+        }
+    }
+
+    /// Records the endpoints of the previous driver, and migrates its slots.
+    pub(super) fn remember_inherited(&self) {
+        let mut pools = self.pools.lock();
+        let endpoints: Vec<Endpoint> = self.endpoints.lock().values().cloned().collect();
+        let mut records = Vec::new();
+        for (pool, slot) in pools.slots() {
+            let user = endpoints
+                .iter()
+                .find(|endpoint| slot.iter().any(|it| endpoint.has_address(*it)));
+            if let Some(network) = user.and_then(|it| it.details.network_id.as_ref()) {
+                pools.assign(&pool, network);
+            }
+            records.extend(addresses::slot_record(&pool, slot));
+        }
+        records.extend(endpoints.iter().filter_map(addresses::record));
+        if records.is_empty() {
+            return;
+        }
+        match self.host.remember(records) {
+            Ok(()) => pools.clear_slots(),
+            Err(error) => warn!(%error, "the containers' addresses may change at their next start"),
+        }
+    }
+}

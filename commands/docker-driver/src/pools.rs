@@ -1,0 +1,138 @@
+//! Numbers the pools of user-defined networks. Docker's address requests name only the pool, and
+//! all our networks share one range, so the number is what tells them apart.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use cni::files::{self, Durability};
+use node_api::config::Config;
+use node_api::state_files::DOCKER_ADDRESSES;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::error::Error;
+use super::protocol::PoolId;
+use super::stored;
+
+/// The addresses of one endpoint, one of each family.
+pub type Slot = Vec<IpAddr>;
+
+#[derive(Debug)]
+pub struct Pools {
+    path: PathBuf,
+    stored: StoredPools,
+    has_write_failed: bool,
+    /// The pool for which Docker is about to create a network.
+    newest: Option<PoolId>,
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+struct StoredPools {
+    /// The ids of the numbered pools that belong to a network.
+    taken: BTreeSet<String>,
+    /// Docker's network ids, by pool id.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    networks: BTreeMap<String, String>,
+    /// The addresses that each pool's containers had, without their names. Only releases up to
+    /// 0.6.0 write these.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    slots: BTreeMap<String, Vec<Slot>>,
+}
+
+impl Pools {
+    pub fn load(config: &Config) -> Self {
+        let path = DOCKER_ADDRESSES.path(&config.state_dir);
+        Self {
+            stored: stored::load(&path),
+            has_write_failed: false,
+            newest: None,
+            path,
+        }
+    }
+
+    /// Takes the lowest free pool for a new network.
+    pub fn take(&mut self) -> PoolId {
+        let is_taken = |number| {
+            let pool = PoolId::numbered(number);
+            self.stored.taken.contains(&pool.to_string())
+        };
+        let mut number = 1;
+        while is_taken(number) {
+            number += 1;
+        }
+        let pool = PoolId::numbered(number);
+        self.stored.taken.insert(pool.to_string());
+        self.newest = Some(pool);
+        self.store();
+        pool
+    }
+
+    /// Frees the pool of a removed network.
+    pub fn give_back(&mut self, pool: PoolId) {
+        let had_network = self.stored.networks.remove(&pool.to_string()).is_some();
+        let was_taken = self.stored.taken.remove(&pool.to_string());
+        if had_network || was_taken {
+            self.store();
+        }
+    }
+
+    /// Docker's id for the network of a pool.
+    pub fn network(&self, pool: PoolId) -> Option<String> {
+        self.stored.networks.get(&pool.to_string()).cloned()
+    }
+
+    /// Handles CreateNetwork, which follows RequestPool but doesn't name the pool. If two networks
+    /// are created at once, this may be wrong until the first endpoint corrects it.
+    pub fn assign_newest(&mut self, network: &str) {
+        if let Some(pool) = self.newest.take() {
+            self.assign(&pool.to_string(), network);
+        }
+    }
+
+    pub fn assign(&mut self, pool: &str, network: &str) {
+        let networks = &mut self.stored.networks;
+        let former = networks.insert(pool.to_owned(), network.to_owned());
+        if former.as_deref() != Some(network) {
+            self.store();
+        }
+    }
+
+    /// The slots of an older driver with their pool ids, in order of preference.
+    pub fn slots(&self) -> Vec<(String, Slot)> {
+        let pools = self.stored.slots.iter();
+        pools
+            .flat_map(|(pool, slots)| slots.iter().map(|slot| (pool.clone(), slot.clone())))
+            .collect()
+    }
+
+    pub fn clear_slots(&mut self) {
+        if !mem::take(&mut self.stored.slots).is_empty() {
+            self.store();
+        }
+    }
+
+    pub fn repeat_failed_write(&mut self) {
+        if self.has_write_failed {
+            self.store();
+        }
+    }
+
+    /// Skips fsync: if the file is lost, containers merely get different addresses.
+    fn store(&mut self) {
+        let written = stored::store(&self.path, &self.stored, Durability::None);
+        if let Err(error) = &written
+            && !self.has_write_failed
+        {
+            warn!(%error, path = %self.path.display(), "cannot save the networks' pools, so the containers' addresses may change after the driver restarts");
+        }
+        self.has_write_failed = written.is_err();
+    }
+}
+
+pub fn remove(config: &Config) -> Result<(), Error> {
+    let path = DOCKER_ADDRESSES.path(&config.state_dir);
+    files::remove(&path).map_err(Error::io(format!("remove {}", path.display())))
+}

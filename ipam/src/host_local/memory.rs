@@ -1,0 +1,231 @@
+//! Remembers which addresses each container had last, so that it gets them again.
+//!
+//! A container is known by its *holder*: a word made of its runtime, its networks and its name. Ids
+//! would not do, because Compose and Quadlets recreate containers. A record is no lease: when a
+//! range has no other free address, the record that has been unused for longest gives up its own.
+//!
+//! The file is protected by the lease lock. Each line is a record,
+//! `HOLDER ADDRESS,... [MAC [fixed]]`, and the most recently used one comes last.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use cni::networks::Networks;
+use cni::{Call, files, in_place};
+
+use super::conf::{HOLDER_ARG, memory_directory};
+use super::name_sources::parse_addresses;
+use super::{lease, lock};
+
+const FILE: &str = "previous";
+const FIXED: &str = "fixed";
+/// Bounds the file in ranges that never fill up. Leased addresses are never forgotten.
+const MAX_RECORDS: usize = 1024;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    pub holder: String,
+    pub addresses: Vec<IpAddr>,
+    /// The MAC of a Docker container; otherwise empty.
+    pub mac: String,
+    /// Whether the user has chosen the MAC.
+    pub is_mac_fixed: bool,
+}
+
+/// The records of one network, least recently used first. No holder or address occurs twice.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Memory(Vec<Record>);
+
+/// The file that holds a [`Memory`].
+#[derive(Clone, Debug)]
+pub struct MemoryFile {
+    leases: PathBuf,
+    path: PathBuf,
+}
+
+/// The holder for the container `name`. With an empty name, this is the prefix of all holders in
+/// these networks.
+pub fn holder(runtime: &str, networks: &Networks, name: &str) -> String {
+    format!(
+        "{runtime}/{}/{name}",
+        Vec::from_iter(networks.names()).join(",")
+    )
+}
+
+/// The holder of an ADD, if it comes from Docker or podman. Only podman passes aliases.
+pub(super) fn holder_of(call: &Call, networks: &Networks) -> Option<String> {
+    let is_podman = call.conf.raw()["runtimeConfig"]["aliases"].is_object();
+    let name = call.args.value("K8S_POD_NAME").filter(|_| is_podman);
+    let of_docker = call.args.value(HOLDER_ARG).map(str::to_owned);
+    of_docker
+        .or_else(|| Some(holder("podman", networks, name?)))
+        .filter(|holder| !holder.is_empty() && !holder.contains(char::is_whitespace))
+}
+
+impl Memory {
+    pub fn records(&self) -> &[Record] {
+        &self.0
+    }
+
+    pub fn get(&self, holder: &str) -> Option<&Record> {
+        self.0.iter().find(|record| record.holder == holder)
+    }
+
+    /// All remembered addresses, least recently used first.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.0.iter().flat_map(|it| &it.addresses).copied()
+    }
+
+    /// Makes `new` the most recent record, in place of those with its holder or its addresses.
+    pub fn insert(&mut self, new: Record) {
+        self.forget(&new.addresses);
+        self.0.retain(|record| record.holder != new.holder);
+        if !new.addresses.is_empty() {
+            self.0.push(new);
+        }
+    }
+
+    /// Records an ADD that has leased `leased`. The addresses that the user has `requested` stay out
+    /// of the record, so that they never pass to another container by mistake. Requests for the
+    /// holder's own addresses don't count: `podman network reload` makes them.
+    pub fn record_add(&mut self, holder: Option<&str>, leased: &[IpAddr], requested: &[IpAddr]) {
+        let former = holder.and_then(|holder| self.get(holder)).cloned();
+        let mut record = former.unwrap_or_default();
+        // A container without a name takes the place of the record that it displaces. Otherwise
+        // all such containers would get the one address that nobody remembers.
+        let displaces = self.0.iter().any(|record| record.has_any(leased));
+        let nameless = leased
+            .first()
+            .filter(|_| displaces)
+            .map(|it| format!("-/{it}"));
+        self.forget(leased);
+        if let Some(holder) = holder.or(nameless.as_deref()) {
+            let is_dynamic = |it: &IpAddr| !requested.contains(it) || record.addresses.contains(it);
+            record.addresses = leased.iter().copied().filter(is_dynamic).collect();
+            holder.clone_into(&mut record.holder);
+            self.insert(record);
+        }
+    }
+
+    /// Records that the addresses were in use until now.
+    pub fn record_del(&mut self, released: &[IpAddr]) {
+        if let Some(position) = self.0.iter().position(|it| it.has_any(released)) {
+            self.0[position..].rotate_left(1);
+        }
+    }
+
+    fn forget(&mut self, addresses: &[IpAddr]) {
+        self.0.retain(|record| !record.has_any(addresses));
+    }
+}
+
+impl Record {
+    fn has_any(&self, addresses: &[IpAddr]) -> bool {
+        self.addresses.iter().any(|it| addresses.contains(it))
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split(' ');
+        let record = Self {
+            holder: words.next()?.to_owned(),
+            addresses: parse_addresses(words.next()?),
+            mac: words.next().unwrap_or_default().to_owned(),
+            is_mac_fixed: words.next() == Some(FIXED),
+        };
+        (!record.addresses.is_empty()).then_some(record)
+    }
+
+    fn line(&self) -> String {
+        let addresses = Vec::from_iter(self.addresses.iter().map(IpAddr::to_string)).join(",");
+        let fixed = if self.is_mac_fixed { FIXED } else { "" };
+        let line = format!("{} {addresses} {} {fixed}", self.holder, self.mac);
+        format!("{}\n", line.trim_end())
+    }
+}
+
+impl MemoryFile {
+    /// `leases` is the network's lease directory.
+    pub fn new(leases: &Path) -> Self {
+        Self {
+            leases: leases.to_owned(),
+            path: memory_directory(leases).join(FILE),
+        }
+    }
+
+    /// Takes the lease lock, and applies `change` to the records.
+    ///
+    /// # Errors
+    /// If waiting for the lock times out, or if a file cannot be written.
+    pub fn change<T>(&self, change: impl FnOnce(&mut Memory) -> T) -> io::Result<T> {
+        fs::create_dir_all(&self.leases)?;
+        let _lock = lock::acquire(&self.leases).map_err(|error| io::Error::other(error.msg))?;
+        self.change_locked(change)
+    }
+
+    /// The caller holds the lock. What cannot be read is forgotten, which only costs containers
+    /// their previous addresses.
+    pub(super) fn read(&self) -> Memory {
+        let bytes = files::read_own(&self.path).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        Memory(text.lines().filter_map(Record::parse).collect())
+    }
+
+    /// Writes the records if `change` alters them. The caller holds the lock.
+    pub(super) fn change_locked<T>(&self, change: impl FnOnce(&mut Memory) -> T) -> io::Result<T> {
+        let stored = self.read();
+        let mut memory = stored.clone();
+        let result = change(&mut memory);
+        if memory != stored {
+            self.write(&memory)?;
+        }
+        Ok(result)
+    }
+
+    /// Overwrites the file in place, because ext4 would flush a file that replaces another.
+    fn write(&self, memory: &Memory) -> io::Result<()> {
+        let is_leased = |address: &IpAddr| lease::path(&self.leases, *address).exists();
+        let mut excess = memory.0.len().saturating_sub(MAX_RECORDS);
+        let mut text = String::new();
+        for record in &memory.0 {
+            if excess > 0 && !record.addresses.iter().any(is_leased) {
+                excess -= 1;
+            } else {
+                text.push_str(&record.line());
+            }
+        }
+        let directory = memory_directory(&self.leases);
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)?;
+        let mut file = in_place::open_or_replace(&self.path, File::options().write(true), 0o600)?;
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_file_drops_the_oldest_record_without_a_lease() {
+        let directory = tempfile::tempdir().unwrap();
+        let leases = directory.path().join("net");
+        fs::create_dir(&leases).unwrap();
+        let record = |number: u32| Record {
+            holder: format!("docker/heddle/c{number}"),
+            addresses: vec![IpAddr::V4(number.into())],
+            mac: "02:00:00:00:00:01".to_owned(),
+            is_mac_fixed: number == 1,
+        };
+        fs::write(leases.join("0.0.0.1"), "running").unwrap();
+        let file = MemoryFile::new(&leases);
+        let fill = |memory: &mut Memory| (1..=1025).for_each(|it| memory.insert(record(it)));
+        file.change(fill).unwrap();
+        assert_eq!(file.read().records()[..2], [record(1), record(3)]);
+    }
+}

@@ -1,0 +1,47 @@
+//! The names of the hosts: `NODE.hosts` for each, and `hosts` for all of them. Plain node names
+//! would hide the LAN's, because containers search the domain first.
+
+use std::net::IpAddr;
+
+use itertools::Itertools;
+use tokio::sync::watch;
+
+use crate::membership::Membership;
+
+pub const LABEL: &str = "hosts";
+
+#[derive(Debug)]
+pub struct NodeNames {
+    pub own_name: String,
+    pub own_endpoints: watch::Receiver<Vec<IpAddr>>,
+    pub membership: watch::Receiver<Membership>,
+}
+
+impl NodeNames {
+    /// The underlay addresses for a name without the domain. Hosts that are down keep their names,
+    /// so that monitoring notices them.
+    pub fn addresses(&self, name: &str) -> Vec<IpAddr> {
+        let wanted = match name.rsplit_once('.') {
+            Some((node, LABEL)) => Some(node),
+            None if name == LABEL => None,
+            _ => return Vec::new(),
+        };
+        let (endpoints, membership) = (self.own_endpoints.borrow(), self.membership.borrow());
+        let peers = membership
+            .nodes
+            .iter()
+            .map(|it| (&it.name, &it.endpoints[..]));
+        let down = membership
+            .outages
+            .iter()
+            .map(|(name, it)| (name, it.endpoint.as_slice()));
+        let all = [(&self.own_name, &endpoints[..])]
+            .into_iter()
+            .chain(peers)
+            .chain(down);
+        all.filter(|(node, _)| wanted.is_none_or(|wanted| node.eq_ignore_ascii_case(wanted)))
+            .flat_map(|(_, addresses)| addresses.iter().copied())
+            .unique()
+            .collect()
+    }
+}

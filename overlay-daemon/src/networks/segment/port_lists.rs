@@ -1,0 +1,87 @@
+//! The rules for networks that are limited to some ports. Only frames that no unlimited network
+//! allows get here. A frame that no list allows either returns, and is refused by the caller.
+
+use std::collections::BTreeMap;
+
+use base::{PortList, PortRange, Protocol};
+use netlink::nft::{Expr, IpFamily, Op, Transaction, Type};
+
+use super::one_way::{REPLIES, REQUESTS};
+
+pub const CHAIN: &str = "port-lists";
+/// Accepts the frames without ports that belong to an allowed flow, for all we can tell.
+const PORTLESS: &str = "portless";
+
+/// The lists, by network.
+pub type Lists = BTreeMap<String, PortList>;
+
+/// The set of the bridge ports whose containers are in the network.
+pub fn clients(network: &str) -> String {
+    format!("in-{network}")
+}
+
+/// The set of the bridge ports that are attached to the network.
+pub fn servers(network: &str) -> String {
+    format!("on-{network}")
+}
+
+pub fn add_chains(transaction: &mut Transaction) {
+    transaction.add_regular_chain(CHAIN);
+    let unreachable = IpFamily::ALL.map(Expr::frame_with_unreachable);
+    let mut rules = Vec::from(unreachable.map(|frames| frames.then(Expr::accept())));
+    // Later fragments have a protocol, but no ports. They are useless without the first one.
+    let udp = Protocol::Udp.number();
+    rules.push(source_ports(udp, 0, u16::MAX).then(Expr::return_from_chain()));
+    rules.push(Expr::transport(udp).then(Expr::accept()));
+    transaction.add_chain_with_rules(PORTLESS, None, rules);
+}
+
+/// Adds the sets of new networks, and rewrites the chain.
+pub fn update(transaction: &mut Transaction, old: &Lists, new: &Lists) {
+    if old == new {
+        return;
+    }
+    for network in new.keys().filter(|it| !old.contains_key(*it)) {
+        transaction.add_set(&clients(network), Type::InterfaceName);
+        transaction.add_set(&servers(network), Type::InterfaceName);
+    }
+    // A request may come from a listed port, so all requests are matched before any reply.
+    let (mut requests, mut others) = (Vec::new(), Vec::new());
+    for (network, list) in new {
+        let between = |from: String, to: String| {
+            Expr::input_interface_in_set(&from).then(Expr::output_interface_in_set(&to))
+        };
+        let forth = || between(clients(network), servers(network));
+        let back = || between(servers(network), clients(network));
+        for &PortRange {
+            protocol,
+            first,
+            last,
+        } in list.ranges()
+        {
+            let to_port = Expr::destination_ports(protocol.number(), first, last);
+            requests.push(to_port.then(forth()).then(Expr::goto(REQUESTS)));
+            let from_port = source_ports(protocol.number(), first, last);
+            others.push(from_port.then(back()).then(Expr::goto(REPLIES)));
+        }
+        if list.ranges().iter().any(|it| it.protocol == Protocol::Udp) {
+            others.extend([forth(), back()].map(|frames| frames.then(Expr::jump(PORTLESS))));
+        }
+    }
+    transaction.flush_chain(CHAIN);
+    for rule in requests.into_iter().chain(others) {
+        transaction.add_rule(CHAIN, rule, None);
+    }
+}
+
+/// Deletes the sets of former networks. Call it after [`update`].
+pub fn delete_sets(transaction: &mut Transaction, old: &Lists, new: &Lists) {
+    for network in old.keys().filter(|it| !new.contains_key(*it)) {
+        transaction.delete_set(&clients(network));
+        transaction.delete_set(&servers(network));
+    }
+}
+
+fn source_ports(protocol: u8, first: u16, last: u16) -> Expr {
+    Expr::transport(protocol).then(Expr::source_ports(&(first..=last), Op::Equal))
+}
