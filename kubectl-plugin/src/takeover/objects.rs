@@ -69,9 +69,8 @@ impl Objects {
 
     /// What would change for the Services if Heddle served them with these settings.
     pub fn differences(self, config: &Settings) -> Vec<Difference> {
-        let nodes: BTreeSet<IpAddr> = self.nodes.iter().flat_map(Node::addresses).collect();
         let compiler = self.compile(config);
-        let ranges = required_external_ip_ranges(&compiler, config, &nodes);
+        let ranges = required_external_ip_ranges(&compiler, config);
         let mut differences = control_plane_endpoints(&compiler);
         for (key, service) in compiler.services() {
             let subject = format!("Service {key}");
@@ -79,9 +78,6 @@ impl Objects {
                 let remedy = match problem {
                     // kube-proxy ignores these too.
                     ServiceProblem::MissingFamily(_) | ServiceProblem::ForeignSlice(_) => continue,
-                    ServiceProblem::OutsideRanges(address) if nodes.contains(&address) => format!(
-                        "add {address} to services.externalIPRanges only if any Service may take over that node's ports"
-                    ),
                     ServiceProblem::OutsideRanges(_) => {
                         format!("--set 'services.externalIPRanges={{{ranges}}}'")
                     }
@@ -134,19 +130,14 @@ impl Objects {
 }
 
 /// The comma-separated `external_ip_ranges` value that keeps all Services working: the configured
-/// ranges, plus each `externalIP` outside them. The addresses of `nodes` are left to the operator,
-/// because a Service on one can take over that node's ports.
-fn required_external_ip_ranges(
-    compiler: &Compiler,
-    config: &Settings,
-    nodes: &BTreeSet<IpAddr>,
-) -> String {
+/// ranges, plus each `externalIP` outside them.
+fn required_external_ip_ranges(compiler: &Compiler, config: &Settings) -> String {
     let allowed = &config.external_ip_ranges;
     let missing = compiler
         .services()
         .values()
         .flat_map(|service| &service.external_ips)
-        .filter(|address| !services::within(allowed, **address) && !nodes.contains(address))
+        .filter(|address| !services::within(allowed, **address))
         .map(|address| IpNetwork::from(*address));
     missing
         .chain(allowed.iter().copied())

@@ -70,10 +70,7 @@ fn suggested_ranges_keep_all_external_ips_working() {
     };
     assert_eq!(
         check(""),
-        [
-            "add 192.0.2.1 to services.externalIPRanges only if any Service may take over that node's ports",
-            "--set 'services.externalIPRanges={203.0.113.1/32}'"
-        ]
+        ["--set 'services.externalIPRanges={192.0.2.1/32,203.0.113.1/32}'"; 2]
     );
     assert!(check("external_ip_ranges = ['192.0.2.1/32', '203.0.113.1/32']").is_empty());
 }

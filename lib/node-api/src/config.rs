@@ -210,7 +210,8 @@ pub struct Config {
     pub ingress_policy: Option<IngressPolicy>,
     /// Additional plugins for the conflist. Each is a table with `type` and that plugin's options.
     pub chained_plugins: Vec<ChainedPlugin>,
-    /// `kubernetes`: whether NetworkPolicies are enforced. Default: `true`.
+    /// `kubernetes`: whether NetworkPolicies are enforced. Default: `true`, unless another key
+    /// excludes that.
     pub network_policy: bool,
     /// `network_policy`: the resolvers whose answers are trusted for `domainNames`, listed by the
     /// addresses that pods query. Default: the cluster's DNS Service and NodeLocal DNSCache.
@@ -471,12 +472,23 @@ impl Config {
             config.node_name =
                 identity::default_name(&config.state_dir, host_name(), nodes_file, addresses);
         }
-        if written["network_policy"].is_null() {
-            config.network_policy = config.membership == MembershipKind::Kubernetes;
+        if written["network_policy"].is_null() && config.membership == MembershipKind::Kubernetes {
+            config.default_to_policies();
         }
         config.validate()?;
         config.warnings.extend(padded_secrets::warnings(&config));
         Ok(config)
+    }
+
+    /// Turns `network_policy` on, unless a key that the operator has written excludes it.
+    fn default_to_policies(&mut self) {
+        let is_valid_without = self.validate().is_ok();
+        self.network_policy = true;
+        if is_valid_without && let Err(conflict) = self.validate() {
+            self.network_policy = false;
+            let cause = format!("NetworkPolicies are not enforced: {}", conflict.cause);
+            self.warnings.push(Problem { cause, ..conflict });
+        }
     }
 
     /// The number of node CIDRs in the cluster CIDR, at most 2²⁴. With two address families, the

@@ -163,7 +163,7 @@ pub fn missing_endpoints_and_addresses_are_refused() -> Result {
     })?;
     let events = bed.cluster.members[0].heddle("events --json").ok()?;
     ensure!(
-        events.contains("Service default/web") && events.contains("that of a node"),
+        events.contains("Service default/web") && events.contains("outside the allowed ranges"),
         "{events}"
     );
     Ok(())
