@@ -10,7 +10,7 @@ use lab::{Result, wait};
 
 use super::{start_previous, upgrade};
 use crate::host::access::expect_closed;
-use crate::host::single_node;
+use crate::host::{single_node, single_node_with_names};
 use crate::networks::cluster;
 use crate::networks::containers::{Containers, SILENCE};
 
@@ -117,4 +117,20 @@ pub fn disconnection_needs_no_daemon() -> Result {
         Ok(())
     })?;
     all.expect_matrix()
+}
+
+pub fn address_opens_again_when_the_client_joins_its_network() -> Result {
+    let mut cluster = single_node_with_names()?;
+    start_previous(&mut cluster)?;
+    let (member, mut all) = (&mut cluster.members[0], Containers::default());
+    for (name, network) in [("app", "back"), ("app", "front"), ("proxy", "front")] {
+        all.connect(member, name, network)?;
+    }
+    let address = all["app"].ipv4();
+    ping(all["proxy"].space(), address)?;
+    upgrade(member, "")?;
+    all.wait_for_matrix()?;
+    ensure!(!is_pinged(all["proxy"].space(), address));
+    all.connect(member, "proxy", "back")?;
+    ping(all["proxy"].space(), address).map(drop)
 }

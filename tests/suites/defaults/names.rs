@@ -3,13 +3,17 @@
 use lab::Result;
 
 use super::{start_previous, upgrade};
-use crate::host::{single_node_with_names, start};
+use crate::host::single_node_with_names;
 use crate::networks::containers::Containers;
 
 pub fn short_names_stay_in_their_nomad_namespace() -> Result {
     let mut cluster = single_node_with_names()?;
-    start(&mut cluster)?;
-    let (member, mut all) = (&cluster.members[0], Containers::default());
+    start_previous(&mut cluster)?;
+    let (member, mut all) = (&mut cluster.members[0], Containers::default());
+    // A job of the previous release, which has used the short names of another namespace.
+    let args = ";K8S_POD_NAME=*;NOMAD_JOB_ID=report;NOMAD_NAMESPACE=tools";
+    all.connect_with(member, "tools-report", "heddle", args, "{}")?;
+    upgrade(member, "")?;
     for namespace in ["default", "prod", "staging"] {
         for job in ["app", "db"] {
             // The last value of a repeated argument counts, and this one is no DNS name.
@@ -23,6 +27,7 @@ pub fn short_names_stay_in_their_nomad_namespace() -> Result {
         ("prod-app", "db.heddle.internal", "prod-db"),
         ("default-app", "db", "default-db"),
         ("cache", "db", "default-db"),
+        ("tools-report", "db.prod.heddle.internal", "prod-db"),
         ("staging-app", "cache.heddle.internal", "cache"),
         ("staging-app", "db.prod.heddle.internal", "prod-db"),
         ("staging-app", "db.default.heddle.internal", "default-db"),
