@@ -85,6 +85,7 @@ fn create_port(host: &mut Handle, netns: &Netns) -> Result<u32> {
         alias: Some(ALIAS),
         hairpin: None,
         isolated: None,
+        flood: None,
     };
     host.execute(vec![veth.request(), port.request(HOST_END)])?;
     Ok(bridge)
