@@ -17,10 +17,9 @@ pub const REQUESTS: &str = "requests";
 pub const REPLIES: &str = "replies";
 /// The sets of the flows, for IPv4 and IPv6.
 pub const FLOW_SETS: [&str; 2] = ["flows4", "flows6"];
-/// As long as conntrack remembers a UDP stream in most distributions.
+/// As long as conntrack remembers a UDP stream in most distributions. Requests need the same
+/// timeout, because `nft` cannot reload an element that expires later than its own timeout.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// Shorter, so that many unanswered flows don't fill the set.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// As in the usual conntrack table. Replies to further flows are refused.
 const MAX_FLOWS: u32 = 262_144;
 
@@ -39,7 +38,7 @@ pub fn add(transaction: &mut Transaction, refuse: fn(Expr) -> Expr) {
         let reply = Concatenation::in_frame(family, &[Destination, Port, SourcePort, Source]);
         for protocol in [Protocol::Udp, Protocol::Sctp] {
             let packets = || Expr::transport(protocol.number());
-            requests.push(packets().then(request.record(set, &[], REQUEST_TIMEOUT)));
+            requests.push(packets().then(request.record(set, &[], TIMEOUT)));
             // A later fragment has no ports, so it matches neither rule. It is useless without the
             // first one.
             replies.push(refuse(packets().then(reply.not_in_set(set))));
