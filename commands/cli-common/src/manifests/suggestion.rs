@@ -5,7 +5,10 @@
 
 use base::escape;
 use flows::Suggestion;
-use serde::Serialize;
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+use serde_saphyr::FlowSeq;
 
 use super::{PolicyKind, remove_nulls};
 use crate::output::Result;
@@ -69,12 +72,35 @@ fn document(kind: PolicyKind, subject: &str, policy: &impl Serialize) -> Result<
     remove_nulls(&mut object);
     // Without block scalars, the final line break is never part of a value.
     let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
-    let yaml = serde_saphyr::to_string_with_options(&object, options)?;
+    let yaml = serde_saphyr::to_string_with_options(&Styled(&object), options)?;
     Ok(format!(
         "---\n{}\n{}",
         comment(subject),
         yaml.trim_end_matches('\n')
     ))
+}
+
+/// Keeps `domainNames` on one line with its names, as in the manual, so that `grep` finds them.
+struct Styled<'a>(&'a Value);
+
+impl Serialize for Styled<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::Array(items) => serializer.collect_seq(items.iter().map(Styled)),
+            Value::Object(fields) => {
+                let mut map = serializer.serialize_map(Some(fields.len()))?;
+                for (key, value) in fields {
+                    if key == "domainNames" {
+                        map.serialize_entry(key, &FlowSeq(value))?;
+                    } else {
+                        map.serialize_entry(key, &Styled(value))?;
+                    }
+                }
+                map.end()
+            }
+            scalar => scalar.serialize(serializer),
+        }
+    }
 }
 
 /// Formats `text` as a YAML comment, wrapping it if necessary.
