@@ -154,6 +154,9 @@ pub fn stolen_token_changes_no_other_node() -> Result {
             ensure!(status.contains(code), "{change:?}: {response}");
             Ok(())
         };
+        Kubectl::retry(TIMEOUT, "the proxy", || {
+            Ok(control_plane.run(|| UnixStream::connect(SOCKET))?)
+        })?;
         for change in CHANGES_OF_OTHER_NODES {
             expect(change, "403")?;
         }
