@@ -73,7 +73,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Set up or upgrade hosts over SSH
+    /// Set up, change, repair or upgrade hosts over SSH
     Provision(provision::Options),
     #[command(flatten)]
     Setup(setup::SetupCommand),
@@ -102,8 +102,8 @@ enum Command {
     Pods(Format),
     /// List the DNS names of the containers on all nodes, or add or remove a name
     Names(names::Names),
-    /// List the networks on all nodes, with their containers
-    Networks(Format),
+    /// List the networks on all nodes with their containers, or create networks on this host
+    Networks(networks::Networks),
     /// Show the path to each peer; exits with 0 if all are established, otherwise 1
     Peers(Format),
     /// Show the BGP sessions; exits with 0 if all are established, otherwise 1
@@ -272,7 +272,7 @@ impl Command {
             Self::Setup(command) => command.run(settings).await,
             Self::Gossip(command) => command.run(settings).await,
             Self::Docker(docker) => docker.run(settings).await,
-            Self::Networks(format) => networks::run(&settings.load_optional()?, format).await,
+            Self::Networks(networks) => networks.run(settings).await,
             Self::Names(names) => names.run(settings).await,
             Self::Flows(flows) => flows::run(flows, &settings.load_optional()?, "/flows").await,
             Self::Remote(remote) => remote.run(settings).await,

@@ -98,6 +98,13 @@ impl Failure {
         }
     }
 
+    /// Appends `text` to the message, and keeps the exit code.
+    #[must_use]
+    pub fn followed_by(mut self, text: &str) -> Self {
+        self.message += text;
+        self
+    }
+
     /// Prints the message to stderr, and returns the exit code.
     pub fn report(self) -> ExitCode {
         if journal::is_stderr() {

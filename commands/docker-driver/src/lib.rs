@@ -89,6 +89,7 @@ pub use self::endpoint::ID_PREFIX;
 pub use self::error::Error;
 pub use self::foreign::networks_of_container;
 use self::handler::Handler;
+pub use self::network::{create_network, list_networks};
 pub use self::queries::RESOLVER;
 use self::settings::DockerSettings;
 use self::system::System;
@@ -163,6 +164,10 @@ pub async fn wait_for_network() -> Result<(), Error> {
     timeout(NETWORK_TIMEOUT, created)
         .await
         .map_err(|_elapsed| Error::NoNetwork)
+}
+
+pub fn is_docker_running() -> bool {
+    Api::local().is_running()
 }
 
 /// What `heddle doctor` reports about a running dockerd.

@@ -177,9 +177,41 @@ pub async fn create(api: &Api, cidrs: &[IpNetwork]) -> Result<(), Error> {
     api.post("/networks/create", &network).await
 }
 
+/// Creates a user-defined network, as `docker network create` would. `ports` is the value of that
+/// option.
+pub async fn create_network(name: &str, access: Access, ports: Option<&str>) -> Result<(), Error> {
+    let options = BTreeMap::from_iter(ports.map(|ports| (PORTS_OPTION, ports)));
+    let network = json!({
+        "Name": name,
+        "CheckDuplicate": true,
+        "Driver": NAME,
+        "Internal": access == Access::Internal,
+        "IPAM": {"Driver": NAME},
+        "Options": options,
+    });
+    Api::local().post("/networks/create", &network).await
+}
+
+/// The name of each of Docker's networks, with its cluster network if it has this driver.
+pub async fn list_networks() -> Result<Vec<(String, Option<Networks>)>, Error> {
+    let describe = |network: Network| {
+        let in_cluster = (network.driver == NAME).then(|| network.in_cluster());
+        Ok((network.name, in_cluster.transpose()?))
+    };
+    all(&Api::local())
+        .await?
+        .into_iter()
+        .map(describe)
+        .collect()
+}
+
+async fn all(api: &Api) -> Result<Vec<Network>, Error> {
+    Ok(api.get("/networks").await?.unwrap_or_default())
+}
+
 /// The names of the user-defined networks with other drivers.
 pub async fn foreign_names(api: &Api) -> Result<Vec<String>, Error> {
-    let all: Vec<Network> = api.get("/networks").await?.unwrap_or_default();
+    let all = all(api).await?;
     let is_built_in = |name: &String| ["bridge", "host", "none"].contains(&name.as_str());
     let foreign = all.into_iter().filter(|network| network.driver != NAME);
     Ok(foreign
@@ -190,7 +222,7 @@ pub async fn foreign_names(api: &Api) -> Result<Vec<String>, Error> {
 
 /// Removes all networks of the driver. Returns whether there was one.
 pub async fn remove(api: &Api) -> Result<bool, Error> {
-    let mut all: Vec<Network> = api.get("/networks").await?.unwrap_or_default();
+    let mut all = all(api).await?;
     all.retain(|network| network.driver == NAME);
     for network in &all {
         api.delete(&format!("/networks/{}", network.id)).await?;

@@ -13,6 +13,6 @@ mod encryption;
 mod file;
 mod reload;
 
-pub use self::change::{ChangeOptions, Edit, change};
+pub use self::change::{ChangeOptions, Edit, change, preview};
 pub use self::check::{reload_refusal, validate};
 pub use self::file::{create, effective};

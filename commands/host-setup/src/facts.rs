@@ -15,9 +15,19 @@ use overlay_daemon::{commands, inspect};
 use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
 use crate::settings::Settings;
+use crate::systemd::Unit;
 use crate::upgrade::outsiders;
 use crate::upgrade::tunnels::local_obstacle;
 use crate::{VERSION, draft, location, old_release, process, ranges};
+
+/// The container runtimes, each with the program that shows that it is installed.
+const RUNTIMES: [(&str, &str); 5] = [
+    ("docker", "dockerd"),
+    ("podman", "podman"),
+    ("nomad", "nomad"),
+    ("containerd", "containerd"),
+    ("cri-o", "crio"),
+];
 
 pub async fn gather(settings: &Settings) -> Result<Facts> {
     let text = settings.read_text()?;
@@ -27,7 +37,8 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
     } else {
         draft::host_settings(text, settings)?
     };
-    let daemon = daemon(&config).await;
+    let installed = installed();
+    let daemon = daemon(&config, installed.as_ref()).await;
     // A Kubernetes node has state too, but its configuration is in the daemon's pod.
     if !is_configured && daemon.is_none() {
         draft::check_no_node_state(&config, settings)?;
@@ -41,7 +52,9 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
     Ok(Facts {
         version: VERSION.into(),
         cluster: cluster.transpose()?,
-        installed: installed(),
+        installed,
+        is_unit_started: Unit::find("heddle")?.is_started,
+        runtimes: Some(runtimes()),
         plugins_version: old_release::plugins_version(),
         daemon,
         containers: old_release::has_containers(&config)?,
@@ -86,9 +99,7 @@ fn cluster(handle: &mut Handle, config: &Config) -> Result<Cluster> {
 }
 
 fn installed() -> Option<Installed> {
-    // On a host that has both, the unit in /etc overrides the package's.
-    let path = location::installed_binary()
-        .or_else(|| location::has_package().then(|| location::PACKAGED_PROGRAM.into()))?;
+    let path = location::installed_or_packaged_binary()?;
     let plugins = location::installed_plugins().ok();
     Some(Installed {
         path: path.display().to_string(),
@@ -99,7 +110,14 @@ fn installed() -> Option<Installed> {
     })
 }
 
-async fn daemon(config: &Config) -> Option<Daemon> {
+fn runtimes() -> Vec<String> {
+    let found = RUNTIMES
+        .iter()
+        .filter(|(_, program)| installer::find_in_path(program).is_some());
+    found.map(|(name, _)| (*name).to_owned()).collect()
+}
+
+async fn daemon(config: &Config, installed: Option<&Installed>) -> Option<Daemon> {
     let version = client::daemon_version(&config.run_dir).await.ok()?;
     // The full status of an unsupported release may be unreadable.
     let status = api::status(config).await.unwrap_or_default();
@@ -108,7 +126,17 @@ async fn daemon(config: &Config) -> Option<Daemon> {
     let outsiders = outsiders::find(config, &status);
     Some(Daemon {
         unlisted_clients: outsiders.map(|found| found.addresses).unwrap_or_default(),
-        sha256: process.and_then(|process| sha256(&process::binary(process))),
+        sha256: process.and_then(|process| {
+            let binary = process::binary(process);
+            match installed {
+                Some(file) if installer::is_same_file(&binary, file.path.as_ref()) => {
+                    file.sha256.clone()
+                }
+                _ => sha256(&binary),
+            }
+        }),
+        peers: status.peers.keys().cloned().collect(),
+        encrypts_everything: status.encrypts_everything(),
         reached_peers: status.established_peers().cloned().collect(),
         peer_addresses: status.peer_addresses().collect(),
         pending_encryption: pending.map(|(name, step)| (name.clone(), step)).collect(),

@@ -13,9 +13,11 @@ mod ufw;
 
 use cli_common::output::{Failure, Result, print};
 use diagnosis::api;
-use diagnosis::firewall::{Opening, openings, vpn_interfaces};
+use diagnosis::firewall::{Opening, blockades, openings, vpn_interfaces};
+use itertools::Itertools;
 use netlink::Handle;
 use node_api::config::Config;
+use node_api::status::Status;
 
 use crate::VERSION;
 
@@ -49,6 +51,23 @@ pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> 
         firewalld::close_udp_port(port).map_err(remedy)?;
     }
     Ok(())
+}
+
+/// The firewall that refuses the cluster's traffic for lack of our rules. One that the
+/// administrator has opened by other means needs none.
+pub fn closed_firewall(config: &Config, status: Option<&Status>) -> Result<Option<&'static str>> {
+    let found = blockades(config, status)?;
+    if found.is_empty() {
+        return Ok(None);
+    }
+    let vpn = vpn_interfaces(&mut Handle::new()?, config, status)?;
+    if ufw::lacks_rules(&openings(config), vpn.as_deref())? {
+        return Ok(Some("ufw"));
+    }
+    let of_firewalld = found.iter().filter(|it| it.is_of_firewalld()).collect_vec();
+    let is_closed = of_firewalld.iter().any(|it| it.is_certain)
+        || (!of_firewalld.is_empty() && !firewalld::has_rule(|_| true)?);
+    Ok(is_closed.then_some("firewalld"))
 }
 
 /// The UDP port after `wireguard_port`, which only a daemon of the previous release uses.

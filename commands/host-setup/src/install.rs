@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use cli_common::output::{Result, print, print_error};
-use installer::{Notice, Options};
+use installer::{Files, Notice, Options};
 use node_api::escape;
 
 pub use self::daemon_files::Documents;
@@ -48,9 +48,9 @@ pub struct Install {
     /// Also install this binary as DIR/bin/heddle, with the files that the daemon needs
     #[arg(long)]
     daemon: bool,
-    /// Installation prefix for --daemon
-    #[arg(long, value_name = "DIR", default_value = location::DEFAULT_PREFIX)]
-    prefix: PathBuf,
+    /// Installation prefix for --daemon [default: /usr/local, or /opt if that is read-only]
+    #[arg(long, value_name = "DIR")]
+    prefix: Option<PathBuf>,
     /// Replace existing plugins of the same name, and back each up as NAME.before-heddle
     #[arg(long)]
     replace: bool,
@@ -98,7 +98,8 @@ impl Install {
     }
 
     fn options(self, settings: &Settings, documents: Documents) -> Result<Options> {
-        let prefix = installer::resolve(&self.prefix)?;
+        let prefix = self.prefix.as_deref().unwrap_or(location::default_prefix());
+        let prefix = installer::resolve(prefix)?;
         // A removal includes the daemon, unless it is limited to one plugin directory.
         let with_daemon = self.daemon || (self.uninstall && self.bin_dir.is_none());
         Ok(Options {
@@ -123,15 +124,34 @@ impl Install {
 /// Installs whatever this machine needs to be a node, printing only changes and problems. Used by
 /// `heddle init` and `heddle join`, which write the configuration themselves.
 pub fn install_node(settings: &Settings, documents: Documents, verbosity: Verbosity) -> Result<()> {
-    let options = Options {
-        conflist: conflist(settings),
-        ..node::options(documents)?
-    };
+    let options = node_options(settings, documents)?;
     install_and_summarise(&options, verbosity)?;
     if let Some(note) = options.daemon_dir.as_deref().and_then(next_step::path_note) {
         print(&note)?;
     }
     Ok(())
+}
+
+/// The files that [`install_node`] would write.
+pub fn missing_files(settings: &Settings, documents: Documents) -> Result<Vec<Files>> {
+    let options = Options {
+        dry_run: true,
+        ..node_options(settings, documents)?
+    };
+    let mut missing = Vec::new();
+    installer::run(&options, &mut |notice| {
+        if let Notice::Planned(change) = notice {
+            missing.push(change.files.clone());
+        }
+    })?;
+    Ok(missing)
+}
+
+fn node_options(settings: &Settings, documents: Documents) -> Result<Options> {
+    Ok(Options {
+        conflist: conflist(settings),
+        ..node::options(documents)?
+    })
 }
 
 /// Replaces the `installed` binary with this one, and the plugins with `plugins`.
@@ -142,7 +162,7 @@ pub fn replace_node(
     documents: Documents,
     verbosity: Verbosity,
 ) -> Result<()> {
-    let prefix = location::prefix(installed).unwrap_or(Path::new(location::DEFAULT_PREFIX));
+    let prefix = location::prefix(installed).unwrap_or(location::default_prefix());
     let options = Options {
         conflist: conflist(settings),
         ..node::options_for(prefix, plugins, documents)?

@@ -61,7 +61,8 @@ impl Leave {
             // With --force, the node leaves without telling its peers. The last line says how to
             // release its CIDRs.
             Err(_) if self.force => false,
-            result => result?,
+            Err(failure) => return Err(self.with_way_out(failure)),
+            Ok(is_released) => is_released,
         };
         if !self.is_uninstalling && !has_unit(settings) {
             print_error(OTHER_SERVICE_MANAGER);
@@ -98,6 +99,18 @@ impl Leave {
         }
         Ok(ExitCode::SUCCESS)
     }
+
+    /// The daemon's remedies all need other nodes that run.
+    fn with_way_out(&self, failure: Failure) -> Failure {
+        let command = if self.is_uninstalling {
+            "uninstall"
+        } else {
+            "leave"
+        };
+        failure.followed_by(&format!(
+            "; if you cannot, or the other nodes are gone for good, run `heddle {command} --force`"
+        ))
+    }
 }
 
 /// Fails if the cluster does not use gossip, or if this node still has containers.
@@ -116,7 +129,7 @@ fn check_can_leave(config: &Config) -> Result<()> {
 async fn tell_peers(config: &Config) -> Result<bool> {
     if !api::is_daemon_running(config).await {
         return Err(Failure::unavailable(
-            "cannot leave: the daemon is not running, so it cannot tell the other nodes: start it, or use --force",
+            "cannot leave: the daemon is not running, so it cannot tell the other nodes: start it",
         ));
     }
     // Read the peers first, to get their states from before this node leaves.

@@ -27,12 +27,15 @@
 //! - `init`, `join`: the two commands
 //!
 //! Later in a node's life:
-//! - `upgrade`: replaces the binaries
+//! - [`networks`]: creates networks in Docker and podman
+//! - `upgrade`, `downgrade`: replace the binaries
 //! - `leave`, `uninstall`: undo `init` and `join`
-//! - [`facts`]: describes the host for `heddle provision`
+//! - [`facts`], [`differences`]: describe the host for `heddle provision`
 
 pub mod cleanup;
 pub mod config;
+pub mod differences;
+mod downgrade;
 mod draft;
 pub mod electors;
 pub mod facts;
@@ -46,6 +49,7 @@ mod kept_secrets;
 mod launch;
 mod leave;
 pub mod location;
+pub mod networks;
 mod old_release;
 mod process;
 mod ranges;
@@ -60,6 +64,7 @@ mod uninstall;
 mod upgrade;
 mod verbosity;
 
+pub use downgrade::Downgrade;
 pub use init::Init;
 pub use install::{Documents, Install};
 pub use join::join;

@@ -7,10 +7,14 @@ use cli_common::output::Result;
 
 use crate::systemd::UNIT_DIRECTORY;
 
-pub const DEFAULT_PREFIX: &str = "/usr/local";
 /// The binaries of the Debian and RPM packages, which also contain the units.
-pub const PACKAGED_PROGRAM: &str = "/usr/bin/heddle";
+const PACKAGED_PROGRAM: &str = "/usr/bin/heddle";
 const PACKAGED_PLUGINS: &str = "/usr/lib/heddle/heddle-cni";
+
+/// `/usr/local`, or `/opt` if that is read-only.
+pub fn default_prefix() -> &'static Path {
+    installer::prefix_for("bin")
+}
 
 /// Whether the Debian or RPM package is installed.
 pub fn has_package() -> bool {
@@ -27,10 +31,16 @@ pub fn installed_binary() -> Option<PathBuf> {
     let candidates = [
         binary_of_unit(),
         env::current_exe().ok(),
-        Some(Path::new(DEFAULT_PREFIX).join("bin/heddle")),
+        Some(default_prefix().join("bin/heddle")),
     ];
     let prefix = candidates.iter().flatten().find_map(|path| prefix(path))?;
     Some(prefix.join("bin/heddle"))
+}
+
+/// Like [`installed_binary`], but also finds the package's. On a host that has both, the unit in
+/// /etc overrides the package's.
+pub fn installed_or_packaged_binary() -> Option<PathBuf> {
+    installed_binary().or_else(|| has_package().then(|| PACKAGED_PROGRAM.into()))
 }
 
 /// The prefix under which `binary` was installed; `None` if it was not.

@@ -2,12 +2,14 @@
 //! host's tools.
 
 use std::ffi::OsStr;
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cli_common::output::{Failure, Result};
 use diagnosis::api::is_daemon_running;
 use diagnosis::client;
+use installer::is_same_file;
 use nix::unistd::Pid;
 use node_api::config::Config;
 use procfs::process::Process;
@@ -40,6 +42,22 @@ pub async fn host_daemon(config: &Config) -> Result<Option<Pid>> {
 /// The binary that a process runs. It stays readable after its file is replaced.
 pub fn binary(process: Pid) -> PathBuf {
     format!("/proc/{process}/exe").into()
+}
+
+pub fn runs_this_binary(process: Pid) -> bool {
+    is_this_binary(&binary(process))
+}
+
+/// Builds from source share a version number, so the contents are compared.
+pub fn is_this_binary(path: &Path) -> bool {
+    // The link stays valid after an installation has replaced the file.
+    have_same_content(path, Path::new("/proc/self/exe"))
+}
+
+/// False if either file cannot be read.
+pub fn have_same_content(one: &Path, other: &Path) -> bool {
+    is_same_file(one, other)
+        || matches!((fs::read(one), fs::read(other)), (Ok(one), Ok(other)) if one == other)
 }
 
 /// Runs a tool, and returns its output. If it fails, the error is the first line of its message.

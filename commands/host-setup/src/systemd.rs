@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use cli_common::output::{Failure, Result};
 use nix::unistd::Pid;
@@ -25,6 +25,9 @@ pub struct Unit {
     /// Whether the service is running, or systemd is trying to start it.
     pub is_started: bool,
     pub process: Option<Pid>,
+    /// Whether its unit file exists, but is not enabled.
+    pub is_disabled: bool,
+    pub is_masked: bool,
     /// Whether a start, stop or reload is queued or in progress.
     has_job: bool,
 }
@@ -35,8 +38,8 @@ impl Unit {
         if !installer::has_systemd() {
             return Ok(unit);
         }
-        let properties = query(&["show", "--property=ActiveState,MainPID,Job", name])?;
-        for line in properties.lines() {
+        let properties = "--property=ActiveState,MainPID,Job,UnitFileState";
+        for line in query(&["show", properties, name])?.lines() {
             match line.split_once('=') {
                 Some(("ActiveState", "active" | "activating" | "reloading")) => {
                     unit.is_started = true;
@@ -44,6 +47,8 @@ impl Unit {
                 Some(("MainPID", id)) if id != "0" => {
                     unit.process = Some(Pid::from_raw(id.parse()?));
                 }
+                Some(("UnitFileState", "disabled")) => unit.is_disabled = true,
+                Some(("UnitFileState", "masked" | "masked-runtime")) => unit.is_masked = true,
                 Some(("Job", id)) => unit.has_job = !id.is_empty(),
                 _ => {}
             }
@@ -95,6 +100,20 @@ pub fn has_unit(settings: &Settings) -> bool {
 pub fn sets_variable(name: &str) -> bool {
     let prefix = format!("{name}=");
     query(&["show-environment"]).is_ok_and(|all| all.lines().any(|line| line.starts_with(&prefix)))
+}
+
+/// The journal's messages from and about heddle.service since `start`, narrowed by journalctl's
+/// `options`. Empty if the journal cannot be read.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "only journalctl reads the journal"
+)]
+pub fn daemon_log(start: SystemTime, options: &[&str]) -> String {
+    let since = start.duration_since(SystemTime::UNIX_EPOCH);
+    let since = format!("--since=@{:.6}", since.unwrap_or_default().as_secs_f64());
+    let mut journalctl = Command::new("journalctl");
+    journalctl.args(["--unit=heddle", "--quiet", "--output=cat", &since]);
+    output_of(journalctl.args(options)).unwrap_or_default()
 }
 
 pub fn systemctl(arguments: &[&str]) -> Result<()> {

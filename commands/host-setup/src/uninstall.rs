@@ -18,6 +18,7 @@ use crate::kept_secrets::KeptSecrets;
 use crate::leave::Leave;
 use crate::settings::{Settings, UNIT_CONFIG};
 use crate::systemd::{self, Unit, systemctl};
+use crate::upgrade::previous::Previous;
 use crate::verbosity::Verbosity;
 use crate::{cleanup, install, location, process, service};
 
@@ -82,7 +83,8 @@ impl Uninstall {
                 "Heddle is still installed, because heddle.service does not run the daemon: stop and disable `heddle daemon` and `heddle docker` yourself, then run this command again",
             ));
         }
-        if binary.is_some() {
+        if let Some(binary) = &binary {
+            Previous::of(binary).remove();
             systemd::disable_units()?;
             service::terminate(&config).await?;
             for line in cleanup::remove_daemon_objects(settings).await? {

@@ -6,12 +6,15 @@
 //! the restart, so it is saved before the first change.
 //!
 //! `tunnels` checks that the node can encrypt where it must, and `networks` stores the operator's
-//! alternative to that. `outsiders` finds the clients that the new daemon would refuse.
+//! alternative to that. `outsiders` finds the clients that the new daemon would refuse. `restart`
+//! starts the new daemon, or else returns to the binaries in `previous`.
 
 mod baseline;
 mod networks;
 pub mod outsiders;
 mod plan;
+pub mod previous;
+mod restart;
 mod survey;
 pub mod tunnels;
 
@@ -29,12 +32,15 @@ use node_api::status::Status;
 use self::baseline::Baseline;
 use self::networks::NewNetworks;
 use self::plan::{DaemonStep, Installation, Plan, plan};
-use self::survey::{is_running_this_binary, survey};
+use self::previous::Previous;
+use self::restart::Restart;
+use self::survey::survey;
 use crate::install::{self, Documents};
+use crate::process::runs_this_binary;
 use crate::settings::Settings;
 use crate::systemd::{self, Unit, systemctl};
 use crate::verbosity::Verbosity;
-use crate::{VERSION, config, firewall, process};
+use crate::{VERSION, config, firewall, location, process};
 
 /// The number of unencrypted peers that the result names.
 const LISTED_PEERS: usize = 5;
@@ -43,9 +49,10 @@ const LISTED_PEERS: usize = 5;
 #[command(after_help = "\
 Run the new binary, with the new heddle-cni in the same directory. It checks the configuration, \
 installs both binaries, restarts the daemon and the Docker driver, and succeeds once this node \
-reaches every peer that it reached before. Containers stay connected. If this binary is already \
-running, nothing changes. A stopped daemon stays stopped. After a failure or an interruption, run \
-the command again. For plugins in a directory of your own, also run `heddle install --bin-dir DIR`.
+reaches every peer that it reached before. Containers stay connected. If the new daemon does not \
+start, exits or does not become ready, the command puts the previous binaries back, and fails. If \
+this binary is already running, nothing changes. A stopped daemon stays stopped. After a failure or \
+an interruption, run the command again. For plugins in a directory of your own, also run `heddle install --bin-dir DIR`.
 
 If the node or a peer is outside the trusted networks, the command first checks that the node can \
 run WireGuard, and opens its port in ufw or firewalld. Each pair stays unencrypted until both of \
@@ -154,18 +161,38 @@ impl Upgrade {
         networks: Option<NewNetworks>,
         documents: Documents,
     ) -> Result<()> {
+        let installed = &plan.replaces.path;
+        let plugins = plan.replaces.new_plugins;
+        let previous = Previous::of(installed);
+        if let DaemonStep::Restart(_) = plan.daemon
+            && let Some(daemon) = process::host_daemon(config).await?
+        {
+            let old_plugins = location::installed_plugins().unwrap_or_else(|_| plugins.clone());
+            previous.save(&process::binary(daemon), &old_plugins)?;
+        }
         if let DaemonStep::Restart(baseline) | DaemonStep::AskForRestart(baseline) = &plan.daemon {
             baseline.save(config)?;
         }
-        let installed = &plan.replaces.path;
-        let plugins = plan.replaces.new_plugins;
         install::replace_node(settings, installed, plugins, documents, self.verbosity)?;
+        let mut old_text = None;
         if let Some(networks) = networks {
+            old_text = Some(settings.read_text()?);
             networks.store(settings)?;
         }
         if installer::has_systemd() {
             systemctl(&["daemon-reload"])?;
         }
+        if let DaemonStep::Restart(baseline) | DaemonStep::Revive(baseline) = &plan.daemon {
+            let restart = Restart {
+                config,
+                previous: &previous,
+                old_text,
+                was_ready: baseline.ready,
+                timeout: self.timeout(),
+            };
+            restart.run().await?;
+        }
+        previous.remove();
         match plan.daemon {
             DaemonStep::LeaveStopped => {
                 restart_outdated_driver()?;
@@ -173,15 +200,15 @@ impl Upgrade {
                 print("the daemon is not running, and was not started")
             }
             DaemonStep::LeaveRunning => restart_outdated_driver(),
-            DaemonStep::Verify(baseline) => self.verify(config, baseline, installed).await,
-            DaemonStep::Restart(baseline) | DaemonStep::Revive(baseline) => {
-                // Unlike a stop and a start, a restart keeps the DNS sockets that systemd holds.
-                systemctl(&["restart", "heddle"])?;
-                print("restarted the daemon")?;
-                self.verify(config, baseline, installed).await
-            }
+            DaemonStep::Verify(baseline)
+            | DaemonStep::Restart(baseline)
+            | DaemonStep::Revive(baseline) => self.verify(config, baseline, installed).await,
             DaemonStep::AskForRestart(_) => Err(restart_request()),
         }
+    }
+
+    fn timeout(&self) -> Duration {
+        Duration::from_secs(self.wait.into())
     }
 
     /// Waits until the new daemon works as well as the old one did, and ends the upgrade.
@@ -194,14 +221,13 @@ impl Upgrade {
         if self.no_peer_check {
             baseline.peers.clear();
         }
-        let timeout = Duration::from_secs(self.wait.into());
-        let outcome = baseline.wait(config, timeout).await;
+        let outcome = baseline.wait(config, self.timeout()).await;
         // Ask right away: the socket is briefly closed if a peer's upgrade makes the daemon reload.
         let daemon = process::host_daemon(config).await;
         // The driver must match the daemon even if the node has lost its peers.
         restart_outdated_driver()?;
         let status = outcome?;
-        if !daemon?.is_some_and(is_running_this_binary) {
+        if !daemon?.is_some_and(runs_this_binary) {
             return Err(Failure::new(format!(
                 "the daemon still runs another binary: make its service run {} (see `systemctl cat heddle`), then run this command again",
                 installed.display()
@@ -266,7 +292,7 @@ fn restart_request() -> Failure {
 /// when the service starts, and without waiting for it.
 fn restart_outdated_driver() -> Result<()> {
     let driver = Unit::find(systemd::DOCKER_DRIVER)?.process;
-    if driver.is_some_and(|driver| !is_running_this_binary(driver)) {
+    if driver.is_some_and(|driver| !runs_this_binary(driver)) {
         systemctl(&["try-restart", systemd::DOCKER_DRIVER])?;
     }
     Ok(())

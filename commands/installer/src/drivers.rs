@@ -11,13 +11,17 @@ use super::error::Result;
 use super::notice::{Notice, Report};
 use super::options::Options;
 use super::plan::{Content, plugin_files};
+use super::prefix::{USUAL_PREFIX, prefix_for};
 use super::program::{self, Program};
 use super::runtimes::{Directories, find_in_path, resolve};
 
-/// The directory of the manifest, and of the plugins that the driver for podman runs.
-pub const DIR: &str = "/usr/local/libexec/heddle";
-/// The first of podman's default `netavark_plugin_dirs`. podman lists each file in it as a driver.
-const NETAVARK_DIR: &str = "/usr/local/libexec/netavark";
+/// Below the prefix: the directory of the manifest, and of the plugins that podman's driver runs.
+pub const DIR: &str = "libexec/heddle";
+/// Below the prefix: the directory in which podman finds drivers. With the usual prefix, it is the
+/// first of podman's default `netavark_plugin_dirs`.
+const NETAVARK_DIR: &str = "libexec/netavark";
+/// With another prefix, this file adds [`NETAVARK_DIR`] to that list (containers.conf(5)).
+const PODMAN_SETTINGS: &str = "/etc/containers/containers.conf.d/heddle.conf";
 /// Target of the driver's symlink in [`NETAVARK_DIR`]: the binary in [`DIR`].
 const NETAVARK_TARGET: &str = "../heddle/heddle-cni";
 /// The first major version of podman that does not use CNI.
@@ -35,8 +39,12 @@ const DOCKER_UNITS: [&str; 2] = [
 /// Sets up the drivers for the runtimes on this machine. The Docker driver is part of `heddle`, and
 /// only needs its unit enabled.
 pub fn install(program: &Program, options: &Options, report: Report) -> Result<()> {
+    let prefix = prefix_for(DIR);
+    let netavark_dir = resolve(&prefix.join(NETAVARK_DIR))?;
+    let settings =
+        format!("[network]\nnetavark_plugin_dirs = [{netavark_dir:?}, {{append = true}}]\n");
     let mut directories = Directories {
-        bin: resolve(DIR.as_ref())?,
+        bin: resolve(&prefix.join(DIR))?,
         ..Directories::default()
     };
     let network = netavark::network_file(options.conflist.as_deref());
@@ -47,9 +55,13 @@ pub fn install(program: &Program, options: &Options, report: Report) -> Result<(
         directories.reasons.push("podman 5");
         // No other installer writes to this directory, so links suffice.
         files = plugin_files(&directories.bin, program, &Content::Link(program::NAME));
-        let driver = resolve(NETAVARK_DIR.as_ref())?.join(netavark::DRIVER);
+        let driver = netavark_dir.join(netavark::DRIVER);
         files.push((driver, Content::Link(NETAVARK_TARGET)));
         files.push((podman_network(), Content::file(&network, 0o644)));
+        if prefix != Path::new(USUAL_PREFIX) {
+            let content = Content::file(settings.as_bytes(), 0o644);
+            files.push((PODMAN_SETTINGS.into(), content));
+        }
     }
     if let Some(unit) = docker_unit(options) {
         directories.reasons.push("Docker");
@@ -117,7 +129,8 @@ impl Podman {
     }
 
     pub fn has_driver(&self) -> bool {
-        Path::new(NETAVARK_DIR).join(netavark::DRIVER).exists()
+        let dir = prefix_for(DIR).join(NETAVARK_DIR);
+        dir.join(netavark::DRIVER).exists()
     }
 
     /// Whether the network exists. `podman network prune` and `podman system reset` delete it.

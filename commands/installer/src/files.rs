@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rand::TryRng;
 use rand::rngs::SysRng;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::error::{Error, Result};
 
@@ -70,18 +70,19 @@ pub fn read_text(file: &Path) -> Result<String> {
     }
 }
 
-/// The SHA-256 in hex, as `sha256sum` prints it.
+/// The SHA-256 in hex, as `sha256sum` prints it. Unlike our build of `sha2`, ring uses the
+/// processor's instructions for it.
 pub fn digest(bytes: &[u8]) -> String {
-    hex::encode(Sha256::digest(bytes))
+    hex::encode(ring::digest::digest(&SHA256, bytes))
 }
 
 fn file_digest(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
-    let mut digest = Sha256::new();
+    let mut digest = Context::new(&SHA256);
     let mut buffer = vec![0; READ_BUFFER_BYTES];
     loop {
         match file.read(&mut buffer)? {
-            0 => return Ok(hex::encode(digest.finalize())),
+            0 => return Ok(hex::encode(digest.finish())),
             read => digest.update(&buffer[..read]),
         }
     }
@@ -98,6 +99,11 @@ pub fn is_same(one: &Path, other: &Path) -> bool {
         (Ok(one), Ok(other)) => is_same_inode(&one, &other),
         _ => false,
     }
+}
+
+/// Like [`is_same`], but follows symbolic links.
+pub fn is_same_file(one: &Path, other: &Path) -> bool {
+    matches!((one.metadata(), other.metadata()), (Ok(one), Ok(other)) if is_same_inode(&one, &other))
 }
 
 pub fn is_same_inode(one: &fs::Metadata, other: &fs::Metadata) -> bool {

@@ -17,6 +17,7 @@
 //!
 //! # Layout
 //! - [`Options`], [`Notice`] and [`Error`]: the interface
+//! - `prefix`: chooses between `/usr/local` and `/opt`
 //! - `runtimes`: finds the directories of the runtimes on this machine
 //! - `shadowing`: avoids shadowing plugins that a runtime finds in other directories
 //! - `drivers`: the network drivers for podman 5 and Docker
@@ -43,6 +44,7 @@ mod notice;
 mod options;
 mod plan;
 pub mod platform;
+mod prefix;
 mod program;
 mod remove;
 mod runtimes;
@@ -58,11 +60,12 @@ use apply::Outcome;
 pub use drivers::{Podman, has_docker, has_docker_driver, has_systemd};
 pub use error::Error;
 use error::Result;
-pub use files::digest;
+pub use files::{digest, is_same_file};
 use manifest::Manifest;
 pub use notice::{Action, Change, Files, Notice, Report};
 pub use options::{NewFile, Options};
 use plan::Content;
+pub use prefix::{is_installed, prefix_for};
 use program::Program;
 use runtimes::Directories;
 pub use runtimes::{find_in_path, installed_plugins, resolve};
@@ -163,11 +166,6 @@ fn install_daemon(dir: &Path, options: &Options, report: Report) -> Result<Outco
     apply::install(&directories, &files, options, report)
 }
 
-/// Whether an installation left its manifest in this directory.
-pub fn is_installed(dir: &Path) -> bool {
-    dir.join(manifest::NAME).exists()
-}
-
 /// The plugin files, plus the example configuration with `--with-conf`.
 fn wanted_files<'a>(
     directories: &Directories,
@@ -216,7 +214,9 @@ fn uninstall(options: &Options, report: Report) -> Result<()> {
     let daemon_dir = options.daemon_dir.as_deref().map(resolve).transpose()?;
     let mut dirs = Vec::from_iter(runtimes::bin_dirs(options)?);
     if is_for_whole_node {
-        dirs.push(resolve(drivers::DIR.as_ref())?);
+        for dir in prefix::in_each_prefix(drivers::DIR) {
+            dirs.push(resolve(&dir)?);
+        }
     }
     dirs.extend(daemon_dir);
     for dir in dirs {

@@ -10,7 +10,7 @@ use super::files::FileState;
 use super::manifest::Manifest;
 use super::options::Options;
 use super::plan::OWNER_EXECUTE;
-use super::{drivers, program, runtimes};
+use super::{drivers, prefix, program, runtimes};
 
 /// What to do about damage on a Kubernetes node.
 pub const REMEDY_ON_KUBERNETES: &str =
@@ -58,9 +58,13 @@ pub fn directories() -> BTreeSet<PathBuf> {
     if let Ok(configured) = runtimes::directories(&Options::default()) {
         dirs.extend(configured.into_iter().map(|directories| directories.bin));
     }
-    for fixed in [runtimes::DEFAULT_BIN, drivers::DIR] {
+    let for_drivers = prefix::in_each_prefix(drivers::DIR);
+    for fixed in for_drivers
+        .into_iter()
+        .chain([runtimes::DEFAULT_BIN.into()])
+    {
         // Nothing can have been installed in a directory that cannot be resolved.
-        if let Ok(dir) = runtimes::resolve(Path::new(fixed)) {
+        if let Ok(dir) = runtimes::resolve(&fixed) {
             dirs.insert(dir);
         }
     }

@@ -1,15 +1,21 @@
 //! The local binaries that a run installs.
 
+use std::io::{self, Read};
 use std::path::Path;
+use std::sync::OnceLock;
 use std::{fmt, fs};
 
 use cli_common::output::{Failure, Result};
+use flate2::Compression;
+use flate2::bufread::GzEncoder;
 
 /// The ELF machine numbers, with the names that `uname -m` prints.
 const ARCHITECTURES: [(u16, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
 /// The magic number of a 64-bit little-endian ELF file.
 const ELF_MAGIC: &[u8] = b"\x7fELF\x02\x01";
 const ELF_MACHINE_OFFSET: usize = 18;
+/// Higher levels take longer than they save, except on very slow lines.
+const COMPRESSION: Compression = Compression::new(2);
 
 /// `heddle` and `heddle-cni` for one architecture. They are read once, so that a build during the
 /// run cannot give the hosts different files.
@@ -22,8 +28,9 @@ pub struct Binaries {
 #[derive(Debug)]
 pub(crate) struct Binary {
     pub architecture: &'static str,
-    pub bytes: Vec<u8>,
     pub sha256: String,
+    bytes: Vec<u8>,
+    compressed: OnceLock<io::Result<Vec<u8>>>,
 }
 
 impl Binaries {
@@ -58,7 +65,18 @@ impl Binary {
                 .ok_or_else(|| invalid(&"it is not a binary for x86_64 or aarch64"))?,
             sha256: installer::digest(&bytes),
             bytes,
+            compressed: OnceLock::new(),
         })
+    }
+
+    /// The file in gzip's format. The first upload compresses it for all.
+    pub fn compressed(&self) -> Result<&[u8]> {
+        let compress = || {
+            let mut compressed = Vec::new();
+            let mut encoder = GzEncoder::new(&self.bytes[..], COMPRESSION);
+            encoder.read_to_end(&mut compressed).map(|_| compressed)
+        };
+        Ok(self.compressed.get_or_init(compress).as_ref()?)
     }
 }
 

@@ -24,6 +24,12 @@ pub struct Facts {
     pub plugins_version: Option<String>,
     /// The running daemon; null if none responds.
     pub daemon: Option<Daemon>,
+    /// Whether heddle.service runs, or systemd keeps trying to start it.
+    #[serde(default, rename = "unit_started")]
+    pub is_unit_started: bool,
+    /// The installed container runtimes: docker, podman, nomad, containerd or cri-o. Missing
+    /// in the facts of the previous release.
+    pub runtimes: Option<Vec<String>>,
     /// Whether running containers are connected through Heddle.
     #[serde(default)]
     pub containers: bool,
@@ -132,6 +138,12 @@ pub struct Daemon {
     pub sha256: Option<String>,
     /// Whether the node is ready.
     pub ready: bool,
+    /// The other nodes of the cluster.
+    #[serde(default)]
+    pub peers: Vec<String>,
+    /// Whether WireGuard carries the traffic to all peers, and to any future one.
+    #[serde(default)]
+    pub encrypts_everything: bool,
     /// The peers that reply to the daemon's probes.
     pub reached_peers: Vec<String>,
     /// The underlay addresses of all peers.

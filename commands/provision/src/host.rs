@@ -1,47 +1,71 @@
-//! The commands that a run sends to a host.
+//! The commands that run on a host.
 
 use std::net::IpAddr;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::time::Duration;
 
 use cli_common::output::{Failure, Result};
 use itertools::Itertools;
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
+use crate::connection::Wait;
+use crate::differences::Differences;
 use crate::facts::MembershipState;
-use crate::shell::{Shell, quote};
-use crate::{Binaries, Destination, Facts, Options, report};
+use crate::findings::Finding;
+use crate::shell::{Reply, Shell, quote};
+use crate::terminal::report;
+use crate::upload::upload;
+use crate::{Binaries, Destination, Facts, Options, VERSION};
 
-/// Not in /tmp or /home, which are often mounted with noexec.
-const UPLOADS: &str = "/usr/local/.heddle-upload";
-const LOCK: &str = "/run/heddle-provision.lock";
-/// Long enough for the last command of an interrupted run to finish.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(180);
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const INSTALLED: [&str; 2] = ["/usr/local/bin/heddle", "/usr/bin/heddle"];
+/// Prints the path of the installed `heddle`. The unit records its prefix.
+const FIND_INSTALLED: &str = r#"for binary in \
+    $(sed -n 's/^ExecStart=\([^ ]*\).*/\1/p' /etc/systemd/system/heddle.service 2>/dev/null) \
+    /usr/bin/heddle /usr/local/bin/heddle; do [ -x "$binary" ] && echo "$binary" && break; done"#;
 const TOKEN_PREFIX: &str = "heddle1_";
-pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The limit for a command that changes nothing.
+const QUERY_LIMIT: Duration = Duration::from_secs(120);
+/// What a change may take besides the waits that `--wait` limits. systemd gives a service 90 s to
+/// start, and an upgrade may have to start a second daemon.
+const CHANGE_LIMIT: Duration = Duration::from_secs(200);
+/// The host ends a command at its limit. If not even that shows, the connection is lost.
+const LOST_CONNECTION: Duration = Duration::from_secs(20);
+/// The exit code of timeout(1) at the limit.
+const TIMED_OUT: u8 = 124;
 
 /// A host with an open root shell.
 #[derive(Debug)]
 pub struct Host<'a> {
-    shell: Shell,
+    pub shell: Shell,
     options: &'a Options,
     pub binaries: &'a Binaries,
+    /// The `PATH` that sudo, or root's login, has on this host.
+    login_path: String,
     /// The path of the `heddle` that runs the commands.
     heddle: String,
+    /// The path of a `heddle` that has the wanted content.
+    wanted: String,
+}
+
+/// What a command of `heddle` does.
+#[derive(Clone, Copy)]
+enum Kind<'a> {
+    Query,
+    /// Its output is shown as it arrives.
+    Change {
+        input: &'a str,
+    },
 }
 
 impl<'a> Host<'a> {
-    /// Connects, selects the first binaries that suit the host, and becomes root.
-    pub fn connect(
-        destination: &Destination,
-        available: &'a [Binaries],
-        options: &'a Options,
-    ) -> Result<Self> {
-        let mut shell = Shell::connect(destination)?;
-        let system = shell.check("uname -sm")?;
-        let system = system.trim();
+    /// Selects the first binaries that suit the host.
+    pub fn new(mut shell: Shell, available: &'a [Binaries], options: &'a Options) -> Result<Self> {
+        let reply = shell.check(&format!(
+            "echo \"$PATH\"; export PATH=\"{PATH}:$PATH\"; cd /; uname -sm; {FIND_INSTALLED}; :"
+        ))?;
+        let mut lines = reply.lines().map(str::to_owned);
+        let mut next_line = || lines.next().unwrap_or_default();
+        let (login_path, system, installed) = (next_line(), next_line(), next_line());
         let suits =
             |binaries: &&Binaries| system == format!("Linux {}", binaries.heddle.architecture);
         let binaries = available.iter().find(suits).ok_or_else(|| {
@@ -49,135 +73,114 @@ impl<'a> Host<'a> {
                 "there are no binaries for {system}: pass their directory with --binaries"
             ))
         })?;
-        shell.become_root().map_err(|cause| {
-            Failure::new(format!(
-                "{cause}: connect as root@HOST, or as a user who may run `sudo sh`"
-            ))
-        })?;
-        shell.check(&format!("export PATH=\"{PATH}:$PATH\"; cd /"))?;
         Ok(Self {
             shell,
             options,
             binaries,
-            heddle: format!("{UPLOADS}/heddle"),
+            login_path,
+            wanted: installed.clone(),
+            heddle: installed,
         })
     }
 
     pub fn name(&self) -> &Destination {
-        &self.shell.destination
+        self.shell.destination()
     }
 
-    /// Locks the host until the shell exits, at which point the uploads are removed too.
-    ///
-    /// The lock file names the run and destination, which lets us detect two aliases for one host.
-    /// The boot ID wouldn't work for that, because LXC containers share it, just as clones share
-    /// the machine ID.
-    pub fn lock(&mut self, run: &str) -> Result<()> {
-        // The previous holder deletes the file, so the lock counts only if the file is still there.
-        let attempt = format!(
-            "umask 077; exec 9>>{LOCK}; umask 022; flock -n 9 && [ {LOCK} -ef /proc/$$/fd/9 ]"
-        );
-        let deadline = Instant::now() + LOCK_TIMEOUT;
-        for number in 0.. {
-            let reply = self.shell.run(&attempt)?;
-            if reply.code != 1 {
-                reply.into_text(self.name())?;
-                break;
-            }
-            let holder = self.shell.run(&format!("cat {LOCK}"))?.text;
-            let (holder_run, process, alias): (&str, &str, &str) =
-                holder.split_whitespace().next_tuple().unwrap_or_default();
-            if holder_run == run {
-                let cause = format!("it is the same host as {alias}: list it only once");
-                return Err(Failure::new(cause));
-            }
-            if Instant::now() >= deadline {
-                return Err(Failure::new(format!(
-                    "another `heddle provision` is working on it: wait for that run or, if it has lost its connection, end the process {process} on the host"
-                )));
-            }
-            if number == 0 {
-                report(self.name(), "waiting for another run to finish");
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
-        let name = quote(&self.name().to_string());
-        // A shell that was killed leaves its uploads behind.
-        let command = format!(
-            "trap 'rm -rf {UPLOADS} {LOCK}' EXIT; trap exit HUP INT PIPE TERM
-            echo {run} $$ {name} >{LOCK} && rm -rf {UPLOADS}"
-        );
-        self.shell.check(&command).map(drop)
+    /// Whether `sudo heddle` finds this binary.
+    pub fn is_in_path(&self, binary: &str) -> bool {
+        let directory = Path::new(binary).parent();
+        self.login_path
+            .split(':')
+            .any(|it| Some(Path::new(it)) == directory)
     }
 
-    /// Gathers the facts using the desired binaries, uploading them unless they are installed.
-    pub fn inspect(&mut self) -> Result<Facts> {
-        let Binaries { heddle, plugins } = self.binaries;
-        for path in INSTALLED {
-            if self.has_file(path, &heddle.sha256)? {
-                self.heddle = path.to_owned();
-                let facts = self.facts()?;
-                let installed = facts.installed.as_ref().filter(|files| files.path == path);
-                if installed.and_then(|files| files.plugins_sha256.as_ref())
-                    == Some(&plugins.sha256)
-                {
-                    return Ok(facts);
-                }
+    /// Uploads the wanted binaries unless they are installed. Returns the facts, and the version of
+    /// those binaries.
+    pub fn inspect(&mut self) -> Result<(Facts, String)> {
+        match self.facts_of_installed()? {
+            Some(facts) if self.has_wanted_binaries(&facts) => {
+                let facts = self.with_underlay(facts)?;
+                let version = facts.version.clone();
+                return Ok((facts, version));
             }
+            // An older release may be unable to read the configuration.
+            Some(facts) if self.options.downgrade => {
+                self.wanted = upload(&mut self.shell, self.binaries)?;
+                let output = self.shell.check(&format!("{} --version", self.wanted))?;
+                let version = output.split_whitespace().nth(1).unwrap_or_default();
+                return Ok((facts, version.to_owned()));
+            }
+            _ => {}
         }
-        self.upload()?;
+        self.wanted = upload(&mut self.shell, self.binaries)?;
+        self.heddle.clone_from(&self.wanted);
         let facts = self.facts()?;
         if let Some(package) = facts.package() {
             self.heddle.clone_from(&package.path);
         }
-        Ok(facts)
+        let version = facts.version.clone();
+        Ok((facts, version))
     }
 
-    fn upload(&mut self) -> Result<()> {
-        report(self.name(), "uploading the binaries");
-        self.shell.check(&format!("mkdir -m 700 {UPLOADS}"))?;
-        let Binaries { heddle, plugins } = self.binaries;
-        for (name, binary) in [("heddle", heddle), ("heddle-cni", plugins)] {
-            let path = format!("{UPLOADS}/{name}");
-            self.shell.write_file(&path, &binary.bytes)?;
-            if !self.has_file(&path, &binary.sha256)? {
-                return Err(Failure::new(format!(
-                    "sha256sum does not confirm the upload of {name}: check that it is installed, and run the command again"
-                )));
-            }
-            self.shell.check(&format!("chmod 755 {path}"))?;
+    /// `None` if no `heddle` is installed, or if it is too old or too damaged to print them.
+    fn facts_of_installed(&mut self) -> Result<Option<Facts>> {
+        if self.heddle.is_empty() {
+            return Ok(None);
         }
-        self.heddle = format!("{UPLOADS}/heddle");
-        Ok(())
+        let reply = self.query(&self.heddle.clone(), &["facts", "--json"])?;
+        Ok(parse(&reply.text).ok())
     }
 
-    fn has_file(&mut self, path: &str, sha256: &str) -> Result<bool> {
-        let reply = self.shell.run(&format!("sha256sum {path}"))?;
-        Ok(reply.text.starts_with(sha256))
+    fn has_wanted_binaries(&self, facts: &Facts) -> bool {
+        let Binaries { heddle, plugins } = self.binaries;
+        let installed = facts.installed.as_ref();
+        installed
+            .filter(|it| it.path == self.heddle)
+            .is_some_and(|files| {
+                let has_content = files.sha256.as_ref() == Some(&heddle.sha256)
+                    && files.plugins_sha256.as_ref() == Some(&plugins.sha256);
+                has_content
+                    || (files.packaged && facts.version == VERSION && !self.options.downgrade)
+            })
     }
 
     pub fn facts(&mut self) -> Result<Facts> {
-        let words = ["facts", "--json"];
-        let facts = self.read_facts(&self.command(&words))?;
-        // A member keeps its uplink.
-        if self.options.underlay.is_none() || facts.standing() == Some(MembershipState::Member) {
-            return Ok(facts);
-        }
-        self.read_facts(&self.command_with_underlay(&words))
+        let facts = self.query_json(&["facts", "--json"])?;
+        self.with_underlay(facts)
     }
 
-    fn read_facts(&mut self, command: &str) -> Result<Facts> {
-        let output = self.shell.check(command)?;
-        // Warnings may surround the JSON.
-        let lines = output.lines();
-        let json = lines.skip_while(|line| *line != "{").join("\n");
-        Facts::deserialize(&mut serde_json::Deserializer::from_str(&json))
-            .map_err(|error| Failure::new(format!("its facts are malformed: {error}")))
+    /// A host that is not a member yet will use the uplink of `--underlay`.
+    fn with_underlay(&mut self, facts: Facts) -> Result<Facts> {
+        match self.underlay_option() {
+            Some(option) if facts.standing() != Some(MembershipState::Member) => {
+                self.query_json(&["facts", "--json", &option])
+            }
+            _ => Ok(facts),
+        }
+    }
+
+    pub fn differences(&mut self) -> Result<Differences> {
+        let mut words = vec!["differences".to_owned()];
+        words.extend(self.options.description.arguments());
+        self.query_json(&words)
     }
 
     pub fn check_configuration(&mut self) -> Result<()> {
-        let command = self.command(&["config", "check"]) + " >/dev/null";
+        let command = format!("{} config check >/dev/null", quote(&self.heddle));
         self.shell.check(&command).map(drop)
+    }
+
+    /// The results of the `installed` binary's `heddle doctor`.
+    pub fn findings(&mut self, installed: &str) -> Result<Vec<Finding>> {
+        let reply = self.query(installed, &["doctor", "--json"])?;
+        // It exits with 1 if it finds a problem.
+        parse(&reply.text).or_else(|failure| reply.into_text(self.name()).and(Err(failure)))
+    }
+
+    /// The table of all nodes. The command fails unless all are ready and connected.
+    pub fn cluster_status(&mut self, installed: &str) -> Result<Reply> {
+        self.query(installed, &["cluster", "status"])
     }
 
     /// Returns the one of a peer's `other` addresses that answers a ping, unless its `first` does.
@@ -218,60 +221,140 @@ impl<'a> Host<'a> {
 
     /// The previous release rejects `trusted_networks`, so only `heddle upgrade` can store it.
     pub fn upgrade(&mut self, sets_networks: bool) -> Result<()> {
-        let mut words = vec!["upgrade".to_owned(), self.wait_option()];
+        let mut words = self.waiting("upgrade");
         if sets_networks {
             words.extend(self.trust_options());
         }
-        self.run_and_report(&self.command(&words))
+        self.change(&words)
+    }
+
+    /// Checks that the installed release can hand over to the wanted, older one.
+    pub fn check_downgrade(&mut self) -> Result<()> {
+        let mut words = self.waiting("downgrade");
+        words.extend(["--check".to_owned(), self.wanted.clone()]);
+        let reply = self.query(&self.heddle.clone(), &words)?;
+        reply.into_text(self.name()).map(drop)
+    }
+
+    pub fn downgrade(&mut self) -> Result<()> {
+        let mut words = self.waiting("downgrade");
+        words.push(self.wanted.clone());
+        self.change(&words)
+    }
+
+    /// Installs the wanted binaries, whichever version is there.
+    pub fn replace(&mut self) -> Result<()> {
+        self.heddle.clone_from(&self.wanted);
+        self.change(&["upgrade".into(), "--force".into(), self.wait_option()])
+    }
+
+    /// On a member, `heddle init` keeps the configuration and a running daemon.
+    pub fn repair(&mut self, opens_firewall: bool) -> Result<()> {
+        let mut words = vec!["init".to_owned(), "--no-token".into(), self.wait_option()];
+        if !opens_firewall {
+            words.push("--no-firewall".into());
+        }
+        self.change(&words)
+    }
+
+    /// Runs `heddle config set` or `unset`.
+    pub fn configure(&mut self, verb: &str, arguments: &[impl ToString]) -> Result<()> {
+        let mut words = vec!["config".to_owned(), verb.into(), "--on-all-hosts".into()];
+        words.extend(self.options.description.firewall_option());
+        words.push("--".into());
+        words.extend(arguments.iter().map(ToString::to_string));
+        self.change(&words)
+    }
+
+    pub fn create_networks(&mut self) -> Result<()> {
+        let mut words = vec!["networks".to_owned(), "create".into()];
+        let networks = &self.options.description.networks;
+        words.extend(networks.iter().map(ToString::to_string));
+        self.change(&words)
     }
 
     pub fn init(&mut self) -> Result<()> {
-        let mut words = vec!["init".to_owned(), "--no-token".into(), self.wait_option()];
+        let mut words = self.waiting("init");
+        words.push("--no-token".into());
         if self.options.encrypt {
             words.push("--encrypt".into());
         }
-        words.extend(
-            self.options
-                .cidrs
-                .iter()
-                .map(|cidr| format!("--cidr={cidr}")),
-        );
+        let cidrs = self.options.cidrs.iter();
+        words.extend(cidrs.map(|cidr| format!("--cidr={cidr}")));
         if let Some(address) = &self.options.public_address {
             words.push(format!("--public-address={address}"));
         }
-        words.extend(self.trust_options());
-        let command = self.command_with_underlay(&words);
-        self.run_and_report(&command)
+        words.extend(self.trust_options().chain(self.underlay_option()));
+        self.change(&words)
     }
 
     pub fn create_token(&mut self) -> Result<String> {
-        let command = self.command(&["token", "create", "--ttl=10m", "--uses=1"]);
-        let output = self.shell.check(&command)?;
+        let words = ["token", "create", "--ttl=10m", "--uses=1"];
+        let output = self
+            .query(&self.heddle.clone(), &words)?
+            .into_text(self.name())?;
         let token = output.lines().find(|line| line.starts_with(TOKEN_PREFIX));
         let token = token.ok_or_else(|| Failure::new("`heddle token create` printed no token"))?;
         Ok(token.to_owned())
     }
 
     pub fn join(&mut self, token: &str) -> Result<()> {
-        let mut words = vec!["join".to_owned(), self.wait_option(), "-".into()];
-        words.extend(self.trust_options());
-        let join = self.command_with_underlay(&words);
-        // `echo` is a shell builtin, so the token doesn't show up in any process's arguments.
-        self.run_and_report(&format!("echo {} | {join}", quote(token)))
+        let mut words = self.waiting("join");
+        words.push("-".into());
+        words.extend(self.trust_options().chain(self.underlay_option()));
+        self.change_with_input(&words, token)
     }
 
-    /// Shows all nodes with their versions, so that the operator notices one that was not listed.
-    /// The exit code is ignored, because an unlisted node may be switched off.
-    pub fn show_cluster(&mut self) -> Result<()> {
-        let reply = self.shell.run(&self.command(&["cluster", "status"]))?;
-        report(self.name(), &reply.text);
+    fn change(&mut self, words: &[String]) -> Result<()> {
+        self.change_with_input(words, "")
+    }
+
+    fn change_with_input(&mut self, words: &[String], input: &str) -> Result<()> {
+        let reply = self.call(&self.heddle.clone(), words, Kind::Change { input })?;
+        report(self.name(), &reply.into_text(self.name())?);
         Ok(())
     }
 
-    fn run_and_report(&mut self, command: &str) -> Result<()> {
-        let output = self.shell.check(command)?;
-        report(self.name(), &output);
-        Ok(())
+    fn query_json<T: DeserializeOwned>(&mut self, words: &[impl ToString]) -> Result<T> {
+        let reply = self.query(&self.heddle.clone(), words)?;
+        parse(&reply.into_text(self.name())?)
+    }
+
+    fn query(&mut self, binary: &str, words: &[impl ToString]) -> Result<Reply> {
+        let words = words.iter().map(ToString::to_string).collect_vec();
+        self.call(binary, &words, Kind::Query)
+    }
+
+    fn call(&mut self, binary: &str, words: &[String], kind: Kind) -> Result<Reply> {
+        let (input, limit) = match kind {
+            Kind::Query => ("", QUERY_LIMIT),
+            // An upgrade waits for the new daemon, and then for its peers or the previous daemon.
+            Kind::Change { input } => (input, CHANGE_LIMIT + 2 * self.options.timeout()),
+        };
+        let subject = format!("`heddle {}`", words[0]);
+        let wait = Wait {
+            shows_output: matches!(kind, Kind::Change { .. }),
+            ..Wait::new(&subject, limit + LOST_CONNECTION)
+        };
+        let (input, binary, seconds) = (quote(input), quote(binary), limit.as_secs());
+        let words = words.iter().map(|word| quote(word)).join(" ");
+        // `echo` is a shell builtin, so the input doesn't show up in any process's arguments.
+        let command = format!("echo {input} | timeout -k 5 {seconds} {binary} {words}");
+        let reply = self.shell.run_with(&command, wait)?;
+        if reply.code == TIMED_OUT {
+            report(self.name(), &reply.text);
+            return Err(Failure::new(format!(
+                "{subject} did not finish within {seconds} s: `systemctl list-jobs` and `journalctl -u heddle` on the host may show why"
+            )));
+        }
+        Ok(reply)
+    }
+
+    /// The first words of a command that waits for the node and may open the firewall.
+    fn waiting(&self, command: &str) -> Vec<String> {
+        let mut words = vec![command.to_owned(), self.wait_option()];
+        words.extend(self.options.description.firewall_option());
+        words
     }
 
     fn wait_option(&self) -> String {
@@ -283,16 +366,18 @@ impl<'a> Host<'a> {
         networks.map(|network| format!("--trusted-network={network}"))
     }
 
-    fn command(&self, words: &[impl AsRef<str>]) -> String {
-        let words = words.iter().map(|word| quote(word.as_ref())).join(" ");
-        format!("{} {words}", quote(&self.heddle))
+    fn underlay_option(&self) -> Option<String> {
+        let uplink = self.options.underlay.as_ref()?;
+        Some(format!("--underlay={uplink}"))
     }
+}
 
-    fn command_with_underlay(&self, words: &[impl AsRef<str>]) -> String {
-        let command = self.command(words);
-        match &self.options.underlay {
-            Some(uplink) => format!("{command} --underlay={}", quote(uplink)),
-            None => command,
-        }
-    }
+/// Reads the JSON in a command's output. Warnings may surround it.
+fn parse<T: DeserializeOwned>(output: &str) -> Result<T> {
+    let lines = output.lines();
+    let json = lines
+        .skip_while(|line| !["{", "["].contains(line))
+        .join("\n");
+    T::deserialize(&mut serde_json::Deserializer::from_str(&json))
+        .map_err(|error| Failure::new(format!("its output is malformed: {error}")))
 }

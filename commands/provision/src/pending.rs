@@ -26,7 +26,7 @@ pub fn describe<'a>(hosts: impl Iterator<Item = &'a Facts>) -> String {
         }
     }
     if causes.is_empty() {
-        return "it is not ready: run `sudo heddle doctor` on it".to_owned();
+        return "it is not ready: fix what `heddle doctor` has found".to_owned();
     }
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (pair, cause) in causes {

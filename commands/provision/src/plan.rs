@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::net::IpAddr;
-
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
@@ -12,19 +10,12 @@ use node_api::release::{OLDEST_SUPPORTED, is_too_old};
 use node_api::status::EncryptionMode;
 
 use crate::facts::{Cluster, MembershipState};
+use crate::survey::SurveyedHost;
 use crate::tunnels::{self, MissingTunnels};
 use crate::{Destination, Facts, Options, UnlistedClients, VERSION};
 
-/// A listed host, with the hashes of the binaries that it should run.
-#[derive(Clone, Debug)]
-pub struct SurveyedHost {
-    pub name: Destination,
-    pub facts: Facts,
-    pub heddle_sha256: String,
-    pub plugins_sha256: String,
-    /// For a new host in another site: the issuer's address that responds in place of its first one.
-    pub detour: Option<IpAddr>,
-}
+/// The number of unlisted nodes that a refusal names.
+const LISTED_NODES: usize = 5;
 
 /// Hosts are identified by their position in the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,15 +24,26 @@ pub struct Step {
     pub action: Action,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The summary names the first of a host's actions in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Action {
-    Upgrade,
-    /// Changes `trusted_networks` on a member that needs no upgrade.
-    Reconfigure,
     Create,
     Join {
         issuer: usize,
     },
+    Upgrade,
+    Downgrade,
+    /// Restores the files, units and firewall rules of `heddle init`.
+    Repair,
+    /// Applies `--set`.
+    Configure,
+    /// Empties `trusted_networks`, so that each pair switches to WireGuard without loss.
+    StartTunnels,
+    /// Follows once all pairs have switched, and restores `trusted_networks`.
+    RequireEncryption,
+    /// Applies `--trusted-network` on a member that needed no upgrade.
+    Trust,
+    CreateNetworks,
 }
 
 /// Why a run refuses to make any changes.
@@ -57,29 +59,47 @@ pub enum Refusal {
     NoMember,
     #[error("no listed node can invite hosts: also list one that accepts incoming connections")]
     NoIssuer,
+    #[error(
+        "all nodes must agree on \"{key}\": also list {nodes}, or run `heddle forget NODE` for one that is gone for good"
+    )]
+    Unlisted { key: String, nodes: String },
 }
 
 /// What is wrong with one host.
 #[derive(Debug, thiserror::Error)]
 pub enum HostProblem {
-    #[error("the binaries for this host are version {0}, not {VERSION}: use those of one release")]
+    #[error(
+        "the binaries for this host are version {0}, not {VERSION}: use those of one release, or add --downgrade to return to an older one"
+    )]
     OtherBinaries(String),
-    #[error("it has Heddle {0}, which is newer than {VERSION}: run this command with that version")]
+    #[error(
+        "the binaries for this host are version {0}: --downgrade takes those of {OLDEST_SUPPORTED} or later, and none that are newer than the host's"
+    )]
+    NoDowngrade(String),
+    #[error("it is no node of a cluster, so there is nothing to downgrade: leave it out")]
+    NoMember,
+    #[error(
+        "it has Heddle {0}, which is newer than {VERSION}: run this command with that version, or with --downgrade"
+    )]
     Newer(String),
     #[error(
         "it has Heddle {0} and running containers: upgrade it to {OLDEST_SUPPORTED} first, or stop its containers"
     )]
     TooOld(String),
-    #[error("it has a package of another version: install {VERSION} with its package manager")]
-    OtherPackage,
+    #[error("it has a package of another version: install {0} with its package manager")]
+    OtherPackage(String),
     #[error("it does not run systemd: run `heddle init` or `heddle join` on it, and leave it out")]
     NoSystemd,
     #[error(
         "it belongs to a cluster that `heddle init` did not create, such as Kubernetes: leave it out"
     )]
     Unmanaged,
-    #[error("its daemon is not running: run `sudo systemctl start heddle` on it, or leave it out")]
+    #[error("its daemon is not running: start `heddle daemon` on it, or leave it out")]
     Stopped,
+    #[error(
+        "its daemon keeps exiting: fix the cause in `journalctl -u heddle` on it, or leave it out"
+    )]
+    Crashing,
     #[error(
         "it was removed from its cluster, or its state is damaged: leave it out, or run `sudo heddle leave --force` on it to add it again"
     )]
@@ -110,27 +130,31 @@ pub enum HostProblem {
     RangeInUse(String),
 }
 
-/// Returns the steps in order: upgrades, changes of settings, cluster creation, then joins.
+/// Returns the steps in order: upgrades, repairs, changes of settings, cluster creation, joins, and
+/// networks. A run skips each step that is not [needed](Action::is_needed) when its turn comes.
 pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refusal> {
+    if options.downgrade {
+        return plan_downgrade(hosts);
+    }
     for host in hosts {
-        host.blame(check_host(host))?;
+        host.blame(check_managed(host).and_then(|()| check_host(host)))?;
     }
     check_single_cluster(hosts)?;
     let (members, others): (Vec<_>, Vec<_>) = (0..hosts.len()).partition(|i| hosts[*i].is_member());
 
-    // A host that failed its check in an earlier run goes first, so that it stops this run too.
-    let outdated = members.iter().copied().filter(|i| !hosts[*i].is_current());
-    let mut steps = outdated
-        .sorted_by_key(|i| !hosts[*i].facts.upgrade_unfinished)
-        .map(|host| Action::Upgrade.on(host))
-        .collect_vec();
-    // An exposed node keeps its pairs encrypted, and so connected, until both ends have the list.
-    let reconfigured = members
+    let mut steps = replacements(hosts, &members, Action::Upgrade);
+    steps.extend(members.iter().map(|host| Action::Repair.on(*host)));
+    let mut actions = vec![Action::Configure];
+    if options.encrypt {
+        actions.extend([Action::StartTunnels, Action::RequireEncryption]);
+    }
+    actions.push(Action::Trust);
+    // An exposed node keeps its pairs encrypted, and so connected, until both ends have a new list.
+    let order = members
         .iter()
-        .copied()
-        .filter(|i| hosts[*i].is_current() && hosts[*i].has_other_networks(options))
-        .sorted_by_key(|i| tunnels::is_exposed(&hosts[*i]));
-    steps.extend(reconfigured.map(|host| Action::Reconfigure.on(host)));
+        .sorted_by_key(|i| tunnels::is_exposed(&hosts[**i]));
+    let changes = actions.into_iter().cartesian_product(order);
+    steps.extend(changes.map(|(action, host)| action.on(*host)));
 
     let issuer = match members.first() {
         Some(_) => choose_issuer(hosts, &members),
@@ -144,6 +168,8 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
     for index in others.into_iter().sorted_by_key(|i| *i != issuer) {
         let host = &hosts[index];
         host.blame(check_newcomer(&host.facts, &cidrs))?;
+        // `init` and `join` need some settings, such as a free port, and overwrite others.
+        steps.push(Action::Configure.on(index));
         if index == issuer {
             steps.push(Action::Create.on(index));
         } else {
@@ -153,23 +179,83 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
         if host.facts.daemon.is_some() && !host.is_current() {
             steps.push(Action::Upgrade.on(index));
         }
+        steps.push(Action::Configure.on(index));
     }
+    steps.extend((0..hosts.len()).map(|host| Action::CreateNetworks.on(host)));
     tunnels::check(hosts, first, options)?;
     Ok(steps)
 }
 
-fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
-    let facts = &host.facts;
-    if facts.version != VERSION {
-        return Err(HostProblem::OtherBinaries(facts.version.clone()));
+/// Fails if the run would change a setting that all nodes share, and leaves out a node.
+pub fn check_all_listed(hosts: &[SurveyedHost], options: &Options) -> Result<(), Refusal> {
+    let mut members = hosts.iter().filter(|host| host.is_member());
+    let settings = members.clone().flat_map(|it| &it.differences.settings);
+    let mut shared = settings.filter(|it| it.is_shared).map(|it| it.key.as_str());
+    let encrypts = options.encrypt && members.any(|host| !host.requires_encryption());
+    let Some(key) = shared.next().or(encrypts.then_some("encryption")) else {
+        return Ok(());
+    };
+    let daemons = hosts.iter().filter_map(|host| host.facts.daemon.as_ref());
+    let unlisted = daemons
+        .flat_map(|daemon| &daemon.peers)
+        .filter(|peer| hosts.iter().all(|host| host.facts.node != **peer));
+    match base::short_list(unlisted.unique(), LISTED_NODES) {
+        nodes if nodes.is_empty() => Ok(()),
+        nodes => Err(Refusal::Unlisted {
+            key: key.to_owned(),
+            nodes,
+        }),
     }
-    let is_unmanaged = match &facts.cluster {
+}
+
+fn plan_downgrade(hosts: &[SurveyedHost]) -> Result<Vec<Step>, Refusal> {
+    for host in hosts {
+        host.blame(check_managed(host).and_then(|()| check_downgrade(host)))?;
+    }
+    check_single_cluster(hosts)?;
+    let all = (0..hosts.len()).collect_vec();
+    Ok(replacements(hosts, &all, Action::Downgrade))
+}
+
+/// The steps that give these members the wanted binaries. A host that is broken, or failed its
+/// check in an earlier run, goes first, so that it stops this run too if it fails again.
+fn replacements(hosts: &[SurveyedHost], members: &[usize], action: Action) -> Vec<Step> {
+    let is_broken = |i: &usize| hosts[*i].is_crashing() || hosts[*i].facts.upgrade_unfinished;
+    members
+        .iter()
+        .filter(|i| !hosts[**i].is_current() || hosts[**i].is_crashing())
+        .sorted_by_key(|i| !is_broken(i))
+        .map(|host| action.on(*host))
+        .collect()
+}
+
+fn check_downgrade(host: &SurveyedHost) -> Result<(), HostProblem> {
+    let wanted = &host.wanted_version;
+    if !host.is_member() {
+        return Err(HostProblem::NoMember);
+    }
+    if is_too_old(wanted) || host.versions().any(|it| installer::is_newer(wanted, it)) {
+        return Err(HostProblem::NoDowngrade(wanted.clone()));
+    }
+    check_replaceable(host)
+}
+
+fn check_managed(host: &SurveyedHost) -> Result<(), HostProblem> {
+    let is_unmanaged = match &host.facts.cluster {
         Some(cluster) => cluster.membership != MembershipKind::Gossip,
         // A DaemonSet's configuration is not on the host.
-        None => facts.daemon.is_some(),
+        None => host.facts.daemon.is_some(),
     };
     if is_unmanaged {
         return Err(HostProblem::Unmanaged);
+    }
+    Ok(())
+}
+
+fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
+    let facts = &host.facts;
+    if host.wanted_version != VERSION {
+        return Err(HostProblem::OtherBinaries(host.wanted_version.clone()));
     }
     if let Some(newer) = host
         .versions()
@@ -183,9 +269,7 @@ fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
     {
         return Err(HostProblem::TooOld(old.to_owned()));
     }
-    if facts.package().is_some() && !host.is_current() {
-        return Err(HostProblem::OtherPackage);
-    }
+    check_replaceable(host)?;
     if let Some((cluster, daemon)) = facts.cluster.as_ref().zip(facts.daemon.as_ref())
         && !daemon.unlisted_clients.is_empty()
         && !host.is_current()
@@ -198,11 +282,26 @@ fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
     match facts.standing() {
         // The host may have been locked out on purpose.
         Some(MembershipState::Ended) => Err(HostProblem::Removed),
-        Some(MembershipState::Member) if facts.daemon.is_none() => Err(HostProblem::Stopped),
-        Some(MembershipState::Member) if host.is_current() => Ok(()),
+        Some(MembershipState::Member) if facts.daemon.is_some() => Ok(()),
+        Some(MembershipState::Member) if !facts.systemd => Err(HostProblem::Stopped),
         _ if !facts.systemd => Err(HostProblem::NoSystemd),
         _ => Ok(()),
     }
+}
+
+/// Fails if the host needs other binaries, or a new start, and `heddle upgrade` cannot do that.
+fn check_replaceable(host: &SurveyedHost) -> Result<(), HostProblem> {
+    let is_packaged = host.facts.package().is_some();
+    if host.is_current() {
+        if is_packaged && host.is_member() && host.is_crashing() {
+            return Err(HostProblem::Crashing);
+        }
+    } else if is_packaged {
+        return Err(HostProblem::OtherPackage(host.wanted_version.clone()));
+    } else if !host.facts.systemd {
+        return Err(HostProblem::NoSystemd);
+    }
+    Ok(())
 }
 
 fn check_single_cluster(hosts: &[SurveyedHost]) -> Result<(), Refusal> {
@@ -275,13 +374,15 @@ fn cluster_ranges(
     Ok(cidrs.to_vec())
 }
 
-/// The options of `--init` cannot change an existing cluster, so they must agree with it.
+/// The options of `--init` cannot change an existing cluster, so they must agree with it. Only
+/// members can switch to `--encrypt`.
 fn check_options(
     cluster: &Cluster,
     hosts: &[SurveyedHost],
     options: &Options,
 ) -> Result<(), HostProblem> {
-    if options.encrypt && cluster.encryption != EncryptionMode::Required {
+    let is_member = cluster.standing == Some(MembershipState::Member);
+    if options.encrypt && !is_member && cluster.encryption != EncryptionMode::Required {
         return Err(HostProblem::Differs("--encrypt"));
     }
     if options
@@ -313,61 +414,26 @@ fn check_newcomer(facts: &Facts, cidrs: &[IpNetwork]) -> Result<(), HostProblem>
 }
 
 impl Action {
-    fn on(self, host: usize) -> Step {
+    pub fn on(self, host: usize) -> Step {
         Step { host, action: self }
+    }
+
+    /// Whether the host needs this action in its present state, which earlier steps change.
+    pub fn is_needed(self, host: &SurveyedHost, options: &Options) -> bool {
+        let differences = &host.differences;
+        match self {
+            Self::Create | Self::Join { .. } | Self::Upgrade | Self::Downgrade => true,
+            Self::Repair => !differences.all_repairs().is_empty(),
+            Self::Configure => !differences.settings.is_empty(),
+            Self::StartTunnels => !host.requires_encryption() && !host.encrypts_everything(),
+            Self::RequireEncryption => !host.requires_encryption(),
+            Self::Trust => host.has_other_networks(options),
+            Self::CreateNetworks => !differences.networks.is_empty(),
+        }
     }
 }
 
 impl SurveyedHost {
-    /// Whether the wanted binaries are installed, and no daemon runs another one. Source builds
-    /// share a version number, so only a package is judged by its version.
-    pub fn is_current(&self) -> bool {
-        let facts = &self.facts;
-        let Some(installed) = &facts.installed else {
-            return false;
-        };
-        if installed.packaged {
-            return installed.version.is_some() && self.versions().all(|other| other == VERSION);
-        }
-        let is_wanted = |sha256: &Option<String>| sha256.as_ref() == Some(&self.heddle_sha256);
-        is_wanted(&installed.sha256)
-            && installed.plugins_sha256.as_ref() == Some(&self.plugins_sha256)
-            && facts.daemon.iter().all(|daemon| is_wanted(&daemon.sha256))
-            && !facts.upgrade_unfinished
-    }
-
-    /// Whether the run changes the host's `trusted_networks`.
-    pub fn has_other_networks(&self, options: &Options) -> bool {
-        let wanted = &options.trusted_networks;
-        wanted.is_some() && *wanted != self.facts.trusted_networks
-    }
-
-    /// The versions of the installed binary and of the daemon.
-    fn versions(&self) -> impl Iterator<Item = &str> {
-        let installed = self.facts.installed.iter();
-        let running = self.facts.daemon.iter().map(|daemon| &*daemon.version);
-        installed
-            .filter_map(|files| files.version.as_deref())
-            .chain(running)
-    }
-
-    fn is_member(&self) -> bool {
-        self.facts.standing() == Some(MembershipState::Member)
-    }
-
-    pub fn is_hidden(&self) -> bool {
-        self.facts.cluster.iter().any(|cluster| cluster.hidden)
-    }
-
-    fn is_with(&self, other: &SurveyedHost) -> bool {
-        let clusters = self
-            .facts
-            .cluster
-            .as_ref()
-            .zip(other.facts.cluster.as_ref());
-        clusters.is_some_and(|(own, other)| own.shares_key_with(other))
-    }
-
     pub fn blame(&self, result: Result<(), HostProblem>) -> Result<(), Refusal> {
         result.map_err(|obstacle| Refusal::Host(self.name.clone(), obstacle))
     }

@@ -1,271 +1,275 @@
 //! A run from the first connection to the summary.
 
-use std::net::{IpAddr, ToSocketAddrs};
-use std::process::ExitCode;
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cli_common::output::{
-    Failure, Result, UNLIMITED_COLUMNS, exit_code, print, print_error, table,
-};
+use cli_common::output::{Failure, Result, exit_code, print_error};
+use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use node_api::config::PublicAddress;
 
-use crate::host::{Host, POLL_INTERVAL};
-use crate::plan::{Action, Step, SurveyedHost, plan};
-use crate::shell::random_word;
-use crate::tunnels::shared_family;
-use crate::{Binaries, Destination, Facts, Options, pending, report};
+use crate::fleet::{Fleet, HostFailure, INSPECT};
+use crate::plan::{Action, Step, check_all_listed, plan};
+use crate::survey::SurveyedHost;
+use crate::terminal::report;
+use crate::{Binaries, Options, diagnosis, pending, summary};
 
-/// A step that failed after the planning.
-struct FailedStep {
-    host: usize,
-    step: &'static str,
-    cause: Failure,
-}
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const TRUSTED_NETWORKS: &str = "trusted_networks";
+
+type Outcome = std::result::Result<(), HostFailure>;
 
 struct Run<'a> {
-    options: &'a Options,
-    hosts: Vec<Host<'a>>,
-    /// In the order of `hosts`.
-    surveys: Vec<SurveyedHost>,
+    fleet: Fleet<'a>,
+    done: Vec<Step>,
+    /// The `trusted_networks` that each host had before [`Action::StartTunnels`].
+    former_trust: BTreeMap<usize, Option<Vec<IpNetwork>>>,
 }
 
-/// Succeeds if all hosts end up as members that run the wanted binaries and reach each other.
-/// Each host gets the first `binaries` for its architecture.
+/// Succeeds if all hosts end up as the options describe them, reach each other, and have no
+/// problem. Each host gets the first `binaries` for its architecture.
 pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
-    let mut run = Run::survey(options, binaries)?;
-    run.find_detours(&plan(&run.surveys, options)?)?;
-    let steps = plan(&run.surveys, options)?;
-    for step in steps.iter().filter(|step| step.action == Action::Upgrade) {
-        let host = &mut run.hosts[step.host];
-        let checked = host.check_configuration();
-        checked.map_err(|cause| failure(host.name(), "upgrade", &cause))?;
-    }
+    let mut fleet = Fleet::open(options, binaries)?;
+    fleet.find_detours(&plan(&fleet.surveys, options)?)?;
+    let steps = plan(&fleet.surveys, options)?;
+    check_steps(&mut fleet, &steps)?;
+    check_all_listed(&fleet.surveys, options)?;
     if options.dry_run {
-        run.print_summary(|host| planned(&steps, host))?;
-        return Ok(ExitCode::SUCCESS);
+        let needed = needed_steps(&fleet, &steps);
+        summary::print_plan(&fleet.surveys, options, &needed)?;
+        let is_healthy = diagnosis::print(&mut fleet, Duration::ZERO);
+        // A planned step may solve the problem.
+        return Ok(exit_code(is_healthy || !needed.is_empty()));
     }
 
-    let mut done = Vec::new();
-    let apply = |step: &Step| run.apply(*step).map(|()| done.push(*step));
-    let result = steps.iter().try_for_each(apply);
-    let stop = result.and_then(|()| run.verify()).err();
+    let mut run = Run {
+        fleet,
+        done: Vec::new(),
+        former_trust: BTreeMap::new(),
+    };
+    let outcome = steps.iter().try_for_each(|step| run.apply(*step));
+    let stop = outcome.and_then(|()| run.verify()).err();
+    let Run {
+        mut fleet, done, ..
+    } = run;
+    let failed = stop.as_ref().map(|stop| stop.host);
+    summary::print_result(&fleet.surveys, &needed_steps(&fleet, &steps), &done, failed)?;
+    let patience = if done.is_empty() || stop.is_some() {
+        Duration::ZERO
+    } else {
+        options.timeout()
+    };
+    let is_healthy = diagnosis::print(&mut fleet, patience);
     if let Some(stop) = &stop {
-        let failure = failure(run.hosts[stop.host].name(), stop.step, &stop.cause);
-        print_error(&failure.to_string());
+        print_error(&stop.failure.to_string());
         print_error("once that is fixed, run the same command again to continue");
     }
-    run.print_summary(|host| match &stop {
-        Some(stop) if stop.host == host => "failed",
-        _ => outcome(&steps, &done, host),
-    })?;
-    Ok(exit_code(stop.is_none()))
+    Ok(exit_code(stop.is_none() && is_healthy))
 }
 
-impl<'a> Run<'a> {
-    /// Connects to all hosts before uploading anything, so that password prompts and mistyped names
-    /// show up right away.
-    fn survey(options: &'a Options, binaries: &'a [Binaries]) -> Result<Self> {
-        let id = random_word()?;
-        let mut hosts = Vec::new();
-        for name in &options.destinations {
-            report(name, "connecting");
-            let connected = Host::connect(name, binaries, options);
-            let mut host = connected.map_err(|cause| failure(name, "use this host", &cause))?;
-            let locked = host.lock(&id);
-            locked.map_err(|cause| failure(name, "use this host", &cause))?;
-            hosts.push(host);
-        }
-        let mut surveys = Vec::new();
-        for host in &mut hosts {
-            let facts = host.inspect();
-            surveys.push(SurveyedHost {
-                facts: facts.map_err(|cause| failure(host.name(), "inspect it", &cause))?,
-                name: host.name().clone(),
-                heddle_sha256: host.binaries.heddle.sha256.clone(),
-                plugins_sha256: host.binaries.plugins.sha256.clone(),
-                detour: None,
-            });
-        }
-        Ok(Self {
-            options,
-            hosts,
-            surveys,
-        })
+/// Has each host check what the run will ask of it, and find its differences.
+fn check_steps(fleet: &mut Fleet, steps: &[Step]) -> Result<()> {
+    if fleet.options.downgrade {
+        fleet.on_each("downgrade", |index, host, survey| {
+            if steps.contains(&Action::Downgrade.on(index)) && is_newer_release(survey) {
+                host.check_downgrade()?;
+            }
+            Ok(())
+        })?;
+        return Ok(());
     }
-
-    /// Finds the new hosts that reach their issuer only over IPv6 or at its public address. Their
-    /// own addresses don't tell: routers may or may not connect two private networks.
-    fn find_detours(&mut self, steps: &[Step]) -> Result<()> {
-        if self.surveys.iter().all(|host| host.facts.can_encrypt()) {
-            return Ok(());
-        }
-        for &Step { host, action } in steps {
-            let Action::Join { issuer } = action else {
-                continue;
-            };
-            let mut addresses = self.surveys[issuer].facts.addresses.clone();
-            let first = shared_family(&self.surveys[host].facts.addresses, &addresses);
-            addresses.extend(public_address(&self.surveys[issuer].facts, self.options));
-            addresses.retain(|address| Some(*address) != first);
-            let detour = self.hosts[host].find_detour(first, &addresses);
-            let name = self.hosts[host].name();
-            self.surveys[host].detour =
-                detour.map_err(|cause| failure(name, "inspect it", &cause))?;
+    fleet.on_each("upgrade", |index, host, _| {
+        if steps.contains(&Action::Upgrade.on(index)) {
+            host.check_configuration()?;
         }
         Ok(())
-    }
+    })?;
+    fleet.on_each("change it", |_, host, survey| {
+        survey.differences = host.differences()?;
+        Ok(())
+    })?;
+    Ok(())
+}
 
-    fn apply(&mut self, Step { host, action }: Step) -> std::result::Result<(), FailedStep> {
-        let name = &self.surveys[host].name;
-        let sets_networks = self.surveys[host].has_other_networks(self.options);
-        match action {
-            Action::Upgrade => {
-                report(name, "upgrading");
-                let upgraded = self.hosts[host].upgrade(sets_networks);
-                upgraded.map_err(stop(host, "upgrade"))?;
-            }
-            Action::Reconfigure => {
-                report(name, "changing the trusted networks");
-                let changed = self.hosts[host].upgrade(sets_networks);
-                changed.map_err(stop(host, "change the trusted networks"))?;
-            }
-            Action::Create => {
-                report(name, "creating the cluster");
-                let created = self.hosts[host].init();
-                created.map_err(stop(host, "create the cluster"))?;
-            }
-            Action::Join { issuer } => {
-                report(name, "joining");
-                let token = self.hosts[issuer].create_token();
-                let token = token.map_err(stop(issuer, "create a token"))?;
-                self.hosts[host].join(&token).map_err(stop(host, "join"))?;
-            }
+fn needed_steps(fleet: &Fleet, steps: &[Step]) -> Vec<Step> {
+    let is_needed = |step: &&Step| {
+        step.action
+            .is_needed(&fleet.surveys[step.host], fleet.options)
+    };
+    steps.iter().filter(is_needed).copied().dedup().collect()
+}
+
+/// Whether the binary that printed the facts is newer than the wanted one.
+fn is_newer_release(survey: &SurveyedHost) -> bool {
+    installer::is_newer(&survey.facts.version, &survey.wanted_version)
+}
+
+impl Run<'_> {
+    fn apply(&mut self, step: Step) -> Outcome {
+        let Step { host, action } = step;
+        let options = self.fleet.options;
+        if !action.is_needed(&self.fleet.surveys[host], options) {
+            return Ok(());
         }
-        // The node name may have changed: `join` adds a suffix to a duplicate hostname.
-        self.refresh(host)
+        if action == Action::RequireEncryption {
+            self.await_tunnels()?;
+        }
+        let (progress, goal) = summary::activity(action);
+        report(&self.fleet.surveys[host].name, progress);
+        let token = match action {
+            Action::Join { issuer } => {
+                let token = self.fleet.hosts[issuer].create_token();
+                token.map_err(|cause| self.fleet.failure(issuer, "create a token", &cause))?
+            }
+            _ => String::new(),
+        };
+        let changed = self.change(step, &token);
+        // Also after a failure, so that the summary describes the host as it is. The node name may
+        // have changed too: `join` adds a suffix to a duplicate hostname.
+        let refreshed = self.refresh(host);
+        changed.map_err(|cause| self.fleet.failure(host, goal, &cause))?;
+        self.done.push(step);
+        refreshed.map_err(|cause| self.fleet.failure(host, INSPECT, &cause))?;
+        match self.fleet.surveys[host].differences.settings.first() {
+            Some(setting) if action == Action::Configure => {
+                let cause = format!(
+                    "an option or an environment variable of its daemon overrides \"{}\": see `systemctl cat heddle`",
+                    setting.key
+                );
+                Err(self.fleet.failure(host, goal, &Failure::new(cause)))
+            }
+            _ => Ok(()),
+        }
     }
 
-    fn refresh(&mut self, host: usize) -> std::result::Result<(), FailedStep> {
-        self.surveys[host].facts = self.hosts[host].facts().map_err(stop(host, "inspect it"))?;
+    /// `token` is for [`Action::Join`].
+    fn change(
+        &mut self,
+        Step {
+            host: index,
+            action,
+        }: Step,
+        token: &str,
+    ) -> Result<()> {
+        let options = self.fleet.options;
+        if matches!(action, Action::Configure | Action::StartTunnels) {
+            // A daemon that was down at the start has named its peers only since.
+            check_all_listed(&self.fleet.surveys, options)?;
+        }
+        let (host, survey) = (&mut self.fleet.hosts[index], &self.fleet.surveys[index]);
+        let differences = &survey.differences;
+        match action {
+            Action::Create => host.init(),
+            Action::Join { .. } => host.join(token),
+            Action::Upgrade | Action::Trust => host.upgrade(survey.has_other_networks(options)),
+            Action::Downgrade if is_newer_release(survey) => host.downgrade(),
+            Action::Downgrade => host.replace(),
+            Action::Repair => {
+                report(&survey.name, &differences.all_repairs().join("\n"));
+                host.repair(differences.closed_firewall.is_some())
+            }
+            Action::Configure => {
+                let changed = summary::changed_settings(survey, options);
+                let pairs = changed.flat_map(|(it, _)| [it.key.to_string(), it.value.clone()]);
+                host.configure("set", &pairs.collect_vec())
+            }
+            Action::StartTunnels => {
+                let former = survey.facts.trusted_networks.clone();
+                if let Some(list) = &former {
+                    let list = list.iter().join(",");
+                    report(&survey.name, &format!("{TRUSTED_NETWORKS} was [{list}]"));
+                }
+                self.former_trust.insert(index, former);
+                host.configure("set", &[TRUSTED_NETWORKS, "[]"])
+            }
+            Action::RequireEncryption => {
+                host.configure("set", &["encryption", "required"])?;
+                match self.former_trust.remove(&index) {
+                    Some(Some(list)) => {
+                        host.configure("set", &[TRUSTED_NETWORKS, &list.iter().join(",")])
+                    }
+                    Some(None) => host.configure("unset", &[TRUSTED_NETWORKS]),
+                    None => Ok(()),
+                }
+            }
+            Action::CreateNetworks => host.create_networks(),
+        }
+    }
+
+    fn refresh(&mut self, index: usize) -> Result<()> {
+        let (host, survey) = (&mut self.fleet.hosts[index], &mut self.fleet.surveys[index]);
+        if !host.shell.is_open() {
+            return Ok(());
+        }
+        survey.facts = host.facts()?;
+        if !self.fleet.options.downgrade {
+            survey.differences = host.differences()?;
+        }
         Ok(())
     }
 
     /// Waits until each host works, reaches all other listed ones, and encrypts where it must.
-    fn verify(&mut self) -> std::result::Result<(), FailedStep> {
-        let timeout = Duration::from_secs(self.options.wait.into());
-        for host in 0..self.hosts.len() {
-            let deadline = Instant::now() + timeout;
-            self.refresh(host)?;
-            if self.defect(host).is_some() {
-                report(self.hosts[host].name(), "waiting for its peers");
-            }
-            while let Some(defect) = self.defect(host) {
-                if Instant::now() >= deadline {
-                    let cause = Failure::new(format!("{defect}: run `sudo heddle doctor` on it"));
-                    return Err(stop(host, "confirm that it works")(cause));
-                }
-                thread::sleep(POLL_INTERVAL);
-                self.refresh(host)?;
-            }
+    fn verify(&mut self) -> Outcome {
+        if !self.done.is_empty() {
+            self.fleet.refresh_facts()?;
         }
-        self.await_encryption(Instant::now() + timeout)?;
-        self.hosts[0].show_cluster().map_err(stop(0, "inspect it"))
+        self.wait_for("its peers", "confirm that it works", |hosts| {
+            (0..hosts.len()).find_map(|host| Some((host, defect(hosts, host)?)))
+        })?;
+        self.wait_for("WireGuard handshakes", "confirm the encryption", |hosts| {
+            let host = hosts.iter().position(|it| !it.facts.has_switched())?;
+            Some((host, pending::describe(hosts.iter().map(|it| &it.facts))))
+        })
     }
 
-    fn await_encryption(&mut self, deadline: Instant) -> std::result::Result<(), FailedStep> {
-        let is_waiting = |survey: &SurveyedHost| !survey.facts.has_switched();
-        if let Some(survey) = self.surveys.iter().find(|survey| is_waiting(survey)) {
-            report(&survey.name, "waiting for WireGuard handshakes");
-        }
-        while let Some(first) = self.surveys.iter().position(is_waiting) {
+    /// Waits until no member sends unencrypted packets any more.
+    fn await_tunnels(&mut self) -> Outcome {
+        self.wait_for("WireGuard handshakes", "encrypt", |hosts| {
+            let is_late = |host: &SurveyedHost| host.is_member() && !host.encrypts_everything();
+            let host = hosts.iter().position(is_late)?;
+            Some((host, pending::describe(hosts.iter().map(|it| &it.facts))))
+        })
+    }
+
+    /// Polls the facts for as long as `obstacle` returns a host and a cause. `goal` completes
+    /// "cannot".
+    fn wait_for(
+        &mut self,
+        subject: &str,
+        goal: &str,
+        obstacle: impl Fn(&[SurveyedHost]) -> Option<(usize, String)>,
+    ) -> Outcome {
+        let deadline = Instant::now() + self.fleet.options.timeout();
+        let mut reported = None;
+        while let Some((host, cause)) = obstacle(&self.fleet.surveys) {
             if Instant::now() >= deadline {
-                let cause = pending::describe(self.surveys.iter().map(|survey| &survey.facts));
-                return Err(stop(first, "confirm the encryption")(Failure::new(cause)));
+                return Err(self.fleet.failure(host, goal, &Failure::new(cause)));
+            }
+            if reported < Some(host) {
+                report(
+                    &self.fleet.surveys[host].name,
+                    &format!("waiting for {subject}"),
+                );
+                reported = Some(host);
             }
             thread::sleep(POLL_INTERVAL);
-            for host in first..self.hosts.len() {
-                if is_waiting(&self.surveys[host]) {
-                    self.refresh(host)?;
-                }
-            }
+            self.fleet.refresh_facts()?;
         }
         Ok(())
     }
-
-    fn defect(&self, host: usize) -> Option<String> {
-        let survey = &self.surveys[host];
-        let Some(daemon) = survey.facts.daemon.as_ref().filter(|daemon| daemon.ready) else {
-            return Some("it is not ready".into());
-        };
-        if !survey.is_current() {
-            return Some("it runs other binaries".into());
-        }
-        let others = self
-            .surveys
-            .iter()
-            .filter(|other| other.name != survey.name);
-        let unreached = others.filter(|other| !daemon.reached_peers.contains(&other.facts.node));
-        let names = unreached.map(|other| &other.name).join(", ");
-        (!names.is_empty()).then(|| format!("it does not reach {names}"))
-    }
-
-    fn print_summary(&self, result: impl Fn(usize) -> &'static str) -> Result<()> {
-        let row =
-            |(index, host): (usize, &SurveyedHost)| [host.name.to_string(), result(index).into()];
-        let rows = self.surveys.iter().enumerate().map(row).collect_vec();
-        print(table(UNLIMITED_COLUMNS, &rows).trim_end())
-    }
 }
 
-/// The address at which other sites reach the issuer, if it is behind NAT.
-fn public_address(issuer: &Facts, options: &Options) -> Option<IpAddr> {
-    let address = match &issuer.cluster {
-        Some(cluster) => cluster.public_address.as_ref()?.parse().ok()?,
-        None => options.public_address.clone()?,
+fn defect(hosts: &[SurveyedHost], index: usize) -> Option<String> {
+    const REMEDY: &str = "fix what `heddle doctor` has found";
+    let host = &hosts[index];
+    let Some(daemon) = host.facts.daemon.as_ref().filter(|daemon| daemon.ready) else {
+        return Some(format!("it is not ready: {REMEDY}"));
     };
-    match address {
-        PublicAddress::Address(ip) => Some(ip),
-        // `heddle init` and `join` report a name that does not resolve.
-        PublicAddress::Name(name) => Some((name, 0).to_socket_addrs().ok()?.next()?.ip()),
-        _ => None,
+    if !host.is_current() {
+        return Some("it runs other binaries: see `systemctl cat heddle`".into());
     }
-}
-
-fn first_action(steps: &[Step], host: usize) -> Option<Action> {
-    let step = steps.iter().find(|step| step.host == host)?;
-    Some(step.action)
-}
-
-fn planned(steps: &[Step], host: usize) -> &'static str {
-    match first_action(steps, host) {
-        None => "unchanged",
-        Some(Action::Upgrade) => "would be upgraded",
-        Some(Action::Reconfigure) => "would be reconfigured",
-        Some(Action::Create) => "would create the cluster",
-        Some(Action::Join { .. }) => "would join",
-    }
-}
-
-fn outcome(steps: &[Step], done: &[Step], host: usize) -> &'static str {
-    match first_action(done, host) {
-        Some(Action::Upgrade) => "upgraded",
-        Some(Action::Reconfigure) => "reconfigured",
-        Some(Action::Create) => "created",
-        Some(Action::Join { .. }) => "joined",
-        None if first_action(steps, host).is_some() => "not tried",
-        None => "unchanged",
-    }
-}
-
-fn stop(host: usize, step: &'static str) -> impl Fn(Failure) -> FailedStep {
-    move |cause| FailedStep { host, step, cause }
-}
-
-fn failure(host: &Destination, step: &str, cause: &Failure) -> Failure {
-    // `join` and `upgrade` may name the step themselves.
-    let (prefix, cause) = (format!("cannot {step}: "), cause.to_string());
-    let cause = cause.strip_prefix(&prefix).unwrap_or(&cause);
-    Failure::new(format!("{host}: {prefix}{cause}"))
+    let others = hosts.iter().filter(|other| other.name != host.name);
+    let unreached = others.filter(|other| !daemon.reached_peers.contains(&other.facts.node));
+    let names = unreached.map(|other| &other.name).join(", ");
+    (!names.is_empty()).then(|| format!("it does not reach {names}: {REMEDY}"))
 }

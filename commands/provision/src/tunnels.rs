@@ -10,7 +10,8 @@ use node_api::config::{Config, Encryption, PublicAddress, Routing};
 use node_api::status::EncryptionMode;
 use node_api::trust::{EncryptionCause, Trust};
 
-use crate::plan::{HostProblem, Refusal, SurveyedHost};
+use crate::plan::{HostProblem, Refusal};
+use crate::survey::SurveyedHost;
 use crate::{Facts, Options};
 
 const NO_WIREGUARD: &str =
@@ -125,7 +126,7 @@ impl<'a> PlannedNode<'a> {
         };
         let mut is_required = options.encrypt;
         if let Some(cluster) = &source.cluster {
-            is_required = cluster.encryption == EncryptionMode::Required;
+            is_required |= cluster.encryption == EncryptionMode::Required;
             config.multicast = cluster.multicast;
             if cluster.native_routing {
                 config.routing = Routing::Native;

@@ -27,6 +27,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("List the DNS names of all containers", "names"),
     ("Take the container web out of the DNS name shop before stopping it", "names remove shop web"),
     ("See which containers share a network", "networks"),
+    ("Create an internal network, and one that carries only PostgreSQL", "networks create back:internal pg:5432"),
     ("Show the endpoints of the Service web in the namespace shop", "services shop/web"),
     ("Check whether the policies allow a connection", "policy trace shop/web shop/db --port 5432"),
     ("See what a new policy would refuse", "policy preview -f policy.yaml"),

@@ -1,18 +1,48 @@
-//! `heddle networks`: the networks of all nodes, with their containers.
+//! `heddle networks`: lists the networks of all nodes with their containers, or creates some here.
 
 use std::process::ExitCode;
 
+use clap::{Args, Subcommand};
 use cli_common::output::{Format, Result, table};
 use diagnosis::api::call;
+use host_setup::Settings;
 use hyper::Method;
 use itertools::Itertools;
-use node_api::config::Config;
 use node_api::socket::networks::{ListedNetwork, PATH};
+use provision::WantedNetwork;
 
-pub async fn run(config: &Config, format: Format) -> Result {
-    let networks: Vec<ListedNetwork> = call(config, Method::GET, PATH).await?;
-    format.print(&networks[..], text)?;
-    Ok(ExitCode::SUCCESS)
+use super::setup::require_root;
+
+#[derive(Debug, Args)]
+pub struct Networks {
+    #[command(subcommand)]
+    change: Option<Change>,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Subcommand)]
+enum Change {
+    /// Create networks for Docker and podman on this host; fails if one exists with other options
+    Create {
+        /// A name, followed by :internal and by the allowed ports if wanted, such as shop,
+        /// back:internal or pg:5432:53/udp
+        #[arg(required = true, value_name = "NETWORK")]
+        networks: Vec<WantedNetwork>,
+    },
+}
+
+impl Networks {
+    pub(super) async fn run(self, settings: &Settings) -> Result {
+        if let Some(Change::Create { networks }) = self.change {
+            require_root()?;
+            return host_setup::networks::create(&networks, settings).await;
+        }
+        let config = settings.load_optional()?;
+        let networks: Vec<ListedNetwork> = call(&config, Method::GET, PATH).await?;
+        self.format.print(&networks[..], text)?;
+        Ok(ExitCode::SUCCESS)
+    }
 }
 
 fn text(networks: &[ListedNetwork], columns: usize) -> String {

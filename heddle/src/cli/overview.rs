@@ -12,7 +12,7 @@ type Group = (&'static str, &'static [(&'static str, &'static str)]);
 #[rustfmt::skip]
 const GROUPS: [Group; 7] = [
     ("Set up", &[
-        ("provision", "Set up or upgrade hosts over SSH"),
+        ("provision", "Set up, change, repair or upgrade hosts over SSH"),
         ("init", "Create a cluster with this host as its first node"),
         ("join", "Join this host to a cluster, using a token"),
         ("token", "Create, list or revoke join tokens"),
@@ -24,7 +24,7 @@ const GROUPS: [Group; 7] = [
         ("nodes", "List all nodes with their state and subnets"),
         ("pods", "List the containers and pods on this node (alias: ps)"),
         ("names", "List, add or remove the DNS names of containers"),
-        ("networks", "List the networks with their containers and hosts"),
+        ("networks", "List the networks with their containers, or create one"),
     ]),
     ("Diagnose", &[
         ("doctor", "Check this node for known causes of lost connectivity"),

@@ -1,7 +1,7 @@
 //! `heddle provision`: finds the binaries to install, and calls the crate `provision`.
 
 use std::env;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use cli_common::output::{Failure, Result};
 use host_setup::{Settings, UNIT_CONFIG, location};
@@ -19,10 +19,11 @@ pub fn run(mut options: Options, settings: &Settings) -> Result {
         ));
     }
     options.underlay.clone_from(&settings.underlay);
-    if options.trusted_networks.is_none() {
+    if options.trusted_networks.is_none() && !options.downgrade {
         options.trusted_networks = networks_of_environment(settings)?;
     }
-    provision::run(&options, &read_binaries(&options.binaries)?)
+    options.validate()?;
+    provision::run(&options, &read_binaries(&options)?)
 }
 
 /// The value of `HEDDLE_TRUSTED_NETWORKS`, which ssh would not pass on. This machine's own
@@ -36,18 +37,21 @@ fn networks_of_environment(settings: &Settings) -> Result<Option<Vec<IpNetwork>>
         .map_err(Failure::configuration)?;
     if config.trusted_networks.as_ref().is_some_and(Vec::is_empty) {
         return Err(Failure::usage(format!(
-            "{variable} is empty: unset it, and encrypt all traffic with --init --encrypt, or with `heddle config set trusted_networks []` on each node"
+            "{variable} is empty: unset it, and encrypt all traffic with --encrypt"
         )));
     }
     Ok(config.trusted_networks)
 }
 
-/// The binaries in the given directories, then this machine's own.
-fn read_binaries(directories: &[PathBuf]) -> Result<Vec<Binaries>> {
+/// The binaries in the given directories, then this machine's own, which are no older release.
+fn read_binaries(options: &Options) -> Result<Vec<Binaries>> {
     let mut all = Vec::new();
-    for directory in directories {
+    for directory in &options.binaries {
         let (heddle, plugins) = (directory.join("heddle"), directory.join("heddle-cni"));
         all.push(Binaries::read(&heddle, &plugins)?);
+    }
+    if options.downgrade {
+        return Ok(all);
     }
     let heddle = env::current_exe()?;
     // If it isn't found, fall back to the usual path so that the error message names it.

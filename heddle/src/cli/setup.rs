@@ -1,8 +1,11 @@
 //! The commands that put a host into a cluster or take it out. All of them require root.
 
+use std::process::ExitCode;
+
 use clap::Subcommand;
-use cli_common::output::{Failure, Result};
-use host_setup::{Init, Leave, Settings, Uninstall, Upgrade};
+use cli_common::output::{Failure, Result, print_verbatim};
+use host_setup::{Downgrade, Init, Leave, Settings, Uninstall, Upgrade, differences};
+use provision::differences::Description;
 
 use super::documents;
 use super::join::Join;
@@ -25,6 +28,12 @@ pub enum SetupCommand {
     Upgrade(Upgrade),
     /// Leave the cluster, stop the services, and remove Heddle from this host
     Uninstall(Uninstall),
+    /// Print how this host differs from these options, for `heddle provision`
+    #[command(hide = true)]
+    Differences(Description),
+    /// Return to an older release, for `heddle provision`
+    #[command(hide = true)]
+    Downgrade(Downgrade),
 }
 
 impl SetupCommand {
@@ -37,6 +46,12 @@ impl SetupCommand {
             Self::Leave(leave) => leave.run(settings).await,
             Self::Upgrade(upgrade) => upgrade.run(settings, documents::installed).await,
             Self::Uninstall(uninstall) => uninstall.run(settings).await,
+            Self::Differences(wanted) => {
+                let found = differences::find(&wanted, settings, documents::installed).await?;
+                print_verbatim(&serde_json::to_string_pretty(&found)?)?;
+                Ok(ExitCode::SUCCESS)
+            }
+            Self::Downgrade(downgrade) => downgrade.run(settings).await,
         }
     }
 }

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 pub use self::chosen_servers::CHOSEN_SERVERS;
 pub(crate) use self::network::create;
-pub use self::network::{DRIVER, network_file};
+pub use self::network::{CONFLIST_OPTION, DRIVER, network_file, networks};
 pub use self::precedence::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
 pub(crate) use self::request::Request;
 

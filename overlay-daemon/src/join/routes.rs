@@ -60,7 +60,7 @@ async fn leave(extract::State(state): extract::State<State>) -> Response<()> {
             "cannot leave",
             "the daemon does not know the other nodes yet",
         )
-        .with_remedy("see `heddle status`, or use --force");
+        .with_remedy("fix what `heddle status` reports");
         return respond(Some(Err(problem)));
     }
     respond(Some(retire(&state).await))

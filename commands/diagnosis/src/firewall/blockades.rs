@@ -237,6 +237,10 @@ impl Blockade {
         self.chain.to_string()
     }
 
+    pub fn is_of_firewalld(&self) -> bool {
+        matches!(self.chain.filter(), Filter::Firewalld)
+    }
+
     /// Whether the chain refuses the UDP traffic between nodes.
     pub fn separates_nodes(&self) -> bool {
         !self.node_ports().is_empty()

@@ -3,10 +3,19 @@
 use node_api::config::{Config, EncryptionLevel, SettingKey};
 use overlay_daemon::commands::CLUSTER_KEYS;
 
+/// Whether nodes with different values do not work together.
+pub fn is_needed_everywhere(key: &SettingKey) -> bool {
+    CLUSTER_KEYS.contains(&key.top_level()) || key.top_level() == "trusted_networks"
+}
+
+/// Whether a joining host takes the value from its cluster.
+pub fn is_inherited(key: &SettingKey) -> bool {
+    is_needed_everywhere(key) || matches!(key.top_level(), "direct_access" | "prefer_ipv4")
+}
+
 pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'static str> {
     let name = key.top_level();
-    let is_shared = CLUSTER_KEYS.contains(&name)
-        || matches!(name, "direct_access" | "prefer_ipv4" | "trusted_networks");
+    let is_shared = is_inherited(key);
     if !is_in_cluster {
         return is_shared.then_some("`heddle join` takes this setting from the cluster instead");
     }

@@ -7,28 +7,30 @@ use std::process::ExitCode;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::api;
+use diagnosis::{api, client};
 use itertools::Itertools;
-use node_api::config::{Config, ConfigText, Encryption, EncryptionLevel, SettingKey};
+use node_api::config::{Config, ConfigText, EncryptionLevel, SettingKey};
 use node_api::host::identity::StoredIdentity;
 use node_api::ports;
 use node_api::status::About;
 use node_host::host_addresses;
 use overlay_daemon::commands::check_change_offline;
+use provision::Setting;
+use provision::differences::ChangedSetting;
 use toml::Table;
 
 use super::check::check_files;
 use super::file::check_not_kubernetes;
 use super::reload::RunningDaemon;
 use super::{advice, effects, encryption};
-use crate::firewall;
 use crate::settings::{Settings, UNIT_CONFIG};
 use crate::tunnels::{self, ENCRYPTION, TRUSTED_NETWORKS};
+use crate::{VERSION, firewall};
 
 /// A setting with its new value as entered; `None` removes the setting.
 pub type Edit = (SettingKey, Option<String>);
 
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub struct ChangeOptions {
     /// Apply the change even if it can disconnect containers, and restart the daemon to apply it
     #[arg(long)]
@@ -36,11 +38,61 @@ pub struct ChangeOptions {
     /// Do not open ports in ufw or firewalld
     #[arg(long)]
     pub(crate) no_firewall: bool,
+    /// `heddle provision` makes the same change on the other hosts.
+    #[arg(long, hide = true)]
+    pub(crate) on_all_hosts: bool,
 }
 
 /// Edits the configuration file, and applies it to this host.
 pub async fn change(edits: Vec<Edit>, options: ChangeOptions, settings: &Settings) -> Result {
     Change { edits, options }.apply(settings).await
+}
+
+/// Runs the checks of [`change`] for the settings that do not have their values yet. Returns the
+/// resulting configuration, and those settings.
+pub async fn preview(
+    wanted: &[Setting],
+    settings: &Settings,
+) -> Result<(Config, Vec<ChangedSetting>)> {
+    let edit = |setting: &Setting| (setting.key.clone(), Some(setting.value.clone()));
+    let mut change = Change {
+        edits: wanted.iter().map(edit).collect(),
+        options: ChangeOptions::default(),
+    };
+    let old_text = settings.read_text()?;
+    let (old, new) = (load(&old_text, settings)?, change.edit(&old_text)?);
+    let new_config = load(&new, settings)?;
+    // The daemon of another release may not know the keys, and the upgrade replaces it first.
+    let is_current = client::daemon_version(&old.run_dir)
+        .await
+        .is_ok_and(|it| it == VERSION);
+    let daemon = if is_current {
+        RunningDaemon::find(settings, &old, &new).await?
+    } else {
+        None
+    };
+    let (old_values, values) = (Table::try_from(&old)?, Table::try_from(&new_config)?);
+    let running = daemon.as_ref().map(RunningDaemon::settings);
+    change.check_not_overridden(settings)?;
+    change.edits.retain(|(key, _)| {
+        key.find(&old_values) != key.find(&values)
+            || running.is_some_and(|running| !is_applied(key, &new_config, &values, running))
+    });
+    if !change.edits.is_empty() {
+        new_config
+            .check_mistakes()
+            .map_err(Failure::configuration)?;
+        check_files(&new_config)?;
+        if old_text.names_cluster() {
+            check_safe_to_apply(daemon.as_ref(), Some(&old), &new_config).await?;
+        }
+    }
+    let describe = |key: &SettingKey| ChangedSetting {
+        key: key.to_string(),
+        old_value: key.find(&old_values).map(ToString::to_string),
+        is_shared: advice::is_needed_everywhere(key),
+    };
+    Ok((new_config, change.keys().map(describe).collect()))
 }
 
 struct Change {
@@ -57,9 +109,7 @@ impl Change {
         }
         let text = self.edit(&old_text)?;
         self.check_not_overridden(settings)?;
-        let mut new = text
-            .load_with_placeholders(settings, host_addresses)
-            .map_err(Failure::configuration)?;
+        let mut new = load(&text, settings)?;
         new.check_mistakes().map_err(Failure::configuration)?;
         let warnings = check_files(&new)?;
         // The old file may be invalid, and this change may be the fix.
@@ -69,10 +119,7 @@ impl Change {
         let is_of_this_node = daemon.is_some()
             || (old_text.names_cluster() && is_node_file(&settings.config, current));
         if is_of_this_node && !self.options.force {
-            check_safe_to_apply(daemon.as_ref(), old.as_ref(), &new)?;
-            if let Some(old) = &old {
-                encryption::check_change(old, &new).await?;
-            }
+            check_safe_to_apply(daemon.as_ref(), old.as_ref(), &new).await?;
         }
         if is_of_this_node {
             for config in old.iter_mut().chain([&mut new]) {
@@ -191,17 +238,10 @@ impl Change {
 
     /// Returns a line that says whether the daemon's settings have the new values.
     fn compare(&self, new: &Config, applied: &Table) -> Result<&'static str> {
-        let mut wanted = Table::try_from(new)?;
-        // A daemon of the previous release reports "auto" in its own words.
-        let level = new.encryption_level();
-        if new.encryption == Encryption::Auto
-            && EncryptionLevel::in_settings(applied) == Some(level)
-        {
-            wanted.insert(ENCRYPTION.into(), level.word().into());
-        }
+        let wanted = Table::try_from(new)?;
         if self
             .keys()
-            .all(|key| key.find(&wanted) == key.find(applied))
+            .all(|key| is_applied(key, new, &wanted, applied))
         {
             return Ok("applied on this host");
         }
@@ -246,12 +286,26 @@ impl Change {
     fn print_advice(&self, new: &Config, text: &ConfigText) -> Result<()> {
         let notes = self
             .keys()
+            .filter(|key| !(self.options.on_all_hosts && advice::is_inherited(key)))
             .filter_map(|key| advice::of(key, new, text.names_cluster()));
         for note in notes.unique() {
             print(&format!("note: {note}"))?;
         }
         Ok(())
     }
+}
+
+fn load(text: &ConfigText, settings: &Settings) -> Result<Config> {
+    text.load_with_placeholders(settings, host_addresses)
+        .map_err(Failure::configuration)
+}
+
+/// Whether the daemon's settings, `applied`, have the key's value in `new`, whose table is `wanted`.
+fn is_applied(key: &SettingKey, new: &Config, wanted: &Table, applied: &Table) -> bool {
+    // A daemon of the previous release reports "auto" in its own words.
+    let has_level = key.top_level() == ENCRYPTION
+        && EncryptionLevel::in_settings(applied) == Some(new.encryption_level());
+    has_level || key.find(wanted) == key.find(applied)
 }
 
 /// The subject under which the daemon warns that a setting's value doesn't work. Subjects never
@@ -306,17 +360,21 @@ fn lock(file: &Path) -> Result<File> {
     })
 }
 
-/// Fails for a change that a reload would refuse.
-fn check_safe_to_apply(
+/// Fails for a change that a reload would refuse, or that needs tunnels which cannot start.
+async fn check_safe_to_apply(
     daemon: Option<&RunningDaemon>,
     old: Option<&Config>,
     new: &Config,
 ) -> Result<()> {
     match (daemon, old) {
-        (Some(daemon), _) => daemon.check_reload_allowed(),
+        (Some(daemon), _) => daemon.check_reload_allowed()?,
         (None, Some(old)) if StoredIdentity::load(&old.state_dir).is_some() => {
-            check_change_offline(old, new).map_err(Failure::configuration)
+            check_change_offline(old, new).map_err(Failure::configuration)?;
         }
-        (None, _) => Ok(()),
+        (None, _) => {}
+    }
+    match old {
+        Some(old) => encryption::check_change(old, new).await,
+        None => Ok(()),
     }
 }

@@ -56,6 +56,11 @@ impl RunningDaemon {
         }))
     }
 
+    /// The settings with which the daemon runs.
+    pub fn settings(&self) -> &Table {
+        &self.verdict.settings
+    }
+
     pub fn is_up_to_date(&self) -> bool {
         self.verdict.is_in_force
     }

@@ -20,28 +20,16 @@ pub(super) fn open(needed: &[Opening], vpn: Option<&[String]>, report: Report) -
     if !is_enabled()? {
         return Ok(());
     }
-    let has_ipv6 = is_set("/etc/default/ufw", "IPV6")?;
-    let supported = needed
-        .iter()
-        .filter(|opening| has_ipv6 || opening.family() != Some(IpFamily::Ipv6));
     let added = run_ufw("show added")?;
-    let existing: Vec<_> = listed(&added).map(|(rule, _)| packets_of(rule)).collect();
-    let interfaces = vpn.filter(|_| !has_unrestricted_ports(&added));
-    if interfaces.is_some_and(<[String]>::is_empty) {
+    if vpn.is_some_and(<[String]>::is_empty) && !has_unrestricted_ports(&added) {
         print_error(
             "warning: no interface has the address that \"underlay\" selects, so ufw admits no other node: repeat the command once it exists",
         );
     }
-    let wanted: Vec<_> = supported
-        .flat_map(|opening| opening.ufw_rules(interfaces))
-        .collect();
-    for rule in &wanted {
-        // Keep an existing rule for the same packets regardless of its action, because adding ours
-        // would replace the administrator's.
-        if !existing.contains(&packets_of(rule)) {
-            run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
-            report("ufw", rule)?;
-        }
+    let wanted = wanted_rules(needed, vpn, &added)?;
+    for rule in missing(&wanted, &added) {
+        run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
+        report("ufw", rule)?;
     }
     // Leave old ports open: the daemon may use them until it has reloaded its configuration.
     for rule in own_rules(&added) {
@@ -51,6 +39,34 @@ pub(super) fn open(needed: &[Opening], vpn: Option<&[String]>, report: Report) -
         }
     }
     Ok(())
+}
+
+/// Whether [`open`] would add a rule.
+pub(super) fn lacks_rules(needed: &[Opening], vpn: Option<&[String]>) -> Result<bool> {
+    if !is_enabled()? {
+        return Ok(false);
+    }
+    let added = run_ufw("show added")?;
+    Ok(!missing(&wanted_rules(needed, vpn, &added)?, &added).is_empty())
+}
+
+/// `added` is the output of `ufw show added`.
+fn wanted_rules(needed: &[Opening], vpn: Option<&[String]>, added: &str) -> Result<Vec<String>> {
+    let has_ipv6 = is_set("/etc/default/ufw", "IPV6")?;
+    let interfaces = vpn.filter(|_| !has_unrestricted_ports(added));
+    Ok(needed
+        .iter()
+        .filter(|opening| has_ipv6 || opening.family() != Some(IpFamily::Ipv6))
+        .flat_map(|opening| opening.ufw_rules(interfaces))
+        .collect())
+}
+
+/// An existing rule for the same packets counts regardless of its action, because adding ours would
+/// replace the administrator's.
+fn missing<'a>(wanted: &'a [String], added: &str) -> Vec<&'a String> {
+    let existing: Vec<_> = listed(added).map(|(rule, _)| packets_of(rule)).collect();
+    let is_missing = |rule: &&String| !existing.contains(&packets_of(rule));
+    wanted.iter().filter(is_missing).collect()
 }
 
 /// If ufw is enabled, deletes our rules that open this UDP port. [`open`] must have added rules for

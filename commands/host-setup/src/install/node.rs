@@ -7,7 +7,7 @@ use cli_common::output::Result;
 use installer::Options;
 
 use super::daemon_files::{Documents, daemon_files};
-use crate::location::{self, DEFAULT_PREFIX, is_packaged, plugins};
+use crate::location::{self, is_packaged, plugins};
 use crate::settings::UNIT_CONFIG;
 
 /// The options for `init` and `join`. A packaged binary installs only the plugins; any other also
@@ -21,7 +21,10 @@ pub fn options(documents: Documents) -> Result<Options> {
             ..Options::default()
         });
     }
-    let prefix = location::prefix(&program).unwrap_or(Path::new(DEFAULT_PREFIX));
+    let installed = location::installed_binary();
+    let prefix = location::prefix(&program)
+        .or_else(|| location::prefix(installed.as_deref()?))
+        .unwrap_or(location::default_prefix());
     options_for(prefix, plugins(&program)?, documents)
 }
 

@@ -57,8 +57,8 @@ impl NewNetworks {
     pub async fn apply(&self, settings: &Settings, no_firewall: bool) -> Result<()> {
         let edit = (SettingKey::new(TRUSTED_NETWORKS), Some(self.value.clone()));
         let options = ChangeOptions {
-            force: false,
             no_firewall,
+            ..ChangeOptions::default()
         };
         change(vec![edit], options, settings).await.map(drop)
     }

@@ -1,8 +1,8 @@
 //! Gathers the facts from which an upgrade is planned. Nothing here changes the host.
 
 use std::collections::BTreeSet;
+use std::env;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use cli_common::output::{Failure, Result};
 use diagnosis::doctor::settled_status;
@@ -14,11 +14,9 @@ use node_api::status::Status;
 
 use super::baseline::Baseline;
 use super::plan::{Daemon, Facts, Installed, Unfinished};
+use crate::process::{have_same_content, is_this_binary, runs_this_binary};
 use crate::systemd::Unit;
 use crate::{VERSION, location, old_release, process};
-
-/// This binary, even after the installation has replaced its file.
-const THIS_BINARY: &str = "/proc/self/exe";
 
 pub async fn survey(config: &Config) -> Result<Facts> {
     let unit = Unit::find_when_idle("heddle").await?;
@@ -29,7 +27,7 @@ pub async fn survey(config: &Config) -> Result<Facts> {
     });
     let installed = location::installed_binary().map(installed).transpose()?;
     let daemon = match process {
-        Some(process) if is_running_this_binary(process) => {
+        Some(process) if runs_this_binary(process) => {
             let mut daemon = Daemon {
                 is_this_binary: true,
                 is_run_by_unit: unit.process == Some(process),
@@ -44,7 +42,11 @@ pub async fn survey(config: &Config) -> Result<Facts> {
             }
             Some(daemon)
         }
-        Some(process) => Some(other_daemon(config, process, unit).await?),
+        Some(process) => match other_daemon(config, process, unit).await {
+            // A daemon that keeps crashing has exited while it was asked.
+            Err(_) if unit.process == Some(process) && !process::binary(process).exists() => None,
+            daemon => Some(daemon?),
+        },
         None => None,
     };
     Ok(Facts {
@@ -117,18 +119,4 @@ fn new_plugins(is_installed: bool) -> Result<PathBuf> {
 
 fn are_installed(plugins: &Path) -> bool {
     location::installed_plugins().is_ok_and(|installed| have_same_content(plugins, &installed))
-}
-
-pub fn is_running_this_binary(process: Pid) -> bool {
-    is_this_binary(&process::binary(process))
-}
-
-/// Builds from source share a version number, so the contents are compared.
-fn is_this_binary(path: &Path) -> bool {
-    have_same_content(path, Path::new(THIS_BINARY))
-}
-
-/// False if either file cannot be read.
-fn have_same_content(one: &Path, other: &Path) -> bool {
-    matches!((fs::read(one), fs::read(other)), (Ok(one), Ok(other)) if one == other)
 }

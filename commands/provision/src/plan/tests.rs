@@ -1,4 +1,5 @@
 use super::*;
+use crate::differences::{ChangedSetting, Differences};
 use crate::facts::{Daemon, Installed};
 
 /// A host from words that each change a fresh one, in order.
@@ -14,18 +15,30 @@ fn host(number: usize, traits: &str) -> SurveyedHost {
         ..Facts::default()
     };
     let mut detour = None;
+    let mut wanted_version = VERSION;
+    let mut differences = Differences::default();
     for word in traits.split(' ') {
-        match word.strip_prefix("detour=") {
-            Some(address) => detour = Some(address.parse().unwrap()),
-            None => apply(&mut facts, word),
+        match word.split_once('=') {
+            Some(("detour", address)) => detour = Some(address.parse().unwrap()),
+            Some(("binaries", version)) => wanted_version = version,
+            Some(("repair", what)) => differences.repairs.push(what.into()),
+            Some(("network", name)) => differences.networks.push(name.into()),
+            Some((kind @ ("own" | "shared"), key)) => differences.settings.push(ChangedSetting {
+                key: key.into(),
+                old_value: None,
+                is_shared: kind == "shared",
+            }),
+            _ => apply(&mut facts, word),
         }
     }
     SurveyedHost {
         name: format!("h{number}").parse().unwrap(),
         facts,
+        wanted_version: wanted_version.into(),
         heddle_sha256: "heddle".into(),
         plugins_sha256: "plugins".into(),
         detour,
+        differences,
     }
 }
 
@@ -59,7 +72,9 @@ fn apply(facts: &mut Facts, word: &str) {
         "isolated" => some(&mut facts.daemon).reached_peers.clear(),
         "stopped" => facts.daemon = None,
         "unfinished" => facts.upgrade_unfinished = true,
-        "binaries" => facts.version = value.into(),
+        "crashing" => (facts.daemon, facts.is_unit_started) = (None, true),
+        "knows" => some(&mut facts.daemon).peers = value.split(',').map_into().collect(),
+        "tunnels" => some(&mut facts.daemon).encrypts_everything = true,
         "node" => facts.node = value.into(),
         "no-systemd" => facts.systemd = false,
         "no-wireguard" => facts.wireguard = false,
@@ -118,6 +133,7 @@ fn options(words: &str) -> Options {
             "init" => options.init = true,
             "underlay" => options.underlay = Some(value.into()),
             "encrypt" => options.encrypt = true,
+            "downgrade" => options.downgrade = true,
             "trust" => options.trusted_networks = Some(cidrs(value)),
             "cidr" => options.cidrs = cidrs(value),
             "public" => options.public_address = Some(value.parse().unwrap()),
@@ -127,16 +143,19 @@ fn options(words: &str) -> Options {
     options
 }
 
-/// The plan as text, for hosts that are separated by `|`.
+/// The steps that the hosts need at the start, as text. `|` separates the hosts.
 fn planned(option_words: &str, hosts: &str) -> Result<String, Refusal> {
     let hosts = (1..).zip(hosts.split(" | "));
-    let hosts = hosts.map(|(number, traits)| host(number, traits));
-    let steps = plan(&hosts.collect_vec(), &options(option_words))?;
+    let hosts = hosts
+        .map(|(number, traits)| host(number, traits))
+        .collect_vec();
+    let options = options(option_words);
+    let mut steps = plan(&hosts, &options)?;
+    check_all_listed(&hosts, &options)?;
+    steps.retain(|step| step.action.is_needed(&hosts[step.host], &options));
     let text = |Step { host, action }| match action {
-        Action::Upgrade => format!("upgrade h{}", host + 1),
-        Action::Reconfigure => format!("reconfigure h{}", host + 1),
-        Action::Create => format!("create h{}", host + 1),
         Action::Join { issuer } => format!("join h{} via h{}", host + 1, issuer + 1),
+        _ => format!("{action:?} h{}", host + 1).to_lowercase(),
     };
     Ok(steps.into_iter().map(text).join(", "))
 }
@@ -174,7 +193,20 @@ fn plan_upgrades_creates_and_joins_in_order() {
         ("init public=a.example", "fresh | detour=203.0.113.1", "create h1, join h2 via h1"),
         // A new list reaches the exposed members last.
         ("trust=0.0.0.0/0", "member addresses=203.0.113.1 | member | member old | member trusts=0.0.0.0/0 | fresh",
-            "upgrade h3, reconfigure h2, reconfigure h1, join h5 via h1"),
+            "upgrade h3, trust h2, trust h3, trust h1, join h5 via h1"),
+        // A daemon that keeps crashing gets the wanted binaries first, or at least a new start.
+        ("", "member old | member old crashing | member crashing", "upgrade h2, upgrade h3, upgrade h1"),
+        ("", "member network=pg own=a | member stopped repair=start", "repair h2, configure h1, createnetworks h1"),
+        ("init", "own=a network=pg | own=a", "configure h1, create h1, configure h1, configure h2, join h2 via h1, configure h2, createnetworks h1"),
+        ("", "member knows=h2,h9 own=a | member", "configure h1"),
+        ("", "member knows=h2 shared=routing | member knows=h1", "configure h1"),
+        ("", "member knows=h9 | shared=routing", "configure h2, join h2 via h1, configure h2"),
+        // All tunnels start before any node requires them, and new hosts inherit the result.
+        ("encrypt", "member | member tunnels | member encrypted | fresh",
+            "starttunnels h1, requireencryption h1, requireencryption h2, join h4 via h1"),
+        ("encrypt", "member encrypted knows=h9", ""),
+        ("downgrade", "member old binaries=0.6.0 | member old crashing binaries=0.6.0 | member installed=0.6.0 running=0.6.0 binaries=0.6.0",
+            "downgrade h2, downgrade h1"),
         ("init cidr=10.48.0.0/12", "no-range | routes=10.42.0.0/16", "create h1, join h2 via h1"),
     ];
     for (options, hosts, expected) in table {
@@ -193,7 +225,14 @@ fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
         ("init", "member | member keys=b standing=new", "these hosts belong to different clusters"),
         ("", "member hidden | fresh", "no listed node can invite"),
         ("init", "fresh | member standing=lost", "h2: it belongs to a cluster with no working node"),
-        ("init", "fresh | member stopped", "h2: its daemon is not running"),
+        ("", "member stopped no-systemd", "h1: its daemon is not running"),
+        ("", "member packaged crashing", "h1: its daemon keeps exiting"),
+        ("", "member knows=h2,h3,h4 shared=routing | member", "all nodes must agree on \"routing\": also list h3, h4,"),
+        ("encrypt", "member knows=h2", "all nodes must agree on \"encryption\": also list h2,"),
+        ("downgrade", "member binaries=0.5.0", "h1: the binaries for this host are version 0.5.0"),
+        ("downgrade", "member binaries=99.0.0", "h1: the binaries for this host are version 99.0.0"),
+        ("downgrade", "member packaged binaries=0.6.0", "h1: it has a package of another version: install 0.6.0"),
+        ("downgrade", "member | fresh", "h2: it is no node of a cluster"),
         ("", "member | member standing=ended", "h2: it was removed"),
         ("", "member | member node=h1", "h2: it has the same node name as h1"),
         ("init", "fresh | member etcd", "h2: it belongs to a cluster that `heddle init` did not"),
@@ -210,7 +249,7 @@ fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
         ("init", "fresh | binaries=0.6.0", "h2: the binaries for this host are version 0.6.0"),
         ("init", "fresh | no-systemd", "h2: it does not run systemd"),
         ("", "member old no-systemd", "h1: it does not run systemd"),
-        ("init encrypt", "member", "h1: it is in a cluster already, whose settings differ from --encrypt"),
+        ("init encrypt", "member standing=new", "h1: it is in a cluster already, whose settings differ from --encrypt"),
         ("init cidr=10.48.0.0/12", "member", "h1: it is in a cluster already, whose settings differ from --cidr"),
         ("init public=a.example", "member", "h1: it is in a cluster already, whose settings differ from --public"),
         ("init underlay=wg0", "fresh | addresses=", "h2: it has no interface"),
@@ -276,6 +315,7 @@ fn hosts_that_need_wireguard_must_be_able_to_start_it() {
     for (options, hosts) in [
         ("init encrypt", "fresh | no-wireguard"),
         ("", "member encrypted | no-wireguard"),
+        ("encrypt", "member | member no-wireguard"),
     ] {
         let refusal = planned(options, hosts).expect_err(hosts).to_string();
         assert!(refusal.starts_with("h2") && refusal.contains(MODULE));

@@ -16,7 +16,7 @@ pub const DRIVER: &str = "heddle";
 /// The option that holds the network's cluster-wide name. A network without it maps to the
 /// default network.
 const NAME_OPTION: &str = "name";
-const CONFLIST_OPTION: &str = "conflist";
+pub const CONFLIST_OPTION: &str = "conflist";
 /// The daemon's conflist, assuming the default `cni_conf_dir`.
 const DEFAULT_CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
 /// Network keys that would have no effect, each with its `podman network create` option.

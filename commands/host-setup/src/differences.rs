@@ -1,0 +1,89 @@
+//! `heddle differences`: compares this host with the command line of `heddle provision`, and
+//! changes nothing.
+
+use cli_common::output::Result;
+use diagnosis::api;
+use node_api::config::Config;
+use provision::differences::{Description, Differences};
+
+use crate::install::{self, Documents};
+use crate::networks::{self, Runtimes};
+use crate::settings::Settings;
+use crate::systemd::{DOCKER_DRIVER, Unit};
+use crate::{config, firewall, location, process};
+
+/// # Errors
+/// If a setting or a network would be refused.
+pub async fn find(
+    wanted: &Description,
+    settings: &Settings,
+    documents: Documents,
+) -> Result<Differences> {
+    let mut differences = Differences::default();
+    let is_node = settings.read_text()?.names_cluster();
+    let mut new_config = None;
+    if !wanted.settings.is_empty() {
+        let (config, changed) = config::preview(&wanted.settings, settings).await?;
+        differences.settings = changed;
+        new_config = Some(config);
+    }
+    if !wanted.networks.is_empty() {
+        if is_node {
+            networks::check_supported(&new_config.map_or_else(|| settings.load(), Ok)?)?;
+        }
+        let runtimes = Runtimes::find()?;
+        for (runtime, network) in runtimes.missing(&wanted.networks).await? {
+            differences
+                .networks
+                .push(format!("{network} for {runtime}"));
+        }
+        differences.skipped_runtimes = runtimes.skipped;
+    }
+    if !is_node {
+        return Ok(differences);
+    }
+    let config = settings.load()?;
+    let unit = Unit::find("heddle")?;
+    if is_run_outside_unit(&config, unit).await? {
+        return Ok(differences);
+    }
+    differences.repairs = repairs(settings, unit, documents)?;
+    if !wanted.no_firewall {
+        let status = api::status(&config).await.ok();
+        let firewall = firewall::closed_firewall(&config, status.as_ref())?;
+        differences.closed_firewall = firewall.map(str::to_owned);
+    }
+    Ok(differences)
+}
+
+/// `heddle init` would start a second daemon on such a host.
+async fn is_run_outside_unit(config: &Config, unit: Unit) -> Result<bool> {
+    let daemon = process::host_daemon(config).await?;
+    Ok(installer::has_systemd() && daemon.is_some() && !unit.is_started)
+}
+
+/// What `heddle init` would do to the files and the units. `unit` is the daemon's.
+fn repairs(settings: &Settings, unit: Unit, documents: Documents) -> Result<Vec<String>> {
+    let mut repairs = Vec::new();
+    // An upgrade replaces the files of another build.
+    let installed = location::installed_or_packaged_binary();
+    if installed.is_some_and(|path| process::is_this_binary(&path)) {
+        let missing = install::missing_files(settings, documents)?;
+        repairs.extend(missing.iter().map(|files| format!("install {files}")));
+    }
+    if !installer::has_systemd() {
+        return Ok(repairs);
+    }
+    if unit.is_disabled {
+        repairs.push("enable heddle.service".to_owned());
+    }
+    if !unit.is_started {
+        repairs.push("start heddle.service".to_owned());
+    } else if installer::has_docker() {
+        let driver = Unit::find(DOCKER_DRIVER)?;
+        if !driver.is_started && !driver.is_masked {
+            repairs.push(format!("start {DOCKER_DRIVER}"));
+        }
+    }
+    Ok(repairs)
+}

@@ -1,0 +1,190 @@
+//! `heddle networks create`: creates networks in each container runtime of this host.
+
+use std::fmt;
+use std::process::{Command, ExitCode};
+
+use cli_common::output::{Failure, Result, print, print_error};
+use cni::netavark::{self, CONFLIST_OPTION, DRIVER};
+use cni::networks::{Access, Networks, PORTS_OPTION};
+use installer::Podman;
+use node_api::config::Config;
+use provision::WantedNetwork;
+use serde_json::Value;
+
+use crate::process::output_of;
+use crate::settings::Settings;
+use crate::systemd::Unit;
+
+/// Checks all networks before it creates one.
+pub async fn create(wanted: &[WantedNetwork], settings: &Settings) -> Result {
+    WantedNetwork::check_distinct(wanted).map_err(Failure::usage)?;
+    if !settings.read_text()?.names_cluster() {
+        return Err(Failure::configuration(
+            "this host is in no cluster: run `heddle init` or `heddle join` first",
+        ));
+    }
+    let config = settings.load()?;
+    check_supported(&config)?;
+    let runtimes = Runtimes::find()?;
+    for skipped in &runtimes.skipped {
+        print_error(&format!("warning: {skipped}"));
+    }
+    if runtimes.usable.is_empty() {
+        return Err(Failure::unavailable(
+            "this host runs neither Docker nor podman 5: install one and run `heddle init`; with Nomad, name the network in HEDDLE_NETWORKS",
+        ));
+    }
+    let missing = runtimes.missing(wanted).await?;
+    if missing.is_empty() {
+        print("unchanged: all networks exist")?;
+    }
+    for (runtime, network) in missing {
+        let created = runtime.create(network, &config).await;
+        created.map_err(|cause| {
+            Failure::new(format!(
+                "cannot create the network {} for {runtime}: {cause}: see `heddle doctor`",
+                network.name
+            ))
+        })?;
+        print(&format!("created the network {network} for {runtime}"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if no container could start on a user-defined network.
+pub fn check_supported(config: &Config) -> Result<()> {
+    if !config.names || !config.source_check {
+        return Err(Failure::configuration(cni::admission::UNAVAILABLE));
+    }
+    Ok(())
+}
+
+/// The runtimes in which a network has to be created before containers can use it.
+#[derive(Debug, Default)]
+pub struct Runtimes {
+    pub usable: Vec<Runtime>,
+    /// A sentence for each installed runtime that gets no networks.
+    pub skipped: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Runtime {
+    Docker,
+    Podman,
+}
+
+impl Runtimes {
+    pub fn find() -> Result<Self> {
+        let mut runtimes = Self::default();
+        if installer::has_docker() {
+            // Its socket unit starts dockerd at the first request.
+            if docker_driver::is_docker_running() || Unit::find("docker.socket")?.is_started {
+                runtimes.usable.push(Runtime::Docker);
+            } else {
+                let cause = "Docker is not running, so it gets no network: start it, and run this command again";
+                runtimes.skipped.push(cause.to_owned());
+            }
+        }
+        match Podman::find() {
+            Some(podman) if podman.needs_driver() => runtimes.usable.push(Runtime::Podman),
+            Some(Podman { version }) => runtimes.skipped.push(format!(
+                "podman {version} can use only the network \"{DRIVER}\": upgrade to podman 5 for others"
+            )),
+            None => {}
+        }
+        Ok(runtimes)
+    }
+
+    /// The networks that each runtime lacks.
+    ///
+    /// # Errors
+    /// If a runtime has a different network with one of the names.
+    pub async fn missing<'a>(
+        &self,
+        wanted: &'a [WantedNetwork],
+    ) -> Result<Vec<(Runtime, &'a WantedNetwork)>> {
+        let mut missing = Vec::new();
+        for &runtime in &self.usable {
+            let existing = runtime.networks().await?;
+            for network in wanted {
+                let name = &network.name;
+                let difference = match existing.iter().find(|(other, _)| other == name) {
+                    None => {
+                        missing.push((runtime, network));
+                        continue;
+                    }
+                    Some((_, Some(found))) if *found == network.definition => continue,
+                    Some((_, Some(found))) => format!("is {found}, not {}", network.definition),
+                    Some((_, None)) => "has another driver".to_owned(),
+                };
+                let program = runtime.to_string().to_lowercase();
+                return Err(Failure::new(format!(
+                    "{runtime}'s network {name} {difference}: choose another name, or stop its containers and run `{program} network rm {name}`"
+                )));
+            }
+        }
+        Ok(missing)
+    }
+}
+
+impl Runtime {
+    /// The name of each network, with its cluster network if it has Heddle's driver.
+    pub async fn networks(self) -> Result<Vec<(String, Option<Networks>)>> {
+        let listed = match self {
+            Self::Docker => docker_driver::list_networks().await.map_err(Failure::new),
+            Self::Podman => networks_of_podman(),
+        };
+        listed.map_err(|cause| {
+            Failure::unavailable(format!("cannot list the networks of {self}: {cause}"))
+        })
+    }
+
+    async fn create(self, network: &WantedNetwork, config: &Config) -> Result<()> {
+        let (name, ports) = (&network.name, network.ports());
+        if let Self::Docker = self {
+            let access = Access::of_flag(network.is_internal());
+            return Ok(docker_driver::create_network(name, access, ports.as_deref()).await?);
+        }
+        let conflist = config.conflist_path();
+        let mut podman = podman_network("create");
+        podman.args(["--driver", DRIVER, "--opt"]);
+        podman.arg(format!("{CONFLIST_OPTION}={}", conflist.display()));
+        if let Some(ports) = ports {
+            podman.arg(format!("--opt={PORTS_OPTION}={ports}"));
+        }
+        if network.is_internal() {
+            podman.arg("--internal");
+        }
+        output_of(podman.arg(name)).map(drop)
+    }
+}
+
+impl fmt::Display for Runtime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Docker => "Docker",
+            Self::Podman => "podman",
+        })
+    }
+}
+
+fn networks_of_podman() -> Result<Vec<(String, Option<Networks>)>> {
+    let json = output_of(podman_network("ls").arg("--format=json"))?;
+    let describe = |network: Value| {
+        let in_cluster = (network["driver"] == DRIVER).then(|| netavark::networks(&network));
+        let name = network["name"].as_str().unwrap_or_default();
+        Ok((name.to_owned(), in_cluster.transpose()?))
+    };
+    let networks: Vec<Value> = serde_json::from_str(&json)?;
+    networks.into_iter().map(describe).collect()
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "podman has no daemon, so its command line is its interface"
+)]
+fn podman_network(verb: &str) -> Command {
+    let mut podman = Command::new("podman");
+    podman.args(["network", verb]);
+    podman
+}

@@ -1,0 +1,85 @@
+//! The binaries that an upgrade puts back if the new daemon does not work.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use cli_common::output::{Failure, Result};
+use cni::files::{self, Durability};
+
+use crate::location;
+use crate::process::{have_same_content, output_of};
+
+/// Below the prefix, where programs may run. `/var` and `/tmp` are often mounted with noexec.
+const DIRECTORY: &str = ".heddle-previous";
+
+/// Copies of the daemon and the plugins that ran before the upgrade. They outlast an interrupted
+/// upgrade, so that the next attempt can return to them too.
+pub struct Previous {
+    prefix: PathBuf,
+    directory: PathBuf,
+}
+
+impl Previous {
+    /// `installed` is the path of `heddle`.
+    pub fn of(installed: &Path) -> Self {
+        let prefix = location::prefix(installed).unwrap_or(location::default_prefix());
+        Self {
+            prefix: prefix.to_owned(),
+            directory: prefix.join(DIRECTORY),
+        }
+    }
+
+    pub fn exists(&self) -> bool {
+        self.heddle().exists()
+    }
+
+    /// Copies the running `daemon` and the `plugins`.
+    pub fn save(&self, daemon: &Path, plugins: &Path) -> Result<()> {
+        // An interrupted upgrade may have replaced the plugins since it saved them.
+        if have_same_content(daemon, &self.heddle()) {
+            return Ok(());
+        }
+        self.remove();
+        // `heddle` comes last, so that it marks a complete copy.
+        let saved = (DirBuilder::new().mode(0o700).create(&self.directory))
+            .and_then(|()| copy(plugins, &self.directory.join("heddle-cni")))
+            .and_then(|()| copy(daemon, &self.heddle()));
+        saved.map_err(|error| {
+            self.remove();
+            Failure::new(format!(
+                "cannot save the running binaries in {}: {error}: make sure that it is writable and has free space",
+                self.directory.display()
+            ))
+        })
+    }
+
+    /// Installs the copies, together with the units and the man pages of their release.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "only the previous binary has the files of its release"
+    )]
+    pub fn install(&self) -> Result<()> {
+        let mut command = Command::new(self.heddle());
+        command.args(["install", "--daemon", "--prefix"]);
+        output_of(command.arg(&self.prefix)).map(drop)
+    }
+
+    pub fn remove(&self) {
+        // It usually does not exist, and a leftover only takes space.
+        let _ = fs::remove_dir_all(&self.directory);
+    }
+
+    fn heddle(&self) -> PathBuf {
+        self.directory.join("heddle")
+    }
+}
+
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let mut source = File::open(from)?;
+    files::replace_with(to, 0o755, Durability::Fsync, |file| {
+        io::copy(&mut source, file).map(drop)
+    })
+}

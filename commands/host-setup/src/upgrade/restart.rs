@@ -1,0 +1,113 @@
+//! Restarts heddle.service with the new binaries, and returns to the previous ones if their daemon
+//! does not work.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use cli_common::output::{Failure, Result, print, print_error};
+use diagnosis::api;
+use node_api::config::{Config, ConfigText};
+use tokio::time::sleep;
+
+use super::baseline::Baseline;
+use super::previous::Previous;
+use crate::systemd::{Unit, daemon_log, systemctl};
+
+/// A new daemon must run for this long, because many faults show only with the first packets.
+const PROBATION: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub struct Restart<'a> {
+    pub config: &'a Config,
+    pub previous: &'a Previous,
+    /// The configuration file before the upgrade, if the upgrade has edited it.
+    pub old_text: Option<ConfigText>,
+    /// Whether the node was ready before the upgrade.
+    pub was_ready: bool,
+    pub timeout: Duration,
+}
+
+impl Restart<'_> {
+    /// Fails with the new daemon's error, unless it keeps running and is as ready as the old one.
+    pub async fn run(&self) -> Result<()> {
+        let start = SystemTime::now();
+        let Err(symptom) = self.start_daemon().await else {
+            return print("restarted the daemon");
+        };
+        // The installation also gives journald the time to store the last messages.
+        let installed = self.previous.exists().then(|| self.install_previous());
+        for line in daemon_log(start, &["--lines=15"]).lines() {
+            print_error(&format!("log: {line}"));
+        }
+        let errors = daemon_log(start, &["--identifier=heddle", "--priority=err"]);
+        let cause = match errors.lines().last() {
+            Some(error) => format!("the new daemon {symptom} ({error})"),
+            None => format!("the new daemon {symptom}"),
+        };
+        let outcome = match installed {
+            Some(Ok(())) => self.start_previous().await,
+            Some(Err(failure)) => Err(failure),
+            None => {
+                return Err(Failure::new(format!(
+                    "{cause}: fix the cause in `journalctl -u heddle`, or upgrade to a build that works"
+                )));
+            }
+        };
+        Err(Failure::new(match outcome {
+            Ok(()) => format!("cannot upgrade: {cause}, so the previous binaries run again"),
+            Err(failure) => format!(
+                "{cause}, and the return to the previous binaries failed too ({failure}): fix the cause in `journalctl -u heddle`, and upgrade again"
+            ),
+        }))
+    }
+
+    /// Restarts the service, and watches its daemon. The error completes "the daemon …".
+    async fn start_daemon(&self) -> Result<()> {
+        // Unlike a stop and a start, a restart keeps the DNS sockets that systemd holds.
+        systemctl(&["restart", "heddle"]).map_err(|_| Failure::new("does not start"))?;
+        let start = Instant::now();
+        // A reload keeps the process id.
+        let process = Unit::find("heddle")?.process;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let symptom = self.symptom().await;
+            if process.is_none() || Unit::find("heddle")?.process != process {
+                return Err(Failure::new("exits after its start"));
+            }
+            match symptom {
+                None if start.elapsed() >= PROBATION => return Ok(()),
+                Some(symptom) if start.elapsed() >= self.timeout.max(PROBATION) => {
+                    return Err(Failure::new(symptom));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    async fn symptom(&self) -> Option<String> {
+        let Ok(status) = api::status(self.config).await else {
+            return Some("does not respond".to_owned());
+        };
+        if status.ready || !self.was_ready {
+            return None;
+        }
+        Some(match status.problems.first() {
+            Some(problem) => format!("is not ready ({problem})"),
+            None => "is not ready".to_owned(),
+        })
+    }
+
+    fn install_previous(&self) -> Result<()> {
+        if let Some(text) = &self.old_text {
+            text.write_keeping_permissions()?;
+        }
+        self.previous.install()
+    }
+
+    async fn start_previous(&self) -> Result<()> {
+        systemctl(&["daemon-reload"])?;
+        let started = self.start_daemon().await;
+        started.map_err(|symptom| Failure::new(format!("their daemon {symptom}")))?;
+        self.previous.remove();
+        Baseline::remove(self.config)
+    }
+}

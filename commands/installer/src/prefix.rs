@@ -1,0 +1,35 @@
+//! The directory below which Heddle installs its own programs.
+
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{StatVfsMountFlags, statvfs};
+
+use super::manifest;
+
+pub const USUAL_PREFIX: &str = "/usr/local";
+/// The second is for systems with a read-only `/usr`, such as Flatcar.
+pub const PREFIXES: [&str; 2] = [USUAL_PREFIX, "/opt"];
+
+/// The prefix whose subdirectory `dir` has an installation, or else the first writable one.
+pub fn prefix_for(dir: &str) -> &'static Path {
+    let prefixes = PREFIXES.map(Path::new);
+    let used = prefixes.iter().find(|it| is_installed(&it.join(dir)));
+    let writable = || prefixes.iter().find(|it| !is_read_only(it));
+    used.or_else(writable).unwrap_or(&prefixes[0])
+}
+
+/// The subdirectory `dir` of each prefix.
+pub fn in_each_prefix(dir: &str) -> [PathBuf; 2] {
+    PREFIXES.map(|prefix| Path::new(prefix).join(dir))
+}
+
+/// Whether an installation left its manifest in this directory.
+pub fn is_installed(dir: &Path) -> bool {
+    dir.join(manifest::NAME).exists()
+}
+
+/// Whether the directory is, or would be created, on a read-only file system.
+pub fn is_read_only(dir: &Path) -> bool {
+    let file_system = dir.ancestors().find_map(|path| statvfs(path).ok());
+    file_system.is_some_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
+}

@@ -1,0 +1,105 @@
+//! The end of a run: what `heddle doctor` finds on all hosts, and the state of all nodes.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use node_api::Severity;
+
+use crate::findings::{Finding, Findings};
+use crate::fleet::Fleet;
+use crate::host::Host;
+use crate::survey::SurveyedHost;
+use crate::terminal::report;
+
+/// A change leaves traces: `doctor` reports the packets that were dropped in the last ten seconds.
+const MAX_SETTLING: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Prints the findings, and returns whether there is no problem. Problems get up to `patience` to
+/// disappear.
+pub fn print(fleet: &mut Fleet, patience: Duration) -> bool {
+    let deadline = Instant::now() + patience.min(MAX_SETTLING);
+    let witness = fleet
+        .surveys
+        .iter()
+        .position(|it| it.facts.daemon.is_some());
+    loop {
+        let examined = fleet.on_each("examine it", |index, host, survey| {
+            Ok(examine(host, survey, witness == Some(index)))
+        });
+        let mut findings = Findings::default();
+        let mut tables = Vec::new();
+        for (survey, (found, table)) in fleet.surveys.iter().zip(examined.unwrap_or_default()) {
+            tables.extend(table.map(|table| (&survey.name, table)));
+            for finding in found {
+                findings.add(&survey.name, finding);
+            }
+        }
+        let is_healthy = findings.count(Severity::Error) == 0;
+        if !is_healthy && Instant::now() < deadline {
+            thread::sleep(POLL_INTERVAL);
+            continue;
+        }
+        for (host, table) in tables {
+            report(host, &table);
+        }
+        for (hosts, text) in findings.entries() {
+            report(&hosts, &text);
+        }
+        report(&"doctor", &findings.summary());
+        return is_healthy;
+    }
+}
+
+/// Returns a host's findings. The `witness` also returns the table of all nodes, so that the
+/// operator notices one that was not listed.
+fn examine(
+    host: &mut Host,
+    survey: &SurveyedHost,
+    is_witness: bool,
+) -> (Vec<Finding>, Option<String>) {
+    let mut findings = notes(host, survey);
+    let installed = survey.facts.installed.as_ref();
+    let Some(binary) = installed.filter(|_| survey.is_member() && host.shell.is_open()) else {
+        return (findings, None);
+    };
+    match host.findings(&binary.path) {
+        Ok(found) => findings.extend(found),
+        Err(cause) => findings.push(Finding::new(Severity::Error, "doctor", cause.to_string())),
+    }
+    if !is_witness {
+        return (findings, None);
+    }
+    let reply = host.cluster_status(&binary.path).ok();
+    if reply.as_ref().is_none_or(|reply| reply.code != 0) {
+        let text = "not all nodes are ready and connected: run `heddle doctor` on them, or `heddle forget NODE` for one that is gone for good";
+        findings.push(Finding::new(Severity::Error, "cluster", text.to_owned()));
+    }
+    (findings, reply.map(|reply| reply.text))
+}
+
+/// What `doctor` does not know.
+fn notes(host: &Host, survey: &SurveyedHost) -> Vec<Finding> {
+    let note = |check, text: &str| Finding::new(Severity::Warning, check, text.to_owned());
+    let facts = &survey.facts;
+    let skipped = survey.differences.skipped_runtimes.iter();
+    let mut notes: Vec<_> = skipped.map(|text| note("networks", text)).collect();
+    if facts.runtimes.as_ref().is_some_and(Vec::is_empty) {
+        notes.push(note(
+            "runtimes",
+            "there is no container runtime: install Docker or podman, and run this command again",
+        ));
+    }
+    if let Some(installed) = facts
+        .installed
+        .as_ref()
+        .filter(|it| !host.is_in_path(&it.path))
+    {
+        let text = format!(
+            "root's PATH lacks the binary, so use {} instead of heddle in all commands (for sudo, see secure_path in /etc/sudoers)",
+            installed.path
+        );
+        notes.push(note("path", &text));
+    }
+    notes
+}

@@ -1,0 +1,68 @@
+//! How a host differs from the command line. The hidden command `heddle differences` prints this
+//! for a `heddle provision` of the same version, so it is no stable format.
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+use crate::{Setting, WantedNetwork};
+
+/// The options that describe each host.
+#[derive(Clone, Debug, Default, Args)]
+pub struct Description {
+    /// Give a setting this value on all listed hosts; can be repeated
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    pub settings: Vec<Setting>,
+    /// Create this network for Docker and podman on all listed hosts, such as shop, back:internal
+    /// or pg:5432:53/udp; can be repeated
+    #[arg(long = "network", value_name = "NETWORK")]
+    pub networks: Vec<WantedNetwork>,
+    /// Do not open ports in ufw or firewalld
+    #[arg(long)]
+    pub no_firewall: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Differences {
+    /// What `heddle init` would do besides opening the firewall, such as "enable heddle.service".
+    pub repairs: Vec<String>,
+    /// The firewall that lacks Heddle's rules.
+    pub closed_firewall: Option<String>,
+    pub settings: Vec<ChangedSetting>,
+    /// Each as "NETWORK for RUNTIME".
+    pub networks: Vec<String>,
+    /// The runtimes that cannot get the networks, each with the reason.
+    pub skipped_runtimes: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ChangedSetting {
+    pub key: String,
+    /// In TOML; `None` if it is not set.
+    pub old_value: Option<String>,
+    /// Whether all nodes need the same value.
+    pub is_shared: bool,
+}
+
+impl Description {
+    /// The options as `heddle differences` takes them.
+    pub(crate) fn arguments(&self) -> Vec<String> {
+        let settings = self.settings.iter().map(|it| format!("--set={it}"));
+        let networks = self.networks.iter().map(|it| format!("--network={it}"));
+        settings
+            .chain(networks)
+            .chain(self.firewall_option())
+            .collect()
+    }
+
+    pub(crate) fn firewall_option(&self) -> Option<String> {
+        self.no_firewall.then(|| "--no-firewall".to_owned())
+    }
+}
+
+impl Differences {
+    pub(crate) fn all_repairs(&self) -> Vec<String> {
+        let firewall = self.closed_firewall.iter();
+        let openings = firewall.map(|name| format!("open Heddle's ports in {name}"));
+        self.repairs.iter().cloned().chain(openings).collect()
+    }
+}

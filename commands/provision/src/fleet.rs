@@ -1,0 +1,249 @@
+//! All listed hosts, and what happens on them at the same time.
+
+use std::net::{IpAddr, ToSocketAddrs};
+use std::time::{Duration, Instant};
+use std::{mem, panic, thread};
+
+use cli_common::output::{Failure, Result};
+use itertools::Itertools;
+use node_api::config::PublicAddress;
+
+use crate::differences::Differences;
+use crate::host::Host;
+use crate::plan::{Action, Step};
+use crate::shell::{Shell, random_number, random_word};
+use crate::survey::SurveyedHost;
+use crate::terminal::report;
+use crate::tunnels::shared_family;
+use crate::{Binaries, Destination, Facts, Options, lock};
+
+/// A jump host's sshd drops further connections while ten are logging in (`MaxStartups`).
+const LOGINS: usize = 10;
+/// Long enough for the last command of an interrupted run to finish.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(180);
+const MAX_LOCK_PAUSE_MILLISECONDS: u64 = 2000;
+const USE: &str = "use this host";
+pub const INSPECT: &str = "inspect it";
+
+pub struct Fleet<'a> {
+    pub options: &'a Options,
+    pub hosts: Vec<Host<'a>>,
+    /// In the order of `hosts`.
+    pub surveys: Vec<SurveyedHost>,
+}
+
+/// What has failed on a host.
+#[derive(Debug)]
+pub struct HostFailure {
+    /// The host's position in the list.
+    pub host: usize,
+    pub failure: Failure,
+}
+
+impl<'a> Fleet<'a> {
+    /// Connects to all hosts before uploading anything, so that password prompts and mistyped names
+    /// show up right away. Then locks and inspects them.
+    pub fn open(options: &'a Options, binaries: &'a [Binaries]) -> Result<Self> {
+        let names = &options.destinations;
+        let mut fleet = Self {
+            options,
+            hosts: Vec::new(),
+            surveys: Vec::new(),
+        };
+        let mut shells = Vec::new();
+        for group in names.chunks(LOGINS) {
+            shells.extend(in_parallel(group, |name| {
+                report(name, "connecting");
+                Shell::connect(name)
+            }));
+        }
+        let mut shells = all_succeeded(names, USE, shells)?;
+        for (shell, name) in shells.iter_mut().zip(names) {
+            let entered = shell.enter_password();
+            entered.map_err(|cause| describe(name, USE, &cause))?;
+        }
+        let hosts = in_parallel(shells, |shell| Host::new(shell, binaries, options));
+        fleet.hosts = all_succeeded(names, USE, hosts)?;
+        fleet.lock()?;
+        let surveys = in_parallel(&mut fleet.hosts, |host| {
+            let (facts, wanted_version) = host.inspect()?;
+            Ok(SurveyedHost {
+                name: host.name().clone(),
+                facts,
+                wanted_version,
+                heddle_sha256: host.binaries.heddle.sha256.clone(),
+                plugins_sha256: host.binaries.plugins.sha256.clone(),
+                detour: None,
+                differences: Differences::default(),
+            })
+        });
+        fleet.surveys = all_succeeded(names, INSPECT, surveys)?;
+        Ok(fleet)
+    }
+
+    /// Locks all hosts or none, so that two runs cannot wait for each other. A random pause lets
+    /// one of them get ahead.
+    fn lock(&mut self) -> Result<()> {
+        let (run, names) = (random_word()?, &self.options.destinations);
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let mut has_reported = false;
+        loop {
+            let attempts = in_parallel(&mut self.hosts, |it| lock::try_lock(&mut it.shell, &run));
+            let locked = all_succeeded(names, USE, attempts)?;
+            let Some(busy) = locked.iter().position(|is_locked| !is_locked) else {
+                return Ok(());
+            };
+            let refuse = |cause: String| Err(describe(&names[busy], USE, &Failure::new(cause)));
+            match lock::holder(&mut self.hosts[busy].shell) {
+                Err(cause) => return refuse(cause.to_string()),
+                Ok(Some(holder)) if holder.run == run => {
+                    let alias = holder.destination;
+                    return refuse(format!("it is the same host as {alias}: list it only once"));
+                }
+                Ok(holder) if Instant::now() >= deadline => {
+                    let shell = holder.map(|it| format!(" in the process {}", it.process));
+                    return refuse(format!(
+                        "another `heddle provision` is working on it{}: wait for that run",
+                        shell.unwrap_or_default()
+                    ));
+                }
+                Ok(_) => {}
+            }
+            let releases = in_parallel(self.hosts.iter_mut().zip(locked), |(host, is_locked)| {
+                if is_locked {
+                    lock::unlock(&mut host.shell)?;
+                }
+                Ok(())
+            });
+            all_succeeded(names, USE, releases)?;
+            if !mem::replace(&mut has_reported, true) {
+                report(&names[busy], "waiting for another run to finish");
+            }
+            let pause = random_number()? % MAX_LOCK_PAUSE_MILLISECONDS;
+            thread::sleep(Duration::from_millis(pause));
+        }
+    }
+
+    /// Does the work on all hosts at once. `step` completes "cannot".
+    pub fn on_each<T: Send>(
+        &mut self,
+        step: &str,
+        work: impl Fn(usize, &mut Host, &mut SurveyedHost) -> Result<T> + Sync,
+    ) -> std::result::Result<Vec<T>, HostFailure> {
+        let pairs = self.hosts.iter_mut().zip(&mut self.surveys).enumerate();
+        let results = in_parallel(pairs, |(index, (host, survey))| work(index, host, survey));
+        all_succeeded(&self.options.destinations, step, results)
+    }
+
+    pub fn refresh_facts(&mut self) -> std::result::Result<(), HostFailure> {
+        let refreshed = self.on_each(INSPECT, |_, host, survey| {
+            survey.facts = host.facts()?;
+            Ok(())
+        });
+        refreshed.map(drop)
+    }
+
+    /// Finds the new hosts that reach their issuer only over IPv6 or at its public address. Their
+    /// own addresses don't tell: routers may or may not connect two private networks.
+    pub fn find_detours(&mut self, steps: &[Step]) -> Result<()> {
+        let issuer = steps.iter().find_map(|step| match step.action {
+            Action::Join { issuer } => Some(issuer),
+            _ => None,
+        });
+        let may_matter = !self.surveys.iter().all(|host| host.facts.can_encrypt());
+        let Some(issuer) = issuer.filter(|_| may_matter) else {
+            return Ok(());
+        };
+        let facts = &self.surveys[issuer].facts;
+        let (addresses, public) = (facts.addresses.clone(), public_address(facts, self.options));
+        self.on_each(INSPECT, |index, host, survey| {
+            if steps.contains(&Action::Join { issuer }.on(index)) {
+                let first = shared_family(&survey.facts.addresses, &addresses);
+                let others = addresses.iter().copied().chain(public);
+                let others = others.filter(|it| Some(*it) != first).collect_vec();
+                survey.detour = host.find_detour(first, &others)?;
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+
+    /// `step` completes "cannot".
+    pub fn failure(&self, host: usize, step: &str, cause: &Failure) -> HostFailure {
+        let failure = describe(&self.surveys[host].name, step, cause);
+        HostFailure { host, failure }
+    }
+}
+
+impl Drop for Fleet<'_> {
+    /// Each host takes a round trip to clean up.
+    fn drop(&mut self) {
+        in_parallel(self.hosts.drain(..), drop);
+    }
+}
+
+impl From<HostFailure> for Failure {
+    fn from(failed: HostFailure) -> Self {
+        failed.failure
+    }
+}
+
+/// Returns the results in the order of the items.
+fn in_parallel<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    thread::scope(|scope| {
+        let start = |item| scope.spawn(|| work(item));
+        let threads = items.into_iter().map(start).collect_vec();
+        let results = threads.into_iter().map(thread::ScopedJoinHandle::join);
+        results
+            .map(|result| result.unwrap_or_else(|cause| panic::resume_unwind(cause)))
+            .collect()
+    })
+}
+
+/// Returns the first failure, and prints the others.
+fn all_succeeded<T>(
+    names: &[Destination],
+    step: &str,
+    results: Vec<Result<T>>,
+) -> std::result::Result<Vec<T>, HostFailure> {
+    let mut values = Vec::new();
+    let mut first = None;
+    for (host, result) in results.into_iter().enumerate() {
+        match result {
+            Ok(value) => values.push(value),
+            Err(cause) if first.is_some() => report(&names[host], &sentence(step, &cause)),
+            Err(cause) => {
+                let failure = describe(&names[host], step, &cause);
+                first = Some(HostFailure { host, failure });
+            }
+        }
+    }
+    first.map_or(Ok(values), Err)
+}
+
+fn describe(host: &Destination, step: &str, cause: &Failure) -> Failure {
+    Failure::new(format!("{host}: {}", sentence(step, cause)))
+}
+
+fn sentence(step: &str, cause: &Failure) -> String {
+    // A command such as `heddle join` may name what it cannot do itself.
+    let (prefix, cause) = (format!("cannot {step}: "), cause.to_string());
+    format!("{prefix}{}", cause.strip_prefix(&prefix).unwrap_or(&cause))
+}
+
+/// The address at which other sites reach the issuer, if it is behind NAT.
+fn public_address(issuer: &Facts, options: &Options) -> Option<IpAddr> {
+    let address = match &issuer.cluster {
+        Some(cluster) => cluster.public_address.as_ref()?.parse().ok()?,
+        None => options.public_address.clone()?,
+    };
+    match address {
+        PublicAddress::Address(ip) => Some(ip),
+        // `heddle init` and `join` report a name that does not resolve.
+        PublicAddress::Name(name) => Some((name, 0).to_socket_addrs().ok()?.next()?.ip()),
+        _ => None,
+    }
+}

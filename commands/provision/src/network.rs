@@ -1,0 +1,95 @@
+//! The argument that describes a network.
+
+use std::fmt;
+use std::str::FromStr;
+
+use cni::networks::{DEFAULT, InvalidNetworks, Networks};
+use itertools::Itertools;
+
+/// A network for Docker and podman, written as `NAME[:internal][:PORT]...`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WantedNetwork {
+    /// As typed: unlike the cluster, the runtimes distinguish upper and lower case.
+    pub name: String,
+    /// Holds exactly this network.
+    pub definition: Networks,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidNetwork {
+    #[error(transparent)]
+    Definition(#[from] InvalidNetworks),
+    #[error("the network \"{DEFAULT}\" always exists: leave it out")]
+    Default,
+    #[error("name one network at a time")]
+    Several,
+    #[error("the network {0:?} is given twice: keep one")]
+    Repeated(String),
+}
+
+impl WantedNetwork {
+    /// Fails if two of the networks would be the same one in the cluster.
+    pub fn check_distinct(networks: &[Self]) -> Result<(), InvalidNetwork> {
+        let names = networks.iter().map(|it| it.name.to_ascii_lowercase());
+        match names.duplicates().next() {
+            Some(name) => Err(InvalidNetwork::Repeated(name)),
+            None => Ok(()),
+        }
+    }
+
+    pub fn is_internal(&self) -> bool {
+        self.definition.are_internal()
+    }
+
+    /// The value of the runtimes' option `ports`.
+    pub fn ports(&self) -> Option<String> {
+        let ports = self.definition.ports(&self.name.to_ascii_lowercase())?;
+        Some(ports.ranges().iter().join(","))
+    }
+}
+
+impl FromStr for WantedNetwork {
+    type Err = InvalidNetwork;
+
+    fn from_str(text: &str) -> Result<Self, InvalidNetwork> {
+        let name = text.split(':').next().unwrap_or_default().trim();
+        if name.contains(',') {
+            return Err(InvalidNetwork::Several);
+        }
+        // Commas may separate the ports, as in the option `ports`.
+        let definition: Networks = text.replace(',', ":").parse()?;
+        if definition.are_default() {
+            return Err(InvalidNetwork::Default);
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            definition,
+        })
+    }
+}
+
+impl fmt::Display for WantedNetwork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let definition = self.definition.to_string();
+        // Names are ASCII, so the lower-case one has the same length.
+        write!(f, "{}{}", self.name, &definition[self.name.len()..])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commas_separate_ports_and_never_networks() {
+        let network: WantedNetwork = "Pg:8000,internal:53/udp,5432".parse().unwrap();
+        assert_eq!(network.to_string(), "Pg:internal:5432:8000:53/udp");
+        assert_eq!(network.ports().unwrap(), "5432,8000,53/udp");
+        assert!(network.is_internal());
+        for text in ["", "a,b", "a:internal,b", "Heddle", "a:", "a.b", "-a"] {
+            assert!(text.parse::<WantedNetwork>().is_err(), "{text}");
+        }
+        let twice = [network, "pg".parse().unwrap()];
+        assert!(WantedNetwork::check_distinct(&twice).is_err());
+    }
+}

@@ -1,0 +1,85 @@
+//! Starts the user's `ssh` with the options that a run needs.
+
+use std::collections::HashMap;
+use std::process::{Command, Stdio};
+
+use cli_common::output::{Failure, Result};
+
+use crate::{Destination, terminal};
+
+/// None of these affect users, keys or host keys, so `ssh` authenticates as usual. As with `scp`,
+/// an alias's remote command and port forwardings are ignored. `ServerAliveInterval` is missing
+/// because it also limits the wait for the approval of a login.
+const OPTIONS: [&str; 4] = [
+    "-T",
+    "-oRemoteCommand=none",
+    "-oClearAllForwardings=yes",
+    "-oPermitLocalCommand=yes",
+];
+
+/// What the user's configuration says about a destination.
+pub struct Ssh<'a> {
+    destination: &'a Destination,
+    settings: HashMap<String, String>,
+}
+
+impl<'a> Ssh<'a> {
+    pub fn of(destination: &'a Destination) -> Result<Self> {
+        let mut ssh = command();
+        ssh.args(["-G", "--", &destination.to_string(), "sh"]);
+        // The login reports an invalid configuration.
+        let output = ssh.stdin(Stdio::null()).output().map_err(|error| {
+            Failure::new(format!(
+                "cannot run ssh: {error}: install the OpenSSH client"
+            ))
+        })?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let pairs = text.lines().filter_map(|line| line.split_once(' '));
+        let settings = pairs.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let ssh = Self {
+            destination,
+            settings: settings.collect(),
+        };
+        if ssh.setting("sessiontype").is_some_and(|it| it != "default") {
+            return Err(Failure::new(
+                "\"SessionType\" in your ssh configuration keeps it from starting a shell: use an alias without that option",
+            ));
+        }
+        Ok(ssh)
+    }
+
+    /// Whether the client may prompt on the terminal by itself. OpenSSH has `SSH_ASKPASS_REQUIRE`
+    /// since 8.4, and `SessionType` since 8.7.
+    pub fn needs_terminal(&self) -> bool {
+        self.setting("sessiontype").is_none() && terminal::exists()
+    }
+
+    /// The command that starts a shell on the host. It prints `greeting` once it has logged in.
+    pub fn shell(&self, greeting: &str) -> Command {
+        let mut ssh = command();
+        terminal::take_over_questions(&mut ssh);
+        ssh.arg(format!("-oLocalCommand=echo {greeting}"));
+        // This limit would include the whole login at a jump host.
+        let has_proxy = self.setting("proxyjump").or(self.setting("proxycommand"));
+        if has_proxy.is_none() {
+            ssh.arg("-oConnectTimeout=60");
+        }
+        // The login shell may be fish or csh, so it gets only the word `sh`.
+        ssh.args(["--", &self.destination.to_string(), "sh"]);
+        ssh
+    }
+
+    fn setting(&self, key: &str) -> Option<&str> {
+        self.settings.get(key).map(String::as_str)
+    }
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "only the user's ssh knows their aliases, jump hosts, agents and host keys"
+)]
+fn command() -> Command {
+    let mut ssh = Command::new("ssh");
+    ssh.args(OPTIONS);
+    ssh
+}
