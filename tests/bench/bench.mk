@@ -21,9 +21,11 @@ bench: kubernetes previous-dist ## Heddle beside its peers, into docs/develop/be
 	-@$(CURRENT_DOCKER)
 	-@scripts/require.sh wg:wireguard-tools
 	-@$(MAKE) --no-print-directory kernel-deps
+	-@$(MAKE) --no-print-directory runtime-deps && $(AS_ROOT) tests/fresh.sh ssh
 	@mkdir -p target/kernels
 	cargo build --locked --quiet --profile measuring -p bench --features program
-	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" $(AS_ROOT) env RUST_LIB_BACKTRACE=0 $(OUTPUT)/measuring/bench
+	@$(SHIPPED) HEDDLE_BEFORE="$(BEFORE_DIST)" HEDDLE_K8S_BIN="$(K8S_BIN)" HEDDLE_SSH="$(CURDIR)/target/fresh/ssh" \
+	$(AS_ROOT) env RUST_LIB_BACKTRACE=0 $(OUTPUT)/measuring/bench
 
 bench-peers: reference-plugins ## The reference plugins, and flannel, for `make bench` and the migration from flannel (requires Go and a C compiler)
 	rm -rf $(FLANNEL_SOURCE)

@@ -1,9 +1,12 @@
 //! The programs of a release, by its commit.
+mod programs;
+
 use std::env;
 use std::path::PathBuf;
 
 use anyhow::ensure;
 
+pub use self::programs::Programs;
 use crate::{Result, find};
 
 /// The last release.

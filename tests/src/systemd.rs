@@ -1,4 +1,7 @@
 //! Machines that boot a Debian with systemd in namespaces, for tests of the packages.
+pub mod docker;
+pub mod site;
+
 use std::env;
 use std::fs::{self, File};
 use std::time::Duration;

@@ -10,7 +10,6 @@ mod interface;
 mod joined_cluster;
 mod journals;
 mod older_pods;
-pub mod programs;
 mod record;
 pub mod relay_paths;
 mod release;

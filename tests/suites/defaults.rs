@@ -12,7 +12,7 @@ use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, NEEDS};
 use lab::{Case, Need, Result, cases, releases};
 
-use crate::compatibility::programs::Programs;
+use lab::releases::Programs;
 
 const PREVIOUS: [Need; 1] = [Need::Release(releases::PREVIOUS)];
 

@@ -26,7 +26,7 @@ use lab::overlay::NEEDS;
 use lab::{Case, Need, Result, cases};
 
 use self::world::World;
-use crate::compatibility::programs::Programs;
+use lab::releases::Programs;
 
 const STEPS_PER_ROUND: usize = 6;
 /// Enough for each step of the deck.

@@ -14,7 +14,7 @@ const HEADER: [&str; 5] = [
 ];
 
 /// The ids of rows, each with the highest ratio that meets the goal.
-const LIMITS: [(&str, f64); 28] = [
+const LIMITS: [(&str, f64); 29] = [
     ("packet.vxlan.v4.chart.trip", 0.58),
     ("packet.direct.v4.chart.trip", 0.72),
     ("packet.near.v4.chart.trip", 0.85),
@@ -43,6 +43,7 @@ const LIMITS: [(&str, f64); 28] = [
     ("docker.far.name.megabyte", 1.03),
     ("docker_crowd.start", 1.5),
     ("parallel.burst.cpu", 2.0),
+    ("provision.unchanged", 1.5),
 ];
 /// The beginnings of the ids of the workloads. No workload may cost more than with any of its
 /// peers.

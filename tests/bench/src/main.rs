@@ -44,6 +44,7 @@ mod peers;
 mod plot;
 mod pod;
 mod policy;
+mod provision;
 mod release;
 mod repair;
 mod results;
@@ -82,7 +83,7 @@ enum Section {
 }
 
 /// The sections, in the order of the results.
-const SECTIONS: [(&str, Section); 39] = [
+const SECTIONS: [(&str, Section); 40] = [
     ("start", WithPlugins(start::run)),
     ("pod", WithPlugins(pod::run)),
     ("leases", WithPlugins(leases::run)),
@@ -132,6 +133,7 @@ const SECTIONS: [(&str, Section); 39] = [
     ("domains", Native(policy::domains::run)),
     ("networks", Native(packet::networks::run)),
     ("docker_crowd", Native(docker_crowd::run)),
+    ("provision", Native(provision::run)),
     ("repair", Native(repair::run)),
     ("release", Native(release::run)),
 ];

@@ -14,7 +14,7 @@ use node_api::state_files::WIREGUARD_IN_USE;
 use super::forgery::{KINDS, count_admitted};
 use super::witness::{Chatter, plain_packets};
 use super::{LAB_RANGES, wait_for_paths};
-use crate::compatibility::programs::Programs;
+use lab::releases::Programs;
 
 /// The paths of n1 in a plain cluster.
 const PLAIN_PATHS: [(&str, &str); 2] = [("n2", "direct"), ("n3", "vxlan")];

@@ -10,9 +10,9 @@ use lab::{Result, Trust, wait};
 use super::forgery::count_admitted;
 use super::wait_for_paths;
 use super::witness::{Chatter, plain_packets};
-use crate::compatibility::programs::Programs;
 use crate::encryption::changes::Traffic;
 use crate::encryption::wait_for_path;
+use lab::releases::Programs;
 
 /// As with ufw, only replies reach the port. The counter shows that the rule is on the path.
 const FIREWALL: &str = "nft -f - <<END

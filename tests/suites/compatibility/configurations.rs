@@ -5,8 +5,8 @@ use anyhow::{Context, ensure};
 use lab::{Node, Result, releases};
 use toml::{Table, Value};
 
-use super::programs::Programs;
 use super::release::Release;
+use lab::releases::Programs;
 
 /// A configuration that all versions accept.
 pub const MINIMAL: &str = "membership = \"static\"";

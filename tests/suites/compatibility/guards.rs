@@ -13,7 +13,7 @@ use netlink::nft::{Handle, Table};
 use node_api::Guard;
 use node_host::tables::{ENCRYPTION_TABLE, TABLE};
 
-use super::programs::Programs;
+use lab::releases::Programs;
 
 const PACKETS: usize = 10_000;
 /// The rules know links by their names, so veth pairs stand in for all of them.

@@ -8,9 +8,9 @@ use anyhow::ensure;
 use lab::{Result, find, wait};
 
 use self::offers::Lines;
-use super::programs::Programs;
 use super::release::Release;
 use super::testbed::{TIMEOUT, Testbed};
+use lab::releases::Programs;
 
 pub fn commands_keys_and_schemas_remain() -> Result {
     let read = |path: &str| std::fs::read_to_string(find::workspace().join(path)).ok();

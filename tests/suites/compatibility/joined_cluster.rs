@@ -9,9 +9,9 @@ use lab::probe::{LossMeter, TcpEcho, UdpEcho, echo_byte, open_echo};
 use lab::releases::PREVIOUS;
 use lab::{Result, wait};
 
-use super::programs::Programs;
 use crate::scenarios::container::Spec;
 use crate::scenarios::world::{TIMEOUT, World};
+use lab::releases::Programs;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(50);
 /// Three electors, and one other host.

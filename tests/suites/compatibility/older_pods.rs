@@ -7,9 +7,9 @@ use lab::overlay::{Member, Placed};
 use lab::{Result, wait};
 use serde_json::Value;
 
-use super::programs::Programs;
 use super::release::Release;
 use super::testbed::{TIMEOUT, Testbed, json_of, read_text};
+use lab::releases::Programs;
 
 const CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
 /// Its conflist has all plugins.

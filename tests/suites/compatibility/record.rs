@@ -12,12 +12,12 @@ use serde_json::json;
 
 use super::configurations::{self, MINIMAL};
 use super::interface::offers::{self, Lines};
-use super::programs::Programs;
 use super::release::{BOOT_ID, Release, output_file};
 use super::testbed::{
     KUBECONFIG, SETUPS, TIMEOUT, Testbed, WITH_FLOW_HISTORY, json_of, knowledge, read_text,
 };
 use super::usage::{BGP_ADDRESS, DOMAIN, LAYER2_ADDRESS, RESOLVER};
+use lab::releases::Programs;
 
 /// The environment variable with the commit of the release.
 pub const COMMIT: &str = "HEDDLE_RECORD";

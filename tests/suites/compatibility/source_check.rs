@@ -16,7 +16,7 @@ use node_host::source_check::TABLE;
 use serde_json::{Value, json};
 
 use self::frames::{BRIDGE_MAC, EXTRA_MAC, EXTRA_RANGES, Frame, Identity};
-use super::programs::Programs;
+use lab::releases::Programs;
 
 const FRAMES: usize = 6_000;
 /// Counts and drops the frames that the source check has accepted, so that nothing answers them.

@@ -14,11 +14,11 @@ use node_api::names::vtep_mac;
 use node_api::state_files::OBSOLETE;
 use serde_json::{Value, json};
 
-use super::programs::Programs;
 use super::release::Release;
 use super::usage;
 use super::usage::CONTESTED_ADDRESS;
 use crate::bgp::router::{ASN, Bird, ROUTER_ASN};
+use lab::releases::Programs;
 
 /// For all states that the cases wait for.
 pub const TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,9 +11,9 @@ use lab::{Node, Plugins, Result, wait};
 use serde_json::{Value, json};
 
 use super::older_pods::attachment_findings;
-use super::programs::Programs;
 use super::testbed::TIMEOUT;
 use crate::flows::cluster::expect_nodes;
+use lab::releases::Programs;
 
 const DATAGRAM_INTERVAL: Duration = Duration::from_millis(5);
 const ENCRYPTION: &str = "encryption = \"required\"";

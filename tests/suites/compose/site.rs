@@ -10,7 +10,7 @@ use lab::overlay::{Cluster, NODES, PROGRAM, gossip_config};
 use lab::probe::dns::Server;
 use lab::{Result, Space};
 
-use crate::compatibility::programs::Programs;
+use lab::releases::Programs;
 
 /// The addresses of the router, which stands for the outside.
 pub const ROUTER: [&str; 2] = ["192.0.1.1", "fd00:1::1"];

@@ -10,8 +10,8 @@ use lab::{Result, wait};
 use nix::sys::signal::Signal;
 
 use super::site::{ROUTER, Site};
-use crate::compatibility::programs::Programs;
 use crate::docker::networks::CREATE;
+use lab::releases::Programs;
 
 /// A host whose container `box` has three networks and a port.
 fn site(programs: &Programs, options: &[&str]) -> Result<Site> {

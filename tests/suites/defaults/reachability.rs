@@ -12,9 +12,9 @@ use lab::{Result, wait};
 use serde_json::{Value, json};
 
 use super::{start_previous, upgrade};
-use crate::compatibility::programs::Programs;
 use crate::host::access::{expect_closed, expect_open, routed_server};
 use crate::host::single_node;
+use lab::releases::Programs;
 
 pub fn outsiders_are_announced_refused_and_admitted_again() -> Result {
     for config in ["", "direct_access = []\nrouting = \"native\""] {

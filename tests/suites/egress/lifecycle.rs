@@ -14,8 +14,8 @@ use super::testbed::{
     EGRESS, LAN_CIDRS, LAN_SERVER, MAIL, PORT, Recorder, SERVER, Testbed, ensure_source, excluding,
     node_addresses, service,
 };
-use crate::compatibility::programs::Programs;
 use crate::services::testbed::at;
+use lab::releases::Programs;
 
 const JOURNAL: &str = "/var/lib/heddle/egress-services.jsonl";
 const DELETE_RULES: &str = "ip rule delete pref 176; ip -6 rule delete pref 176";

@@ -5,9 +5,9 @@ use lab::probe::{Capture, UdpEcho};
 use lab::releases::PREVIOUS;
 
 use super::pair;
-use crate::compatibility::programs::Programs;
 use crate::encryption::{REQUIRED, expect_encrypted};
 use crate::fast_path::traffic::{Flow, RoundTrips, wait_for_links};
+use lab::releases::Programs;
 
 /// n1 is upgraded, and returns with the filters that the new daemon has left on its links.
 pub fn upgrade_and_rollback_work_beside_the_previous_release() -> Result {

@@ -12,11 +12,11 @@ use lab::releases::PREVIOUS;
 use lab::{Result, wait};
 use node_host::tables::ENCRYPTION_TABLE;
 
-use crate::compatibility::programs::Programs;
 use crate::encryption::{
     KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
 };
 use crate::overlay::guards::ports::expect_dropped;
+use lab::releases::Programs;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between the datagrams of each pair of pods.

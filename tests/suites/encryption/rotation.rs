@@ -10,9 +10,9 @@ use lab::probe::{Capture, LossMeter, UdpEcho};
 use lab::releases::PREVIOUS;
 use lab::{Daemon, Result, wait};
 
-use crate::compatibility::programs::Programs;
 use crate::encryption::faults::{expect_repair, send_to_all};
 use crate::encryption::{KEY_FILE, cluster, expect_encrypted, public_key, wait_for_log};
+use lab::releases::Programs;
 
 const ROTATED: &str = "the WireGuard key has been replaced";
 const INTERVAL: Duration = Duration::from_millis(20);

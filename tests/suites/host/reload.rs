@@ -13,8 +13,8 @@ use lab::{Result, Space, conf, wait};
 use serde_json::json;
 
 use super::{publishing_pod, single_node, start};
-use crate::compatibility::programs::Programs;
 use crate::portmap::portmap;
+use lab::releases::Programs;
 
 const SAVE: &str = "{ echo flush ruleset; nft list ruleset; } >/run/saved.nft";
 

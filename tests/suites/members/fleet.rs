@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::mistakes::AS_NAMESAKE;
 use super::{cidrs, expect_traffic, hosts, place};
-use crate::compatibility::programs::Programs;
+use lab::releases::Programs;
 
 pub fn ten_namesakes_join_and_leave_at_once() -> Result {
     let mut machines = provision(10, 0)?;

@@ -7,8 +7,8 @@ use lab::probe::{TcpEcho, exchange};
 use lab::releases::PREVIOUS;
 use lab::{Result, Space};
 
-use crate::compatibility::programs::Programs;
 use crate::netavark::{HOST, install};
+use lab::releases::Programs;
 
 pub fn previous_ports_survive_upgrade_and_return() -> Result {
     let (old, new) = (Programs::of_release(PREVIOUS)?, Programs::current()?);

@@ -14,7 +14,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::containers::{Containers, SILENCE};
 use super::{cluster, started};
-use crate::compatibility::programs::Programs;
+use lab::releases::Programs;
 
 const NETWORKS: [&str; 3] = ["heddle", "pg", "metrics"];
 const PORTS: [u16; 3] = [5432, 8001, 53];

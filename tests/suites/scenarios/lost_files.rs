@@ -7,8 +7,8 @@ use serde_json::Value;
 use super::losses::{BACKUP, MANUAL_NAMES};
 use super::oracle::doctors_complaints;
 use super::world::{Host, STATE_DIR, TIMEOUT, World};
-use crate::compatibility::programs::Programs;
 use crate::names::metrics;
+use lab::releases::Programs;
 
 /// Files that the daemon writes again by itself.
 const REWRITTEN: [&str; 3] = ["names.json", "node.json", "sysctls.json"];

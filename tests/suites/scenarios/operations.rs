@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use super::Outcome;
 use super::workload::{random_spec, try_container};
 use super::world::{Departure, Host, Standing, TIMEOUT, World};
-use crate::compatibility::programs::Programs;
+use lab::releases::Programs;
 
 const CONFIG: &str = "/etc/heddle/heddle.toml";
 /// The cluster keeps enough hosts for three electors.

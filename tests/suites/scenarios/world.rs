@@ -13,7 +13,7 @@ use lab::{Fabric, Random, Result, wait};
 
 use super::container::{Container, DEFAULT_NETWORK, Spec};
 use super::evidence;
-use crate::compatibility::programs::Programs;
+use lab::releases::Programs;
 
 /// The time for any state that a scenario expects. It only ends one that has failed, while several
 /// others run beside it.

@@ -3,11 +3,12 @@
 use anyhow::{Context, ensure};
 use lab::guide::blocks;
 use lab::systemd::Machine;
+use lab::systemd::docker::{DOCKER, IMAGE};
 use lab::{Case, Fabric, Need, Result};
 
 use crate::systemd::host::{DEB, Host, RELEASE};
 use crate::systemd::projects;
-use crate::systemd::runtimes::{CURRENT_DOCKER, DOCKER, IMAGE, expect_page, form_cluster};
+use crate::systemd::runtimes::{CURRENT_DOCKER, expect_page, form_cluster};
 
 const GUIDE: &str = "docs/guides/compose.md";
 const SPREAD_PROJECT: &str = "Spread a project over the hosts";

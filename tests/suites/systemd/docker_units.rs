@@ -7,11 +7,12 @@ use lab::inspect::sh;
 use lab::probe::{echo_byte, open_echo};
 use lab::releases::PREVIOUS;
 use lab::systemd::Machine;
+use lab::systemd::docker::{DOCKER, IMAGE};
 use lab::{Fabric, Result, find, wait};
 
 use super::host::{DEB, TIMEOUT};
-use super::runtimes::{CURRENT_DOCKER, DOCKER, IMAGE, SYSTEM};
-use crate::compatibility::programs::Programs;
+use super::runtimes::{CURRENT_DOCKER, SYSTEM};
+use lab::releases::Programs;
 
 const RUN: &str = "docker run --detach --network heddle";
 

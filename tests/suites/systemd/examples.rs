@@ -9,12 +9,12 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use lab::systemd::Machine;
+use lab::systemd::docker::{DOCKER, IMAGE};
 use lab::tutorial::{self, Step};
 use lab::{Case, Fabric, Need, Result, cases, find};
 
 use crate::systemd::examples;
 use crate::systemd::host::{DEB, Host, RELEASE};
-use crate::systemd::runtimes::{DOCKER, IMAGE};
 
 /// The variable with the directory of the system, which `tests/fresh.sh examples` creates.
 const SYSTEM: &str = "HEDDLE_EXAMPLES";

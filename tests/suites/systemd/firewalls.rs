@@ -10,10 +10,11 @@ use ipnetwork::IpNetwork;
 use lab::inspect::sh;
 use lab::probe::dns::Server;
 use lab::systemd::Machine;
+use lab::systemd::docker::{DOCKER, IMAGE};
 use lab::{Case, Fabric, Need, Node, Result, guide, wait};
 
 use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
-use crate::systemd::runtimes::{DOCKER, IMAGE, PODMAN, expect_page};
+use crate::systemd::runtimes::{PODMAN, expect_page};
 
 /// The variable with the directory of the system, which `tests/fresh.sh firewalls` creates.
 pub const SYSTEM: &str = "HEDDLE_FIREWALLS";

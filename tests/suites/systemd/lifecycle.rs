@@ -6,11 +6,12 @@ use anyhow::{Context, ensure};
 use lab::probe::{LossMeter, UdpEcho, ping_within};
 use lab::releases::PREVIOUS;
 use lab::systemd::Machine;
+use lab::systemd::docker::{DOCKER, IMAGE};
 use lab::{Fabric, Result, inspect, tutorial, wait};
 
 use super::host::{CONFIG, TIMEOUT};
-use super::runtimes::{CURRENT_DOCKER, DOCKER, IMAGE};
-use crate::compatibility::programs::Programs;
+use super::runtimes::CURRENT_DOCKER;
+use lab::releases::Programs;
 
 const UPGRADE: &str = "/root/new/heddle upgrade";
 /// Changes whenever a service restarts.

@@ -1,15 +1,16 @@
 //! `heddle provision` with OpenSSH, sudo, systemd and Docker: `make test-provision`.
 
+mod descriptions;
 mod interruptions;
-pub mod site;
+mod logins;
 mod upgrades;
 
 use anyhow::{Context, ensure};
 use lab::releases::PREVIOUS;
+use lab::systemd::site::{self, Site, results};
 use lab::{Case, Need, Result, cases, wait};
 use serde_json::Value;
 
-use self::site::{Site, results};
 use super::host::TIMEOUT;
 
 const HOSTS: &str = "host1 host2 host3";
@@ -26,6 +27,15 @@ pub fn cases() -> Vec<Case> {
     let cases = cases![
         site::NEEDS;
         interruptions::killed_runs_finish_when_repeated,
+        interruptions::locks_end_with_the_workstation_and_never_block_each_other,
+        interruptions::last_host_is_told_how_to_leave,
+        descriptions::one_line_creates_and_repairs_a_cluster,
+        descriptions::differing_networks_and_partial_changes_are_refused,
+        descriptions::hosts_with_a_read_only_usr_work,
+        descriptions::running_cluster_is_encrypted_without_loss: [Need::Link("wireguard")],
+        logins::passwords_are_asked_for_one_at_a_time,
+        upgrades::crashing_build_is_rolled_back_or_replaced: [Need::Release(PREVIOUS)],
+        upgrades::hosts_return_to_the_previous_release: [Need::Release(PREVIOUS)],
         upgrades::previous_release_loses_no_packet: [Need::Release(PREVIOUS)],
         upgrades::host_without_peers_stops_each_run: [Need::Release(PREVIOUS)],
         upgrades::public_hosts_need_tunnels_or_trusted_networks: [Need::Release(PREVIOUS)],
@@ -52,17 +62,19 @@ fn fresh_hosts_become_a_cluster_once() -> Result {
 
     assert!(site.refusal(arguments)?.contains("sudo needs a password"));
     assert!(site.refusal("--init host1")?.contains("connect as root@"));
-    let screen = site.type_into(&command, "wrong\\n")?.stdout;
-    assert!(screen.contains("did not accept the password"), "{screen}");
-    let screen = site.type_into(&format!("{command}; stty -a"), "half\\003")?;
+    let screen = site.type_into(&command, &["wrong\\n"; 3])?.stdout;
+    assert!(screen.contains("3 incorrect password attempts"), "{screen}");
+    assert!(!screen.contains("connect as root@"), "{screen}");
+    let screen = site.type_into(&format!("{command}; stty -a"), &["half\\003"])?;
     let screen = screen.stdout;
     assert!(screen.contains(" echo ") && !screen.contains("-isig"));
-    let screen = site.type_into(&command, "\\004")?.stdout;
+    let screen = site.type_into(&command, &["\\004"])?.stdout;
     assert!(screen.contains("no password was entered"), "{screen}");
 
     let keys = format!("{PASSWORD}\\n");
-    let output = site.type_into(&command, &keys)?;
+    let output = site.type_into(&command, &["wrong\\n", &keys])?;
     ensure!(output.status.success(), "{output:#?}");
+    assert!(output.stdout.contains("did not accept the password"));
     assert!(results(&output).ends_with(&["created", "joined", "joined"]));
     for forbidden in [PASSWORD, "heddle1_", "\x1b"] {
         assert!(!output.stdout.contains(forbidden), "{output:#?}");
@@ -76,7 +88,7 @@ fn fresh_hosts_become_a_cluster_once() -> Result {
     site.expect_containers_to_connect()?;
 
     let before = site.states()?;
-    let output = site.type_into(&command, &keys)?;
+    let output = site.type_into(&command, &[&keys])?;
     ensure!(output.status.success(), "{output:#?}");
     assert_eq!(results(&output), ["unchanged"; 3]);
     assert!(!output.stdout.contains("uploading"));
@@ -133,7 +145,11 @@ fn refusals_change_nothing() -> Result {
     third.sh("chmod +x /usr/local/bin/uname")?;
     expect("--init host1 host3", "no binaries for Linux riscv64")?;
     third.sh("rm /usr/local/bin/uname; mount -t tmpfs -o size=1m,mode=755 small /usr/local")?;
-    expect("--init host1 host3", "No space left on device")?;
+    let full = site.refusal("--init host1 host3")?;
+    assert!(
+        full.contains("/usr/local/") && full.contains("No space left"),
+        "{full}"
+    );
     third.sh("umount /usr/local; ip route add 10.42.0.0/16 via 192.168.3.1")?;
     expect("--init host1 host3", "contains 10.42.0.0/16")?;
 
@@ -141,7 +157,6 @@ fn refusals_change_nothing() -> Result {
     site.expect("--init host2", &["created"])?;
     expect(HOSTS, "different clusters (host1; host2)")?;
     site.hosts[0].sh("systemctl stop heddle")?;
-    expect("--init host3 host1", "host1: its daemon is not running")?;
 
     // The facts need no daemon, and reveal no key.
     let facts = site.hosts[0].sh("heddle facts --json")?;

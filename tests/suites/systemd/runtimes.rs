@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use lab::systemd::Machine;
+use lab::systemd::docker::{DOCKER, IMAGE};
 use lab::{Case, Fabric, Need, Result, wait};
 use serde_json::Value;
 
@@ -14,13 +15,6 @@ use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
 pub const SYSTEM: &str = "HEDDLE_RUNTIMES";
 /// The same for the system with the current Docker, Compose and systemd-resolved.
 pub const CURRENT_DOCKER: &str = "HEDDLE_COMPOSE";
-/// The root directory of the containers.
-pub const IMAGE: &str = "mkdir -p /root/image/bin /root/image/www; cp /bin/busybox /root/image/bin; ln -s busybox /root/image/bin/sh";
-/// A machine's files are on an overlay, and it has no cgroup controllers.
-pub const DOCKER: &str = r#"
-echo '{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}' >/etc/docker/daemon.json
-systemctl enable --now docker
-tar -C /root/image -c . | docker import - busybox"#;
 pub const PODMAN: &str = r#"
 rm /usr/sbin/dockerd
 ln -s /opt/podman5/bin/podman /usr/local/bin

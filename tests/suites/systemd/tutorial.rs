@@ -1,21 +1,14 @@
 //! A laptop and two machines with the current Docker follow the tutorial for hosts:
 //! `make test-provision`.
-use std::fs;
-
 use anyhow::ensure;
 use lab::systemd::Machine;
+use lab::systemd::docker::docker_machine;
+use lab::systemd::site::{self, Site};
 use lab::{Case, Fabric, Result, tutorial};
 
-use crate::compatibility::programs::Programs;
-use crate::systemd::provision::site::{self, Site};
-use crate::systemd::runtimes::{CURRENT_DOCKER, DOCKER, IMAGE};
+use crate::systemd::runtimes::CURRENT_DOCKER;
+use lab::releases::Programs;
 
-/// No registry is reachable, so the image `busybox` is made here. sudo complains if it cannot
-/// resolve the host's name.
-const PREPARATION: &str = r#"
-systemctl enable --now dbus.socket systemd-resolved
-ln -s busybox /root/image/bin/wget
-echo "127.0.1.1 $(hostname)" >>/etc/hosts"#;
 /// Prints what is left of Heddle.
 const REMAINS: &str = "find /etc /opt /root /run /usr /var/lib -name '*heddle*'
 { docker network ls; ip -brief link; nft list ruleset; } | grep -e heddle -e cbr0 || true";
@@ -43,7 +36,7 @@ fn containers_of_two_hosts_are_connected() -> Result {
         if step.command.contains("./heddle") {
             let remains = host.sh(REMAINS)?;
             ensure!(remains.is_empty(), "{remains}");
-            copy_binaries(&Programs::current()?, host, "/root")?;
+            Programs::current()?.copy_to(host, "/root")?;
         }
         let output = host.sh(&format!("cd\n{script}"))?;
         if let Some(printed) = tutorial::token(&output) {
@@ -57,31 +50,6 @@ fn containers_of_two_hosts_are_connected() -> Result {
 /// A machine with Docker, and with the binaries in /root.
 pub fn prepared_machine(fabric: &Fabric, name: &str, switch: u8, host: u8) -> Result<Machine> {
     let machine = docker_machine(CURRENT_DOCKER, fabric, name, switch, host)?;
-    copy_binaries(&Programs::current()?, &machine, "/root")?;
+    Programs::current()?.copy_to(&machine, "/root")?;
     Ok(machine)
-}
-
-/// A machine as the section "Before you start" expects it.
-pub fn docker_machine(
-    system: &str,
-    fabric: &Fabric,
-    name: &str,
-    switch: u8,
-    host: u8,
-) -> Result<Machine> {
-    let machine = Machine::with_system(system, fabric, name, switch, host)?;
-    machine.sh(&[IMAGE, PREPARATION, DOCKER].join("\n"))?;
-    Ok(machine)
-}
-
-pub fn copy_binaries(programs: &Programs, machine: &Machine, directory: &str) -> Result {
-    for (name, source) in [
-        ("heddle", &programs.heddle),
-        ("heddle-cni", &programs.heddle_cni),
-    ] {
-        let path = format!("{directory}/{name}");
-        machine.write(&path, fs::read(source)?)?;
-        machine.sh(&format!("chmod +x {path}"))?;
-    }
-    Ok(())
 }

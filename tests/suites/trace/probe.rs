@@ -11,10 +11,10 @@ use lab::{Result, wait};
 use serde_json::{Value, json};
 
 use super::site::{DELETE_RULE, OPEN, Place, Site, Target, add_rule};
-use crate::compatibility::programs::Programs;
 use crate::flows::command::listing;
 use crate::network_policy::testbed::policy;
 use crate::services::testbed::at;
+use lab::releases::Programs;
 
 /// Only probes are sent to this port.
 const PROBED: u16 = 9000;

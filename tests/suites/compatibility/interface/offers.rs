@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::fields;
 use crate::compatibility::configurations::{self, MINIMAL};
-use crate::compatibility::programs::Programs;
 use crate::compatibility::testbed::{HTTP, json_of, read_text};
+use lab::releases::Programs;
 
 pub type Lines = BTreeSet<String>;
 

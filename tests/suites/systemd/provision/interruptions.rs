@@ -1,9 +1,10 @@
-//! Runs that are killed at random moments (`HEDDLE_SEED`).
+//! Runs that are killed at random moments (`HEDDLE_SEED`), and machines that vanish.
 use anyhow::{Context, ensure};
-use lab::{Random, Result};
+use lab::systemd::site::Site;
+use lab::{Random, Result, wait};
 
 use super::HOSTS;
-use super::site::Site;
+use crate::systemd::host::TIMEOUT;
 
 const ROUNDS: usize = 10;
 /// Kills a run with its ssh clients, $3 seconds after the line that matches $1 for the $2nd time.
@@ -15,7 +16,7 @@ sleep "$3"
 kill -KILL -$!; wait $!; code=$?; cat progress; exit $code"#;
 /// Kills the run's shell on a host, with the command that it is running.
 const KILL_SHELL: &str = "read run shell name </run/heddle-provision.lock || exit 0
-kill -KILL -$(cut -d ' ' -f 5 /proc/$shell/stat)";
+pkill -KILL --session $(cut -d ' ' -f 6 /proc/$shell/stat)";
 /// Each host has one upload, and then one change.
 const STEP_BEGINS: &str = ": (uploading the binaries|creating the cluster|joining|upgrading)$";
 const STEPS: usize = 6;
@@ -61,5 +62,42 @@ fn finish(site: &Site) -> Result {
     // A second cluster or a host that joined twice would show here.
     let nodes = site.hosts[2].sh("heddle cluster status | grep -c '^host'")?;
     ensure!(nodes.trim() == "3", "there are {nodes} nodes");
+    Ok(())
+}
+
+pub fn locks_end_with_the_workstation_and_never_block_each_other() -> Result {
+    let site = Site::new(2)?;
+    site.expect("--init host1 host2", &["created", "joined"])?;
+    let opposite_orders = "dist/heddle provision host1 host2 & dist/heddle provision host2 host1
+        [ $? = 0 ] && wait $!";
+    for _ in 0..3 {
+        let output = site.run(opposite_orders, &[])?;
+        ensure!(output.status.success(), "{output:#?}");
+    }
+
+    // A stopped process, like a laptop that sleeps, closes no connection.
+    let frozen = "echo >>dist/heddle; : >progress
+        setsid dist/heddle provision --dry-run host1 host2 >/dev/null 2>progress &
+        until grep -q uploading progress; do sleep 0.02; done; kill -STOP -$!";
+    ensure!(site.run(frozen, &[])?.status.success());
+    site.hosts[0].sh("test -e /run/heddle-provision.lock")?;
+    wait::until(TIMEOUT, "the end of the locks", || site.expect_no_uploads())?;
+    site.expect("host1 host2", &["upgraded"; 2])
+}
+
+pub fn last_host_is_told_how_to_leave() -> Result {
+    let mut site = Site::new(2)?;
+    site.expect("--init host1 host2", &["created", "joined"])?;
+    site.hosts[0].sh("heddle electors set host1")?;
+    site.hosts.truncate(1);
+
+    let output = site.provision("host1")?;
+    assert_eq!(output.status.code(), Some(1), "{output:#?}");
+    assert!(output.stderr.contains("BAD cluster: "), "{output:#?}");
+
+    let host = &site.hosts[0];
+    let refusal = host.command("heddle")?.arg("uninstall").output()?.stderr;
+    assert!(refusal.contains("`heddle uninstall --force`"), "{refusal}");
+    host.sh("heddle uninstall --force; ! test -e /usr/local/bin/heddle")?;
     Ok(())
 }

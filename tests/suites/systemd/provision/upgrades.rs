@@ -1,4 +1,4 @@
-//! Upgrades from the previous release.
+//! Upgrades from the previous release, failed upgrades, and the way back.
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -6,14 +6,13 @@ use anyhow::{Context, ensure};
 use lab::probe::{LossMeter, UdpEcho};
 use lab::releases::PREVIOUS;
 use lab::systemd::Machine;
-use lab::{Result, tutorial, wait};
+use lab::systemd::site::{Site, results};
+use lab::{Result, Space, tutorial, wait};
 use serde_json::{Value, json};
 
 use super::HOSTS;
-use super::site::{Site, results};
-use crate::compatibility::programs::Programs;
 use crate::systemd::host::TIMEOUT;
-use crate::systemd::tutorial::copy_binaries;
+use lab::releases::Programs;
 
 const INTERVAL: Duration = Duration::from_millis(10);
 /// From its next start, the daemon receives nothing from its peers.
@@ -22,28 +21,139 @@ ExecStartPre=+/usr/sbin/nft 'table inet cut { chain in { type filter hook input 
 ";
 const DROP_IN: &str = "/etc/systemd/system/heddle.service.d/cut.conf";
 
-pub fn previous_release_loses_no_packet() -> Result {
-    let site = previous_cluster()?;
-    site.expect_containers_to_connect()?;
-    let mut containers = Vec::new();
-    for (index, host) in site.hosts.iter().enumerate() {
-        let address = host.sh(&format!(
-            "ip netns attach web $(docker inspect -f '{{{{.State.Pid}}}}' web{index})
+/// Drop-ins for heddle.service with which a build whose last bytes are "bad" fails: at its start,
+/// and soon after it.
+const CRASHES: [(&str, &str); 2] = [
+    (
+        "[Service]
+SyslogIdentifier=heddle
+ExecStartPre=/bin/sh -c '! tail -c 4 /usr/local/bin/heddle | grep -qa bad || ! echo \"<3>no luck\"'",
+        "does not start (no luck)",
+    ),
+    (
+        "[Service]
+ExecStartPost=/bin/sh -c '! tail -c 4 /usr/local/bin/heddle | grep -qa bad || { sleep 1; kill -9 $MAINPID; } &'",
+        "exits after its start",
+    ),
+];
+
+/// Datagrams from a container on each host to one on the next host.
+pub struct Traffic {
+    meters: Vec<LossMeter>,
+    _containers: Vec<(Space, UdpEcho)>,
+}
+
+impl Traffic {
+    pub fn start(site: &Site) -> Result<Self> {
+        site.expect_containers_to_connect()?;
+        let mut containers = Vec::new();
+        for (index, host) in site.hosts.iter().enumerate() {
+            let address = host.sh(&format!(
+                "ip netns attach web $(docker inspect -f '{{{{.State.Pid}}}}' web{index})
             docker inspect -f '{{{{.NetworkSettings.Networks.heddle.IPAddress}}}}' web{index}"
-        ))?;
-        let address: IpAddr = address.trim().parse()?;
-        let space = host.netns("web")?;
-        let echo = UdpEcho::start(&space, (address, 0).into())?;
-        containers.push((space, echo));
-    }
-    let mut meters = Vec::new();
-    for (index, (space, _)) in containers.iter().enumerate() {
-        let (_, echo) = &containers[(index + 1) % containers.len()];
-        let mut meter = LossMeter::start_at(INTERVAL, space, echo.address())?;
-        meter.wait_for_echo()?;
-        meters.push(meter);
+            ))?;
+            let address: IpAddr = address.trim().parse()?;
+            let space = host.netns("web")?;
+            let echo = UdpEcho::start(&space, (address, 0).into())?;
+            containers.push((space, echo));
+        }
+        let mut meters = Vec::new();
+        for (index, (space, _)) in containers.iter().enumerate() {
+            let (_, echo) = &containers[(index + 1) % containers.len()];
+            let mut meter = LossMeter::start_at(INTERVAL, space, echo.address())?;
+            meter.wait_for_echo()?;
+            meters.push(meter);
+        }
+        Ok(Self {
+            meters,
+            _containers: containers,
+        })
     }
 
+    pub fn expect_no_loss(self) -> Result {
+        for meter in self.meters {
+            let loss = meter.stop()?;
+            ensure!(loss.lost.is_empty(), "{loss:?}");
+        }
+        Ok(())
+    }
+}
+
+pub fn crashing_build_is_rolled_back_or_replaced() -> Result {
+    let site = previous_cluster()?;
+    let first = &site.hosts[0];
+    let traffic = Traffic::start(&site)?;
+    site.run("cp -r dist bad; echo bad >>bad/heddle", &[])?;
+    let installed = "sha256sum /usr/local/bin/heddle /opt/cni/bin/heddle-cni /etc/heddle/heddle.toml \
+        /etc/systemd/system/heddle*.service /proc/$(systemctl show --value -p MainPID heddle)/exe | cut -c -64";
+    // The first round returns to the previous release, which rejects `trusted_networks`.
+    for (drop_in, cause) in CRASHES {
+        first.write(DROP_IN, drop_in)?;
+        let (before, others) = (first.sh(installed)?, site.states()?.split_off(1));
+        let output = site.run(&format!("bad/heddle provision {HOSTS}"), &[])?;
+        assert_eq!(
+            results(&output),
+            ["failed", "not tried", "not tried"],
+            "{output:#?}"
+        );
+        assert!(output.stderr.contains(cause), "{output:#?}");
+        assert!(output.stderr.contains("the previous binaries run again"));
+        assert_eq!(first.sh(installed)?, before);
+        assert_eq!(site.states()?[1..], others);
+        first.sh("docker exec web0 wget -qO- web1
+            docker run --rm --network heddle busybox wget -qO- web2")?;
+        site.expect_no_uploads()?;
+        site.expect(HOSTS, &["upgraded"; 3])?;
+        site.run("echo >>dist/heddle", &[])?;
+    }
+
+    first.write(DROP_IN, CRASHES[0].0)?;
+    first.sh(
+        "cd /usr/local/bin; cp heddle bad; echo bad >>bad; mv bad heddle
+        systemctl daemon-reload; ! systemctl restart heddle",
+    )?;
+    site.expect("host2 host1", &["upgraded"; 2])?;
+    traffic.expect_no_loss()
+}
+
+pub fn hosts_return_to_the_previous_release() -> Result {
+    let site = Site::new(2)?;
+    Programs::of_release(PREVIOUS)?.copy_to(&site.laptop, "/home/ops/old")?;
+    let init = "--init --network back:internal --network pg:5432 host1 host2";
+    site.expect(init, &["created", "joined"])?;
+    let downgrade = "--downgrade --binaries old host1 host2";
+    assert!(
+        site.refusal("--binaries old host1 host2")?
+            .contains("--downgrade")
+    );
+    site.hosts[0].sh("docker network rm pg")?;
+    let refusal = site.refusal(downgrade)?;
+    assert!(
+        refusal.contains("host2: cannot downgrade: the network pg"),
+        "{refusal}"
+    );
+    site.hosts[1].sh("docker network rm pg; heddle config set disabled_guards default_route")?;
+    assert!(site.refusal(downgrade)?.contains("disabled_guards"));
+    site.hosts[1].sh("heddle config unset disabled_guards")?;
+
+    let traffic = Traffic::start(&site)?;
+    site.expect(downgrade, &["downgraded"; 2])?;
+    site.expect(downgrade, &["unchanged"; 2])?;
+    for host in &site.hosts {
+        assert!(
+            !host
+                .sh("heddle version")?
+                .contains(env!("CARGO_PKG_VERSION"))
+        );
+        host.sh("docker run --rm --network back busybox sh -c :")?;
+    }
+    site.expect("host1 host2", &["upgraded"; 2])?;
+    traffic.expect_no_loss()
+}
+
+pub fn previous_release_loses_no_packet() -> Result {
+    let site = previous_cluster()?;
+    let traffic = Traffic::start(&site)?;
     let output = site.provision("host1")?;
     assert_eq!(results(&output), ["upgraded"], "{output:#?}");
     let mut lines = output.stderr.lines();
@@ -51,10 +161,7 @@ pub fn previous_release_loses_no_packet() -> Result {
     let is_old = |line: &str| !line.ends_with(env!("CARGO_PKG_VERSION"));
     assert!(unlisted.is_some_and(is_old), "{output:#?}");
     site.expect(HOSTS, &["unchanged", "upgraded", "upgraded"])?;
-    for meter in meters {
-        let loss = meter.stop()?;
-        ensure!(loss.lost.is_empty(), "{loss:?}");
-    }
+    traffic.expect_no_loss()?;
     for host in &site.hosts {
         host.sh("for unit in heddle heddle-docker; do
             cmp /usr/local/bin/heddle /proc/$(systemctl show --value -p MainPID $unit)/exe; done")?;
@@ -103,7 +210,7 @@ pub fn public_hosts_need_tunnels_or_trusted_networks() -> Result {
     site.make_public()?;
     create_previous_cluster(&site, "--multicast")?;
     let first = &site.hosts[0];
-    copy_binaries(&Programs::current()?, first, "/root/new")?;
+    Programs::current()?.copy_to(first, "/root/new")?;
     let before = site.states()?;
     let mut upgrade = first.command("/root/new/heddle")?;
     let local = upgrade.arg("upgrade").output()?.stderr;
@@ -156,7 +263,7 @@ fn previous_cluster() -> Result<Site> {
 
 fn create_previous_cluster(site: &Site, options: &str) -> Result {
     for host in &site.hosts {
-        copy_binaries(&Programs::of_release(PREVIOUS)?, host, "/root/old")?;
+        Programs::of_release(PREVIOUS)?.copy_to(host, "/root/old")?;
     }
     let output = site.hosts[0].sh(&format!("/root/old/heddle init {options}"))?;
     let token = tutorial::token(&output).context("no token")?;

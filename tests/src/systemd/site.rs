@@ -2,12 +2,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lab::systemd::Machine;
-use lab::{Fabric, Need, Output, Result, Trust, wait};
 
-use crate::compatibility::programs::Programs;
-use crate::systemd::host::TIMEOUT;
-use crate::systemd::tutorial::{copy_binaries, docker_machine};
+use super::docker::docker_machine;
+use super::{Machine, TIMEOUT};
+use crate::releases::Programs;
+use crate::{Fabric, Need, Output, Result, Trust, inspect, wait};
 
 /// The variable with the directory of the system, which `tests/fresh.sh ssh` creates.
 const SYSTEM: &str = "HEDDLE_SSH";
@@ -28,21 +27,26 @@ useradd --create-home --shell /bin/bash ops
 echo 'ops ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ops
 echo 'AuthorizedKeysFile /etc/ssh/operator' >/etc/ssh/sshd_config.d/operator.conf
 systemctl start ssh";
-/// Runs $1 on a terminal, and types $2 at the password prompt.
+/// Runs $1 on a terminal, and types each further argument at the next prompt for a password.
 const TERMINAL: &str = r#"
 rm -f keys screen; mkfifo keys
 script --quiet --return --command "$1" /dev/null <keys >screen &
 exec 3>keys
-until grep -qs 'password for sudo' screen || ! kill -0 $!; do sleep 0.1; done
-printf "$2" >&3
+shift; count=0
+for keys; do
+    count=$((count + 1))
+    until [ "$(grep -oE "password for sudo|'s password:" screen | wc -l)" -ge $count ] || ! kill -0 $!; do sleep 0.1; done
+    sleep 0.2; printf "$keys" >&3
+done
 wait $!; code=$?; tr -d '\r' <screen; exit $code"#;
 
+#[derive(Debug)]
 pub struct Site {
     /// `host1`, `host2` and so on, each in its own LAN.
     pub hosts: Vec<Machine>,
     pub laptop: Machine,
     public_key: String,
-    fabric: Fabric,
+    pub fabric: Fabric,
 }
 
 impl Site {
@@ -51,11 +55,11 @@ impl Site {
         for lan in 1..=hosts {
             fabric.switch(lan)?;
             let address = format!("ip address add 192.168.{lan}.1/24 dev sw{lan}");
-            lab::inspect::sh(fabric.space(), &address)?;
+            inspect::sh(fabric.space(), &address)?;
         }
         let laptop = Machine::with_system(SYSTEM, &fabric, "laptop", 1, 99)?;
         make_private(&laptop, 1, 99)?;
-        copy_binaries(&Programs::current()?, &laptop, "/root/dist")?;
+        Programs::current()?.copy_to(&laptop, "/root/dist")?;
         let mut site = Site {
             hosts: Vec::new(),
             public_key: laptop.sh(LAPTOP)?,
@@ -78,7 +82,7 @@ impl Site {
         host.sh(SERVER)?;
         // An earlier machine at this address had another MAC.
         self.laptop.sh("ip neighbour flush all")?;
-        lab::inspect::sh(self.fabric.space(), "ip neighbour flush all")?;
+        inspect::sh(self.fabric.space(), "ip neighbour flush all")?;
         Ok(host)
     }
 
@@ -90,9 +94,9 @@ impl Site {
         command.args(arguments).deadline(RUN_LIMIT).output()
     }
 
-    /// Runs a command on a terminal, types at the password prompt, and returns the screen.
-    pub fn type_into(&self, command: &str, keys: &str) -> Result<Output> {
-        self.run(TERMINAL, &[command, keys])
+    /// Runs a command on a terminal, types at each password prompt, and returns the screen.
+    pub fn type_into(&self, command: &str, keys: &[&str]) -> Result<Output> {
+        self.run(TERMINAL, &[&[command], keys].concat())
     }
 
     pub fn provision(&self, arguments: &str) -> Result<Output> {
@@ -124,14 +128,15 @@ impl Site {
     pub fn states(&self) -> Result<Vec<String>> {
         let script = "systemctl show -p InvocationID heddle heddle-docker
             find /etc/heddle /etc/systemd/system /opt/cni /usr/local ! -type d -printf '%p %i %T@\\n' || true
+            ! systemctl --quiet is-active docker || docker network ls --quiet
             heddle token list | cut -c -8";
         self.hosts.iter().map(|host| host.sh(script)).collect()
     }
 
     pub fn expect_no_uploads(&self) -> Result {
         for host in &self.hosts {
-            let left =
-                host.sh("find /usr/local /run /tmp /home -maxdepth 2 -name '*heddle-[up][pr]*'")?;
+            let left = host
+                .sh("find /usr/local /opt /run /tmp /home -maxdepth 2 -name '*heddle-[up][pr]*'")?;
             ensure!(left.is_empty(), "{left}");
         }
         Ok(())

@@ -2,9 +2,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use lab::overlay::Member;
-use lab::{Node, Result, find, releases};
+use crate::overlay::Member;
+use crate::systemd::Machine;
+use crate::{Node, Result, find};
 
+#[derive(Debug)]
 pub struct Programs {
     pub heddle: PathBuf,
     pub heddle_cni: PathBuf,
@@ -19,7 +21,7 @@ impl Programs {
     }
 
     pub fn of_release(commit: &str) -> Result<Self> {
-        let directory = releases::directory(commit)?;
+        let directory = super::directory(commit)?;
         Ok(Self {
             heddle: directory.join("heddle"),
             heddle_cni: directory.join("heddle-cni"),
@@ -30,6 +32,16 @@ impl Programs {
     pub fn install(&self, member: &Member) -> Result {
         member.replace_program(&fs::read(&self.heddle)?)?;
         self.install_plugins(&member.node)
+    }
+
+    /// Copies both programs into a directory of a machine.
+    pub fn copy_to(&self, machine: &Machine, directory: &str) -> Result {
+        for (name, source) in [("heddle", &self.heddle), ("heddle-cni", &self.heddle_cni)] {
+            let path = format!("{directory}/{name}");
+            machine.write(&path, fs::read(source)?)?;
+            machine.sh(&format!("chmod +x {path}"))?;
+        }
+        Ok(())
     }
 
     pub fn install_plugins(&self, node: &Node) -> Result {
