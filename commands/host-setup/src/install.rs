@@ -197,7 +197,10 @@ fn install_and_summarise(options: &Options, verbosity: Verbosity) -> Result<()> 
             has_changed = true;
             verbosity.verbose
         }
-        _ => matches!(notice, Notice::PrecedingConf(_) | Notice::MissingFeature(_)),
+        _ => matches!(
+            notice,
+            Notice::ReadOnly(_) | Notice::PrecedingConf(_) | Notice::MissingFeature(_)
+        ),
     })?;
     if has_changed {
         print(concat!("installed Heddle ", env!("CARGO_PKG_VERSION")))?;

@@ -83,7 +83,14 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
         return uninstall(options, report);
     }
     let program = Program::read(options.from.as_deref())?;
-    for directories in runtimes::directories(options)? {
+    for mut directories in runtimes::directories(options)? {
+        // Docker and podman work without their plugin directories, so those must not stop a node.
+        let is_optional = options.daemon_dir.is_some() && options.bin_dir.is_none();
+        let bin = &directories.bin;
+        if is_optional && prefix::is_read_only(bin) && !bin.join(program::NAME).exists() {
+            report(&Notice::ReadOnly(bin.clone()));
+            directories.bin = resolve(runtimes::DEFAULT_BIN.as_ref())?;
+        }
         report(&Notice::PluginDir(
             directories.bin.clone(),
             directories.reasons.clone(),

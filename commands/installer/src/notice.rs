@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use super::files;
 use super::kernel::{Feature, feature_remedy};
 use super::manifest;
+use super::runtimes::DEFAULT_BIN;
 
 /// If a change has more files than this, its message counts them instead of listing them.
 const MAX_NAMES: usize = 20;
@@ -17,6 +18,8 @@ pub type Report<'a> = &'a mut dyn FnMut(&Notice);
 pub enum Notice {
     /// The plugin directory, and why it was chosen.
     PluginDir(PathBuf, Vec<&'static str>),
+    /// A runtime's plugin directory is read-only, so the default one is used.
+    ReadOnly(PathBuf),
     /// The runtimes that get a network driver.
     Drivers(Vec<&'static str>),
     Done(Change),
@@ -119,6 +122,11 @@ impl fmt::Display for Notice {
                     reasons.join(", ")
                 )
             }
+            Self::ReadOnly(bin) => write!(
+                f,
+                "note: {} is read-only, so the plugins go to {DEFAULT_BIN}: if a runtime needs them, add that to its search path",
+                bin.display()
+            ),
             Self::Drivers(runtimes) => {
                 write!(f, "network \"heddle\" for {}", runtimes.join(" and "))
             }

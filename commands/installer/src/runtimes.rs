@@ -10,7 +10,6 @@ use conf::CniDirectories;
 
 use super::error::{Error, Result};
 use super::options::Options;
-use super::prefix::is_read_only;
 use super::program;
 
 pub const DEFAULT_BIN: &str = "/opt/cni/bin";
@@ -308,14 +307,12 @@ fn nomad_version() -> Option<[u32; 3]> {
     Some([next()?, next()?, next()?])
 }
 
-/// The first writable plugin directory of podman, if podman is installed and containerd is not.
+/// The first existing plugin directory of podman, if podman is installed and containerd is not.
 fn podman_bin_dir() -> Option<PathBuf> {
     if !is_in_path("podman") || is_in_path("containerd") {
         return None;
     }
-    let mut dirs = PODMAN.iter().map(PathBuf::from);
-    // A read-only directory may have our plugins as part of the system's image.
-    dirs.find(|dir| dir.join(program::NAME).exists() || (dir.is_dir() && !is_read_only(dir)))
+    PODMAN.iter().map(PathBuf::from).find(|dir| dir.is_dir())
 }
 
 fn is_in_path(program: &str) -> bool {

@@ -98,28 +98,27 @@ impl<'a> Host<'a> {
     /// Uploads the wanted binaries unless they are installed. Returns the facts, and the version of
     /// those binaries.
     pub fn inspect(&mut self) -> Result<(Facts, String)> {
-        match self.facts_of_installed()? {
-            Some(facts) if self.has_wanted_binaries(&facts) => {
-                let facts = self.with_underlay(facts)?;
-                let version = facts.version.clone();
-                return Ok((facts, version));
-            }
-            // An older release may be unable to read the configuration.
-            Some(facts) if self.options.downgrade => {
-                self.wanted = upload(&mut self.shell, self.binaries)?;
-                let output = self.shell.check(&format!("{} --version", self.wanted))?;
-                let version = output.split_whitespace().nth(1).unwrap_or_default();
-                return Ok((facts, version.to_owned()));
-            }
-            _ => {}
+        let installed = self.facts_of_installed()?;
+        if let Some(facts) = installed.clone().filter(|it| self.has_wanted_binaries(it)) {
+            let version = facts.version.clone();
+            return Ok((self.with_underlay(facts)?, version));
         }
         self.wanted = upload(&mut self.shell, self.binaries)?;
+        let output = self.shell.check(&format!("{} --version", self.wanted))?;
+        let version = output
+            .split_whitespace()
+            .nth(1)
+            .unwrap_or_default()
+            .to_owned();
+        // An older release may be unable to read the configuration.
+        if let Some(facts) = installed.filter(|_| version != VERSION || self.options.downgrade) {
+            return Ok((facts, version));
+        }
         self.heddle.clone_from(&self.wanted);
         let facts = self.facts()?;
         if let Some(package) = facts.package() {
             self.heddle.clone_from(&package.path);
         }
-        let version = facts.version.clone();
         Ok((facts, version))
     }
 

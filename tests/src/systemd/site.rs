@@ -99,6 +99,11 @@ impl Site {
         self.run(TERMINAL, &[&[command], keys].concat())
     }
 
+    /// Turns the laptop's binaries into another build, for which a trailing byte is enough.
+    pub fn rebuild(&self) -> Result {
+        self.laptop.sh("echo >>/home/ops/dist/heddle").map(drop)
+    }
+
     pub fn provision(&self, arguments: &str) -> Result<Output> {
         self.run(&format!("dist/heddle provision {arguments}"), &[])
     }

@@ -14,6 +14,11 @@ const LINE: &str = "--init --set metrics_port=9612 --set prefer_ipv4=false --set
 const DAMAGE: &str = "docker network rm pg
 systemctl disable --now heddle-docker
 ufw allow ssh; ufw --force enable";
+/// The commands that run a container.
+const RUNTIMES: [&str; 2] = [
+    "docker run --rm --network NETWORK busybox",
+    "podman run --rm --network NETWORK --rootfs /root/image",
+];
 /// A server that answers on two ports.
 const SERVER: &str = "docker run --detach --name db --network pg busybox \
     sh -c 'echo db >index.html; httpd -p 5432; httpd -f'";
@@ -65,9 +70,11 @@ pub fn one_line_creates_and_repairs_a_cluster() -> Result {
 
     // Both runtimes have the same network, and ufw lets it through.
     second.sh(SERVER)?;
-    third.sh("tar -C /root/image -c . | podman import - busybox")?;
-    for (host, runtime) in [(first, "docker"), (third, "podman")] {
-        let fetch = format!("{runtime} run --rm --network pg busybox busybox timeout 2 wget -qO-");
+    for (host, runtime) in [first, third].into_iter().zip(RUNTIMES) {
+        let fetch = format!(
+            "{} busybox timeout 2 wget -qO-",
+            runtime.replace("NETWORK", "pg")
+        );
         let page = wait::until(TIMEOUT, "the page", || host.sh(&format!("{fetch} db:5432")))?;
         assert_eq!(page, "db\n");
         assert!(host.sh(&format!("{fetch} db:80")).is_err());
@@ -120,7 +127,7 @@ pub fn differing_networks_and_partial_changes_are_refused() -> Result {
     site.expect("host1 host2", &["unchanged"; 2])?;
     first.sh("ufw allow ssh; ufw default deny incoming")?;
     let output = site.provision("--no-firewall --wait 1 host1 host2")?;
-    assert_eq!(output.status.code(), Some(1), "{output:#?}");
+    assert!(output.stderr.contains("ufw allow "), "{output:#?}");
     first.sh("! ufw show added | grep heddle")?;
     Ok(())
 }
@@ -143,10 +150,11 @@ pub fn hosts_with_a_read_only_usr_work() -> Result {
     ] {
         assert!(output.stderr.contains(note), "{note}: {output:#?}");
     }
-    first.sh("tar -C /root/image -c . | podman import - busybox
-        for runtime in docker podman; do $runtime run --rm --network shop busybox sh -c :; done")?;
+    for runtime in RUNTIMES {
+        first.sh(&format!("{} sh -c :", runtime.replace("NETWORK", "shop")))?;
+    }
 
-    site.laptop.sh("echo >>/home/ops/dist/heddle")?;
+    site.rebuild()?;
     site.expect("--network shop host1 host2", &["upgraded"; 2])?;
     site.expect("--network shop host1 host2", &["unchanged"; 2])?;
     second.sh("heddle leave")?;

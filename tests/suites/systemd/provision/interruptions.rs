@@ -30,8 +30,7 @@ pub fn killed_runs_finish_when_repeated() -> Result {
     let mut kills = 0;
     while kills < ROUNDS {
         if round % 2 == 1 {
-            // Trailing bytes make another build.
-            site.laptop.sh("echo >>/home/ops/dist/heddle")?;
+            site.rebuild()?;
         } else if round > 0 {
             for host in &site.hosts {
                 host.sh("heddle uninstall --force")?;
@@ -76,9 +75,10 @@ pub fn locks_end_with_the_workstation_and_never_block_each_other() -> Result {
     }
 
     // A stopped process, like a laptop that sleeps, closes no connection.
-    let frozen = "echo >>dist/heddle; : >progress
+    site.rebuild()?;
+    let frozen = ": >progress
         setsid dist/heddle provision --dry-run host1 host2 >/dev/null 2>progress &
-        until grep -q uploading progress; do sleep 0.02; done; kill -STOP -$!";
+        until grep -q uploading progress || ! kill -0 $!; do sleep 0.02; done; kill -STOP -$!";
     ensure!(site.run(frozen, &[])?.status.success());
     site.hosts[0].sh("test -e /run/heddle-provision.lock")?;
     wait::until(TIMEOUT, "the end of the locks", || site.expect_no_uploads())?;

@@ -28,7 +28,7 @@ pub fn passwords_are_asked_for_one_at_a_time() -> Result {
     assert!(!output.stdout.contains("secret"), "{output:#?}");
 
     // Ctrl-C ends the run, and no other client asks afterwards.
-    let command = format!("trap : INT; {command}; sleep 1; stty -a");
+    let command = format!("env --default-signal=INT {command}; sleep 1; stty -a");
     let screen = site.type_into(&command, &["\\003"])?.stdout;
     assert_eq!(screen.matches("password").count(), 1, "{screen}");
     assert!(screen.contains(" echo ") && !screen.contains("-isig"));

@@ -83,7 +83,8 @@ pub fn crashing_build_is_rolled_back_or_replaced() -> Result {
     let site = previous_cluster()?;
     let first = &site.hosts[0];
     let traffic = Traffic::start(&site)?;
-    site.run("cp -r dist bad; echo bad >>bad/heddle", &[])?;
+    site.laptop
+        .sh("cd /home/ops; cp -r dist bad; echo bad >>bad/heddle")?;
     let installed = "sha256sum /usr/local/bin/heddle /opt/cni/bin/heddle-cni /etc/heddle/heddle.toml \
         /etc/systemd/system/heddle*.service /proc/$(systemctl show --value -p MainPID heddle)/exe | cut -c -64";
     // The first round returns to the previous release, which rejects `trusted_networks`.
@@ -104,7 +105,7 @@ pub fn crashing_build_is_rolled_back_or_replaced() -> Result {
             docker run --rm --network heddle busybox wget -qO- web2")?;
         site.expect_no_uploads()?;
         site.expect(HOSTS, &["upgraded"; 3])?;
-        site.run("echo >>dist/heddle", &[])?;
+        site.rebuild()?;
     }
 
     first.write(DROP_IN, CRASHES[0].0)?;
