@@ -2,6 +2,7 @@
 //! cluster report` adds the state of all other nodes, as their daemons report it.
 
 mod redaction;
+mod sysctls;
 
 use std::fmt::Display;
 use std::fs::File;
@@ -190,8 +191,7 @@ fn add_host_state(archive: &mut Archive) -> io::Result<()> {
     for (file, command) in COMMANDS {
         archive.add(&format!("{file}.txt"), &run_command(command))?;
     }
-    let sysctls = run_command(&format!("sysctl -a -r {}", redaction::SYSCTLS));
-    archive.add("sysctls.txt", &sysctls)?;
+    archive.add("sysctls.txt", &sysctls::listing())?;
     for file in FILES {
         let name = file.rsplit('/').next().unwrap_or(file);
         archive.add(name, &text_or_error(files::read_text(file.as_ref())))?;

@@ -3,19 +3,6 @@
 use node_api::config::{ChainedPlugin, Config, REDACTED};
 use serde_json::Value;
 
-/// The sysctls that a report contains, as a regular expression. Some others are keys, and each
-/// kernel may add more.
-pub const SYSCTLS: &str = concat!(
-    r"^net\.(",
-    r"bridge\.|netfilter\.nf_conntrack_|ipv[46]\.neigh\.default\.|",
-    r"core\.([rw]mem_(max|default)|optmem_max|netdev_max_backlog|somaxconn|bpf_jit_enable)$|",
-    r"ipv4\.(ip_(forward|local_port_range|nonlocal_bind|no_pmtu_disc)|tcp_mtu_probing|vs\.conntrack)$|",
-    r"ipv[46]\.(fib_multipath_hash_policy|nexthop_compat_mode|icmp.rate(limit|mask))$|",
-    r"ipv[46]\.conf\..*\.(forwarding|rp_filter|src_valid_mark|route_localnet|accept_local|",
-    r"(accept|send)_redirects|proxy_(arp|ndp)|arp_(announce|filter|ignore|notify)|",
-    r"accept_(ra|dad)|disable_ipv6|mtu)$)",
-);
-
 /// The configuration without the options of other projects' plugins, and without credentials in
 /// URLs. Its own secrets are never serialized.
 pub fn config(config: &Config) -> Config {
