@@ -35,9 +35,14 @@ impl Content {
     pub fn insert(&mut self, node: &str, entry: NodeTable) {
         // Members are described by the essential records, which take priority when a table is full.
         // A node may only publish addresses in its own CIDRs.
-        let records = entry.table.essential_records();
-        let members = members::decode(records.filter(|record| entry.owns(record.address)));
-        self.set_members(node, members);
+        let records = || entry.table.essential_records();
+        let has_same_members = self.index.get(node).is_some_and(|former| {
+            former.cidrs == entry.cidrs && former.table.essential_records().eq(records())
+        });
+        if !has_same_members {
+            let members = members::decode(records().filter(|record| entry.owns(record.address)));
+            self.set_members(node, members);
+        }
         self.index.insert(node, entry);
     }
 

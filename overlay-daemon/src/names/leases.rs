@@ -17,6 +17,7 @@ use std::time::Duration;
 use cni::identity;
 use inotify::EventOwned;
 use ipam::{LeaseDetails, Lookups, NameStore};
+use itertools::Itertools;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
@@ -41,16 +42,19 @@ pub(super) type LeaseOwners = BTreeMap<IpAddr, String>;
 /// The content of the files, by address.
 type StoredDetails = BTreeMap<IpAddr, LeaseDetails>;
 
+/// Values of [`LeaseDetails::container`].
+type Containers = BTreeSet<String>;
+
 /// The names and the networks of this node's containers.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     pub names: LeaseNames,
     pub members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
     pub owners: LeaseOwners,
     /// Only for the containers that differ from the default.
     pub lookups: BTreeMap<IpAddr, Lookups>,
-    /// The first address with names that could not be stored, and their number.
-    pub ignored_names: Option<(IpAddr, usize)>,
+    /// An address of each container with names that could not be stored, and their number.
+    pub ignored_names: BTreeMap<IpAddr, usize>,
 }
 
 impl From<&StoredDetails> for Leases {
@@ -79,10 +83,38 @@ impl From<&StoredDetails> for Leases {
             lookups,
             ignored_names: stored
                 .iter()
+                .filter(|(_, it)| it.ignored_names > 0)
+                .unique_by(|(_, it)| &it.owner.0.container_id)
                 .map(|(address, it)| (*address, it.ignored_names))
-                .find(|(_, count)| *count > 0),
+                .collect(),
         }
     }
+}
+
+impl Leases {
+    /// Follows `stored`, in which only the leases of the `changed` containers differ. The other
+    /// members keep their `Arc`, so that comparing them later is cheap too.
+    fn update(&mut self, stored: &StoredDetails, changed: &Containers) {
+        let is_changed = |details: &LeaseDetails| changed.contains(&details.container);
+        let is_kept = |address: &IpAddr| stored.get(address).is_some_and(|it| !is_changed(it));
+        let of_changed = stored.iter().filter(|(_, details)| is_changed(details));
+        let new = Self::from(&of_changed.map(|(ip, it)| (*ip, it.clone())).collect());
+        replace_some(&mut self.names, is_kept, new.names);
+        replace_some(&mut self.owners, is_kept, new.owners);
+        replace_some(&mut self.lookups, is_kept, new.lookups);
+        replace_some(&mut self.ignored_names, is_kept, new.ignored_names);
+        let members = Arc::unwrap_or_clone(new.members);
+        replace_some(Arc::make_mut(&mut self.members), is_kept, members);
+    }
+}
+
+fn replace_some<T>(
+    entries: &mut BTreeMap<IpAddr, T>,
+    is_kept: impl Fn(&IpAddr) -> bool,
+    new: BTreeMap<IpAddr, T>,
+) {
+    entries.retain(|address, _| is_kept(address));
+    entries.extend(new);
 }
 
 /// Each name of a lease in each of its networks, as `heddle names` lists them.
@@ -106,7 +138,7 @@ pub(super) struct LeaseWatch {
     inotify: Option<DirectoryEvents>,
     /// The result of the last [`Self::read_if_changed`]; `None` before the first call, and after a
     /// failure.
-    details: Option<StoredDetails>,
+    known: Option<(StoredDetails, Leases)>,
     /// `None` if changes may have been missed, so that all files have to be read.
     tracking: Option<Tracking>,
 }
@@ -137,7 +169,7 @@ impl LeaseWatch {
             store: NameStore::new(&leases),
             leases,
             inotify: inotify.ok(),
-            details: None,
+            known: None,
             tracking: None,
         }
     }
@@ -184,16 +216,19 @@ impl LeaseWatch {
     /// Reads the files on another thread. Returns the leases, or `None` if nothing changed.
     async fn read_files(&mut self, files: Files) -> io::Result<Option<Leases>> {
         let store = self.store.clone();
-        let is_first_read = self.details.is_none();
-        let mut details = self.details.take().unwrap_or_default();
+        let is_first_read = self.known.is_none();
+        let (mut details, mut leases) = self.known.take().unwrap_or_default();
         let read = move || -> io::Result<_> {
-            let has_changed = update_details(&mut details, &store, files)?;
-            let leases = (has_changed || is_first_read).then(|| Leases::from(&details));
-            Ok((details, leases))
+            let changed = update_details(&mut details, &store, files)?;
+            let result = (!changed.is_empty() || is_first_read).then(|| {
+                leases.update(&details, &changed);
+                leases.clone()
+            });
+            Ok(((details, leases), result))
         };
-        let (details, leases) = spawn_blocking(read).await??;
-        self.details = Some(details);
-        Ok(leases)
+        let (known, result) = spawn_blocking(read).await??;
+        self.known = Some(known);
+        Ok(result)
     }
 
     /// Waits until the files may have changed since the last [`Self::read_if_changed`].
@@ -236,12 +271,12 @@ impl LeaseWatch {
     }
 }
 
-/// Reads `files` into `details`. Returns whether anything changed.
+/// Reads `files` into `details`. Returns the containers whose leases have changed.
 fn update_details(
     details: &mut StoredDetails,
     store: &NameStore,
     files: Files,
-) -> io::Result<bool> {
+) -> io::Result<Containers> {
     if let Files::Of(addresses) = files {
         match read_some(store, addresses) {
             Ok(updates) => return Ok(apply_updates(details, updates)),
@@ -249,10 +284,11 @@ fn update_details(
             Err(error) => debug!(%error, "cannot read a changed lease, so all are read"),
         }
     }
-    let all = store.read_all()?;
-    let has_changed = *details != all;
-    *details = all;
-    Ok(has_changed)
+    let mut updates: BTreeMap<_, _> = details.keys().map(|address| (*address, None)).collect();
+    for (address, found) in store.read_all()? {
+        updates.insert(address, Some(found));
+    }
+    Ok(apply_updates(details, updates))
 }
 
 /// The details of these addresses; `None` for an address without a valid file.
@@ -267,22 +303,23 @@ fn read_some(
     Ok(updates)
 }
 
-/// Replaces or removes the details of some addresses. Returns whether any of them was different.
+/// Replaces or removes the details of some addresses. Returns the former and the new containers of
+/// those that were different.
 fn apply_updates(
     details: &mut StoredDetails,
     updates: BTreeMap<IpAddr, Option<LeaseDetails>>,
-) -> bool {
-    let mut has_changed = false;
+) -> Containers {
+    let mut changed = Containers::new();
     for (address, new) in updates {
         let old = details.remove(&address);
         if old != new {
-            has_changed = true;
+            changed.extend(old.iter().chain(&new).map(|it| it.container.clone()));
         }
         if let Some(new) = new {
             details.insert(address, new);
         }
     }
-    has_changed
+    changed
 }
 
 /// Records which files `events` affect.
@@ -331,6 +368,42 @@ mod tests {
     async fn names(watch: &mut LeaseWatch) -> Vec<String> {
         let leases = watch.read_if_changed().await.unwrap().unwrap();
         leases.names.into_values().flatten().collect()
+    }
+
+    #[test]
+    fn an_update_equals_a_new_reading_and_keeps_other_members() {
+        let root = TempDir::new().unwrap();
+        let watch = LeaseWatch::new(root.path().join("heddle"));
+        let ip = |last| IpAddr::from([10, 32, 0, last]);
+        add(&watch, ip(2), "web");
+        let example = watch.store.details(ip(2)).unwrap().unwrap();
+        let lease = |container: &str, networks: &str| LeaseDetails {
+            container: container.into(),
+            networks: networks.parse().unwrap(),
+            ..example.clone()
+        };
+        let (mut stored, mut leases) = (StoredDetails::new(), Leases::default());
+        let mut bystander = None;
+        for (last, new) in [
+            (9, Some(lease("other", "shop"))),
+            (2, Some(lease("a", "heddle"))),
+            // The container's first address becomes a member, and then stops being one.
+            (3, Some(lease("a", "back:internal"))),
+            (3, Some(lease("b", "pg:5432"))),
+            (2, None),
+        ] {
+            let changed = apply_updates(&mut stored, [(ip(last), new)].into());
+            leases.update(&stored, &changed);
+            assert_eq!(
+                format!("{leases:?}"),
+                format!("{:?}", Leases::from(&stored))
+            );
+            let member = &leases.members[&ip(9)];
+            assert!(Arc::ptr_eq(
+                member,
+                bystander.get_or_insert_with(|| member.clone())
+            ));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -124,8 +124,8 @@ impl ManualNames {
     }
 
     fn is_removed(&self, record: &Record) -> bool {
-        self.removed
-            .contains(&(record.name.to_owned(), record.address))
+        let key = || (record.name.to_owned(), record.address);
+        !self.removed.is_empty() && self.removed.contains(&key())
     }
 }
 

@@ -400,7 +400,7 @@ impl OwnNames {
             let text = format!("some names are not published, because {}", table_is_full());
             warnings.push(warning(text, "use fewer or shorter aliases"));
         }
-        if let Some((address, count)) = self.leases.ignored_names {
+        for (address, count) in &self.leases.ignored_names {
             let text = format!("{count} of the names of the container {address} are not published");
             let remedy = format!(
                 "give it at most {MAX_NAMES} valid DNS names, each with up to 128 characters and 63 per label"
