@@ -156,6 +156,9 @@ fn record_start(config: &Config, events: &EventLog) {
             remedy: mistake.remedy,
         });
     }
+    if let Some(further @ 1..) = config.warnings.len().checked_sub(MAX_WARNINGS) {
+        warn!("the configuration has {further} more warnings: `heddle config check` prints all");
+    }
     if let Some(file) = &config.exposed {
         let file = file.display().to_string();
         events.record(EventDetails {

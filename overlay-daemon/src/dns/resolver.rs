@@ -255,10 +255,7 @@ impl Resolver {
         let lookups = self.local_lookups.borrow();
         let of_lease = lookups.0.get(&client).map(|it| &it.servers);
         let servers = of_lease.filter(|servers| !servers.is_empty());
-        let servers = servers
-            .or(of_docker.0.get(&client))?
-            .iter()
-            .take(MAX_SERVERS);
+        let servers = servers.or(of_docker.0.get(&client))?.iter();
         let has_gateway = servers.clone().any(|server| self.is_gateway(*server));
         if has_gateway {
             return None;

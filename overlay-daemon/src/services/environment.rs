@@ -6,6 +6,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::Config;
 use services::{Environment, within};
+use tracing::warn;
 
 use crate::membership::NodeFacts;
 
@@ -13,6 +14,8 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The maximum number of addresses that serve NodePorts. Each address needs its own set elements
 /// for every NodePort.
 const MAX_NODE_PORT_ADDRESSES: usize = 64;
+/// The number of further addresses that the warning names.
+const LISTED_ADDRESSES: usize = 5;
 
 /// Sets the fields that are derived from the Nodes.
 pub(super) fn set_nodes(environment: &mut Environment, nodes: &NodeFacts) {
@@ -72,7 +75,13 @@ fn node_port_addresses(
         .sorted()
         .dedup();
     let all = environment.node_addresses.iter().copied().chain(further);
-    all.filter(|address| within(&config.node_port_addresses, *address))
-        .take(MAX_NODE_PORT_ADDRESSES)
-        .collect()
+    let mut selected = all.filter(|address| within(&config.node_port_addresses, *address));
+    let served = selected.by_ref().take(MAX_NODE_PORT_ADDRESSES).collect();
+    let omitted = base::short_list(selected, LISTED_ADDRESSES);
+    if !omitted.is_empty() && environment.node_port_addresses.as_ref() != Some(&served) {
+        warn!(
+            "NodePorts are not served on {omitted}, because \"node_port_addresses\" selects more than {MAX_NODE_PORT_ADDRESSES} addresses: narrow its ranges"
+        );
+    }
+    served
 }
