@@ -16,6 +16,10 @@ pub fn laptop_reaches_only_the_chosen_networks() -> Result {
     // For wireguard-go, which wg-quick starts if the kernel lacks WireGuard.
     site.laptop
         .sh("mkdir /dev/net; mknod /dev/net/tun c 10 200")?;
+    // What the guide's `heddle provision` runs. These hosts have no sshd.
+    for host in [&site.host1, &site.host2] {
+        host.sh("heddle networks create office")?;
+    }
     tutorial::follow(GUIDE, |step| {
         if step.command.contains("wg-quick down") {
             large_file_arrives(&site)?;

@@ -141,6 +141,8 @@ pub fn hosts_with_a_read_only_usr_work() -> Result {
     second.sh(
         "systemctl disable --now docker.socket docker; rm /usr/sbin/dockerd /usr/bin/containerd",
     )?;
+    // conda-forge's podman has its own /etc.
+    first.sh("ln -s /etc/containers/containers.conf.d /opt/podman5/etc/containers")?;
     first.sh("mount --bind /usr /usr; mount -o remount,bind,ro /usr")?;
     let output = site.provision("--init --network shop host1 host2")?;
     ensure!(output.status.success(), "{output:#?}");
