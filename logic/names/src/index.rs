@@ -126,27 +126,33 @@ impl Index {
 
     /// Replaces the entry at a position, and updates the keys that differ between the two tables.
     fn replace(&mut self, position: u32, entry: NodeTable) {
-        let old_table = &self.entries[position as usize].table;
-        if old_table.hash() != entry.table.hash() {
-            let old_hashes = self.hashes(old_table);
-            let new_hashes = self.hashes(&entry.table);
-            for removed in old_hashes.difference(&new_hashes) {
-                self.keys.remove(&(*removed, position));
+        let old = Arc::clone(&self.entries[position as usize].table);
+        let new = &entry.table;
+        if old.hash() != new.hash() {
+            let mut removed = BTreeSet::from_iter(self.hashes(old.records_missing_in(new)));
+            if !removed.is_empty() {
+                // A remaining record may have the same name, suffix or hash.
+                for hash in self.hashes(new.records()) {
+                    removed.remove(&hash);
+                }
             }
-            for added in new_hashes.difference(&old_hashes) {
-                self.keys.insert((*added, position));
+            let added = Vec::from_iter(self.hashes(new.records_missing_in(&old)));
+            for hash in removed {
+                self.keys.remove(&(hash, position));
             }
+            self.keys
+                .extend(added.into_iter().map(|hash| (hash, position)));
         }
         self.entries[position as usize] = entry;
     }
 
-    /// The hashes of all names in a table, and of their suffixes that begin with a dot.
-    fn hashes(&self, table: &Table) -> BTreeSet<u32> {
-        let keys = table.records().flat_map(|Record { name, .. }| {
+    /// The hashes of the records' names, and of their suffixes that begin with a dot.
+    fn hashes<'a>(&self, records: impl Iterator<Item = Record<'a>>) -> impl Iterator<Item = u32> {
+        let keys = records.flat_map(|Record { name, .. }| {
             let suffixes = name.match_indices('.').map(|(dot, _)| &name[dot..]);
             suffixes.chain([name])
         });
-        keys.map(|key| self.hash(key)).collect()
+        keys.map(|key| self.hash(key))
     }
 
     /// Whether a node that is down has this name.

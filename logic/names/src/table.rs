@@ -130,18 +130,22 @@ impl Table {
         }
     }
 
-    /// The encoded records of this table that `other` lacks. Both tables are sorted, so one pass
-    /// over each is enough.
-    fn encode_missing_in(&self, other: &Self) -> Vec<u8> {
-        let mut bytes = Vec::new();
+    /// The records of this table that `other` lacks. Both tables are sorted, so one pass over each
+    /// is enough.
+    pub fn records_missing_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Record<'a>> {
         let mut others = other.records().peekable();
-        for record in self.records() {
-            while others.peek().is_some_and(|other| *other < record) {
+        self.records().filter(move |record| {
+            while others.peek().is_some_and(|other| other < record) {
                 others.next();
             }
-            if others.peek() != Some(&record) {
-                record.encode(&mut bytes);
-            }
+            others.next_if_eq(record).is_none()
+        })
+    }
+
+    fn encode_missing_in(&self, other: &Self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for record in self.records_missing_in(other) {
+            record.encode(&mut bytes);
         }
         bytes
     }

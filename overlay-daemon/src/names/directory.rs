@@ -1,13 +1,13 @@
 //! All nodes' names and network members, for lookups from any thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use base::Protocol;
 use cni::networks::Networks;
-use names::{Index, NodeTable};
+use names::{ESSENTIAL, Index, NodeTable, Record, Table};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -33,21 +33,21 @@ pub struct Content {
 impl Content {
     /// Adds or replaces the entry of a node.
     pub fn insert(&mut self, node: &str, entry: NodeTable) {
-        // Members are described by the essential records, which take priority when a table is full.
+        let none = NodeTable::default();
+        let changed = changed_members(self.index.get(node).unwrap_or(&none), &entry);
         // A node may only publish addresses in its own CIDRs.
-        let records = || entry.table.essential_records();
-        let has_same_members = self.index.get(node).is_some_and(|former| {
-            former.cidrs == entry.cidrs && former.table.essential_records().eq(records())
-        });
-        if !has_same_members {
-            let members = members::decode(records().filter(|record| entry.owns(record.address)));
-            self.set_members(node, members);
+        let is_wanted = |it: &Record| changed.contains(&it.address) && entry.owns(it.address);
+        if !changed.is_empty() {
+            let members = members::decode(entry.table.essential_records().filter(is_wanted));
+            self.replace_members(node, &changed, members);
         }
         self.index.insert(node, entry);
     }
 
     pub fn remove(&mut self, node: &str) {
-        self.set_members(node, Members::new());
+        if self.members.remove(node).is_some() {
+            self.member_changes.send_replace(());
+        }
         self.index.remove(node);
     }
 
@@ -125,22 +125,38 @@ impl Content {
         self.member_changes.subscribe()
     }
 
-    /// Replaces the members of a node, and notifies the watchers if they differ.
-    fn set_members(&mut self, node: &str, members: Members) {
-        let is_unchanged = match self.members.get(node) {
-            Some(former) => **former == members,
-            None => members.is_empty(),
-        };
-        if is_unchanged {
-            return;
+    /// Replaces a node's members at these addresses, and notifies the watchers if one differs.
+    fn replace_members(&mut self, node: &str, addresses: &BTreeSet<IpAddr>, new: Members) {
+        let members = self.members.entry(node.to_owned()).or_default();
+        if addresses.iter().any(|it| members.get(it) != new.get(it)) {
+            let members = Arc::make_mut(members);
+            members.retain(|address, _| !addresses.contains(address));
+            members.extend(new);
+            self.member_changes.send_replace(());
         }
         if members.is_empty() {
             self.members.remove(node);
-        } else {
-            self.members.insert(node.to_owned(), members.into());
         }
-        self.member_changes.send_replace(());
     }
+}
+
+/// The addresses whose members may differ between two entries of a node. Members are described by
+/// the essential records, which take priority when a table is full.
+fn changed_members(old: &NodeTable, new: &NodeTable) -> BTreeSet<IpAddr> {
+    let nothing = Table::default();
+    let mut addresses = BTreeSet::new();
+    for (one, other) in [(old, new), (new, old)] {
+        // With other CIDRs, any record may have become valid or invalid.
+        let common = if old.cidrs == new.cidrs {
+            &other.table
+        } else {
+            &nothing
+        };
+        let missing = one.table.records_missing_in(common);
+        let essential = missing.filter(|record| record.name.starts_with(ESSENTIAL));
+        addresses.extend(essential.map(|record| record.address));
+    }
+    addresses
 }
 
 impl Directory {
@@ -152,5 +168,53 @@ impl Directory {
     /// Modifies the content. Only for use by this feature and by tests.
     pub fn update<T>(&self, update: impl FnOnce(&mut Content) -> T) -> T {
         update(&mut self.0.write())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use names::Origin;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NAMES: [&str; 5] = [
+        "-.a.-attached",
+        "-.a.-internal",
+        "-.b.-sibling",
+        "-.x",
+        "web",
+    ];
+
+    proptest! {
+        #[test]
+        fn members_depend_only_on_the_last_entry(
+            entries in prop::collection::vec(
+                (30..=31_u8, prop::collection::vec((0..NAMES.len(), 0..4_u8), 0..8)),
+                1..6,
+            ),
+        ) {
+            let mut content = Content::default();
+            let mut changes = content.watch_members();
+            for (prefix, records) in entries {
+                let records = records.into_iter().map(|(name, last)| Record {
+                    name: NAMES[name],
+                    address: [10, 32, 0, last].into(),
+                    origin: Origin::Manual,
+                });
+                let entry = NodeTable {
+                    cidrs: vec![format!("10.32.0.0/{prefix}").parse().unwrap()],
+                    is_hidden: false,
+                    table: Table::new(records).0.into(),
+                };
+                let expected = members::decode(entry.records());
+                let before = content.members().clone();
+                changes.mark_unchanged();
+                content.insert("n1", entry);
+                let found = content.members().get("n1").map(|members| &**members);
+                assert_eq!(found, Some(&expected).filter(|it| !it.is_empty()));
+                assert_eq!(changes.has_changed().unwrap(), before != *content.members());
+            }
+        }
     }
 }

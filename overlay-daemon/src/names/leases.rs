@@ -370,8 +370,8 @@ mod tests {
         leases.names.into_values().flatten().collect()
     }
 
-    #[test]
-    fn an_update_equals_a_new_reading_and_keeps_other_members() {
+    #[tokio::test]
+    async fn an_update_equals_a_new_reading_and_keeps_other_members() {
         let root = TempDir::new().unwrap();
         let watch = LeaseWatch::new(root.path().join("heddle"));
         let ip = |last| IpAddr::from([10, 32, 0, last]);

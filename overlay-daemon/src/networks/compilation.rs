@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cni::networks::{DEFAULT, Networks};
+use itertools::{EitherOrBoth, Itertools};
 use policy::Changes;
 use policy::isolation::{self, Isolation, Topology};
 
@@ -139,12 +140,13 @@ fn differences<'a, K: Ord, V: Eq>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = &'a K> {
-    let added_or_changed = new
+    let pairs = old
         .iter()
-        .filter(|(key, value)| old.get(key) != Some(value))
-        .map(|(key, _)| key);
-    let removed = old.keys().filter(|key| !new.contains_key(key));
-    added_or_changed.chain(removed)
+        .merge_join_by(new, |(old, _), (new, _)| old.cmp(new));
+    pairs.filter_map(|pair| match pair {
+        EitherOrBoth::Both((_, old), (_, new)) if old == new => None,
+        pair => Some(pair.into_left().0),
+    })
 }
 
 /// Converts a member to the compiler's form, treating it as remote.

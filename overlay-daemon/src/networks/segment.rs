@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use cni::networks::DEFAULT;
 use ipnetwork::{IpNetwork, Ipv6Network};
+use itertools::{EitherOrBoth, Itertools};
 use netlink::nft::{
     Element, Expr, Family, FrameSource, Hook, Key, Table, Transaction, Type, Value,
 };
@@ -77,6 +78,22 @@ impl BridgePort {
         self.default_network() != DefaultNetwork::Attached
     }
 
+    /// Its elements in the map and in the sets that belong to no class.
+    fn elements<'a>(&'a self, name: &'a str) -> impl Iterator<Item = PortElement<'a>> {
+        let sets: &[&str] = match self.default_network() {
+            DefaultNetwork::Attached => &[],
+            DefaultNetwork::OnOtherInterface => &[CLOSED, SIBLINGS],
+            DefaultNetwork::Absent => &[CLOSED],
+        };
+        let in_sets = sets.iter().map(|set| (*set, None));
+        let all = in_sets.chain([(CLASSES, Some(self.class.as_str()))]);
+        all.map(move |(set, chain)| PortElement {
+            set,
+            port: name,
+            chain,
+        })
+    }
+
     fn default_network(&self) -> DefaultNetwork {
         if self.local.member.attached.contains(DEFAULT) {
             DefaultNetwork::Attached
@@ -123,12 +140,12 @@ pub(super) struct Segment {
     pub ports: Arc<BridgePorts>,
     classes: BTreeSet<String>,
     lists: port_lists::Lists,
-    /// The names of the ports in each set of a class or of a limited network.
+    /// The sorted names of the ports in each set of a class or of a limited network.
     reached: BTreeMap<String, Vec<String>>,
 }
 
 /// A port in a set or in the map.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(PartialEq, Eq)]
 struct PortElement<'a> {
     set: &'a str,
     port: &'a str,
@@ -224,13 +241,11 @@ impl Segment {
             }
         }
         port_lists::update(transaction, &old.lists, &self.lists);
-        let old_elements = old.elements();
-        let new_elements = self.elements();
-        for removed in old_elements.difference(&new_elements) {
+        for removed in old.elements_missing_in(self) {
             let element = Element::from(Key::interface(removed.port));
             transaction.delete_elements(removed.set, &[element]);
         }
-        for added in new_elements.difference(&old_elements) {
+        for added in self.elements_missing_in(old) {
             let element = Element {
                 value: added.chain.map(|chain| Value::Jump(chain.to_owned())),
                 ..Key::interface(added.port).into()
@@ -247,34 +262,31 @@ impl Segment {
         }
     }
 
-    /// The elements of all sets and of the map.
-    fn elements(&self) -> BTreeSet<PortElement<'_>> {
-        let mut elements = BTreeSet::new();
+    /// The elements of all sets and of the map that `other` lacks.
+    fn elements_missing_in<'a>(&'a self, other: &'a Self) -> Vec<PortElement<'a>> {
+        let mut missing = Vec::new();
         for (name, port) in self.ports.iter() {
-            elements.insert(PortElement {
-                set: CLASSES,
-                port: name,
-                chain: Some(&port.class),
-            });
-            let sets: &[&str] = match port.default_network() {
-                DefaultNetwork::Attached => &[],
-                DefaultNetwork::OnOtherInterface => &[CLOSED, SIBLINGS],
-                DefaultNetwork::Absent => &[CLOSED],
-            };
-            elements.extend(sets.iter().map(|set| PortElement {
-                set,
-                port: name,
-                chain: None,
-            }));
+            let counterpart = other.ports.get(name);
+            if counterpart != Some(port) {
+                let known =
+                    Vec::from_iter(counterpart.into_iter().flat_map(|it| it.elements(name)));
+                missing.extend(port.elements(name).filter(|it| !known.contains(it)));
+            }
         }
         for (set, ports) in &self.reached {
-            elements.extend(ports.iter().map(|port| PortElement {
-                set,
-                port,
-                chain: None,
-            }));
+            let known = other.reached.get(set).into_iter().flatten();
+            let pairs = ports.iter().merge_join_by(known, Ord::cmp);
+            missing.extend(
+                pairs
+                    .filter_map(EitherOrBoth::just_left)
+                    .map(|port| PortElement {
+                        set,
+                        port,
+                        chain: None,
+                    }),
+            );
         }
-        elements
+        missing
     }
 }
 
