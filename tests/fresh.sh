@@ -7,7 +7,7 @@
 # this one with the current Docker, Compose and systemd-resolved.
 # `tests/fresh.sh firewalls`, run by `make test-firewalls`, creates a copy of the last one with ufw, firewalld and Quadlet.
 # `tests/fresh.sh examples`, run by `make test-runtimes`, creates another copy with the programs for the images in tests/stand-ins.
-# `tests/fresh.sh ssh`, run by `make test-provision`, creates another copy with OpenSSH and ufw.
+# `tests/fresh.sh ssh`, run by `make test-provision`, creates another copy with OpenSSH, ufw and Redis.
 # shellcheck source=tests/debian.sh
 . "$(dirname "$0")/debian.sh"
 
@@ -104,7 +104,8 @@ openssh() {
     rm -rf "$root"
     cp -a "$cache/compose" "$root"
     rm "$root/etc/resolv.conf"
-    run chroot "scripts/require.sh sshd:openssh-server fish:fish ufw:ufw sysctl:procps" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    run chroot "scripts/require.sh sshd:openssh-server fish:fish ufw:ufw sysctl:procps redis-server:redis-server" \
+        >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
     ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
     : >"$root/etc/machine-id"
     mv "$root" "$cache/ssh"

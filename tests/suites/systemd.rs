@@ -15,6 +15,7 @@ mod provision;
 mod publishing;
 mod restrictions;
 mod runtimes;
+mod sentinel;
 mod shutdown;
 mod tailnet;
 mod tutorial;
@@ -68,6 +69,7 @@ pub fn cases() -> Vec<Case> {
     cases.extend(runtimes::cases());
     cases.extend(compose::cases());
     cases.extend(provision::cases());
+    cases.extend(sentinel::cases());
     cases.extend(tutorial::cases());
     cases.extend(examples::cases());
     cases.extend(vpn::cases());

@@ -51,10 +51,14 @@ pub struct Site {
 
 impl Site {
     pub fn new(hosts: u8) -> Result<Site> {
-        let fabric = Fabric::new()?;
+        Site::on(Fabric::new()?, hosts)
+    }
+
+    /// On a private fabric, the machines keep their addresses when they reboot.
+    pub fn on(fabric: Fabric, hosts: u8) -> Result<Site> {
         for lan in 1..=hosts {
             fabric.switch(lan)?;
-            let address = format!("ip address add 192.168.{lan}.1/24 dev sw{lan}");
+            let address = format!("ip address replace 192.168.{lan}.1/24 dev sw{lan}");
             inspect::sh(fabric.space(), &address)?;
         }
         let laptop = Machine::with_system(SYSTEM, &fabric, "laptop", 1, 99)?;

@@ -1,7 +1,5 @@
 //! The units of Heddle and Docker: each stops without harming the other, and containers survive
 //! an upgrade.
-use std::fs;
-
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::probe::{echo_byte, open_echo};
@@ -58,7 +56,7 @@ fn docker_host(system: &'static str, programs: &Programs) -> Result<(Machine, Fa
     let machine = Machine::with_system(system, &fabric, "n1", 1, 11)?;
     machine.sh(IMAGE)?;
     machine.sh(DOCKER)?;
-    copy(programs, &machine)?;
+    programs.copy_to(&machine, "/root")?;
     Ok((machine, fabric))
 }
 
@@ -67,14 +65,6 @@ fn init(machine: &Machine, binary: &str) -> Result {
     wait::until(TIMEOUT, "the network", || {
         machine.sh("docker network inspect heddle").map(drop)
     })
-}
-
-fn copy(programs: &Programs, machine: &Machine) -> Result {
-    machine.write("/root/heddle", fs::read(&programs.heddle)?)?;
-    machine.write("/root/heddle-cni", fs::read(&programs.heddle_cni)?)?;
-    machine
-        .sh("chmod +x /root/heddle /root/heddle-cni")
-        .map(drop)
 }
 
 fn stop_independently(system: &'static str) -> Result {
@@ -158,7 +148,7 @@ fn install_previous_package(machine: &Machine, fabric: &Fabric) -> Result {
 fn upgrade(machine: &Machine, method: Method) -> Result {
     match method {
         Method::Install => {
-            copy(&Programs::current()?, machine)?;
+            Programs::current()?.copy_to(machine, "/root")?;
             machine.sh("/root/heddle install --daemon")?;
             machine.sh("systemctl daemon-reload; systemctl restart heddle")?;
         }

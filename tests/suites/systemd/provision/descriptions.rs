@@ -68,8 +68,15 @@ pub fn one_line_creates_and_repairs_a_cluster() -> Result {
     site.expect(LINE, &["unchanged"; 3])?;
     assert_eq!(site.states()?[0], before[0]);
 
-    // Both runtimes have the same network, and ufw lets it through.
+    // Both runtimes have the same network, whose list of ports survives a reload of the firewall.
     second.sh(SERVER)?;
+    second.sh("ufw reload")?;
+    for host in &site.hosts {
+        for verb in ["delete", "list"] {
+            let command = format!("nft {verb} table inet heddle_networks");
+            wait::until(TIMEOUT, "the table", || host.sh(&command))?;
+        }
+    }
     for (host, runtime) in [first, third].into_iter().zip(RUNTIMES) {
         let fetch = format!(
             "{} busybox timeout 2 wget -qO-",

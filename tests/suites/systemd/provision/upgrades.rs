@@ -163,6 +163,12 @@ pub fn previous_release_loses_no_packet() -> Result {
     assert!(unlisted.is_some_and(is_old), "{output:#?}");
     site.expect(HOSTS, &["unchanged", "upgraded", "upgraded"])?;
     traffic.expect_no_loss()?;
+    // A container of the previous release keeps its address, although another has started since.
+    site.hosts[0].sh(
+        "address() { docker inspect -f '{{.NetworkSettings.Networks.heddle.IPAddress}}' web0; }
+        before=$(address); docker stop -t 0 web0; docker run --rm --network heddle busybox sh -c :
+        docker start web0; test $(address) = $before",
+    )?;
     for host in &site.hosts {
         host.sh("for unit in heddle heddle-docker; do
             cmp /usr/local/bin/heddle /proc/$(systemctl show --value -p MainPID $unit)/exe; done")?;
