@@ -6,19 +6,14 @@ use diagnosis::api;
 use node_api::config::Config;
 use provision::differences::{Description, Differences};
 
-use crate::install::{self, Documents};
 use crate::networks::{self, Runtimes};
 use crate::settings::Settings;
 use crate::systemd::{DOCKER_DRIVER, Unit};
-use crate::{config, firewall, location, process};
+use crate::{config, firewall, install, location, process};
 
 /// # Errors
 /// If a setting or a network would be refused.
-pub async fn find(
-    wanted: &Description,
-    settings: &Settings,
-    documents: Documents,
-) -> Result<Differences> {
+pub async fn find(wanted: &Description, settings: &Settings) -> Result<Differences> {
     let mut differences = Differences::default();
     let is_node = settings.read_text()?.names_cluster();
     let mut new_config = None;
@@ -47,7 +42,7 @@ pub async fn find(
     if is_run_outside_unit(&config, unit).await? {
         return Ok(differences);
     }
-    differences.repairs = repairs(settings, unit, documents)?;
+    differences.repairs = repairs(settings, unit)?;
     if !wanted.no_firewall {
         let status = api::status(&config).await.ok();
         let firewall = firewall::closed_firewall(&config, status.as_ref())?;
@@ -63,12 +58,12 @@ async fn is_run_outside_unit(config: &Config, unit: Unit) -> Result<bool> {
 }
 
 /// What `heddle init` would do to the files and the units. `unit` is the daemon's.
-fn repairs(settings: &Settings, unit: Unit, documents: Documents) -> Result<Vec<String>> {
+fn repairs(settings: &Settings, unit: Unit) -> Result<Vec<String>> {
     let mut repairs = Vec::new();
     // An upgrade replaces the files of another build.
     let installed = location::installed_or_packaged_binary();
-    if installed.is_some_and(|path| process::is_this_binary(&path)) {
-        let missing = install::missing_files(settings, documents)?;
+    if let Some(installed) = installed.filter(|path| process::is_this_binary(path)) {
+        let missing = install::missing_files(settings, &installed)?;
         repairs.extend(missing.iter().map(|files| format!("install {files}")));
     }
     if !installer::has_systemd() {

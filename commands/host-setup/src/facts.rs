@@ -1,6 +1,5 @@
 //! `heddle facts`: describes this host for `heddle provision` and other provisioning tools.
 
-use std::fs;
 use std::path::Path;
 
 use cli_common::output::Result;
@@ -146,5 +145,5 @@ async fn daemon(config: &Config, installed: Option<&Installed>) -> Option<Daemon
 }
 
 fn sha256(path: &Path) -> Option<String> {
-    fs::read(path).ok().map(|bytes| installer::digest(&bytes))
+    installer::file_digest(path).ok()
 }

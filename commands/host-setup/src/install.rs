@@ -117,6 +117,7 @@ impl Install {
             replace: self.replace,
             dry_run: self.dry_run,
             uninstall: self.uninstall,
+            ..Options::default()
         })
     }
 }
@@ -124,7 +125,10 @@ impl Install {
 /// Installs whatever this machine needs to be a node, printing only changes and problems. Used by
 /// `heddle init` and `heddle join`, which write the configuration themselves.
 pub fn install_node(settings: &Settings, documents: Documents, verbosity: Verbosity) -> Result<()> {
-    let options = node_options(settings, documents)?;
+    let options = Options {
+        conflist: conflist(settings),
+        ..node::options(documents)?
+    };
     install_and_summarise(&options, verbosity)?;
     if let Some(note) = options.daemon_dir.as_deref().and_then(next_step::path_note) {
         print(&note)?;
@@ -132,11 +136,11 @@ pub fn install_node(settings: &Settings, documents: Documents, verbosity: Verbos
     Ok(())
 }
 
-/// The files that [`install_node`] would write.
-pub fn missing_files(settings: &Settings, documents: Documents) -> Result<Vec<Files>> {
+/// The units, plugins and drivers that [`install_node`] would write, if this binary is `installed`.
+pub fn missing_files(settings: &Settings, installed: &Path) -> Result<Vec<Files>> {
     let options = Options {
-        dry_run: true,
-        ..node_options(settings, documents)?
+        conflist: conflist(settings),
+        ..node::options_of_check(installed)?
     };
     let mut missing = Vec::new();
     installer::run(&options, &mut |notice| {
@@ -145,13 +149,6 @@ pub fn missing_files(settings: &Settings, documents: Documents) -> Result<Vec<Fi
         }
     })?;
     Ok(missing)
-}
-
-fn node_options(settings: &Settings, documents: Documents) -> Result<Options> {
-    Ok(Options {
-        conflist: conflist(settings),
-        ..node::options(documents)?
-    })
 }
 
 /// Replaces the `installed` binary with this one, and the plugins with `plugins`.

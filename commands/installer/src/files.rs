@@ -76,7 +76,8 @@ pub fn digest(bytes: &[u8]) -> String {
     hex::encode(ring::digest::digest(&SHA256, bytes))
 }
 
-fn file_digest(path: &Path) -> io::Result<String> {
+/// Like [`digest`], for the content of a file.
+pub fn file_digest(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     let mut digest = Context::new(&SHA256);
     let mut buffer = vec![0; READ_BUFFER_BYTES];

@@ -60,7 +60,7 @@ use apply::Outcome;
 pub use drivers::{Podman, has_docker, has_docker_driver, has_systemd};
 pub use error::Error;
 use error::Result;
-pub use files::{digest, is_same_file};
+pub use files::{digest, file_digest, is_same_file};
 use manifest::Manifest;
 pub use notice::{Action, Change, Files, Notice, Report};
 pub use options::{NewFile, Options};
@@ -96,6 +96,9 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
             directories.reasons.clone(),
         ));
         let mut files = wanted_files(&directories, &program);
+        if options.keeps_standard_names {
+            files.retain(|(path, it)| !matches!(it, Content::Standard { .. }) || !path.exists());
+        }
         if !options.replace && options.bin_dir.is_none() {
             shadowing::leave_out(&directories.bin, &mut files, report)?;
         }

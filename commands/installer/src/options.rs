@@ -21,6 +21,9 @@ pub struct Options {
     pub daemon_files: Vec<NewFile>,
     /// Whether to replace other programs' files that have the same names.
     pub replace: bool,
+    /// Whether to leave existing files with standard names alone. Each is a copy of the binary, so
+    /// comparing them takes most of a dry run's time.
+    pub keeps_standard_names: bool,
     /// Whether to report the changes without making them.
     pub dry_run: bool,
     pub uninstall: bool,

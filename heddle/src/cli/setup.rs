@@ -47,7 +47,7 @@ impl SetupCommand {
             Self::Upgrade(upgrade) => upgrade.run(settings, documents::installed).await,
             Self::Uninstall(uninstall) => uninstall.run(settings).await,
             Self::Differences(wanted) => {
-                let found = differences::find(&wanted, settings, documents::installed).await?;
+                let found = differences::find(&wanted, settings).await?;
                 print_verbatim(&serde_json::to_string_pretty(&found)?)?;
                 Ok(ExitCode::SUCCESS)
             }

@@ -43,18 +43,7 @@ pub fn daemon_files(prefix: &Path, documents: Documents) -> Result<Vec<NewFile>>
         bytes,
         mode: 0o755,
     }];
-
-    let mut units = UNITS.to_vec();
-    if installer::has_docker() {
-        units.push(DOCKER_UNIT);
-    }
-    for (name, template) in units {
-        let unit = template.replace(UNIT_PROGRAM, &program.to_string_lossy());
-        files.push(public_file(
-            Path::new(UNIT_DIRECTORY).join(name),
-            unit.into_bytes(),
-        ));
-    }
+    files.extend(units(&program));
     if !Path::new(UNIT_CONFIG).exists() {
         // Only the owner may read the configuration, since it contains the gossip key.
         files.push(NewFile {
@@ -67,6 +56,15 @@ pub fn daemon_files(prefix: &Path, documents: Documents) -> Result<Vec<NewFile>>
         files.push(public_file(prefix.join(path), bytes));
     }
     Ok(files)
+}
+
+/// The units that run `program`.
+pub fn units(program: &Path) -> impl Iterator<Item = NewFile> {
+    let for_docker = installer::has_docker().then_some(DOCKER_UNIT);
+    UNITS.into_iter().chain(for_docker).map(|(name, template)| {
+        let unit = template.replace(UNIT_PROGRAM, &program.to_string_lossy());
+        public_file(Path::new(UNIT_DIRECTORY).join(name), unit.into_bytes())
+    })
 }
 
 fn public_file(path: PathBuf, bytes: Vec<u8>) -> NewFile {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use cli_common::output::Result;
 use installer::Options;
 
-use super::daemon_files::{Documents, daemon_files};
+use super::daemon_files::{Documents, daemon_files, units};
 use crate::location::{self, is_packaged, plugins};
 use crate::settings::UNIT_CONFIG;
 
@@ -26,6 +26,22 @@ pub fn options(documents: Documents) -> Result<Options> {
         .or_else(|| location::prefix(installed.as_deref()?))
         .unwrap_or(location::default_prefix());
     options_for(prefix, plugins(&program)?, documents)
+}
+
+/// The options that check what a node with the `installed` binary needs to run: its units, plugins
+/// and drivers.
+pub fn options_of_check(installed: &Path) -> Result<Options> {
+    let mut options = Options {
+        from: Some(plugins(&env::current_exe()?)?),
+        keeps_standard_names: true,
+        dry_run: true,
+        ..Options::default()
+    };
+    if !is_packaged(installed) {
+        options.daemon_dir = installed.parent().map(Path::to_owned);
+        options.daemon_files = units(&installer::resolve(installed)?).collect();
+    }
+    Ok(options)
 }
 
 /// The options that install `plugins`, and this program as the daemon without its configuration.
