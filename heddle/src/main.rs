@@ -1,6 +1,6 @@
 //! `heddle`: the node daemon and the commands that operate it. When invoked as `kubectl-heddle`, it
-//! acts as a kubectl plugin. It is also the program through which the ssh clients of
-//! `heddle provision` ask for passwords.
+//! acts as a kubectl plugin. The ssh clients of `heddle provision` also run it when they have a
+//! question.
 
 mod cli;
 #[cfg(test)]
@@ -18,8 +18,8 @@ static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 fn main() -> ExitCode {
     if kubectl_heddle::is_called() {
         kubectl_heddle::run()
-    } else if let Some(question) = provision::Question::of_ssh() {
-        question.ask()
+    } else if provision::intercept_question() {
+        ExitCode::FAILURE
     } else {
         cli::Cli::from_arguments().run()
     }

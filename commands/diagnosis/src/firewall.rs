@@ -16,7 +16,7 @@ use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::ports::{BFD, BGP};
 use node_api::status::{Peer, PeerState, PendingEncryption, RelayCause, Status};
 
-pub use self::blockades::{Blockade, blockades};
+pub use self::blockades::{Blockade, blockades, blockades_in_use};
 pub use self::syntax::{UFW_COMMENT, UFW_RULES};
 pub use self::vpn::vpn_interfaces;
 

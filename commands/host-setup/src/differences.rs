@@ -3,6 +3,7 @@
 
 use cli_common::output::Result;
 use diagnosis::api;
+use itertools::Itertools;
 use node_api::config::Config;
 use provision::differences::{Description, Differences};
 
@@ -26,12 +27,13 @@ pub async fn find(wanted: &Description, settings: &Settings) -> Result<Differenc
         if is_node {
             networks::check_supported(&new_config.map_or_else(|| settings.load(), Ok)?)?;
         }
-        let runtimes = Runtimes::find()?;
-        for (runtime, network) in runtimes.missing(&wanted.networks).await? {
-            differences
-                .networks
-                .push(format!("{network} for {runtime}"));
-        }
+        let mut runtimes = Runtimes::find()?;
+        // A request could start a stopped runtime, so all its networks count as missing.
+        let stopped = runtimes.usable.extract_if(.., |it| !it.is_running());
+        let mut missing = Vec::from_iter(stopped.cartesian_product(&wanted.networks));
+        missing.extend(runtimes.missing(&wanted.networks).await?);
+        let describe = |(runtime, network)| format!("{network} for {runtime}");
+        differences.networks = missing.into_iter().map(describe).collect();
         differences.skipped_runtimes = runtimes.skipped;
     }
     if !is_node {

@@ -1,13 +1,15 @@
 //! `heddle downgrade`: returns this host to an older release, for `heddle provision --downgrade`.
 //! The older binary installs itself, but only this one knows what it cannot take over.
 
+use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, exit_code, print};
 use cni::files::{self, Durability};
-use diagnosis::api;
+use diagnosis::{api, client};
 use hyper::Method;
 use node_api::config::{Config, ConfigText, EncryptionLevel, SettingKey};
 use node_api::socket::networks::{self as api_networks, ListedNetwork};
@@ -16,6 +18,8 @@ use crate::networks::Runtimes;
 use crate::process::{is_this_binary, output_of};
 use crate::settings::Settings;
 use crate::tunnels::{ENCRYPTION, TRUSTED_NETWORKS};
+use crate::upgrade::previous::Previous;
+use crate::upgrade::restart::Restart;
 use crate::{firewall, location};
 
 #[derive(Debug, Args)]
@@ -48,6 +52,9 @@ impl Downgrade {
             return Ok(ExitCode::SUCCESS);
         }
         let opens_firewall = config.has_tunnels() && !self.no_firewall && firewall::has_rules()?;
+        let installed = env::current_exe()?;
+        let previous = Previous::of(&installed);
+        previous.save(&installed, &location::installed_plugins()?)?;
         // The daemon must not reload this text: without the list, it may trust other networks.
         if text.reveal() != old_text.reveal() {
             text.write_keeping_permissions()?;
@@ -56,13 +63,26 @@ impl Downgrade {
         }
         let wait = format!("--wait={}", self.wait);
         let mut has_succeeded = run(&self.binary, &["upgrade", "--force", &wait])?;
-        if location::installed_binary().is_some_and(|path| is_this_binary(&path)) {
+        if is_this_binary(&installed) {
             old_text.write_keeping_permissions()?;
+        } else if !has_succeeded && client::daemon_version(&config.run_dir).await.is_err() {
+            let restart = Restart {
+                config: &config,
+                previous: &previous,
+                old_text: Some(old_text),
+                was_ready: false,
+                timeout: Duration::from_secs(self.wait.into()),
+            };
+            restart.go_back().await?;
+            return Err(Failure::new(
+                "the older daemon does not start, so the newer binaries run again: see `journalctl -u heddle`",
+            ));
         } else if opens_firewall {
             // That release uses a second port for WireGuard.
             let init = ["init", "--no-token", "--no-install", &wait];
             has_succeeded &= run(&self.binary, &init)?;
         }
+        previous.remove();
         // The older binary has printed the cause.
         Ok(exit_code(has_succeeded))
     }
@@ -87,6 +107,11 @@ impl Downgrade {
 /// A network with a list of ports, in one of this host's runtimes or with a container on this host.
 async fn network_with_ports(config: &Config) -> Result<Option<String>> {
     for runtime in Runtimes::find()?.usable {
+        if !runtime.is_running() {
+            return Err(Failure::unavailable(format!(
+                "{runtime} is not running, so its networks cannot be checked: start it"
+            )));
+        }
         for (name, networks) in runtime.networks().await? {
             if networks.is_some_and(|all| all.names().any(|it| all.ports(it).is_some())) {
                 return Ok(Some(name));

@@ -36,6 +36,7 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
     } else {
         draft::host_settings(text, settings)?
     };
+    let unit = Unit::find("heddle")?;
     let installed = installed();
     let daemon = daemon(&config, installed.as_ref()).await;
     // A Kubernetes node has state too, but its configuration is in the daemon's pod.
@@ -52,7 +53,8 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
         version: VERSION.into(),
         cluster: cluster.transpose()?,
         installed,
-        is_unit_started: Unit::find("heddle")?.is_started,
+        is_unit_started: unit.is_started,
+        recent_restarts: unit.recent_restarts,
         runtimes: Some(runtimes()),
         plugins_version: old_release::plugins_version(),
         daemon,

@@ -13,8 +13,7 @@ mod ufw;
 
 use cli_common::output::{Failure, Result, print};
 use diagnosis::api;
-use diagnosis::firewall::{Opening, blockades, openings, vpn_interfaces};
-use itertools::Itertools;
+use diagnosis::firewall::{Opening, blockades, blockades_in_use, openings, vpn_interfaces};
 use netlink::Handle;
 use node_api::config::Config;
 use node_api::status::Status;
@@ -53,21 +52,22 @@ pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> 
     Ok(())
 }
 
-/// The firewall that refuses the cluster's traffic for lack of our rules. One that the
-/// administrator has opened by other means needs none.
+/// The firewall that refuses the cluster's traffic for lack of our rules. One that has none of them
+/// is the administrator's, and counts only if it certainly separates nodes or containers.
 pub fn closed_firewall(config: &Config, status: Option<&Status>) -> Result<Option<&'static str>> {
-    let found = blockades(config, status)?;
-    if found.is_empty() {
-        return Ok(None);
+    let mut found = blockades(config, status)?;
+    if !found.is_empty() && !has_rules()? {
+        found = blockades_in_use(config, status)?;
+        found.retain(|it| it.is_certain && (it.separates_nodes() || it.separates_containers()));
+        // The daemon opens this itself.
+        found.retain(|it| !it.is_opened_by_daemon(config));
+    }
+    if found.iter().any(|it| it.is_certain && it.is_of_firewalld()) {
+        return Ok(Some("firewalld"));
     }
     let vpn = vpn_interfaces(&mut Handle::new()?, config, status)?;
-    if ufw::lacks_rules(&openings(config), vpn.as_deref())? {
-        return Ok(Some("ufw"));
-    }
-    let of_firewalld = found.iter().filter(|it| it.is_of_firewalld()).collect_vec();
-    let is_closed = of_firewalld.iter().any(|it| it.is_certain)
-        || (!of_firewalld.is_empty() && !firewalld::has_rule(|_| true)?);
-    Ok(is_closed.then_some("firewalld"))
+    let is_closed = !found.is_empty() && ufw::lacks_rules(&openings(config), vpn.as_deref())?;
+    Ok(is_closed.then_some("ufw"))
 }
 
 /// The UDP port after `wireguard_port`, which only a daemon of the previous release uses.

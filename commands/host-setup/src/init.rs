@@ -74,7 +74,8 @@ impl Init {
         let (status, mut summary) = launcher.launch(new.as_ref(), Role::First).await?;
         let config = settings.load()?;
         let is_gossip = config.membership == MembershipKind::Gossip;
-        if is_gossip {
+        // A repair without a token prepares no further host.
+        if is_gossip && (new.is_some() || !self.no_token) {
             describe_cluster(&config, self.start.verbosity, &mut summary)?;
         }
         // A hidden host's token would be useless, since nobody can connect to it.

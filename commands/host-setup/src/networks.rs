@@ -26,13 +26,14 @@ pub async fn create(wanted: &[WantedNetwork], settings: &Settings) -> Result {
     let config = settings.load()?;
     check_supported(&config)?;
     let runtimes = Runtimes::find()?;
+    if runtimes.usable.is_empty() {
+        return Err(Failure::unavailable(runtimes.skipped.first().map_or(
+            "this host has neither Docker nor podman 5: install one and run `heddle init`; with Nomad, name the network in HEDDLE_NETWORKS",
+            String::as_str,
+        )));
+    }
     for skipped in &runtimes.skipped {
         print_error(&format!("warning: {skipped}"));
-    }
-    if runtimes.usable.is_empty() {
-        return Err(Failure::unavailable(
-            "this host runs neither Docker nor podman 5: install one and run `heddle init`; with Nomad, name the network in HEDDLE_NETWORKS",
-        ));
     }
     let missing = runtimes.missing(wanted).await?;
     if missing.is_empty() {
@@ -77,11 +78,10 @@ impl Runtimes {
     pub fn find() -> Result<Self> {
         let mut runtimes = Self::default();
         if installer::has_docker() {
-            // Its socket unit starts dockerd at the first request.
-            if docker_driver::is_docker_running() || Unit::find("docker.socket")?.is_started {
+            if Runtime::Docker.is_running() || is_docker_expected()? {
                 runtimes.usable.push(Runtime::Docker);
             } else {
-                let cause = "Docker is not running, so it gets no network: start it, and run this command again";
+                let cause = "Docker is switched off, so it gets no network: start it, and run this command again";
                 runtimes.skipped.push(cause.to_owned());
             }
         }
@@ -128,6 +128,11 @@ impl Runtimes {
 }
 
 impl Runtime {
+    /// podman has no daemon.
+    pub fn is_running(self) -> bool {
+        matches!(self, Self::Podman) || docker_driver::is_docker_running()
+    }
+
     /// The name of each network, with its cluster network if it has Heddle's driver.
     pub async fn networks(self) -> Result<Vec<(String, Option<Networks>)>> {
         let listed = match self {
@@ -135,7 +140,9 @@ impl Runtime {
             Self::Podman => networks_of_podman(),
         };
         listed.map_err(|cause| {
-            Failure::unavailable(format!("cannot list the networks of {self}: {cause}"))
+            Failure::unavailable(format!(
+                "cannot list the networks of {self}: {cause}: make sure that it runs"
+            ))
         })
     }
 
@@ -166,6 +173,13 @@ impl fmt::Display for Runtime {
             Self::Podman => "podman",
         })
     }
+}
+
+/// Whether systemd starts dockerd at boot, or at the first request.
+fn is_docker_expected() -> Result<bool> {
+    let service = Unit::find("docker")?;
+    let is_enabled = installer::has_systemd() && !service.is_disabled && !service.is_masked;
+    Ok(is_enabled || Unit::find("docker.socket")?.is_started)
 }
 
 fn networks_of_podman() -> Result<Vec<(String, Option<Networks>)>> {

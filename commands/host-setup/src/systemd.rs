@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use cli_common::output::{Failure, Result};
+use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 use tokio::time::sleep;
 
@@ -17,6 +18,8 @@ pub const DOCKER_DRIVER: &str = "heddle-docker.service";
 const UNITS: [&str; 3] = [DOCKER_DRIVER, "heddle.service", "heddle-early.service"];
 /// systemd's default limit for starting or stopping a service.
 const JOB_TIMEOUT: Duration = Duration::from_secs(90);
+/// A service that has run for this long is not crashing.
+const STABLE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of a service. One that does not exist counts as stopped.
@@ -28,6 +31,8 @@ pub struct Unit {
     /// Whether its unit file exists, but is not enabled.
     pub is_disabled: bool,
     pub is_masked: bool,
+    /// How often systemd has restarted it after an exit; 0 if the last time is long ago.
+    pub recent_restarts: u32,
     /// Whether a start, stop or reload is queued or in progress.
     has_job: bool,
 }
@@ -38,7 +43,8 @@ impl Unit {
         if !installer::has_systemd() {
             return Ok(unit);
         }
-        let properties = "--property=ActiveState,MainPID,Job,UnitFileState";
+        let properties = "--property=ActiveState,MainPID,Job,UnitFileState,NRestarts,ExecMainStartTimestampMonotonic";
+        let mut started = Duration::ZERO;
         for line in query(&["show", properties, name])?.lines() {
             match line.split_once('=') {
                 Some(("ActiveState", "active" | "activating" | "reloading")) => {
@@ -49,9 +55,16 @@ impl Unit {
                 }
                 Some(("UnitFileState", "disabled")) => unit.is_disabled = true,
                 Some(("UnitFileState", "masked" | "masked-runtime")) => unit.is_masked = true,
+                Some(("NRestarts", count)) => unit.recent_restarts = count.parse()?,
+                Some(("ExecMainStartTimestampMonotonic", time)) => {
+                    started = Duration::from_micros(time.parse()?);
+                }
                 Some(("Job", id)) => unit.has_job = !id.is_empty(),
                 _ => {}
             }
+        }
+        if Duration::from(clock_gettime(ClockId::CLOCK_MONOTONIC)?) > started + STABLE {
+            unit.recent_restarts = 0;
         }
         Ok(unit)
     }

@@ -14,7 +14,7 @@ mod networks;
 pub mod outsiders;
 mod plan;
 pub mod previous;
-mod restart;
+pub mod restart;
 mod survey;
 pub mod tunnels;
 
@@ -50,7 +50,7 @@ const LISTED_PEERS: usize = 5;
 Run the new binary, with the new heddle-cni in the same directory. It checks the configuration, \
 installs both binaries, restarts the daemon and the Docker driver, and succeeds once this node \
 reaches every peer that it reached before. Containers stay connected. If the new daemon does not \
-start, exits or does not become ready, the command puts the previous binaries back, and fails. If \
+start, exits within 5 s or does not become ready, the command puts the previous binaries back, and fails. If \
 this binary is already running, nothing changes. A stopped daemon stays stopped. After a failure or \
 an interruption, run the command again. For plugins in a directory of your own, also run `heddle install --bin-dir DIR`.
 

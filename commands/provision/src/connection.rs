@@ -50,6 +50,8 @@ pub struct Wait<'a> {
     pub limit_after_message: Duration,
     /// Whether to print the output as it arrives.
     pub shows_output: bool,
+    /// Whether to say now and then what the run is waiting for.
+    pub reminds: bool,
 }
 
 enum Input {
@@ -70,6 +72,7 @@ impl<'a> Wait<'a> {
             limit,
             limit_after_message: limit,
             shows_output: false,
+            reminds: true,
         }
     }
 }
@@ -150,8 +153,7 @@ impl Connection {
     }
 
     fn wait_for(&mut self, wait: Wait, find: impl Fn(&[u8]) -> Option<usize>) -> Result<usize> {
-        // The time in which a password prompt holds back our output does not count.
-        let mut waited = Duration::ZERO;
+        let start = Instant::now();
         let mut next_reminder = REMINDER_INTERVAL;
         let mut received = self.output.len();
         let mut is_silent = false;
@@ -165,6 +167,7 @@ impl Connection {
             if is_silent {
                 self.show_messages();
             }
+            let waited = start.elapsed();
             let (subject, seconds) = (wait.subject, waited.as_secs());
             let limit = if self.has_shown_messages {
                 wait.limit_after_message
@@ -177,16 +180,14 @@ impl Connection {
                     self.destination
                 )));
             }
-            if waited >= next_reminder {
+            if wait.reminds && waited >= next_reminder {
                 report(
                     &self.destination,
                     &format!("waiting for {subject} ({seconds} s)"),
                 );
                 next_reminder += REMINDER_INTERVAL;
             }
-            let start = Instant::now();
             let length = self.receive()?;
-            waited += start.elapsed();
             is_silent = length == 0;
             received += length;
             if received > MAX_OUTPUT {

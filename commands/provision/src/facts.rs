@@ -27,6 +27,9 @@ pub struct Facts {
     /// Whether heddle.service runs, or systemd keeps trying to start it.
     #[serde(default, rename = "unit_started")]
     pub is_unit_started: bool,
+    /// How often systemd has restarted the daemon after an exit; 0 once it has run for 30 seconds.
+    #[serde(default)]
+    pub recent_restarts: u32,
     /// The installed container runtimes: docker, podman, nomad, containerd or cri-o. Missing
     /// in the facts of the previous release.
     pub runtimes: Option<Vec<String>>,

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
-use std::{mem, panic, thread};
+use std::{mem, thread};
 
 use cli_common::output::{Failure, Result};
 use itertools::Itertools;
@@ -10,15 +10,15 @@ use node_api::config::PublicAddress;
 
 use crate::differences::Differences;
 use crate::host::Host;
+use crate::login::connect_all;
+use crate::parallel::in_parallel;
 use crate::plan::{Action, Step};
-use crate::shell::{Shell, random_number, random_word};
+use crate::shell::{random_number, random_word};
 use crate::survey::SurveyedHost;
 use crate::terminal::report;
 use crate::tunnels::shared_family;
 use crate::{Binaries, Destination, Facts, Options, lock};
 
-/// A jump host's sshd drops further connections while ten are logging in (`MaxStartups`).
-const LOGINS: usize = 10;
 /// Long enough for the last command of an interrupted run to finish.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(180);
 const MAX_LOCK_PAUSE_MILLISECONDS: u64 = 2000;
@@ -50,14 +50,7 @@ impl<'a> Fleet<'a> {
             hosts: Vec::new(),
             surveys: Vec::new(),
         };
-        let mut shells = Vec::new();
-        for group in names.chunks(LOGINS) {
-            shells.extend(in_parallel(group, |name| {
-                report(name, "connecting");
-                Shell::connect(name)
-            }));
-        }
-        let mut shells = all_succeeded(names, USE, shells)?;
+        let mut shells = all_succeeded(names, USE, connect_all(names))?;
         for (shell, name) in shells.iter_mut().zip(names) {
             let entered = shell.enter_password();
             entered.map_err(|cause| describe(name, USE, &cause))?;
@@ -97,8 +90,11 @@ impl<'a> Fleet<'a> {
             match lock::holder(&mut self.hosts[busy].shell) {
                 Err(cause) => return refuse(cause.to_string()),
                 Ok(Some(holder)) if holder.run == run => {
-                    let alias = holder.destination;
-                    return refuse(format!("it is the same host as {alias}: list it only once"));
+                    let is_alias = |name: &Destination| name.to_string() == holder.destination;
+                    let other = names.iter().position(is_alias).unwrap_or(busy);
+                    let (first, second) = (&names[busy.min(other)], &names[busy.max(other)]);
+                    let cause = format!("it is the same host as {first}: list it only once");
+                    return Err(describe(second, USE, &Failure::new(cause)));
                 }
                 Ok(holder) if Instant::now() >= deadline => {
                     let shell = holder.map(|it| format!(" in the process {}", it.process));
@@ -186,21 +182,6 @@ impl From<HostFailure> for Failure {
     fn from(failed: HostFailure) -> Self {
         failed.failure
     }
-}
-
-/// Returns the results in the order of the items.
-fn in_parallel<T: Send, R: Send>(
-    items: impl IntoIterator<Item = T>,
-    work: impl Fn(T) -> R + Sync,
-) -> Vec<R> {
-    thread::scope(|scope| {
-        let start = |item| scope.spawn(|| work(item));
-        let threads = items.into_iter().map(start).collect_vec();
-        let results = threads.into_iter().map(thread::ScopedJoinHandle::join);
-        results
-            .map(|result| result.unwrap_or_else(|cause| panic::resume_unwind(cause)))
-            .collect()
-    })
 }
 
 /// Returns the first failure, and prints the others.

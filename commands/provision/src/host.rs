@@ -218,6 +218,13 @@ impl<'a> Host<'a> {
         Ok(reply.code == 0)
     }
 
+    /// A daemon that fails to start is left to the upgrade.
+    pub fn start_daemon(&mut self) -> Result<()> {
+        self.shell
+            .run("timeout 60 systemctl start heddle")
+            .map(drop)
+    }
+
     /// The previous release rejects `trusted_networks`, so only `heddle upgrade` can store it.
     pub fn upgrade(&mut self, sets_networks: bool) -> Result<()> {
         let mut words = self.waiting("upgrade");

@@ -16,7 +16,8 @@
 //! - `tunnels`, `unlisted_clients`: checks that the plan shares with `heddle upgrade`
 //! - `host`, `upload`, `lock`: the commands that run on a host
 //! - [`facts`], [`differences`]: what those commands print
-//! - `shell`, `connection`, `ssh`, `terminal`: the login, becoming root, and the deadlines
+//! - `login`, `shell`, `connection`, `ssh`, `question`: the logins, becoming root, and the deadlines
+//! - `parallel`, `terminal`: threads, and the progress
 //! - `options`, `binaries`, `destination`, `setting`, `network`: the local input
 
 mod binaries;
@@ -29,10 +30,13 @@ mod findings;
 mod fleet;
 mod host;
 mod lock;
+mod login;
 mod network;
 mod options;
+mod parallel;
 mod pending;
 mod plan;
+mod question;
 mod run;
 mod setting;
 mod shell;
@@ -49,9 +53,9 @@ use destination::Destination;
 pub use facts::Facts;
 pub use network::WantedNetwork;
 pub use options::Options;
+pub use question::intercept_question;
 pub use run::run;
 pub use setting::Setting;
-pub use terminal::Question;
 pub use tunnels::MissingTunnels;
 pub use unlisted_clients::UnlistedClients;
 

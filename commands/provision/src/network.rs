@@ -6,6 +6,9 @@ use std::str::FromStr;
 use cni::networks::{DEFAULT, InvalidNetworks, Networks};
 use itertools::Itertools;
 
+/// Values of the runtimes' `--network` that name no user-defined network.
+const RESERVED: [&str; 5] = ["bridge", "container", "default", "host", "none"];
+
 /// A network for Docker and podman, written as `NAME[:internal][:PORT]...`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedNetwork {
@@ -21,6 +24,8 @@ pub enum InvalidNetwork {
     Definition(#[from] InvalidNetworks),
     #[error("the network \"{DEFAULT}\" always exists: leave it out")]
     Default,
+    #[error("Docker and podman reserve that name: choose another")]
+    Reserved,
     #[error("name one network at a time")]
     Several,
     #[error("the network {0:?} is given twice: keep one")]
@@ -56,6 +61,9 @@ impl FromStr for WantedNetwork {
         if name.contains(',') {
             return Err(InvalidNetwork::Several);
         }
+        if RESERVED.contains(&name) {
+            return Err(InvalidNetwork::Reserved);
+        }
         // Commas may separate the ports, as in the option `ports`.
         let definition: Networks = text.replace(',', ":").parse()?;
         if definition.are_default() {
@@ -86,7 +94,16 @@ mod tests {
         assert_eq!(network.to_string(), "Pg:internal:5432:8000:53/udp");
         assert_eq!(network.ports().unwrap(), "5432,8000,53/udp");
         assert!(network.is_internal());
-        for text in ["", "a,b", "a:internal,b", "Heddle", "a:", "a.b", "-a"] {
+        for text in [
+            "",
+            "a,b",
+            "a:internal,b",
+            "Heddle",
+            "a:",
+            "a.b",
+            "-a",
+            "default",
+        ] {
             assert!(text.parse::<WantedNetwork>().is_err(), "{text}");
         }
         let twice = [network, "pg".parse().unwrap()];

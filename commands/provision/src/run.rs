@@ -15,6 +15,8 @@ use crate::terminal::report;
 use crate::{Binaries, Options, diagnosis, pending, summary};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const CRASHES: &str =
+    "its daemon keeps exiting: see `journalctl -u heddle` on it, or provision a build that works";
 const TRUSTED_NETWORKS: &str = "trusted_networks";
 
 type Outcome = std::result::Result<(), HostFailure>;
@@ -114,6 +116,9 @@ impl Run<'_> {
         if action == Action::RequireEncryption {
             self.await_tunnels()?;
         }
+        if action == Action::Upgrade {
+            self.check_upgraded_hosts()?;
+        }
         let (progress, goal) = summary::activity(action);
         report(&self.fleet.surveys[host].name, progress);
         let token = match action {
@@ -142,6 +147,19 @@ impl Run<'_> {
         }
     }
 
+    /// Fails if the daemon of an upgraded host has exited since, so that the build goes no further.
+    fn check_upgraded_hosts(&mut self) -> Outcome {
+        let upgrades = self.done.iter().filter(|it| it.action == Action::Upgrade);
+        let upgraded = upgrades.map(|step| step.host).collect_vec();
+        self.fleet.on_each("upgrade", |index, host, _| {
+            if upgraded.contains(&index) && host.facts()?.recent_restarts > 0 {
+                return Err(Failure::new(CRASHES));
+            }
+            Ok(())
+        })?;
+        Ok(())
+    }
+
     /// `token` is for [`Action::Join`].
     fn change(
         &mut self,
@@ -161,6 +179,11 @@ impl Run<'_> {
         match action {
             Action::Create => host.init(),
             Action::Join { .. } => host.join(token),
+            // With a running daemon, the upgrade can check the new one, and return to the old one.
+            Action::Upgrade if survey.facts.daemon.is_none() && !survey.facts.is_unit_started => {
+                host.start_daemon()?;
+                host.upgrade(survey.has_other_networks(options))
+            }
             Action::Upgrade | Action::Trust => host.upgrade(survey.has_other_networks(options)),
             Action::Downgrade if is_newer_release(survey) => host.downgrade(),
             Action::Downgrade => host.replace(),
@@ -262,6 +285,10 @@ impl Run<'_> {
 fn defect(hosts: &[SurveyedHost], index: usize) -> Option<String> {
     const REMEDY: &str = "fix what `heddle doctor` has found";
     let host = &hosts[index];
+    // A single restart may have any cause.
+    if host.facts.recent_restarts > 1 {
+        return Some(CRASHES.into());
+    }
     let Some(daemon) = host.facts.daemon.as_ref().filter(|daemon| daemon.ready) else {
         return Some(format!("it is not ready: {REMEDY}"));
     };

@@ -5,9 +5,9 @@
 //! asks for it. After that, the shell runs a loop that reads exactly one line for each command. The
 //! loop ends if not even a heartbeat arrives, so a workstation that has vanished leaves no shell.
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use cli_common::output::{Failure, Result};
@@ -16,6 +16,7 @@ use rand::rngs::SysRng;
 
 use crate::Destination;
 use crate::connection::{Connection, Wait, last_line};
+use crate::question::Trap;
 use crate::ssh::Ssh;
 use crate::terminal::report;
 
@@ -32,6 +33,12 @@ const LOGIN: Wait = Wait {
     limit_after_message: Duration::from_secs(30 * 60),
     ..Wait::new("the login", Duration::from_secs(5 * 60))
 };
+/// A reminder would interrupt a prompt.
+const LOGIN_WITH_QUESTIONS: Wait = Wait {
+    limit: LOGIN.limit_after_message,
+    reminds: false,
+    ..LOGIN
+};
 /// PAM and the login scripts run before the shell, and sudo may ask a directory server.
 const SHELL_START: Wait = Wait::new("a shell", Duration::from_secs(90));
 const REPLY: Wait = Wait::new("a reply", Duration::from_secs(90));
@@ -40,9 +47,6 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// A piece of a file must arrive within the host's patience.
 const PIECE_BYTES: usize = 128 << 10;
 const PIECES_IN_FLIGHT: usize = 16;
-
-/// Held during a login whose prompts cannot be queued.
-static TERMINAL: Mutex<()> = Mutex::new(());
 
 #[derive(Debug)]
 pub struct Shell {
@@ -59,18 +63,38 @@ pub struct Reply {
 
 impl Shell {
     /// Logs in, and becomes root unless sudo needs a password. Call [`Self::enter_password`] next.
-    pub fn connect(destination: &Destination) -> Result<Self> {
-        let ssh = Ssh::of(destination)?;
-        let _turn = ssh.needs_terminal().then(|| TERMINAL.lock());
-        let marker = random_word()?;
-        let mut command = ssh.shell(&format!("{marker}{}", LOGGED_IN as char));
-        Self::start(&mut command, destination, marker, PATIENCE)
+    pub fn connect(ssh: &Ssh) -> Result<Self> {
+        let (mut command, marker) = command_of(ssh)?;
+        Self::start(
+            &mut command,
+            ssh.destination,
+            marker,
+            LOGIN_WITH_QUESTIONS,
+            PATIENCE,
+        )
+    }
+
+    /// Like [`Self::connect`], but returns `None` if ssh has to ask on the terminal.
+    pub fn connect_without_questions(ssh: &Ssh) -> Result<Option<Self>> {
+        let (mut command, marker) = command_of(ssh)?;
+        let mut trap = None;
+        if File::open("/dev/tty").is_ok() {
+            if !ssh.can_redirect_questions() {
+                return Ok(None);
+            }
+            trap = Some(Trap::set(&mut command)?);
+        }
+        match Self::start(&mut command, ssh.destination, marker, LOGIN, PATIENCE) {
+            Err(_) if trap.is_some_and(Trap::has_caught_question) => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     fn start(
         command: &mut Command,
         destination: &Destination,
         marker: String,
+        login: Wait,
         patience: Duration,
     ) -> Result<Self> {
         let mut shell = Self {
@@ -80,7 +104,7 @@ impl Shell {
         let (ready, password) = (shell.marker(READY), shell.marker(PASSWORD));
         // The first marker also ends what the login scripts print.
         shell.connection.send(format!("exec 2>&1; echo {ready}\n"));
-        let mut wait = LOGIN;
+        let mut wait = login;
         while shell.connection.read_marker(wait)?.1 == LOGGED_IN {
             wait = SHELL_START;
         }
@@ -191,6 +215,12 @@ impl Shell {
     fn marker(&self, kind: u8) -> String {
         format!("{}{}", self.connection.marker, kind as char)
     }
+}
+
+/// The command that starts a shell, and the marker that it will print.
+fn command_of(ssh: &Ssh) -> Result<(Command, String)> {
+    let marker = random_word()?;
+    Ok((ssh.shell(&format!("{marker}{}", LOGGED_IN as char)), marker))
 }
 
 /// The script that runs each line of its input as a quoted command. `read` never reads ahead, and

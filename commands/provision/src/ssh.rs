@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use cli_common::output::{Failure, Result};
 
-use crate::{Destination, terminal};
+use crate::Destination;
 
 /// None of these affect users, keys or host keys, so `ssh` authenticates as usual. As with `scp`,
 /// an alias's remote command and port forwardings are ignored. `ServerAliveInterval` is missing
@@ -19,7 +19,7 @@ const OPTIONS: [&str; 4] = [
 
 /// What the user's configuration says about a destination.
 pub struct Ssh<'a> {
-    destination: &'a Destination,
+    pub destination: &'a Destination,
     settings: HashMap<String, String>,
 }
 
@@ -48,20 +48,23 @@ impl<'a> Ssh<'a> {
         Ok(ssh)
     }
 
-    /// Whether the client may prompt on the terminal by itself. OpenSSH has `SSH_ASKPASS_REQUIRE`
-    /// since 8.4, and `SessionType` since 8.7.
-    pub fn needs_terminal(&self) -> bool {
-        self.setting("sessiontype").is_none() && terminal::exists()
+    /// Whether the client heeds `SSH_ASKPASS_REQUIRE`. OpenSSH has that since 8.4, and
+    /// `SessionType` since 8.7.
+    pub fn can_redirect_questions(&self) -> bool {
+        self.setting("sessiontype").is_some()
+    }
+
+    /// The jump host, or the command that takes its place.
+    pub fn proxy(&self) -> Option<&str> {
+        self.setting("proxyjump").or(self.setting("proxycommand"))
     }
 
     /// The command that starts a shell on the host. It prints `greeting` once it has logged in.
     pub fn shell(&self, greeting: &str) -> Command {
         let mut ssh = command();
-        terminal::take_over_questions(&mut ssh);
         ssh.arg(format!("-oLocalCommand=echo {greeting}"));
         // This limit would include the whole login at a jump host.
-        let has_proxy = self.setting("proxyjump").or(self.setting("proxycommand"));
-        if has_proxy.is_none() {
+        if self.proxy().is_none() {
             ssh.arg("-oConnectTimeout=60");
         }
         // The login shell may be fish or csh, so it gets only the word `sh`.

@@ -22,7 +22,7 @@ pub fn upload(shell: &mut Shell, binaries: &Binaries) -> Result<String> {
     let directory = if is_writable { usual } else { other };
     let explain = |cause: Failure| {
         Failure::new(format!(
-            "cannot upload to {directory} ({cause}): make sure that it has 50 MB of free space"
+            "cannot upload to {directory} ({cause}): make sure that it has 60 MB of free space"
         ))
     };
     let files = [

@@ -35,7 +35,7 @@ exec 3>keys
 shift; count=0
 for keys; do
     count=$((count + 1))
-    until [ "$(grep -oE "password for sudo|'s password:" screen | wc -l)" -ge $count ] || ! kill -0 $!; do sleep 0.1; done
+    until [ "$(grep -oE "password for sudo|'s password:|passphrase for" screen | wc -l)" -ge $count ] || ! kill -0 $!; do sleep 0.1; done
     sleep 0.2; printf "$keys" >&3
 done
 wait $!; code=$?; tr -d '\r' <screen; exit $code"#;

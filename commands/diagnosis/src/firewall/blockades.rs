@@ -34,6 +34,24 @@ pub struct Blockade {
 /// Finds the chains that refuse traffic that the node needs. `status` supplies the peers'
 /// addresses.
 pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Vec<Blockade>> {
+    find(config, status, usize::MAX)
+}
+
+/// Like [`blockades`], but ignores the ports for other nodes in an address family that they do not
+/// prefer.
+pub fn blockades_in_use(
+    config: &Config,
+    status: Option<&Status>,
+) -> netlink::Result<Vec<Blockade>> {
+    find(config, status, 1)
+}
+
+/// `families` limits the number of the uplink's addresses on which nodes are expected.
+fn find(
+    config: &Config,
+    status: Option<&Status>,
+    families: usize,
+) -> netlink::Result<Vec<Blockade>> {
     let mut route = Handle::new()?;
     let mut evaluation = Evaluation {
         nft: nft::Handle::new()?,
@@ -43,7 +61,10 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
     // Without an uplink, the ports for other hosts are not evaluated. The daemon reports a missing
     // uplink.
     let from_nodes = match inspect::uplink(&mut route, config) {
-        Ok(uplink) => arrivals_from_nodes(&mut route, &uplink, config, status)?,
+        Ok(mut uplink) => {
+            uplink.endpoints.truncate(families);
+            arrivals_from_nodes(&mut route, &uplink, config, status)?
+        }
         Err(_) => Vec::new(),
     };
     let from_peers = packet_filter::packets_from_peers(&mut route, config, status);

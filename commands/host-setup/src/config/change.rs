@@ -232,6 +232,7 @@ impl Change {
             None if text.names_cluster() => {
                 Ok("not applied yet: no daemon is running with this file")
             }
+            None if self.options.on_all_hosts => Ok("this applies once the host is a node"),
             None => Ok("not applied yet: run `heddle init` or `heddle join`"),
         }
     }

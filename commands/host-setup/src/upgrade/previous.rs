@@ -8,6 +8,7 @@ use std::process::Command;
 
 use cli_common::output::{Failure, Result};
 use cni::files::{self, Durability};
+use installer::is_same_file;
 
 use crate::location;
 use crate::process::{have_same_content, output_of};
@@ -36,7 +37,7 @@ impl Previous {
         self.heddle().exists()
     }
 
-    /// Copies the running `daemon` and the `plugins`.
+    /// Saves the running `daemon` and the `plugins`.
     pub fn save(&self, daemon: &Path, plugins: &Path) -> Result<()> {
         // An interrupted upgrade may have replaced the plugins since it saved them.
         if have_same_content(daemon, &self.heddle()) {
@@ -77,7 +78,13 @@ impl Previous {
     }
 }
 
+/// The installer replaces files instead of writing to them, so a hard link is enough. It is not
+/// possible for a deleted file, or across file systems.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let path = from.canonicalize().ok();
+    if path.is_some_and(|path| is_same_file(&path, from) && fs::hard_link(path, to).is_ok()) {
+        return Ok(());
+    }
     let mut source = File::open(from)?;
     files::replace_with(to, 0o755, Durability::Fsync, |file| {
         io::copy(&mut source, file).map(drop)

@@ -13,7 +13,7 @@ use super::previous::Previous;
 use crate::systemd::{Unit, daemon_log, systemctl};
 
 /// A new daemon must run for this long, because many faults show only with the first packets.
-const PROBATION: Duration = Duration::from_secs(2);
+const PROBATION: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Restart<'a> {
@@ -65,7 +65,8 @@ impl Restart<'_> {
         // Unlike a stop and a start, a restart keeps the DNS sockets that systemd holds.
         systemctl(&["restart", "heddle"]).map_err(|_| Failure::new("does not start"))?;
         let start = Instant::now();
-        // A reload keeps the process id.
+        // The count of restarts now describes this daemon. A reload keeps its process id.
+        systemctl(&["reset-failed", "heddle"])?;
         let process = Unit::find("heddle")?.process;
         loop {
             sleep(POLL_INTERVAL).await;
@@ -94,6 +95,12 @@ impl Restart<'_> {
             Some(problem) => format!("is not ready ({problem})"),
             None => "is not ready".to_owned(),
         })
+    }
+
+    /// Returns to the previous binaries.
+    pub async fn go_back(&self) -> Result<()> {
+        self.install_previous()?;
+        self.start_previous().await
     }
 
     fn install_previous(&self) -> Result<()> {

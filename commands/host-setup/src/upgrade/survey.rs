@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cli_common::output::{Failure, Result};
 use diagnosis::doctor::settled_status;
@@ -11,6 +12,7 @@ use nix::unistd::Pid;
 use node_api::config::Config;
 use node_api::release::is_too_old;
 use node_api::status::Status;
+use tokio::time::sleep;
 
 use super::baseline::Baseline;
 use super::plan::{Daemon, Facts, Installed, Unfinished};
@@ -18,9 +20,16 @@ use crate::process::{have_same_content, is_this_binary, runs_this_binary};
 use crate::systemd::Unit;
 use crate::{VERSION, location, old_release, process};
 
+const ATTEMPTS: usize = 4;
+const PAUSE: Duration = Duration::from_secs(1);
+
 pub async fn survey(config: &Config) -> Result<Facts> {
     let unit = Unit::find_when_idle("heddle").await?;
-    let process = process::host_daemon(config).await?;
+    let mut process = process::host_daemon(config).await?;
+    if process.is_some() && process == unit.process && !responds(config).await {
+        // It needs a restart, like one that keeps crashing.
+        process = None;
+    }
     let unfinished = Baseline::load(config)?.map(|baseline| Unfinished {
         baseline,
         age: Baseline::age(config),
@@ -58,6 +67,17 @@ pub async fn survey(config: &Config) -> Result<Facts> {
         is_unit_started: unit.is_started,
         unfinished,
     })
+}
+
+/// A busy or reloading daemon gets several attempts.
+async fn responds(config: &Config) -> bool {
+    for _ in 0..ATTEMPTS {
+        if client::daemon_version(&config.run_dir).await.is_ok() {
+            return true;
+        }
+        sleep(PAUSE).await;
+    }
+    false
 }
 
 fn installed(path: PathBuf) -> Result<Installed> {

@@ -26,7 +26,13 @@ fn shell_with(login: &str, programs: &[(&str, &str)], patience: Duration) -> Res
     let path = directory.path().display();
     command.args(["-c", &format!("PATH={path}:$PATH; {login}; exec sh")]);
     let marker = random_word()?;
-    Shell::start(&mut command, &"host".parse().unwrap(), marker, patience)
+    Shell::start(
+        &mut command,
+        &"host".parse().unwrap(),
+        marker,
+        LOGIN,
+        patience,
+    )
 }
 
 fn shell_after(login: &str) -> Result<Shell> {

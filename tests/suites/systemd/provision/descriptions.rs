@@ -130,12 +130,22 @@ pub fn differing_networks_and_partial_changes_are_refused() -> Result {
 
     // A firewall that the administrator has opened gets no rules, and neither does one that the
     // command line excludes.
-    first.sh("ufw default allow incoming; ufw default allow routed; ufw --force enable")?;
+    first.sh(
+        "ufw allow ssh; ufw allow from 192.168.2.11; ufw allow from 10.32.0.0/12
+        ufw default allow routed; ufw --force enable",
+    )?;
     site.expect("host1 host2", &["unchanged"; 2])?;
-    first.sh("ufw allow ssh; ufw default deny incoming")?;
+    first.sh("ufw delete allow from 192.168.2.11")?;
     let output = site.provision("--no-firewall --wait 1 host1 host2")?;
     assert!(output.stderr.contains("ufw allow "), "{output:#?}");
     first.sh("! ufw show added | grep heddle")?;
+
+    // A dry run does not wake Docker, and a run without Docker fails.
+    second.sh("systemctl stop docker")?;
+    site.provision("--dry-run --no-firewall --network shop host2")?;
+    second.sh("! systemctl is-active docker && systemctl stop docker.socket")?;
+    let output = site.provision("--network shop host2")?;
+    assert_eq!(results(&output), ["failed"], "{output:#?}");
     Ok(())
 }
 

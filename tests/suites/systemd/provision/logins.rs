@@ -19,18 +19,20 @@ pub fn passwords_are_asked_for_one_at_a_time() -> Result {
     ensure!(output.status.success(), "{output:#?}");
     assert!(results(&output).ends_with(&["would join"; 2]));
     let lines = output.stdout.lines();
-    let prompts: Vec<_> = lines.filter(|line| line.contains("password")).collect();
-    let is_alone = |line: &&str| line.starts_with("ops@") && line.split(' ').count() <= 3;
-    assert!(
-        prompts.len() == 4 && prompts.iter().all(is_alone),
-        "{output:#?}"
-    );
+    let prompts = lines.filter_map(|line| line.strip_suffix("'s password: "));
+    let expected = ["ops@host1", "ops@host2", "ops@host1", "ops@192.168.3.11"];
+    assert_eq!(prompts.collect::<Vec<_>>(), expected, "{output:#?}");
     assert!(!output.stdout.contains("secret"), "{output:#?}");
 
-    // Ctrl-C ends the run, and no other client asks afterwards.
-    let command = format!("env --default-signal=INT {command}; sleep 1; stty -a");
-    let screen = site.type_into(&command, &["\\003"])?.stdout;
-    assert_eq!(screen.matches("password").count(), 1, "{screen}");
-    assert!(screen.contains(" echo ") && !screen.contains("-isig"));
+    for host in &site.hosts {
+        host.sh("! journalctl --unit ssh | grep 'Failed password'")?;
+    }
+
+    // A passphrase that the agent then holds is asked for once.
+    let with_agent =
+        "printf 'AddKeysToAgent yes\\n' >.ssh/config; ssh-keygen -qp -N secret -f .ssh/id_ed25519
+        ssh-agent dist/heddle provision --init --dry-run host1 host2 host3";
+    let output = site.type_into(with_agent, &["secret\\n"])?;
+    ensure!(output.status.success(), "{output:#?}");
     Ok(())
 }

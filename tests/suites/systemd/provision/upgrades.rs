@@ -32,7 +32,7 @@ ExecStartPre=/bin/sh -c '! tail -c 4 /usr/local/bin/heddle | grep -qa bad || ! e
     ),
     (
         "[Service]
-ExecStartPost=/bin/sh -c '! tail -c 4 /usr/local/bin/heddle | grep -qa bad || { sleep 1; kill -9 $MAINPID; } &'",
+ExecStartPost=/bin/sh -c '! tail -c 4 /usr/local/bin/heddle | grep -qa bad || { sleep 3; kill -9 $MAINPID; } &'",
         "exits after its start",
     ),
 ];
@@ -91,6 +91,9 @@ pub fn crashing_build_is_rolled_back_or_replaced() -> Result {
     for (drop_in, cause) in CRASHES {
         first.write(DROP_IN, drop_in)?;
         let (before, others) = (first.sh(installed)?, site.states()?.split_off(1));
+        if drop_in == CRASHES[1].0 {
+            first.sh("systemctl stop heddle")?;
+        }
         let output = site.run(&format!("bad/heddle provision {HOSTS}"), &[])?;
         assert_eq!(
             results(&output),
@@ -114,6 +117,8 @@ pub fn crashing_build_is_rolled_back_or_replaced() -> Result {
         systemctl daemon-reload; ! systemctl restart heddle",
     )?;
     site.expect("host2 host1", &["upgraded"; 2])?;
+    first.sh("systemctl kill --kill-whom main --signal STOP heddle")?;
+    site.expect("host2 host1", &["unchanged", "upgraded"])?;
     traffic.expect_no_loss()
 }
 
@@ -138,6 +143,16 @@ pub fn hosts_return_to_the_previous_release() -> Result {
     site.hosts[1].sh("heddle config unset disabled_guards")?;
 
     let traffic = Traffic::start(&site)?;
+    let only_this_release = format!(
+        "[Service]\nExecStartPre=/bin/sh -c '/usr/local/bin/heddle --version | grep -F {}'",
+        env!("CARGO_PKG_VERSION")
+    );
+    site.hosts[0].write(DROP_IN, only_this_release)?;
+    let output = site.provision(downgrade)?;
+    assert_eq!(results(&output), ["failed", "not tried"], "{output:#?}");
+    site.expect("host1 host2", &["unchanged"; 2])?;
+    site.hosts[0].sh(&format!("rm {DROP_IN}"))?;
+
     site.expect(downgrade, &["downgraded"; 2])?;
     site.expect(downgrade, &["unchanged"; 2])?;
     for host in &site.hosts {

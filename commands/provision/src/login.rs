@@ -1,0 +1,54 @@
+//! Logs in to all hosts: at the same time, except where the operator has to answer questions.
+
+use std::collections::HashSet;
+
+use cli_common::output::Result;
+use itertools::Itertools;
+
+use crate::Destination;
+use crate::parallel::in_parallel;
+use crate::shell::Shell;
+use crate::ssh::Ssh;
+use crate::terminal::report;
+
+/// A jump host's sshd drops further connections while ten are logging in (`MaxStartups`).
+const LOGINS: usize = 10;
+
+/// Returns the shells in the order of `names`.
+///
+/// The first host behind each jump host goes ahead of the others. It may open a shared connection,
+/// and otherwise shows whether the jump host asks questions. Its sshd would penalise many logins
+/// that end at one.
+pub fn connect_all(names: &[Destination]) -> Vec<Result<Shell>> {
+    let mut results = Vec::new();
+    let mut proxies = HashSet::new();
+    let mut waves = [Vec::new(), Vec::new()];
+    for (index, client) in in_parallel(names, Ssh::of).into_iter().enumerate() {
+        report(&names[index], "connecting");
+        match client {
+            Ok(ssh) => {
+                let follows = ssh.proxy().is_some_and(|it| !proxies.insert(it.to_owned()));
+                waves[usize::from(follows)].push((index, ssh));
+            }
+            Err(failure) => results.push((index, Err(failure))),
+        }
+    }
+    let mut asking_proxies = HashSet::new();
+    for group in waves.iter().flat_map(|wave| wave.chunks(LOGINS)) {
+        let attempts = in_parallel(group, |(_, ssh)| {
+            if ssh.proxy().is_some_and(|it| asking_proxies.contains(it)) {
+                return None;
+            }
+            Shell::connect_without_questions(ssh).transpose()
+        });
+        for ((index, ssh), attempt) in group.iter().zip(attempts) {
+            let shell = attempt.unwrap_or_else(|| {
+                asking_proxies.extend(ssh.proxy());
+                Shell::connect(ssh)
+            });
+            results.push((*index, shell));
+        }
+    }
+    let sorted = results.into_iter().sorted_by_key(|(index, _)| *index);
+    sorted.map(|(_, shell)| shell).collect()
+}
