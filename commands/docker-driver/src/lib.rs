@@ -91,6 +91,7 @@ pub use self::foreign::networks_of_container;
 use self::handler::Handler;
 pub use self::network::{create_network, list_networks};
 pub use self::queries::RESOLVER;
+pub use self::server::is_served;
 use self::settings::DockerSettings;
 use self::system::System;
 

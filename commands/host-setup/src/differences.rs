@@ -76,7 +76,7 @@ fn repairs(settings: &Settings, unit: Unit) -> Result<Vec<String>> {
     }
     if !unit.is_started {
         repairs.push("start heddle.service".to_owned());
-    } else if installer::has_docker() {
+    } else if installer::has_docker() && !docker_driver::is_served() {
         let driver = Unit::find(DOCKER_DRIVER)?;
         if !driver.is_started && !driver.is_masked {
             repairs.push(format!("start {DOCKER_DRIVER}"));
