@@ -168,7 +168,7 @@ fn refusals_change_nothing() -> Result {
     assert_eq!(facts["daemon"], Value::Null);
 
     // A script in place of the installed binary imitates an unsupported release.
-    site.hosts[0].sh("systemctl start heddle
+    site.hosts[0].sh("systemctl start heddle; systemctl restart heddle-docker
         ip netns add web; heddle cnitool add heddle /run/netns/web
         rm /usr/local/bin/heddle")?;
     site.hosts[0].write("/usr/local/bin/heddle", "#!/bin/sh\necho heddle 0.0.9\n")?;
