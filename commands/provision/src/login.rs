@@ -1,8 +1,6 @@
 //! Logs in to all hosts: at the same time, except where the operator has to answer questions.
 
 use std::collections::HashSet;
-use std::thread;
-use std::time::Duration;
 
 use cli_common::output::Result;
 use itertools::Itertools;
@@ -15,8 +13,6 @@ use crate::terminal::report;
 
 /// A jump host's sshd drops further connections while ten are logging in (`MaxStartups`).
 const LOGINS: usize = 10;
-/// The CPU time of an ssh client's key exchange, with OpenSSH's default of version 9.
-const KEY_EXCHANGE: Duration = Duration::from_millis(100);
 
 /// Returns the shells in the order of `names`.
 ///
@@ -39,11 +35,10 @@ pub fn connect_all(names: &[Destination]) -> Vec<Result<Shell>> {
     }
     let mut asking_proxies = HashSet::new();
     for group in waves.iter().flat_map(|wave| wave.chunks(LOGINS)) {
-        let attempts = in_parallel(group.iter().zip(0..), |((_, ssh), position)| {
+        let attempts = in_parallel(group, |(_, ssh)| {
             if ssh.proxy().is_some_and(|it| asking_proxies.contains(it)) {
                 return None;
             }
-            thread::sleep(spacing() * position);
             Shell::connect_without_questions(ssh).transpose()
         });
         for ((index, ssh), attempt) in group.iter().zip(attempts) {
@@ -56,11 +51,4 @@ pub fn connect_all(names: &[Destination]) -> Vec<Result<Shell>> {
     }
     let sorted = results.into_iter().sorted_by_key(|(index, _)| *index);
     sorted.map(|(_, shell)| shell).collect()
-}
-
-/// The time between two logins. Clients that start together compute together and then all wait for
-/// the network, whereas spaced ones compute while the others wait.
-fn spacing() -> Duration {
-    let processors = thread::available_parallelism().map_or(1, usize::from);
-    KEY_EXCHANGE.div_f64(processors as f64)
 }
