@@ -26,7 +26,7 @@ const SERVER: &str = "
 useradd --create-home --shell /bin/bash ops
 echo 'ops ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ops
 echo 'AuthorizedKeysFile /etc/ssh/operator' >/etc/ssh/sshd_config.d/operator.conf
-systemctl start ssh";
+systemctl restart ssh";
 /// Runs $1 on a terminal, and types each further argument at the next prompt for a password.
 const TERMINAL: &str = r#"
 rm -f keys screen; mkfifo keys
