@@ -14,6 +14,7 @@ mod new_connections;
 mod observers;
 mod order;
 mod random_hosts;
+mod short_connections;
 mod tracking;
 pub mod traffic;
 mod translation;
@@ -37,6 +38,8 @@ pub fn cases() -> Vec<Case> {
         differential::random_connections_behave_as_on_the_slow_path,
         random_hosts::few_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
         random_hosts::many_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
+        short_connections::few_seeds_behave_as_on_the_slow_path: short_connections::NEEDS,
+        short_connections::many_seeds_behave_as_on_the_slow_path: short_connections::NEEDS,
         tracking::resets_close_entries_after_gigabytes,
         tracking::idle_connections_keep_their_timeout_across_a_restart,
         tracking::stray_resets_and_silent_peers_are_recognised,

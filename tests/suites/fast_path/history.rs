@@ -170,7 +170,7 @@ impl History {
 }
 
 /// Bytes whose period is a prime number, so that a lost or repeated segment changes what follows.
-fn pattern(length: usize) -> Vec<u8> {
+pub fn pattern(length: usize) -> Vec<u8> {
     let period: Vec<u8> = (0..251).collect();
     let mut bytes = period.repeat(length.div_ceil(period.len()));
     bytes.truncate(length);

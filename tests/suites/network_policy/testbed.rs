@@ -49,6 +49,32 @@ pub fn send_all_errors(space: &Space) -> Result {
     sh(space, script).map(drop)
 }
 
+/// Waits until the rules of the members contain all changes of `objects`.
+pub fn wait_until_applied(objects: &FakeObjects, members: &[Member]) -> Result {
+    for member in members {
+        wait::until(TIMEOUT, "rules for the last change", || {
+            let description = member.heddle("policy --json").ok()?;
+            let description: Value = serde_json::from_str(&description)?;
+            let versions = &description["versions"];
+            for (kind, plural) in [
+                ("namespaces", "namespaces"),
+                ("network_policies", "networkpolicies"),
+                ("cluster_network_policies", "clusternetworkpolicies"),
+                ("pods", "pods"),
+            ] {
+                let version = if kind == "pods" && description["pod_scope"] == "node" {
+                    objects.version_on(plural, member.node.name())
+                } else {
+                    objects.version(plural)
+                };
+                ensure!(versions[kind].as_u64() >= Some(version), "{versions}");
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
 impl Testbed {
     pub fn new() -> Result<Self> {
         Self::with(24, "")
@@ -173,28 +199,7 @@ impl Testbed {
 
     /// Waits until the rules of all nodes contain all changes of objects.
     pub fn wait_until_applied(&self) -> Result {
-        for member in &self.members {
-            wait::until(TIMEOUT, "rules for the last change", || {
-                let description = member.heddle("policy --json").ok()?;
-                let description: Value = serde_json::from_str(&description)?;
-                let versions = &description["versions"];
-                for (kind, plural) in [
-                    ("namespaces", "namespaces"),
-                    ("network_policies", "networkpolicies"),
-                    ("cluster_network_policies", "clusternetworkpolicies"),
-                    ("pods", "pods"),
-                ] {
-                    let version = if kind == "pods" && description["pod_scope"] == "node" {
-                        self.objects.version_on(plural, member.node.name())
-                    } else {
-                        self.objects.version(plural)
-                    };
-                    ensure!(versions[kind].as_u64() >= Some(version), "{versions}");
-                }
-                Ok(())
-            })?;
-        }
-        Ok(())
+        wait_until_applied(&self.objects, &self.members)
     }
 
     pub fn node_addresses(&self, node: usize) -> Vec<IpAddr> {

@@ -1,0 +1,113 @@
+//! Plays random TCP connections in a cluster without the fast path and in one with it, and compares
+//! what clients and servers observe.
+//!
+//! A seed draws a `plan`: pairs of a client and a server, and steps. In a step, each `pair` plays a
+//! `script` on its own thread, which holds both ends of each `connection`. Bursts of short
+//! connections keep the pairs eligible for the fast path. Between and during the steps, events
+//! change the `rules` of the `testbed` or stop its daemons.
+//!
+//! Each seed has its own ports, so seeds share the testbeds. No result depends on the machine's
+//! load: see [`connection::Patience`].
+mod connection;
+mod pair;
+mod plan;
+mod rules;
+mod script;
+mod testbed;
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use itertools::{Itertools, izip};
+use lab::{Need, Random, Result};
+
+use self::pair::Observation;
+use self::plan::Plan;
+use self::testbed::{Path, Testbed};
+
+pub const NEEDS: [Need; 2] = [Need::BridgeNetfilter, Need::Program("conntrack")];
+
+const FEW_SEEDS: u64 = 5;
+const MANY_SEEDS: u64 = 200;
+/// An additional wait of this length is a stall. A lost SYN costs one second.
+const STALL: Duration = Duration::from_millis(800);
+/// The number of a pair's earlier observations that a failure prints.
+const SHOWN_OBSERVATIONS: usize = 30;
+
+pub fn few_seeds_behave_as_on_the_slow_path() -> Result {
+    compare_seeds(FEW_SEEDS)
+}
+
+pub fn many_seeds_behave_as_on_the_slow_path() -> Result {
+    compare_seeds(MANY_SEEDS)
+}
+
+/// A difference does not end the run, so that a long run reports all failing seeds.
+#[allow(clippy::print_stdout, reason = "a long run shows its progress")]
+fn compare_seeds(count: u64) -> Result {
+    let plans = Random::seeds(count)?.map(Plan::draw);
+    let mut failed_seeds = BTreeSet::new();
+    let (mut slow_packets, mut fast_packets) = (0, 0);
+    for (mode, plans) in plans.into_group_map_by(|plan| plan.mode) {
+        let mut testbeds =
+            in_parallel([Path::Slow, Path::Fast], |path| Testbed::start(mode, path))?;
+        for plan in plans {
+            let (seed, start) = (plan.seed, Instant::now());
+            let records = in_parallel(&mut testbeds, |testbed| testbed.play(&plan))
+                .with_context(|| format!("HEDDLE_SEED={seed}"))?;
+            let (slow, fast) = (&records[0], &records[1]);
+            slow_packets += slow.burst_packets;
+            fast_packets += fast.burst_packets;
+            println!(
+                "seed {seed}: {:.1?}, netfilter saw {} of {} packets of warm bursts",
+                start.elapsed(),
+                fast.burst_packets,
+                slow.burst_packets
+            );
+            for (pair, slow, fast) in izip!(&plan.pairs, &slow.logs, &fast.logs) {
+                if let Some(difference) = first_difference(slow, fast) {
+                    println!("HEDDLE_SEED={seed} differs for {pair:?}\n{plan}\n{difference}");
+                    failed_seeds.insert(seed);
+                }
+            }
+        }
+    }
+    println!("netfilter saw {fast_packets} of {slow_packets} packets of warm bursts");
+    ensure!(failed_seeds.is_empty(), "seeds {failed_seeds:?} differ");
+    Ok(())
+}
+
+/// Describes the first difference between two logs of a pair, and what has led to it.
+fn first_difference(slow: &[Observation], fast: &[Observation]) -> Option<String> {
+    let both = slow.iter().zip(fast);
+    let position = both.take_while(|(slow, fast)| agree(slow, fast)).count();
+    if position == slow.len() && position == fast.len() {
+        return None;
+    }
+    let earlier = &fast[position.saturating_sub(SHOWN_OBSERVATIONS)..position];
+    let [slow, fast] = [slow, fast].map(|log| log.get(position).iter().join(""));
+    Some(format!(
+        "    {}\n  without the fast path:\n    {slow}\n  with the fast path:\n    {fast}",
+        earlier.iter().join("\n    ")
+    ))
+}
+
+/// Load can only lengthen `elapsed` and shorten `waited`, so it cannot cause a stall.
+fn agree(slow: &Observation, fast: &Observation) -> bool {
+    slow.outcome == fast.outcome && fast.waited < slow.elapsed + STALL
+}
+
+/// Calls `work` for each item on a thread of its own.
+fn in_parallel<I: Send, T: Send>(
+    items: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> Result<T> + Sync,
+) -> Result<Vec<T>> {
+    thread::scope(|scope| {
+        let spawn = |item| scope.spawn(|| work(item));
+        let threads: Vec<_> = items.into_iter().map(spawn).collect();
+        let results = threads.into_iter().map(|thread| thread.join().unwrap());
+        results.collect()
+    })
+}
