@@ -47,10 +47,19 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "fast_path/bits.h"
 #include "fast_path/maps.h"
+#include "fast_path/young_maps.h"
 #include "fast_path/packet.h"
 #include "fast_path/queues.h"
+#include "fast_path/rates.h"
 #include "fast_path/tunnel.h"
+#include "fast_path/forward.h"
+#include "fast_path/paths.h"
+#include "fast_path/notices.h"
+#include "fast_path/hand_over.h"
+#include "fast_path/young.h"
+#include "fast_path/templates.h"
 #include "fast_path/learn.h"
 #include "fast_path/replay.h"
 
@@ -118,19 +127,39 @@ struct {
 	__type(value, __u32);
 } programs SEC(".maps");
 
-#define ATTACHED(name, position, condition)                      \
-	SEC("classifier") int name(struct __sk_buff *skb)        \
-	{                                                        \
-		if (condition)                                   \
-			bpf_tail_call(skb, &programs, position); \
-		return TC_ACT_UNSPEC;                            \
+// The stub for arriving packets. It only gets past the first tail call with an internal packet, or
+// when the daemon has gone.
+static __always_inline int receive(struct __sk_buff *skb, __u32 position, enum link_kind from)
+{
+	if (!forwards_young || !is_internal(skb)) {
+		bpf_tail_call(skb, &programs, position);
+		if (!forwards_young || !sweeps.due)
+			return TC_ACT_UNSPEC;
 	}
+	int verdict = hand_over(skb, from);
+	if (verdict != TC_ACT_UNSPEC)
+		return verdict;
+	change_bits(skb, OWN_BITS, 0);
+	bpf_tail_call(skb, &programs, position);
+	return TC_ACT_UNSPEC;
+}
 
-ATTACHED(heddle_from_pod, 0, 1)
-ATTACHED(heddle_to_pod, 1, skb->tc_index & OWN_BITS)
-ATTACHED(heddle_from_peer, 2, 1)
-ATTACHED(heddle_to_peer, 3, skb->tc_index & OWN_BITS)
-ATTACHED(heddle_from_wg, 4, 1)
-ATTACHED(heddle_to_wg, 5, skb->tc_index & OWN_BITS)
+// The stub for leaving packets.
+static __always_inline int send(struct __sk_buff *skb, __u32 position)
+{
+	if (skb->tc_index & OWN_BITS)
+		bpf_tail_call(skb, &programs, position);
+	return TC_ACT_UNSPEC;
+}
+
+#define ATTACHED(name, stub) \
+	SEC("classifier") int name(struct __sk_buff *skb) { return stub; }
+
+ATTACHED(heddle_from_pod, receive(skb, 0, POD_LINK))
+ATTACHED(heddle_to_pod, send(skb, 1))
+ATTACHED(heddle_from_peer, receive(skb, 2, PLAIN_LINK))
+ATTACHED(heddle_to_peer, send(skb, 3))
+ATTACHED(heddle_from_wg, receive(skb, 4, WIREGUARD_LINK))
+ATTACHED(heddle_to_wg, send(skb, 5))
 
 char _license[] SEC("license") = "Apache-2.0";

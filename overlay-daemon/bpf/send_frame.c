@@ -1,21 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
-// Sends an Ethernet frame on behalf of the daemon: see
-// overlay-daemon/src/load_balancer/announcement.rs. The daemon runs this program directly, without
-// attaching it to a link.
+// Programs that send an Ethernet frame on behalf of the daemon, which runs them directly, without
+// attaching them to a link: see overlay-daemon/src/system/frames.rs.
 //
 // `make fast-path` compiles this file. The object is committed, so that building Heddle does not
 // require a BPF compiler.
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
-// The daemon passes the output link's index in the packet mark. Returns 0 or a negative errno.
+#include "fast_path/bits.h"
+
+// The daemon passes the link's index in the packet's priority. Both programs return 0 on success.
 SEC("classifier")
 int heddle_announce(struct __sk_buff *skb)
 {
-	__u32 link = skb->mark;
+	__u32 link = skb->priority;
 
-	skb->mark = 0;
+	skb->priority = 0;
 	return bpf_clone_redirect(skb, link, 0);
+}
+
+// Lets the frame arrive on the link as a command for the fast path (fast_path/hand_over.h).
+SEC("classifier")
+int heddle_command(struct __sk_buff *skb)
+{
+	skb->tc_index = IS_INTERNAL;
+	return bpf_clone_redirect(skb, skb->priority, BPF_F_INGRESS);
 }
 
 char LICENSE[] SEC("license") = "Apache-2.0";

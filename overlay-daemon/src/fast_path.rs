@@ -1,6 +1,6 @@
 //! The fast path: eBPF programs that forward busy pod connections past the bridge, netfilter and
 //! routing, much like the kernel's flowtable. `bpf/fast_path.c` describes the programs. Once the
-//! daemon exits they have no effect, and all packets take the slow path.
+//! daemon exits, all packets take the slow path.
 //!
 //! # The life of a connection
 //!
@@ -13,6 +13,9 @@
 //! 5. Every second, the daemon reads the counters and updates the conntrack entry, which never saw
 //!    these packets. A connection that is idle, is closing or has an obstacle returns to the slow
 //!    path.
+//!
+//! If a client opens many TCP connections to one server's port, these are also forwarded while they
+//! are *young*, from their SYN-ACK on. Those that last longer then continue with step 1.
 //!
 //! Independently, a busy node can enable the *shortcut*: the programs then add and remove the VXLAN
 //! headers for all connections, so that packets skip the VXLAN devices.
@@ -28,7 +31,9 @@
 //! # Layout
 //!
 //! - `programs`: loads the programs; `links`: the thread that attaches them
+//! - `stubs`: removes what a killed daemon has left attached
 //! - `maps`, `shortcut_maps`, `layout`: the data that the daemon shares with them
+//! - `young`: the templates for young connections; `shared`: other features' access to both tables
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
 //! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
 //! - `queues`, `padding`, `dns_clients`: inputs to those decisions; `throttle`: limits their CPU time
@@ -47,9 +52,12 @@ mod obstacles;
 mod padding;
 mod programs;
 mod queues;
+mod shared;
 mod shortcut;
 mod shortcut_maps;
+mod stubs;
 mod throttle;
+mod young;
 
 use base::spawn_thread;
 use node_api::Problem;
@@ -64,12 +72,13 @@ use self::connections::Connections;
 pub use self::dns_clients::DnsClients;
 use self::kernel::FastPathKernel;
 use self::links::Links;
-pub use self::maps::SharedFlowTable;
 use self::obstacles::ObstacleFinder;
 use self::programs::{Maps, Programs};
+pub use self::shared::SharedFlowTable;
 use self::shortcut_maps::{PeerCache, ShortcutMap};
+use self::young::Templates;
 use crate::core::produces;
-use crate::core::{Context, Error, Feature, Metrics, State};
+use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::overlay::{OverlayReport, RouteCache};
 
 produces!(FastPathFeature: Availability, DnsClients, SharedFlowTable, Option<FastPathState>);
@@ -82,7 +91,9 @@ impl Feature for FastPathFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         let state = context.state.clone();
+        context.at_exit(stop(config.clone(), state.shared()));
         if config.fast_path == FastPath::Off {
+            detach_stubs(&config);
             state.output().send_replace(Availability::Off);
             return Ok(());
         }
@@ -114,6 +125,10 @@ impl Feature for FastPathFeature {
             let help = "Packets that the fast path has forwarded";
             metrics.counter("fast_path_packets", help, state.packets);
         }
+    }
+
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
+        cleanup.record("the fast path's programs", stubs::detach(config, None));
     }
 }
 
@@ -157,6 +172,24 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
             publisher.update(|state| state.problem = Some(problem.cause));
             Ok(Availability::Off)
         }
+    }
+}
+
+/// Hands the young connections over, and removes the programs that would outlive the daemon on links
+/// other than the pods'.
+async fn stop(config: Config, flow_table: SharedFlowTable) {
+    let stopped = spawn_blocking(move || {
+        flow_table.change_templates(Templates::close);
+        detach_stubs(&config);
+    });
+    if let Err(panic) = stopped.await {
+        warn!(%panic, "cannot stop the fast path");
+    }
+}
+
+fn detach_stubs(config: &Config) {
+    if let Err(problem) = stubs::detach(config, None) {
+        warn!(%problem, "cannot remove the fast path's programs");
     }
 }
 

@@ -17,11 +17,9 @@ use super::steps::{Field, Header, SCRATCH, SetId, Step, Verdict, compare_masked,
 
 /// Stateless matches whose result is the same for all packets in a direction, or only changes with
 /// the time of day.
-const CONSTANT: [&str; 23] = [
+const CONSTANT: [&str; 21] = [
     "ah",
     "cgroup",
-    "connlabel",
-    "connmark",
     "devgroup",
     "dscp",
     "esp",
@@ -62,7 +60,8 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
     let steps = match name {
         "comment" => Some(vec![Step::Comment(text(info))]),
         "addrtype" => Some(address_type(revision, info)),
-        "physdev" => Some(depends_on_origin()),
+        "physdev" => Some(depends_on(Field::Origin)),
+        "connlabel" | "connmark" => Some(depends_on(Field::PerConnection)),
         "set" => ipset(info),
         "mark" => mark(info),
         "sctp" => sctp(info),
@@ -80,8 +79,8 @@ pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
 
 /// Translates a target in a table of `family` (`NFPROTO_…`). An unknown target counts as a
 /// per-packet effect.
-pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Step {
-    match name {
+pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Vec<Step> {
+    let step = match name {
         "REJECT" => Step::Verdict(Verdict::Refuse),
         "DNAT" => Step::Translate(
             dnat_destination(revision, info, family)
@@ -89,9 +88,14 @@ pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Step
                 .collect(),
         ),
         // `None`: the value doesn't come from a register, and counts as the same for all packets.
-        "MARK" | "CONNMARK" | "CLASSIFY" => Step::Assign(None),
+        "MARK" | "CLASSIFY" => Step::Assign(None),
+        "CONNMARK" => {
+            let load = Step::Load(SCRATCH, Field::PerConnection);
+            return vec![load, Step::Assign(Some(SCRATCH))];
+        }
         _ => Step::Effect(name.to_owned()),
-    }
+    };
+    vec![step]
 }
 
 /// The `DNAT` target's first address and port; `None` if it has no port. Revision 0 has a
@@ -112,9 +116,9 @@ fn dnat_destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr
     Some(SocketAddr::new(address, port))
 }
 
-/// A condition on the packets' source or input port that we can't evaluate.
-fn depends_on_origin() -> Vec<Step> {
-    vec![Step::Load(SCRATCH, Field::Origin), Step::Test(SCRATCH)]
+/// A condition on this field that we can't evaluate.
+fn depends_on(field: Field) -> Vec<Step> {
+    vec![Step::Load(SCRATCH, field), Step::Test(SCRATCH)]
 }
 
 /// Decodes the `addrtype` match (`struct xt_addrtype_info_v1`).
@@ -125,7 +129,7 @@ fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
     const XT_ADDRTYPE_LOCAL: u16 = 1 << 2;
     // The types are bit masks, and 0 means that the rule has no condition on that address.
     if u16_at(info, SOURCE_TYPES_OFFSET) != Some(0) {
-        return depends_on_origin();
+        return depends_on(Field::Origin);
     }
     // A plain `--dst-type LOCAL`, which ufw uses to pass packets on to its port rules.
     let selects_local_destinations = revision == 1
@@ -144,10 +148,10 @@ fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
 /// evaluate the lookup, but `Step::Set` records the set because its elements may have counters.
 fn ipset(info: &[u8]) -> Option<Vec<Step>> {
     let index = u16_at(info, 0)?;
-    Some(vec![
-        Step::Condition(Truth::Constant),
-        Step::Set(SetId::Ipset(index)),
-    ])
+    // A set can hold ports.
+    let mut steps = depends_on(Field::PerConnection);
+    steps.push(Step::Set(SetId::Ipset(index)));
+    Some(steps)
 }
 
 /// Decodes the `mark` match (`struct xt_mark_mtinfo1`).
@@ -216,7 +220,7 @@ fn conntrack(revision: u32, info: &[u8]) -> Option<Vec<Step>> {
     // the rule was written as `-m state`.
     let has_other_options = flags & !(XT_CONNTRACK_STATE | XT_CONNTRACK_STATE_ALIAS) != 0;
     if has_other_options {
-        steps.push(Step::Condition(Truth::Constant));
+        steps.extend(depends_on(Field::PerConnection));
     }
     Some(steps)
 }
@@ -296,7 +300,7 @@ fn multiport(info: &[u8]) -> Option<Vec<Step>> {
         XT_MULTIPORT_SOURCE => Field::SOURCE_PORT,
         XT_MULTIPORT_DESTINATION => Field::DESTINATION_PORT,
         // `XT_MULTIPORT_EITHER` is not evaluated.
-        _ => return Some(vec![Step::Condition(Truth::Constant)]),
+        _ => return Some(depends_on(Field::PerConnection)),
     };
     let port = |index: usize| u16_at(info, PORTS_OFFSET + 2 * index);
     let mut ranges = Vec::new();

@@ -118,6 +118,7 @@ impl Packets for FirstPacket {
             | Field::OutputIndex
             | Field::Direction
             | Field::Origin
+            | Field::PerConnection
             | Field::Constant
             | Field::Varying => unknown(NAME_LENGTH),
         }

@@ -264,6 +264,8 @@ impl Layout {
                 table: table.to_owned(),
                 name: name.to_owned(),
                 hook,
+                // `NF_IP_PRI_RAW`. All other tables follow connection tracking.
+                priority: if table == "raw" { -300 } else { 0 },
                 // The policy is set below, from the last entry of the chain.
                 drops: false,
                 devices: Vec::new(),
@@ -353,7 +355,7 @@ impl Layout {
             let verdict = u32_at(info, 0)?.cast_signed();
             rule.extend(standard_target(verdict, is_goto, starts));
         } else {
-            rule.push(extension::target(&name, revision, info, self.family));
+            rule.extend(extension::target(&name, revision, info, self.family));
         }
         Some(rule)
     }

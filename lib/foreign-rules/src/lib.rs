@@ -59,7 +59,7 @@ pub use self::legacy::{LegacyTable, has_legacy_ebtables};
 pub use self::nat::{NatRule, nat_rules, reachable_chains};
 pub use self::nftables::has_owner_rule;
 use self::packet_flow::BaseChain;
-pub use self::packet_flow::{Interface, PacketFlow, Role};
+pub use self::packet_flow::{Interface, NOTICE_PRIORITY, PacketFlow, Role, Scope};
 pub use self::port_forwards::{PortForward, port_forwards};
 pub use self::refusal::{ChainRefusal, FilterHook, RefusingChain, RulePosition, refusing_chains};
 use self::sets::StatefulSets;
@@ -73,7 +73,7 @@ pub const UDP: u8 = base::Protocol::Udp.number();
 pub struct PacketRule {
     /// The chain as `nft` or `iptables-legacy` names it.
     pub chain: String,
-    /// The rule's position in the chain, starting at 1.
+    /// The rule's position in the chain, starting at 1; 0 for the chain's policy.
     pub position: usize,
     pub need: Need,
 }
@@ -89,12 +89,17 @@ pub enum Need {
     Counter,
     /// The rule looks up this set, whose elements have limits, quotas or counters.
     Elements(String),
+    /// The rule may refuse packets of [`Role::Notice`].
+    Refusal,
 }
 
 impl fmt::Display for PacketRule {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         let chain = self.chain.escape_debug();
-        write!(to, "rule {} of the chain {chain} ", self.position)?;
+        match self.position {
+            0 => write!(to, "the policy of the chain {chain} ")?,
+            position => write!(to, "rule {position} of the chain {chain} ")?,
+        }
         match &self.need {
             Need::Effect(name) => write!(to, "applies {name:?} to each packet"),
             Need::Condition => to.write_str("distinguishes the packets of a connection"),
@@ -102,6 +107,7 @@ impl fmt::Display for PacketRule {
                 to,
                 "uses the set {set:?}, whose elements limit or count packets"
             ),
+            Need::Refusal => to.write_str("may drop the packets that update conntrack"),
             Need::Counter => to.write_str("counts packets"),
         }
     }

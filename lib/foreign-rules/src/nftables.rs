@@ -82,13 +82,10 @@ pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
 
 /// The NAT chains of all families at the prerouting hook that run after `priority`.
 pub(super) fn prerouting_nat_chains(socket: &mut Socket, priority: i32) -> Result<Vec<BaseChain>> {
-    const NFTA_HOOK_PRIORITY: u16 = 2;
     let query = query(NFPROTO_UNSPEC, &[]);
     socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
-        let hook = Attributes(body(payload)).nested(NFTA_CHAIN_HOOK);
-        let own = hook.number(NFTA_HOOK_PRIORITY).map(u32::cast_signed);
-        let is_wanted = is_nat_chain(payload) && own > Some(priority);
-        Ok(parse_base_chain(payload).filter(|base| is_wanted && base.hook == PREROUTING))
+        let is_wanted = |base: &BaseChain| base.hook == PREROUTING && base.priority > priority;
+        Ok(parse_base_chain(payload).filter(|base| is_nat_chain(payload) && is_wanted(base)))
     })
 }
 
@@ -106,6 +103,7 @@ fn is_nat_chain(payload: &[u8]) -> bool {
 fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
     const NFTA_CHAIN_TABLE: u16 = 1;
     const NFTA_HOOK_HOOKNUM: u16 = 1;
+    const NFTA_HOOK_PRIORITY: u16 = 2;
     const NFTA_HOOK_DEV: u16 = 3;
     const NFTA_HOOK_DEVS: u16 = 4;
     let chain = Attributes(body(payload));
@@ -119,6 +117,7 @@ fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
         table: chain.text(NFTA_CHAIN_TABLE),
         name: chain.text(NFTA_CHAIN_NAME),
         hook: hook.number(NFTA_HOOK_HOOKNUM)?,
+        priority: hook.number(NFTA_HOOK_PRIORITY).unwrap_or(0).cast_signed(),
         drops: chain.number(NFTA_CHAIN_POLICY) == Some(NF_DROP),
         devices: devices.map(|name| text(name.0)).collect(),
     })
@@ -283,7 +282,7 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
                 if name == "match" {
                     rule.extend(extension::condition(&extension_name, revision, info));
                 } else {
-                    rule.push(extension::target(&extension_name, revision, info, family));
+                    rule.extend(extension::target(&extension_name, revision, info, family));
                 }
             }
             "nat" if data.number(NFTA_NAT_TYPE) == Some(NFT_NAT_DNAT) => {
@@ -503,7 +502,7 @@ fn connection_step(data: Attributes<'_>) -> Option<Step> {
         NFT_CT_DIRECTION => Field::Direction,
         NFT_CT_STATUS => Field::Status,
         NFT_CT_EXPIRATION | NFT_CT_PKTS | NFT_CT_BYTES | NFT_CT_AVGPKT => Field::Varying,
-        _ => Field::Constant,
+        _ => Field::PerConnection,
     };
     Some(Step::Load(data.register(NFTA_CT_DREG)?, field))
 }

@@ -25,6 +25,8 @@ const POSTROUTING: u32 = 4;
 const INET_INGRESS: u32 = 5;
 const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
+/// The priority of the chain that drops the fast path's notices: right after `NF_IP_PRI_CONNTRACK`.
+pub const NOTICE_PRIORITY: i32 = -199;
 /// `XT_CONNTRACK_STATE_SNAT` and `XT_CONNTRACK_STATE_DNAT`; `XT_CONNTRACK_STATE_UNTRACKED`.
 const IPTABLES_NAT: u32 = 0b11 << 6;
 const IPTABLES_UNTRACKED: u32 = 1 << 8;
@@ -35,7 +37,7 @@ pub(super) const NAME_LENGTH: usize = 16;
 /// bridge port, or the outer packets of a tunnel.
 ///
 /// The packets have no IP options, are not fragments, and share the same DSCP, hop limit, mark and
-/// priority. TCP packets have ACK set, and SYN, FIN, RST and URG clear.
+/// priority. TCP packets have ACK set and URG clear. Their other flags depend on the [`Scope`].
 #[derive(Clone, Copy, Debug)]
 pub struct PacketFlow<'a> {
     /// The IP protocol number: TCP or UDP.
@@ -45,6 +47,7 @@ pub struct PacketFlow<'a> {
     /// Whether this is the reply direction of the connection.
     pub is_reply: bool,
     pub role: Role,
+    pub scope: Scope,
     /// The link on which the packets arrive.
     pub from: &'a Interface,
     /// The link on which the packets leave.
@@ -63,6 +66,21 @@ pub enum Role {
     /// The host itself sends and receives the packets, untracked, for the tunnel device `from`.
     /// Only their address family and destination port are known; the uplink is not.
     Tunnel,
+    /// The bridge forwards the packets, and neither the IP hooks nor conntrack see them.
+    Bridged,
+    /// The packets are the fast path's notices to conntrack. They arrive on the bridge itself, and
+    /// are dropped right after conntrack. No rule may refuse them before.
+    Notice,
+}
+
+/// Which packets a flow consists of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Those of one connection, without SYN, FIN or RST.
+    Connection,
+    /// Those of all TCP connections between the client's address and the server's port. The
+    /// client's SYN is included only with [`Role::Bridged`].
+    Pair,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +101,7 @@ pub(crate) struct BaseChain {
     pub name: String,
     /// The number of the hook, whose meaning depends on the family.
     pub hook: u32,
+    pub priority: i32,
     /// Whether the policy is `drop`.
     pub drops: bool,
     /// For per-device hooks: the link names or name prefixes.
@@ -125,6 +144,15 @@ impl<'a> PacketFlow<'a> {
         // extra view.
         let is_hooked =
             |link: &&Interface| chain.devices.iter().any(|name| link.name.starts_with(name));
+        if self.role == Role::Notice {
+            let is_passed = match (chain.family, chain.hook) {
+                (_, PREROUTING) if is_ip_chain => chain.priority <= NOTICE_PRIORITY,
+                (NFPROTO_INET, INET_INGRESS) | (NFPROTO_NETDEV, INGRESS) => is_hooked(&self.bridge),
+                _ => false,
+            };
+            return Vec::from_iter(is_passed.then(|| view(Some(self.bridge), None)));
+        }
+        let is_ip_chain = is_ip_chain && self.role != Role::Bridged;
         match (chain.family, chain.hook) {
             (_, PREROUTING) if is_ip_chain => vec![view(Some(routed_from), None)],
             (_, FORWARD | POSTROUTING) if is_ip_chain => {
@@ -236,7 +264,7 @@ impl<'a> PacketFlow<'a> {
         let bytes = known_address(address);
         match self.role {
             Role::Tunnel => vec![Byte::CONSTANT; bytes.len()],
-            Role::Forwarded | Role::Translated => bytes,
+            _ => bytes,
         }
     }
 
@@ -244,16 +272,33 @@ impl<'a> PacketFlow<'a> {
     fn transport_header(&self) -> Vec<Byte> {
         const ACK: u8 = 0x10;
         const CWR_ECE_PSH: u8 = 0xc8;
-        let mut bytes = match self.role {
-            // A tunnel derives its source port from each inner packet.
-            Role::Tunnel => vec![Byte::VARYING; 2],
-            Role::Forwarded | Role::Translated => known(&self.packets.source_port.to_be_bytes()),
+        const FIN_RST: u8 = 0x05;
+        const SYN: u8 = 0x02;
+        let port = |port: u16, is_varying: bool| {
+            if is_varying {
+                vec![Byte::VARYING; 2]
+            } else {
+                known(&port.to_be_bytes())
+            }
         };
-        bytes.extend(known(&self.packets.destination_port.to_be_bytes()));
+        let is_pair = self.scope == Scope::Pair;
+        // A tunnel derives its source port from each inner packet.
+        let has_any_source_port = self.role == Role::Tunnel || (is_pair && !self.is_reply);
+        let mut bytes = port(self.packets.source_port, has_any_source_port);
+        bytes.extend(port(
+            self.packets.destination_port,
+            is_pair && self.is_reply,
+        ));
         if self.protocol == TCP {
             // The sequence number, the acknowledgement number and the data offset.
             bytes.extend([Byte::VARYING; 9]);
-            bytes.push(Byte::known(ACK).with_varying(CWR_ECE_PSH));
+            let varying_flags = match self.scope {
+                Scope::Connection => CWR_ECE_PSH,
+                Scope::Pair if self.is_reply => CWR_ECE_PSH | FIN_RST | SYN,
+                Scope::Pair if self.role == Role::Bridged => CWR_ECE_PSH | FIN_RST | SYN | ACK,
+                Scope::Pair => CWR_ECE_PSH | FIN_RST,
+            };
+            bytes.push(Byte::known(ACK & !varying_flags).with_varying(varying_flags));
         }
         bytes
     }
@@ -269,7 +314,23 @@ impl<'a> PacketFlow<'a> {
         }
         // The known bits outside `ALWAYS_SET` are 0. The NAT bits are only known if there is no
         // translation.
-        partly_known(ALWAYS_SET, !known_bits)
+        let mut bytes = partly_known(ALWAYS_SET, !known_bits);
+        if self.scope == Scope::Pair {
+            // The entry becomes assured in the course of the handshake.
+            const IPS_ASSURED: u32 = 1 << 2;
+            for (byte, assured) in bytes.iter_mut().zip(IPS_ASSURED.to_ne_bytes()) {
+                *byte = byte.with_varying(assured);
+            }
+        }
+        bytes
+    }
+}
+
+impl View<'_> {
+    /// Whether a refusal of the packets is an obstacle. For real packets it is none, because the
+    /// fast path only repeats what has passed.
+    pub(super) fn must_pass(&self) -> bool {
+        self.flow.role == Role::Notice
     }
 }
 
@@ -303,23 +364,33 @@ impl Packets for View<'_> {
             {
                 self.load(&Field::Constant)
             }
+            // These packets have no conntrack entry, or not yet.
+            Field::State | Field::IptablesState | Field::Direction | Field::Status
+                if matches!(role, Role::Bridged | Role::Notice) =>
+            {
+                self.load(&Field::Constant)
+            }
             Field::InputIndex => index(self.input),
             Field::OutputIndex => index(self.output),
             Field::InputName => name(self.input),
             Field::OutputName => name(self.output),
             Field::State => match role {
                 Role::Tunnel => known(&NF_CT_STATE_UNTRACKED_BIT.to_ne_bytes()),
-                Role::Forwarded | Role::Translated => known(&CT_STATE_ESTABLISHED.to_ne_bytes()),
+                _ => known(&CT_STATE_ESTABLISHED.to_ne_bytes()),
             },
             Field::IptablesState => match role {
                 Role::Tunnel => known(&IPTABLES_UNTRACKED.to_ne_bytes()),
-                Role::Forwarded => known(&CT_STATE_ESTABLISHED.to_ne_bytes()),
                 // The `conntrack` match has a state for each kind of NAT, and we don't know which
                 // one applies.
                 Role::Translated => partly_known(CT_STATE_ESTABLISHED, IPTABLES_NAT),
+                _ => known(&CT_STATE_ESTABLISHED.to_ne_bytes()),
             },
             Field::Direction => known(&[self.flow.is_reply.into()]),
             Field::Status => self.flow.status(),
+            Field::PerConnection => match self.flow.scope {
+                Scope::Connection => self.load(&Field::Constant),
+                Scope::Pair => self.load(&Field::Varying),
+            },
             // `NAME_LENGTH` is also the size of a register, which is enough for any of these
             // fields.
             Field::Mark | Field::Origin | Field::IsLocal | Field::Constant => {

@@ -52,10 +52,16 @@ pub(super) fn evaluate(
             depth: 0,
             lookups: &mut lookups,
         };
-        if let ChainOutcome::Found(found) = evaluation.visit_chain(&base.name)? {
-            rule = Some(found);
-            break;
-        }
+        rule = match evaluation.visit_chain(&base.name)? {
+            ChainOutcome::Found(found) => Some(found),
+            ChainOutcome::Returns if base.drops && view.must_pass() => Some(PacketRule {
+                chain: base.name.clone(),
+                position: 0,
+                need: Need::Refusal,
+            }),
+            ChainOutcome::Returns | ChainOutcome::Ends => continue,
+        };
+        break;
     }
     Ok(Findings { lookups, rule })
 }
@@ -126,6 +132,9 @@ impl Evaluation<'_> {
                 return Ok(found(Need::Effect("jump".into())));
             }
             for (truth, verdict) in verdicts {
+                if *verdict == Verdict::Refuse && view.must_pass() {
+                    return Ok(found(Need::Refusal));
+                }
                 let Some(outcome) = self.follow(verdict)? else {
                     continue;
                 };

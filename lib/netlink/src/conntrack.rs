@@ -45,7 +45,7 @@ const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 
 /// The addresses and ports for one direction of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Tuple {
     pub source: IpAddr,
     pub source_port: u16,
@@ -78,7 +78,7 @@ impl Tuple {
 }
 
 /// A conntrack entry for a protocol with ports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Connection {
     /// Protocol number (`IPPROTO_…`).
     pub protocol: u8,

@@ -122,6 +122,16 @@ impl Handle {
         tc::ingress_filters(&mut self.0, index)
     }
 
+    /// The filters for one direction of a link with `clsact`. Equivalent to
+    /// `tc filter show dev NAME ingress` or `egress`.
+    pub fn clsact_filters(
+        &mut self,
+        index: u32,
+        direction: tc::Direction,
+    ) -> Result<Vec<tc::Filter>> {
+        tc::clsact_filters(&mut self.0, index, direction)
+    }
+
     /// A link's `ingress` or `clsact` queueing discipline. Equivalent to
     /// `tc qdisc show dev NAME ingress`.
     pub fn filter_qdisc(&mut self, index: u32) -> Result<Option<tc::FilterQdisc>> {

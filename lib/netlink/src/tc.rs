@@ -328,6 +328,14 @@ pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
     })
 }
 
+/// The two lists of filters of a `clsact` queueing discipline: `TC_H_MIN_INGRESS` and
+/// `TC_H_MIN_EGRESS`.
+#[derive(Clone, Copy, Debug)]
+pub enum Direction {
+    Ingress = 0xfff2,
+    Egress = 0xfff3,
+}
+
 /// An existing filter.
 #[derive(Clone, Copy, Debug)]
 pub struct Filter {
@@ -337,6 +345,10 @@ pub struct Filter {
 }
 
 impl Filter {
+    pub fn handle(&self) -> u32 {
+        self.header.handle
+    }
+
     /// Deletes this filter only. Equivalent to
     /// `tc filter delete dev NAME ingress prio P handle H KIND`.
     pub fn delete(&self) -> Request {
@@ -362,7 +374,19 @@ impl Filter {
 }
 
 pub(crate) fn ingress_filters(socket: &mut Socket, index: u32) -> Result<Vec<Filter>> {
-    let query = TcHeader::selecting(index, INGRESS_HANDLE).encode();
+    filters(socket, index, INGRESS_HANDLE)
+}
+
+pub(crate) fn clsact_filters(
+    socket: &mut Socket,
+    index: u32,
+    direction: Direction,
+) -> Result<Vec<Filter>> {
+    filters(socket, index, INGRESS_HANDLE | direction as u32)
+}
+
+fn filters(socket: &mut Socket, index: u32, parent: u32) -> Result<Vec<Filter>> {
+    let query = TcHeader::selecting(index, parent).encode();
     let filters = socket.dump(RTM_GETTFILTER, &query, "filters", |_, payload| {
         Ok(Filter::parse(payload))
     });

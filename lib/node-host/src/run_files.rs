@@ -15,6 +15,8 @@ pub const CNI_STATUS: &str = "cni-status";
 pub const DNS_KEEPER: &str = "dns-keeper.sock";
 /// The pods whose NetworkPolicies are in force.
 pub const ADMITTED_PODS: &str = "pods.json";
+/// The eBPF programs that stay attached if the daemon is killed.
+pub const STUBS: &str = "fast-path.json";
 
 /// Whether Heddle writes a file of this name. Some state files have a copy in `run_dir` too.
 pub fn is_listed(name: &str) -> bool {
@@ -26,6 +28,7 @@ pub fn is_listed(name: &str) -> bool {
         CNI_STATUS,
         DNS_KEEPER,
         ADMITTED_PODS,
+        STUBS,
         cni::admission::FILE,
         cni::network_members::FILE,
         volumes::FILE,

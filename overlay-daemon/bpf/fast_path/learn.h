@@ -11,19 +11,6 @@
 // Must match the constant in overlay-daemon/src/fast_path/correction.rs.
 #define MAX_RETRANSMISSIONS 3
 
-// Sequence numbers wrap around (RFC 9293, section 3.4).
-static __always_inline void advance(__u32 *highest, __u32 number)
-{
-	if (!*highest || (__s32)(number - *highest) > 0)
-		*highest = number;
-}
-
-static __always_inline void note_progress(struct packet *packet, struct way *way)
-{
-	advance(&way->sent, packet->sequence + packet->data);
-	advance(&way->acknowledged, packet->acknowledgement);
-}
-
 // Whether the receiver will ignore this RST. It only accepts a RST with the sequence number that it
 // expects next (RFC 5961, section 3.2).
 static __always_inline int is_stray(struct packet *reset, struct way *way, struct way *opposite)
@@ -61,14 +48,6 @@ static __always_inline int observe(struct packet *packet, struct way *way, struc
 	return new_ends & RST || (way->is_dormant && (new_ends || way->retransmissions >= MAX_RETRANSMISSIONS));
 }
 
-// Whether this path carries unencrypted packets that the barriers should block. We can see such a
-// path while the barriers are missing, or if a delayed packet has the same ticket as a forged one.
-// `opposite` tells us about the destination after NAT, which is the source of the replies.
-static __always_inline int evades_encryption(struct last_packet *last, struct way *way, struct way *opposite, enum link_kind to)
-{
-	return (last->is_unencrypted && way->needs_encryption) || (to == PLAIN_LINK && opposite->needs_encryption);
-}
-
 static __always_inline void record(struct __sk_buff *skb, struct scratch *scratch, struct way *way, struct way *opposite, enum link_kind to)
 {
 	__u8 is_to_pod = to == POD_LINK;
@@ -78,12 +57,7 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 		return;
 	// Check this before writing to the entry, because another CPU can renew the path at any
 	// time.
-	if (evades_encryption(last, way, opposite, to))
-		return;
-	// Don't cache the path if the slow path changed the packet in a way that `replay` cannot
-	// repeat.
-	__u8 hops = last->arrival.hop_limit - packet->hop_limit;
-	if (hops > 1 || packet->dscp != last->arrival.dscp)
+	if (!is_repeatable(scratch, way, opposite, to))
 		return;
 	way->expires = 0;
 	way->arrival = last->arrival;
@@ -98,24 +72,18 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 		way->learned = 0;
 		return;
 	}
-	way->is_routed = hops;
-	// A redirect to a WireGuard device removes the Ethernet header, whatever it contains.
-	if (to != WIREGUARD_LINK && bpf_skb_load_bytes(skb, 0, way->ethernet, ETH_HLEN))
-		return;
 	__u64 now = bpf_ktime_get_coarse_ns();
-	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;
-	if (way->length_limit && longest > way->length_limit)
-		longest = way->length_limit;
+	__u32 longest = proven_length(packet, way);
 	// If a longer packet was recorded on this link less than a second ago, keep its length and
 	// timestamp.
 	if (way->link != skb->ifindex || longest >= way->longest || now - way->learned >= LIFETIME) {
 		way->longest = longest;
 		way->learned = now;
 	}
-	way->link = skb->ifindex;
-	way->mark = skb->mark;
-	way->priority = skb->priority;
-	way->is_to_pod = is_to_pod;
+	if (!record_departure(skb, scratch, way, to)) {
+		way->learned = 0;
+		return;
+	}
 	if (packet->flow.protocol == IPPROTO_TCP) {
 		// Switch both directions to the fast path together. That way, the last packet that
 		// conntrack sees is not a retransmission, which would leave its entry with a short
@@ -130,28 +98,21 @@ static __always_inline void record(struct __sk_buff *skb, struct scratch *scratc
 	way->expires = is_short ? now + SHORT_LIFETIME : way->learned + LIFETIME;
 }
 
-static __always_inline void report_busy(struct __sk_buff *skb, struct scratch *scratch, __u8 is_to_pod)
-{
-	struct report *report = &scratch->report;
-	report->flow = scratch->last.flow;
-	report->from = scratch->last.arrival.link;
-	report->to = skb->ifindex;
-	report->is_from_pod = scratch->last.arrival.is_from_pod;
-	report->is_to_pod = is_to_pod;
-	report->reason = IS_BUSY;
-	bpf_ringbuf_output(&reports, report, sizeof(*report), 0);
-}
-
 static __always_inline void learn(struct __sk_buff *skb, struct scratch *scratch, __u32 ticket, enum link_kind to)
 {
 	__u8 is_to_pod = to == POD_LINK;
 	struct packet *packet = &scratch->packet;
 	struct last_packet *last = &scratch->last;
 	int is_last = last->ticket == ticket && (is_to_pod || last->arrival.is_from_pod);
-	if (is_last && last->is_busy)
-		report_busy(skb, scratch, is_to_pod);
 	if (!parse(skb, network_offset(to), skb->protocol, packet))
 		return;
+	if (forwards_young && last->ticket == ticket && last->purpose >= OPEN_YOUNG && last->sequence == packet->sequence) {
+		if (is_last)
+			learn_young(skb, scratch, to);
+		return;
+	}
+	if (is_last && last->purpose == REPORT)
+		report_busy(skb, scratch, IS_BUSY, to);
 	// The table is keyed by flows before NAT, but this packet has been translated. So find the
 	// replies' entry first, and get from there to the packet's own entry.
 	struct way *opposite = way_of_replies(scratch, &packet->flow);

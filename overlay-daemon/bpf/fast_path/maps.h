@@ -13,6 +13,8 @@ const volatile __be16 vxlan_port = 0;
 // daemon sets both before loading, so the verifier can remove the code for the unused case.
 const volatile __u16 wireguard_port = 0;
 const volatile __u16 wireguard_ports = 0;
+// Whether the programs may forward young connections (young.h). Also set before loading.
+const volatile __u16 forwards_young = 0;
 
 // A plain link is the uplink or a VXLAN device.
 enum link_kind { POD_LINK, PLAIN_LINK, WIREGUARD_LINK };
@@ -204,14 +206,16 @@ struct {
 	__type(value, struct rate);
 } rates SEC(".maps");
 
-enum reason { IS_BUSY, HAS_CHANGED, NODE_IS_BUSY };
+enum reason { IS_BUSY, HAS_CHANGED, PAIR_IS_BUSY, NODE_IS_BUSY };
 
 struct report {
 	// The flow as it arrives, before NAT.
 	struct flow flow;
 	__u32 from, to;
 	__u16 is_from_pod, is_to_pod;
-	__u32 reason;
+	__u16 reason;
+	// Whether the packet was only bridged.
+	__u16 is_bridged;
 };
 
 struct {
@@ -249,11 +253,53 @@ struct last_packet {
 	struct flow flow;
 	struct arrival arrival;
 	__u32 ticket;
-	// Whether `learn` should report the flow as busy.
-	__u16 is_busy;
+	__u32 sequence;
+	// `youth.generation` before the packet passed the rules.
+	__u32 generation;
+	// An `enum purpose`.
+	__u16 purpose;
 	// Whether the packet arrived on a plain link.
 	__u16 is_unencrypted;
 };
+
+// What `learn` has to do with a packet.
+enum purpose {
+	// Update the flow's entry in the flow table, if it has one.
+	OBSERVE,
+	// The same, and report the flow as busy.
+	REPORT,
+	// The packet is a SYN, which may open a young connection.
+	OPEN_YOUNG,
+	// Record the path in the template for the client's or the server's packets.
+	TEACH_CLIENT,
+	TEACH_SERVER,
+};
+
+// One direction of all TCP connections between a client and a server's port that have the same NAT
+// and links. The client's port is 0 in both flows.
+struct pair {
+	struct flow arriving, leaving;
+	__u32 from, to;
+};
+
+// A TCP header with one option.
+struct segment {
+	union transport transport;
+	__u32 check;
+	__be32 option;
+};
+
+// The IP and TCP headers of a notice (notices.h).
+union notice {
+	struct {
+		struct iphdr ip;
+		struct segment segment;
+	} v4;
+	struct {
+		struct ipv6hdr ip;
+		struct segment segment;
+	} v6;
+} __attribute__((aligned(8)));
 
 // Tracks the packets waiting in one of this CPU's queues (see queues.h).
 struct queue {
@@ -269,11 +315,18 @@ struct scratch {
 	struct peer peer;
 	struct report report;
 	struct flow key;
+	struct pair pair;
+	union notice notice;
 	__u64 mac;
 	__u64 now;
 	// The hash of `packet.flow`.
 	__u32 hash;
 	__u32 position;
+	// The `opposite` of the slot whose packet is being forwarded.
+	__u32 opposite;
+	// For a decapsulated packet: its VXLAN device, and whether the program there must see it.
+	__u32 device_index;
+	__u32 is_known;
 	// The remaining fields persist from one packet to the next.
 	struct last_packet last;
 	// `backlog` tracks the packets that we decapsulated, and `device` the packets that we left
@@ -317,6 +370,11 @@ OFFSET(report, to, 44);
 OFFSET(report, is_from_pod, 48);
 OFFSET(report, is_to_pod, 50);
 OFFSET(report, reason, 52);
+OFFSET(report, is_bridged, 54);
+SIZE(pair, 88);
+OFFSET(pair, leaving, 40);
+OFFSET(pair, from, 80);
+OFFSET(pair, to, 84);
 SIZE(way, 160);
 OFFSET(way, first_learned, 16);
 OFFSET(way, fast_packets, 24);

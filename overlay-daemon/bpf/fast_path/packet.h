@@ -25,6 +25,10 @@
 // and spill them to the stack, where each costs a speculation barrier.
 #define FINISH(value) asm volatile("" : "+r"(value)::"memory")
 
+// Makes the compiler forget what it has derived from a pointer, such as the addresses of fields.
+// It would otherwise keep them on the stack for later.
+#define OPAQUE(pointer) FINISH(pointer)
+
 // `total` is the packet length according to the IP header.
 static __always_inline int parse_transport(struct __sk_buff *skb, __u32 start, __u32 network, __u32 total, union transport *transport,
 					   struct packet *packet)
@@ -136,6 +140,12 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 	return parse_transport(skb, start, sizeof(*ip), sizeof(*ip) + bpf_ntohs(ip->payload_len), &packet->frame.headers.v6.transport, packet);
 }
 
+// Whether `parse` has succeeded, given that it has at least found the flow.
+static __always_inline int is_ordinary(struct packet *packet)
+{
+	return !packet->has_flow;
+}
+
 static __always_inline __u32 network_length(__u32 is_ipv4)
 {
 	return is_ipv4 ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
@@ -171,20 +181,24 @@ static __always_inline int is_same_flow(struct flow *one, struct flow *other)
 	return !difference;
 }
 
+static __always_inline void reverse(struct flow *to, struct flow *from)
+{
+#pragma unroll
+	for (int i = 0; i < 2; i++) {
+		to->source[i] = from->destination[i];
+		to->destination[i] = from->source[i];
+	}
+	to->ports = from->ports << 16 | from->ports >> 16;
+	to->protocol = from->protocol;
+	to->is_ipv4 = from->is_ipv4;
+}
+
 // Looks up the flow table entry for the replies to packets that leave with the flow `leaving`.
 // Leaves that entry's key in `scratch->key`.
 static __always_inline struct way *way_of_replies(struct scratch *scratch, struct flow *leaving)
 {
-	struct flow *key = &scratch->key;
-#pragma unroll
-	for (int i = 0; i < 2; i++) {
-		key->source[i] = leaving->destination[i];
-		key->destination[i] = leaving->source[i];
-	}
-	key->ports = leaving->ports << 16 | leaving->ports >> 16;
-	key->protocol = leaving->protocol;
-	key->is_ipv4 = leaving->is_ipv4;
-	return bpf_map_lookup_elem(&ways, key);
+	reverse(&scratch->key, leaving);
+	return bpf_map_lookup_elem(&ways, &scratch->key);
 }
 
 // The Internet checksum (RFC 1071) is computed as a sum of words, which is folded at the end.

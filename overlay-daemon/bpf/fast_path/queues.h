@@ -10,16 +10,6 @@
 // none is in the backlog either. A queue counts as empty once the last packet to enter it has left.
 // If that packet is lost, the next one to enter takes over its role.
 
-// The bits of `skb->tc_index` that hold the ticket. We use this field rather than the mark because
-// neither rules nor routes can depend on it. The GRED queueing discipline uses the lowest four
-// bits.
-#define TICKET 0xffc0
-#define TICKET_STEP 0x40
-// `learn` does not need to see this packet. The program on the next link only collects the ticket.
-#define IS_DONE 0x20
-// This packet goes through the VXLAN device so that we can cache the result for the shortcut.
-#define IS_ON_TRIAL 0x10
-#define OWN_BITS (TICKET | IS_DONE | IS_ON_TRIAL)
 #define ALL_FLOWS (~0ULL)
 
 // Written in assembly because the compiler would otherwise keep a pointer to the field, which the

@@ -7,14 +7,15 @@
 //!                                               busy, no obstacle
 //! ```
 //!
-//! The thread works in rounds: it reads the eBPF programs' reports, offloads busy connections, runs
-//! the checks that are due, and publishes the counters. All access to the kernel and the clock goes
-//! through [`ConnectionKernel`].
+//! The thread works in rounds: it reads the eBPF programs' reports, offloads busy connections,
+//! examines busy pairs, runs the checks that are due, and publishes the counters. All access to the
+//! kernel and the clock goes through [`ConnectionKernel`].
 //!
 //! A fast connection is checked every second. A TCP connection is tracked until its conntrack entry
 //! is closed: once the entry has missed packets, it needs a correction whenever there is a reset or
 //! the peer goes silent, and the programs report both. A UDP connection is tracked only while it is
-//! fast.
+//! fast, and so is an *untracked* one: a bridged connection on a host without br_netfilter, which
+//! has no conntrack entry.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -27,7 +28,7 @@ use tracing::debug;
 use super::Publisher;
 use super::activity::{Activity, Packets};
 use super::correction::{Conntrack, TcpCondition, correct};
-use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, Observation, ProgramReport};
+use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, Observation, ProgramReport, Sample};
 use super::obstacles::{Obstacle, OffloadVerdict};
 use super::shortcut::ShortcutObstacle;
 use super::shortcut_maps::ShortcutConfig;
@@ -81,15 +82,29 @@ pub trait ConnectionKernel: Conntrack {
     /// cannot be refreshed yet.
     fn refresh_rules(&mut self) -> bool;
 
-    /// Looks for something that must see each packet of a connection. A valid `earlier` result
-    /// saves most of the work.
+    /// Whether conntrack misses this connection's packets if they are bridged.
+    fn is_untracked(&self, connection: &Connection) -> bool;
+
+    /// Looks for something that must see each packet of a connection. `entry` is `None` if it is
+    /// untracked. A valid `earlier` result saves most of the work.
     fn examine_connection(
         &mut self,
         connection: &Connection,
-        entry: &Tracked,
+        entry: Option<&Tracked>,
         ends: [Ends; 2],
         earlier: Option<OffloadVerdict>,
     ) -> Result<OffloadVerdict, Obstacle>;
+
+    /// Examines the pair of a connection, and writes its templates. Returns the obstacle, if any.
+    fn examine_pair(
+        &mut self,
+        connection: &Connection,
+        entry: Option<&Tracked>,
+        ends: Ends,
+    ) -> Result<Option<Obstacle>, MapError>;
+
+    /// Removes the templates that have expired, and returns when the next ones will.
+    fn remove_expired_pairs(&mut self) -> Option<Instant>;
 
     /// Looks for something that rules out the shortcut. Returns `None` if it is too early to look
     /// again.
@@ -118,6 +133,7 @@ pub struct Connections<K> {
     /// The obstacles shown in the status, latest first.
     recent_obstacles: Vec<RecentObstacle>,
     budget: Budget,
+    next_pair_removal: Option<Instant>,
     /// The number of followed connections in [`Mode::Fast`].
     fast_connections: usize,
     /// The number of packets that the programs have forwarded, as of the latest checks.
@@ -128,6 +144,7 @@ pub struct Connections<K> {
 /// A connection in the flow table.
 struct Followed {
     connection: Connection,
+    is_untracked: bool,
     mode: Mode,
     /// The result of the last examination. It is used only while the connection is fast.
     verdict: Option<OffloadVerdict>,
@@ -149,8 +166,10 @@ struct Budget {
 /// The work that one round's reports call for.
 #[derive(Default)]
 struct Demands {
-    /// The busy flows, with their links.
-    candidates: Vec<(Flow, Ends)>,
+    /// A packet of each busy flow.
+    candidates: Vec<Sample>,
+    /// A SYN of each busy pair.
+    pairs: Vec<Sample>,
     is_node_busy: bool,
 }
 
@@ -168,6 +187,7 @@ impl<K: ConnectionKernel> Connections<K> {
             checks: BTreeSet::new(),
             recent_obstacles: Vec::new(),
             budget,
+            next_pair_removal: None,
             fast_connections: 0,
             fast_packets: 0,
             publisher,
@@ -209,12 +229,18 @@ impl<K: ConnectionKernel> Connections<K> {
             if demands.is_node_busy || self.fast_connections > 0 {
                 self.renew_shortcut();
             }
-            for (flow, ends) in demands.candidates {
-                if let Err(error) = self.offload(&flow, ends) {
-                    debug!(%error, packets = ?flow.packets(), "cannot admit a connection to the fast path");
+            for sample in &demands.candidates {
+                if let Err(error) = self.offload(sample) {
+                    debug!(%error, packets = ?sample.flow.packets(), "cannot admit a connection to the fast path");
+                }
+            }
+            for sample in &demands.pairs {
+                if let Err(error) = self.examine_pair(sample) {
+                    debug!(%error, packets = ?sample.flow.packets(), "cannot admit new connections to the fast path");
                 }
             }
         }
+        self.next_pair_removal = self.kernel.remove_expired_pairs();
         let now = self.kernel.now();
         self.run_due_checks(now);
         self.recent_obstacles
@@ -223,14 +249,17 @@ impl<K: ConnectionKernel> Connections<K> {
         self.kernel.sleep(ROUND_PAUSE);
     }
 
-    /// When the next check is due or the next obstacle expires from the status.
+    /// When the next check is due, or a pair or an obstacle in the status expires.
     fn next_deadline(&self) -> Option<Instant> {
         let next_check = self.checks.first().map(|(time, _)| *time);
         let expiries = self
             .recent_obstacles
             .iter()
             .map(|recent| recent.shown_until);
-        expiries.chain(next_check).min()
+        expiries
+            .chain(next_check)
+            .chain(self.next_pair_removal)
+            .min()
     }
 
     /// Reads the programs' reports. Schedules an early check for each changed connection, and
@@ -249,11 +278,15 @@ impl<K: ConnectionKernel> Connections<K> {
                 break;
             };
             match report {
-                ProgramReport::Busy(flow, ends) => {
-                    if self.budget.candidates > 0 {
-                        self.budget.candidates -= 1;
-                        demands.candidates.push((flow, ends));
-                    }
+                ProgramReport::Busy(_) | ProgramReport::PairIsBusy(_)
+                    if self.budget.candidates == 0 => {}
+                ProgramReport::Busy(sample) => {
+                    self.budget.candidates -= 1;
+                    demands.candidates.push(sample);
+                }
+                ProgramReport::PairIsBusy(sample) => {
+                    self.budget.candidates -= 1;
+                    demands.pairs.push(sample);
                 }
                 ProgramReport::NodeIsBusy => demands.is_node_busy = true,
                 ProgramReport::Changed(flow) => self.check_soon(&self.key_of(&flow)),
@@ -284,28 +317,71 @@ impl<K: ConnectionKernel> Connections<K> {
             .update(|state| state.shortcut_obstacle = obstacle);
     }
 
+    /// Finds the connection of a packet, and its conntrack entry unless it is untracked.
+    fn identify(
+        &mut self,
+        sample: &Sample,
+    ) -> Result<Option<(Connection, Option<Tracked>)>, Error> {
+        let protocol = sample.flow.protocol();
+        let original = sample.flow.packets();
+        if let Some(entry) = self.kernel.entry(protocol, &original)? {
+            return Ok(Some((entry.connection, Some(entry))));
+        }
+        let connection = Connection {
+            protocol,
+            original,
+            reply: original.reversed(),
+        };
+        let is_untracked = sample.is_bridged && self.kernel.is_untracked(&connection);
+        Ok(is_untracked.then_some((connection, None)))
+    }
+
+    /// Decides whether the new connections of a SYN's pair may be forwarded.
+    fn examine_pair(&mut self, syn: &Sample) -> Result<(), Error> {
+        let Some((connection, entry)) = self.identify(syn)? else {
+            return Ok(());
+        };
+        // The entry may be that of an earlier connection in the other direction.
+        if connection.original != syn.flow.packets() {
+            return Ok(());
+        }
+        let obstacle = self
+            .kernel
+            .examine_pair(&connection, entry.as_ref(), syn.ends)?;
+        if let Some(obstacle) = obstacle {
+            self.note_obstacle(Obstacle::OfPair(obstacle.into()));
+        }
+        Ok(())
+    }
+
     /// Moves a busy flow's connection to the fast path, if it is established and has no obstacle.
-    /// `flow` may be either direction, and `ends` are its links.
-    fn offload(&mut self, flow: &Flow, ends: Ends) -> Result<(), Error> {
-        let known = self.followed.get(&self.key_of(flow));
+    /// The sample may be of either direction.
+    fn offload(&mut self, sample: &Sample) -> Result<(), Error> {
+        let Sample { flow, ends, .. } = *sample;
+        let known = self.followed.get(&self.key_of(&flow));
         if known.is_some_and(|followed| followed.mode.is_fast()) {
             return Ok(());
         }
-        let entry = self.kernel.entry(flow.protocol(), &flow.packets())?;
-        let Some(entry) = entry.filter(is_established) else {
+        let Some((connection, entry)) = self.identify(sample)? else {
             return Ok(());
         };
-        let key = Flow::new(flow.protocol(), &entry.connection.original);
+        if !entry.as_ref().is_none_or(is_established) {
+            return Ok(());
+        }
+        let key = Flow::new(flow.protocol(), &connection.original);
         // The examination expects the original direction's links first.
-        let both_ends = if key == *flow {
+        let both_ends = if key == flow {
             [ends, ends.reversed()]
         } else {
             [ends.reversed(), ends]
         };
-        let Some(verdict) = self.examine(&entry.connection, &entry, both_ends, None) else {
+        let Some(verdict) = self.examine(&connection, entry.as_ref(), both_ends, None) else {
             return Ok(());
         };
-        if entry.tcp_state.is_some() {
+        if entry
+            .as_ref()
+            .is_some_and(|entry| entry.tcp_state.is_some())
+        {
             // Without this flag, conntrack would treat the first packet it sees after a gap as
             // invalid.
             let change = TcpChange {
@@ -314,11 +390,12 @@ impl<K: ConnectionKernel> Connections<K> {
             };
             self.kernel.change_tcp(&flow.packets(), &change)?;
         }
-        self.follow(&entry.connection)?;
+        self.follow(&connection)?;
         let Some(followed) = self.followed.get_mut(&key) else {
             // The map is full.
             return Ok(());
         };
+        followed.is_untracked = entry.is_none();
         followed.verdict = Some(verdict);
         followed.activity.start_window(self.kernel.now());
         self.set_mode(&key, Mode::Fast(verdict.forwarding))?;
@@ -331,7 +408,7 @@ impl<K: ConnectionKernel> Connections<K> {
     fn examine(
         &mut self,
         connection: &Connection,
-        entry: &Tracked,
+        entry: Option<&Tracked>,
         ends: [Ends; 2],
         earlier: Option<OffloadVerdict>,
     ) -> Option<OffloadVerdict> {
@@ -382,6 +459,7 @@ impl<K: ConnectionKernel> Connections<K> {
         let next_check = now + FIRST_CHECK;
         let followed = Followed {
             connection: *connection,
+            is_untracked: false,
             mode: Mode::Slow,
             verdict: None,
             next_check,
@@ -460,23 +538,32 @@ impl<K: ConnectionKernel> Connections<K> {
         let mode = followed.mode;
         let earlier = followed.verdict;
         let is_busy = followed.activity.evaluate_window(self.kernel.now());
-        let Some(entry) = correct(&mut self.kernel, &connection, condition)? else {
-            self.forget(key);
-            return Ok(());
+        let is_untracked = followed.is_untracked;
+        let entry = if is_untracked {
+            None
+        } else {
+            correct(&mut self.kernel, &connection, condition)?
+        };
+        let is_open = match &entry {
+            Some(entry) => is_established(entry),
+            None => {
+                let has_ended = matches!(condition, TcpCondition::Closing | TcpCondition::Reset);
+                is_untracked && !has_ended && self.kernel.is_untracked(&connection)
+            }
         };
         let verdict = match earlier {
-            Some(earlier) if is_busy && is_established(&entry) => {
+            Some(earlier) if is_busy && is_open => {
                 // A direction without a cached path yet keeps its links from the previous
                 // examination.
                 let ends = [
                     observations[0].ends.unwrap_or(earlier.ends[0]),
                     observations[1].ends.unwrap_or(earlier.ends[1]),
                 ];
-                self.examine(&connection, &entry, ends, Some(earlier))
+                self.examine(&connection, entry.as_ref(), ends, Some(earlier))
             }
             _ => None,
         };
-        let is_finished = verdict.is_none() && !needs_corrections(&entry);
+        let is_finished = verdict.is_none() && !entry.as_ref().is_some_and(needs_corrections);
         // `Replaced` means that a SYN has passed, so the addresses and ports belong to a new
         // connection.
         if condition == TcpCondition::Replaced || is_finished {

@@ -14,10 +14,12 @@ use tracing::debug;
 
 use super::connections::ConnectionKernel;
 use super::correction::Conntrack;
-use super::maps::{Ends, Flow, FlowTable, Mode, Observation, ProgramReport, SharedFlowTable};
+use super::maps::{Ends, Flow, Mode, Observation, ProgramReport};
 use super::obstacles::{Obstacle, ObstacleFinder, OffloadVerdict};
+use super::shared::SharedFlowTable;
 use super::shortcut::ShortcutObstacle;
 use super::shortcut_maps::{ShortcutConfig, ShortcutMap};
+use super::young::{Pair, Templates};
 use crate::system::poll::wait_readable;
 
 pub struct FastPathKernel {
@@ -27,6 +29,8 @@ pub struct FastPathKernel {
     conntrack: conntrack::Handle,
     obstacles: ObstacleFinder,
     sysctls: Tree<PathBuf>,
+    /// The revision of the rules on which the templates rest.
+    revision: u64,
 }
 
 impl FastPathKernel {
@@ -44,16 +48,8 @@ impl FastPathKernel {
             conntrack: conntrack::Handle::new()?,
             obstacles,
             sysctls: Tree::new(config.sysctl_dir.clone()),
+            revision: 0,
         })
-    }
-
-    /// Calls `access` with the locked flow table, which exists once the programs are loaded.
-    fn with_flow_table<T>(
-        &self,
-        access: impl FnOnce(&mut FlowTable) -> Result<T, MapError>,
-    ) -> Result<T, MapError> {
-        let mut table = self.flow_table.lock();
-        access(table.as_mut().ok_or(MapError::KeyNotFound)?)
     }
 }
 
@@ -102,36 +98,81 @@ impl ConnectionKernel for FastPathKernel {
     }
 
     fn add_flows(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
-        self.with_flow_table(|table| table.add(flows))
+        self.flow_table.with(|tables| tables.flows.add(flows))
     }
 
     fn observations(&self, flows: &[Flow; 2]) -> Result<[Observation; 2], MapError> {
-        self.with_flow_table(|table| table.observations(flows))
+        self.flow_table
+            .with(|tables| tables.flows.observations(flows))
     }
 
     fn set_mode(&mut self, flows: &[Flow; 2], mode: Mode) -> Result<(), MapError> {
-        self.with_flow_table(|table| table.set_mode(flows, mode))
+        self.flow_table
+            .with(|tables| tables.flows.set_mode(flows, mode))
     }
 
     fn remove_flows(&mut self, flows: &[Flow; 2]) {
-        if let Some(table) = self.flow_table.lock().as_mut() {
-            table.remove(flows);
-        }
+        // This fails only without a table.
+        let _ = self.flow_table.with(|tables| {
+            tables.flows.remove(flows);
+            Ok(())
+        });
     }
 
     fn refresh_rules(&mut self) -> bool {
-        self.obstacles.refresh()
+        let is_current = self.obstacles.refresh();
+        if !is_current || self.obstacles.revision() != self.revision {
+            self.revision = self.obstacles.revision();
+            self.flow_table.change_templates(Templates::withdraw);
+        }
+        is_current
+    }
+
+    fn is_untracked(&self, connection: &Connection) -> bool {
+        self.obstacles
+            .is_bridge_untracked(connection.original.source)
     }
 
     fn examine_connection(
         &mut self,
         connection: &Connection,
-        entry: &Tracked,
+        entry: Option<&Tracked>,
         ends: [Ends; 2],
         earlier: Option<OffloadVerdict>,
     ) -> Result<OffloadVerdict, Obstacle> {
         self.obstacles
             .examine_connection(connection, entry, ends, earlier)
+    }
+
+    fn examine_pair(
+        &mut self,
+        connection: &Connection,
+        entry: Option<&Tracked>,
+        ends: Ends,
+    ) -> Result<Option<Obstacle>, MapError> {
+        let pair = Pair::new(*connection, ends);
+        let (has_room, earlier) = self.flow_table.with(|tables| {
+            let examined = &tables.templates.examined;
+            Ok((examined.has_room_for(&pair), examined.verdict(&pair)))
+        })?;
+        if !has_room {
+            return Ok(None);
+        }
+        let outcome = self
+            .obstacles
+            .examine_pair(connection, entry, ends, earlier);
+        let verdict = outcome.as_ref().ok().copied();
+        self.flow_table
+            .with(|tables| tables.templates.write(pair, verdict))?;
+        Ok(outcome.err())
+    }
+
+    fn remove_expired_pairs(&mut self) -> Option<Instant> {
+        let next_removal = self.flow_table.with(|tables| {
+            tables.templates.remove_expired(Instant::now());
+            Ok(tables.templates.examined.next_removal())
+        });
+        next_removal.ok().flatten()
     }
 
     fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {

@@ -1,6 +1,10 @@
-//! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h`. The header asserts
-//! all of them, except the offsets of first fields and of the second port in a pair, which need no
-//! assertion.
+//! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h` and
+//! `young_maps.h`. The headers assert all of them, except the offsets of first fields and of a
+//! flow's second port, which need no assertion.
+
+/// The handle that identifies our `tc` filters: "hedl". They have no name, because aya's probe for
+/// name support requires CAP_PERFMON.
+pub const FILTER_HANDLE: u32 = 0x6865_646c;
 
 /// The size of `struct peer`.
 pub const PEER_SIZE: usize = 136;
@@ -31,6 +35,30 @@ pub mod report {
     pub const IS_FROM_POD: usize = 48;
     pub const IS_TO_POD: usize = 50;
     pub const REASON: usize = 52;
+    pub const IS_BRIDGED: usize = 54;
+}
+
+/// `struct pair`: the key of a template.
+pub mod pair {
+    pub const SIZE: usize = 88;
+    pub const LEAVING: usize = 40;
+    pub const FROM: usize = 80;
+    pub const TO: usize = 84;
+}
+
+/// `struct template`.
+pub mod template {
+    pub const SIZE: usize = 176;
+    pub const IS_UNTRACKED: usize = 12;
+    pub const ENTERS_POD: usize = 14;
+    pub const WAY: usize = 16;
+}
+
+/// `struct youth`.
+pub mod youth {
+    pub const SIZE: usize = 12;
+    pub const BRIDGE: usize = 4;
+    pub const HAS_UNTRACKED: usize = 8;
 }
 
 /// `struct way`: an entry of the flow table.
@@ -61,7 +89,10 @@ mod tests {
 
     #[test]
     fn layout_constants_match_the_assertions_in_the_c_header() {
-        let header = include_str!("../../bpf/fast_path/maps.h");
+        let header = concat!(
+            include_str!("../../bpf/fast_path/maps.h"),
+            include_str!("../../bpf/fast_path/young_maps.h")
+        );
         for (assertion, bytes) in [
             ("SIZE(peer", PEER_SIZE),
             ("SIZE(permit", permit::SIZE),
@@ -77,6 +108,18 @@ mod tests {
             ("OFFSET(report, is_from_pod", report::IS_FROM_POD),
             ("OFFSET(report, is_to_pod", report::IS_TO_POD),
             ("OFFSET(report, reason", report::REASON),
+            ("OFFSET(report, is_bridged", report::IS_BRIDGED),
+            ("SIZE(pair", pair::SIZE),
+            ("OFFSET(pair, leaving", pair::LEAVING),
+            ("OFFSET(pair, from", pair::FROM),
+            ("OFFSET(pair, to", pair::TO),
+            ("SIZE(template", template::SIZE),
+            ("OFFSET(template, is_untracked", template::IS_UNTRACKED),
+            ("OFFSET(template, enters_pod", template::ENTERS_POD),
+            ("OFFSET(template, way", template::WAY),
+            ("SIZE(youth", youth::SIZE),
+            ("OFFSET(youth, bridge", youth::BRIDGE),
+            ("OFFSET(youth, has_untracked", youth::HAS_UNTRACKED),
             ("SIZE(way", way::SIZE),
             ("OFFSET(way, first_learned", way::FIRST_LEARNED),
             ("OFFSET(way, fast_packets", way::FAST_PACKETS),

@@ -20,8 +20,8 @@ use tracing::{debug, warn};
 
 use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
 use super::{FastPathState, PluginChain, Publisher};
-use crate::system::ebpf::lacks_tcx;
 use crate::system::poll::wait_readable;
+use crate::system::tcx::lacks_tcx;
 
 /// How long until all plugins have probably run for a new pod. Third-party plugins, such as the
 /// `bandwidth` reference plugin, can fail if a link already has filters.
@@ -53,6 +53,7 @@ pub struct Links {
 /// A link that has the programs, or will have them.
 struct KnownLink {
     name: String,
+    index: u32,
     kind: LinkKind,
     is_up: bool,
     hook: Hook,
@@ -213,6 +214,7 @@ impl Links {
         }
         let link = KnownLink {
             name: link.name,
+            index,
             kind,
             is_up: link.up,
             hook,
@@ -352,7 +354,7 @@ impl KnownLink {
     /// Attaches the programs. On failure, falls back to another hook if possible, and otherwise
     /// enters `AttachStage::Failed`.
     fn attach(&mut self, programs: &mut Programs) {
-        let problem = match programs.attach(&self.name, self.kind, self.hook) {
+        let problem = match programs.attach(&self.name, self.index, self.kind, self.hook) {
             Ok(_programs) => {
                 self.stage = AttachStage::Attached { _programs };
                 return;

@@ -3,16 +3,13 @@
 //! The structures are kept as raw bytes, and accessed at the offsets in `layout`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
 
 use aya::maps::{HashMap, Map, MapData, MapError};
 use ipnetwork::IpNetwork;
 use netlink::conntrack::{Connection, Tuple};
-use parking_lot::{Mutex, MutexGuard};
 use tracing::debug;
 
 use super::layout::{flow, report, way};
-use crate::enforcement::Bypass;
 
 /// Half the flow table's `max_entries`, since each connection has two entries.
 pub const MAX_CONNECTIONS: usize = 16_384;
@@ -81,13 +78,17 @@ impl Flow {
         ]
     }
 
-    fn opposite(&self) -> Self {
+    pub fn bytes(&self) -> &[u8; flow::SIZE] {
+        &self.0
+    }
+
+    pub fn opposite(&self) -> Self {
         Self::new(self.protocol(), &self.packets().reversed())
     }
 }
 
 /// A link at one end of a path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct End {
     pub index: u32,
     /// Whether the link is the host end of a pod's veth pair.
@@ -95,7 +96,7 @@ pub struct End {
 }
 
 /// The links on which the packets of a flow arrive and leave.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ends {
     pub from: End,
     pub to: End,
@@ -110,11 +111,23 @@ impl Ends {
     }
 }
 
+/// A packet that has passed the slow path.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample {
+    /// The flow before NAT.
+    pub flow: Flow,
+    pub ends: Ends,
+    /// Whether the packet went from one pod's port to another's without routing or NAT.
+    pub is_bridged: bool,
+}
+
 /// `struct report`: a message from the programs to the daemon.
 #[derive(Clone, Copy, Debug)]
 pub enum ProgramReport {
     /// Many of the flow's packets are taking the slow path.
-    Busy(Flow, Ends),
+    Busy(Sample),
+    /// This SYN's pair opens many connections.
+    PairIsBusy(Sample),
     /// A dormant connection has stalled or is closing, or a connection was reset.
     Changed(Flow),
     /// Many packets have passed within a second, across all flows.
@@ -123,20 +136,25 @@ pub enum ProgramReport {
 
 impl ProgramReport {
     pub fn parse(bytes: &[u8]) -> Self {
-        // The values of `enum reason`. The third and last one is `NODE_IS_BUSY`.
-        const IS_BUSY: u32 = 0;
-        const HAS_CHANGED: u32 = 1;
+        // The values of `enum reason`. The last one is `NODE_IS_BUSY`.
+        const IS_BUSY: u16 = 0;
+        const HAS_CHANGED: u16 = 1;
+        const PAIR_IS_BUSY: u16 = 2;
         let flow = Flow(field(bytes, report::FLOW));
         let end = |index_offset: usize, is_pod_offset: usize| End {
             index: u32::from_ne_bytes(field(bytes, index_offset)),
             is_pod: flag16(bytes, is_pod_offset),
         };
-        match u32::from_ne_bytes(field(bytes, report::REASON)) {
-            IS_BUSY => {
-                let from = end(report::FROM, report::IS_FROM_POD);
-                let to = end(report::TO, report::IS_TO_POD);
-                Self::Busy(flow, Ends { from, to })
-            }
+        let from = end(report::FROM, report::IS_FROM_POD);
+        let to = end(report::TO, report::IS_TO_POD);
+        let sample = Sample {
+            flow,
+            ends: Ends { from, to },
+            is_bridged: from.is_pod && to.is_pod && flag16(bytes, report::IS_BRIDGED),
+        };
+        match u16::from_ne_bytes(field(bytes, report::REASON)) {
+            IS_BUSY => Self::Busy(sample),
+            PAIR_IS_BUSY => Self::PairIsBusy(sample),
             HAS_CHANGED => Self::Changed(flow),
             _ => Self::NodeIsBusy,
         }
@@ -199,18 +217,22 @@ pub struct Observation {
 
 /// `struct way`: the mode, the counters and the cached path of one direction of a connection.
 #[derive(Clone, Copy, Debug)]
-struct FlowEntry([u8; way::SIZE]);
+pub struct FlowEntry([u8; way::SIZE]);
 
 impl FlowEntry {
     /// Creates the entry for `arriving`, without a cached path. `replies` is the flow that the
     /// replies arrive with, so its opposite is the flow that our packets leave with after NAT.
-    fn new(arriving: &Flow, replies: &Flow, encrypted_cidrs: &[IpNetwork]) -> Self {
+    pub fn new(arriving: &Flow, replies: &Flow, encrypted_cidrs: &[IpNetwork]) -> Self {
         let mut bytes = [0; way::SIZE];
         bytes[way::LEAVING..][..flow::SIZE].copy_from_slice(&replies.opposite().0);
         let source = arriving.packets().source;
         let needs_encryption = encrypted_cidrs.iter().any(|cidr| cidr.contains(source));
         bytes[way::NEEDS_ENCRYPTION] = needs_encryption.into();
         Self(bytes)
+    }
+
+    pub fn bytes(&self) -> &[u8; way::SIZE] {
+        &self.0
     }
 
     /// The flow after NAT.
@@ -251,7 +273,7 @@ impl FlowEntry {
 
     /// Returns this entry in the given mode, with its path expired and its stray reset flag
     /// cleared. `direction` is 0 for the original direction and 1 for the replies.
-    fn in_mode(self, mode: Mode, direction: usize) -> Self {
+    pub fn in_mode(self, mode: Mode, direction: usize) -> Self {
         let mut bytes = self.expired().0;
         bytes[way::IS_PERMITTED] = mode.is_fast().into();
         if let Mode::Fast(directions) = mode {
@@ -281,6 +303,13 @@ pub struct FlowTable {
 }
 
 impl FlowTable {
+    pub fn new(map: Map, encrypted_cidrs: Vec<IpNetwork>) -> Result<Self, MapError> {
+        Ok(Self {
+            map: HashMap::try_from(map)?,
+            encrypted_cidrs,
+        })
+    }
+
     /// Adds both directions of a connection in [`Mode::Slow`].
     pub fn add(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
         let [original, replies] = flows;
@@ -305,6 +334,21 @@ impl FlowTable {
         for flow in flows {
             // The removal fails only if there is no entry.
             let _ = self.map.remove(&flow.0);
+        }
+    }
+
+    /// Removes the cached paths that `is_refused` selects. It is given the protocol number, and the
+    /// addresses and ports as seen by the `forward` hook. Even if removal fails, a path expires
+    /// within a second.
+    pub fn remove_paths(&mut self, mut is_refused: impl FnMut(u8, &Tuple) -> bool) {
+        for (arriving, leaving) in self.translations() {
+            let forwarded = arriving.packets().routed(&leaving.packets());
+            if !is_refused(arriving.protocol(), &forwarded) {
+                continue;
+            }
+            if let Err(error) = self.expire(&[arriving, leaving.opposite()]) {
+                debug!(%error, packets = ?forwarded, "cannot remove a recorded path");
+            }
         }
     }
 
@@ -340,53 +384,6 @@ impl FlowTable {
             self.map.insert(flow.0, entry.0, NO_FLAGS)?;
         }
         Ok(())
-    }
-}
-
-/// The flow table, shared by all clones. It does not exist until the programs are loaded.
-#[derive(Clone, Debug, Default)]
-pub struct SharedFlowTable(Arc<Mutex<Option<FlowTable>>>);
-
-impl SharedFlowTable {
-    pub(super) fn set(&self, map: Map, encrypted_cidrs: Vec<IpNetwork>) -> Result<(), MapError> {
-        *self.lock() = Some(FlowTable {
-            map: HashMap::try_from(map)?,
-            encrypted_cidrs,
-        });
-        Ok(())
-    }
-
-    pub(super) fn lock(&self) -> MutexGuard<'_, Option<FlowTable>> {
-        self.0.lock()
-    }
-
-    /// Makes the next packet of each connection take the slow path, and so pass the source check.
-    pub fn clear(&self) {
-        self.remove(|_, _| true);
-    }
-
-    /// Removes the cached paths that `is_refused` selects. It is given the protocol number, and the
-    /// addresses and ports as seen by the `forward` hook. The next packet takes the slow path,
-    /// where netfilter evaluates it. Even if removal fails, a path expires within a second.
-    pub fn remove(&self, mut is_refused: impl FnMut(u8, &Tuple) -> bool) {
-        let mut table = self.lock();
-        let Some(table) = table.as_mut() else { return };
-        for (arriving, leaving) in table.translations() {
-            let forwarded = arriving.packets().routed(&leaving.packets());
-            if !is_refused(arriving.protocol(), &forwarded) {
-                continue;
-            }
-            let replies = leaving.opposite();
-            if let Err(error) = table.expire(&[arriving, replies]) {
-                debug!(%error, packets = ?forwarded, "cannot remove a recorded path");
-            }
-        }
-    }
-}
-
-impl Bypass for SharedFlowTable {
-    fn remove_refused(&self, is_refused: &mut dyn FnMut(u8, &Tuple) -> bool) {
-        self.remove(is_refused);
     }
 }
 

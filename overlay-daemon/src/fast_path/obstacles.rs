@@ -4,18 +4,26 @@
 //! is reread when its generation changes; everything else has no change notifications and is
 //! polled. The examinations work on that copy.
 
+mod pairs;
+
 use std::collections::BTreeSet;
+use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP, has_legacy_ebtables};
+use base::IpFamily;
+use foreign_rules::{
+    Interface, PacketFlow, PacketRule, Role, Ruleset, Scope, UDP, has_legacy_ebtables,
+};
 use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
-use netlink::{Handle, nft, xfrm};
+use netlink::{Handle, nft, sysctl, xfrm};
 use nix::net::if_::if_indextoname;
 use node_api::config::{Config, FastPath};
 use node_api::names::DEVICES;
+use node_host::forwarding::bridge_netfilter;
 
+pub use self::pairs::PairVerdict;
 use super::dns_clients::DnsClients;
 use super::maps::{End, Ends, Forwarding, Transmission};
 use super::padding;
@@ -23,7 +31,7 @@ use super::queues::{self, Qdiscs};
 use super::shortcut::{self, ShortcutObstacle};
 use super::shortcut_maps::ShortcutConfig;
 use super::throttle::Throttle;
-use crate::system::ebpf::{TcxHook, tcx_programs};
+use crate::system::tcx::{TcxHook, tcx_programs};
 
 /// The minimum interval for polling state that has no change notifications.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,6 +71,19 @@ pub enum Obstacle {
     Guard(u16),
     #[error("the timeout policy {0:?} of nftables may apply to their conntrack entries")]
     TimeoutPolicy(String),
+    #[error("\"flow_history\" records each server's answer")]
+    FlowHistory,
+    #[error("another program collects the events of connection tracking")]
+    EventListener,
+    #[error("the connection tracking table is nearly full")]
+    FullTable,
+    #[error("{0} has another program's ingress filters")]
+    Filter(String),
+    #[error("the sysctl {0} is set")]
+    Sysctl(String),
+    /// An obstacle for a pair's young connections. Their later packets may still become fast.
+    #[error("for new connections, {0}")]
+    OfPair(Box<Self>),
     #[error("{0}")]
     Unreadable(String),
 }
@@ -82,6 +103,7 @@ pub struct ObstacleFinder {
     qdiscs: Qdiscs,
     vxlan_port: u16,
     has_encryption: bool,
+    has_flow_history: bool,
     /// Whether ebtables-legacy and XDP, whose effect cannot be examined, are obstacles.
     avoids_opaque_filters: bool,
     /// The links of the pods that were found to have no XDP program since the last poll.
@@ -138,6 +160,7 @@ impl ObstacleFinder {
             qdiscs: Qdiscs::default(),
             vxlan_port: config.vxlan_port,
             has_encryption: config.has_tunnels(),
+            has_flow_history: config.flow_history,
             avoids_opaque_filters: config.fast_path == FastPath::Auto,
             pods_without_xdp: BTreeSet::new(),
             guarded_ports: config
@@ -185,6 +208,24 @@ impl ObstacleFinder {
         self.revision += 1;
         self.nftables_throttle.finish(start);
         true
+    }
+
+    /// A number that changes whenever the rules do.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Whether frames between two ports of the bridge bypass the IP hooks, and with them conntrack.
+    /// `address` selects the family.
+    pub fn is_bridge_untracked(&self, address: IpAddr) -> bool {
+        let is_off = match sysctl::get(bridge_netfilter(address)) {
+            Ok(value) => value == "0",
+            // br_netfilter is not loaded, so the bridge's own option has no effect either.
+            Err(error) => return error.is_not_found(),
+        };
+        let option = IpFamily::of(address).choose("nf_call_iptables", "nf_call_ip6tables");
+        let path = format!("/sys/class/net/{}/bridge/{option}", self.bridge.name);
+        is_off && fs::read_to_string(path).is_ok_and(|value| value.trim() == "0")
     }
 
     /// Reads iptables-legacy, the bridge, IPsec and the queueing disciplines. An error is an
@@ -261,19 +302,33 @@ impl ObstacleFinder {
     }
 
     /// Looks for something that must see each packet of a connection. `ends` follows the direction
-    /// of `connection`, which may be the reverse of its conntrack entry's. The rule check is
-    /// skipped if `earlier` is still valid.
+    /// of `connection`, which may be the reverse of its conntrack entry's. `entry` is `None` if the
+    /// connection is untracked. The rule check is skipped if `earlier` is still valid.
     pub fn examine_connection(
         &mut self,
         connection: &Connection,
-        entry: &Tracked,
+        entry: Option<&Tracked>,
         ends: [Ends; 2],
         earlier: Option<OffloadVerdict>,
+    ) -> Result<OffloadVerdict, Obstacle> {
+        self.examine(connection, entry, ends, earlier, Scope::Connection)
+    }
+
+    fn examine(
+        &mut self,
+        connection: &Connection,
+        entry: Option<&Tracked>,
+        ends: [Ends; 2],
+        earlier: Option<OffloadVerdict>,
+        scope: Scope,
     ) -> Result<OffloadVerdict, Obstacle> {
         if let Some(obstacle) = self.node_obstacle() {
             return Err(obstacle.clone());
         }
-        self.check_entry(entry)?;
+        if let Some(entry) = entry {
+            self.check_entry(entry)?;
+        }
+        self.check_ports(entry.map_or(connection, |entry| &entry.connection))?;
         let links = [self.interfaces(ends[0])?, self.interfaces(ends[1])?];
         for Interfaces { from, .. } in &links {
             // Any tcx program after ours would miss the packets; the count includes our own. On a
@@ -296,7 +351,12 @@ impl ObstacleFinder {
             ],
         };
         if earlier != Some(verdict) {
-            self.check_rules(connection, &links)?;
+            let role = match entry {
+                None => Role::Bridged,
+                Some(_) if connection.reply == connection.original.reversed() => Role::Forwarded,
+                Some(_) => Role::Translated,
+            };
+            self.check_rules(connection, &links, role, scope)?;
         }
         Ok(verdict)
     }
@@ -319,9 +379,7 @@ impl ObstacleFinder {
     /// Fails if the conntrack entry shows that something needs all packets of its connection.
     fn check_entry(&self, entry: &Tracked) -> Result<(), Obstacle> {
         let Connection {
-            protocol,
-            original,
-            reply,
+            original, reply, ..
         } = entry.connection;
         if entry.is_counted {
             return Err(Obstacle::Accounting);
@@ -334,6 +392,19 @@ impl ObstacleFinder {
         if original.destination != reply.source && !entry.has_destination_nat {
             return Err(Obstacle::Ipvs);
         }
+        if let Some(name) = self.rules.timeout_policy() {
+            return Err(Obstacle::TimeoutPolicy(name.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Fails if one of our own rules reads all packets to or from a port of the connection.
+    fn check_ports(&self, connection: &Connection) -> Result<(), Obstacle> {
+        let Connection {
+            protocol,
+            original,
+            reply,
+        } = *connection;
         if self.dns_clients.are_queries(&original) {
             return Err(Obstacle::DomainNames);
         }
@@ -349,9 +420,6 @@ impl ObstacleFinder {
                 }
             }
         }
-        if let Some(name) = self.rules.timeout_policy() {
-            return Err(Obstacle::TimeoutPolicy(name.to_owned()));
-        }
         Ok(())
     }
 
@@ -361,17 +429,14 @@ impl ObstacleFinder {
         &mut self,
         connection: &Connection,
         links: &[Interfaces; 2],
+        role: Role,
+        scope: Scope,
     ) -> Result<(), Obstacle> {
         let Connection {
             protocol,
             original,
             reply,
         } = *connection;
-        let role = if reply == original.reversed() {
-            Role::Forwarded
-        } else {
-            Role::Translated
-        };
         for (arriving, answer, Interfaces { from, to }) in
             [(original, reply, &links[0]), (reply, original, &links[1])]
         {
@@ -384,6 +449,7 @@ impl ObstacleFinder {
                     packets,
                     is_reply: arriving != original,
                     role,
+                    scope,
                     from,
                     to,
                     bridge: &self.bridge,
@@ -449,7 +515,7 @@ impl ObstacleFinder {
 }
 
 /// The number of tcx programs on one of a link's hooks. A failed query counts as an obstacle.
-fn count_programs(link: &Interface, hook: TcxHook) -> Result<u32, Obstacle> {
+fn count_programs(link: &Interface, hook: TcxHook) -> Result<usize, Obstacle> {
     tcx_programs(link.index, hook).map_err(|error| {
         let name = &link.name;
         Obstacle::Unreadable(format!("cannot list the eBPF programs of {name}: {error}"))

@@ -1,25 +1,35 @@
 //! The eBPF programs: loaded once, and attached to links by tcx or as `tc` filters.
 
+use std::os::fd::AsFd;
+
 use aya::maps::{Map, MapData, ProgramArray, RingBuf};
 use aya::programs::tc::{
     NlOptions, SchedClassifier, SchedClassifierLink, SchedClassifierLinkId, TcAttachOptions,
     TcAttachType, TcError, TcHandle, qdisc_add_clsact,
 };
-use aya::programs::{LinkOrder, Program, ProgramError};
+use aya::programs::{LinkOrder, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use nix::errno::Errno;
 use node_api::config::{Config, Encryption};
 use node_api::{Problem, error_chain};
-use tracing::debug;
+use tracing::{debug, warn};
 
-use super::maps::{NO_FLAGS, SharedFlowTable};
-use crate::system::ebpf;
+use super::layout::FILTER_HANDLE;
+use super::maps::{FlowTable, NO_FLAGS};
+use super::shared::{SharedFlowTable, Tables};
+use super::stubs;
+use super::young::{Sweeper, Templates};
+use crate::system::ebpf::{self, classifier, kernel_is_at_least};
+use crate::system::tcx;
 
 /// The object file, which `make fast-path` compiles from `bpf/fast_path.c`.
 static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
 
 /// The map with an entry for each offloaded flow.
 const FLOW_TABLE: &str = "ways";
+/// The maps for young connections.
+const TEMPLATES: &str = "templates";
+const YOUTH: &str = ".data";
 /// The ring buffer through which the programs report flows.
 const REPORTS: &str = "reports";
 /// The maps for the shortcut past the VXLAN devices.
@@ -66,17 +76,15 @@ const TO_WIREGUARD: ProgramPair = ProgramPair {
 };
 /// Our filters have the lowest priority, so that other filters run first.
 const PRIORITY: u16 = u16::MAX;
-/// "hedl" identifies our filters. They have no name, because aya's probe for name support requires
-/// CAP_PERFMON.
-const HANDLE: TcHandle = TcHandle::new(0x6865, 0x646c);
+const HANDLE: TcHandle = TcHandle::new((FILTER_HANDLE >> u16::BITS) as u16, FILTER_HANDLE as u16);
 
 /// The names of the two programs for one direction of a link.
 #[derive(Clone, Copy, Debug)]
 struct ProgramPair {
-    /// The stub that is attached as a filter, and calls `called`. A filter outlives the daemon, but
-    /// the call then has no effect.
+    /// The stub that is attached, and calls `called`. It outlives the daemon, but the call then has
+    /// no effect.
     caller: &'static str,
-    /// The program that does the work. tcx attaches it directly.
+    /// The program that does the work. For leaving packets, tcx attaches it directly.
     called: &'static str,
 }
 
@@ -93,8 +101,8 @@ pub enum LinkKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hook {
-    /// Attach with tcx (Linux 6.6), which is faster and leaves nothing behind when the daemon
-    /// exits. The programs then run before any filters.
+    /// Attach with tcx (Linux 6.6), which is faster and needs no queueing discipline. The programs
+    /// then run before any filters.
     Tcx,
     /// Attach as the last `tc` filters.
     Filter,
@@ -106,12 +114,38 @@ pub struct Programs {
     /// The map [`CALLED`], which has to stay open: the kernel empties it when the last process
     /// closes it.
     _called: ProgramArray<MapData>,
+    flow_table: SharedFlowTable,
 }
 
 /// The programs on a link. Dropping it detaches them.
 #[derive(Debug)]
 pub struct AttachedPrograms {
-    _links: [SchedClassifierLink; 2],
+    _ingress: IngressStub,
+    _egress: SchedClassifierLink,
+}
+
+#[derive(Debug)]
+enum IngressStub {
+    Filter { _link: SchedClassifierLink },
+    Tcx { _stub: TcxStub },
+}
+
+/// A stub that the kernel keeps attached until it is told otherwise.
+#[derive(Debug)]
+struct TcxStub {
+    link: u32,
+    id: u32,
+    flow_table: SharedFlowTable,
+}
+
+impl Drop for TcxStub {
+    fn drop(&mut self) {
+        // The packets of young connections would take the slow path from now on.
+        self.flow_table.change_templates(Templates::withdraw);
+        if let Err(error) = tcx::detach_ingress(self.link, self.id) {
+            debug!(%error, link = self.link, "cannot detach a program of the fast path");
+        }
+    }
 }
 
 /// What the daemon shares with the programs, besides the flow table.
@@ -122,11 +156,19 @@ pub struct Maps {
 }
 
 impl Programs {
-    /// Loads the programs into the kernel, and puts their map `ways` into `flow_table`.
+    /// Loads the programs into the kernel, and puts their tables into `flow_table`. Detaches the
+    /// stubs of the previous daemon.
     ///
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
     pub fn load(config: &Config, flow_table: &SharedFlowTable) -> Result<(Self, Maps), Problem> {
+        let sweeper = Sweeper::load().map_err(|error| load_problem(&error))?;
+        if let Err(problem) = stubs::detach(config, Some(&sweeper)) {
+            warn!(%problem, "cannot remove the previous daemon's programs");
+        }
+        // Before Linux 6.1, conntrack judges the notices differently, and not all architectures
+        // have the atomic instructions.
+        let forwards_young = u16::from(kernel_is_at_least(6, 1));
         let vxlan_port = config.vxlan_port.to_be();
         // The programs take the ports as a range, which starts at `wireguard_port`.
         let last_port = config.relayed_port().or(config.tunnel_port());
@@ -138,6 +180,7 @@ impl Programs {
             .override_global("vxlan_port", &vxlan_port, true)
             .override_global("wireguard_port", &config.wireguard_port, true)
             .override_global("wireguard_ports", &wireguard_ports, true)
+            .override_global("forwards_young", &forwards_young, true)
             .load(OBJECT);
         let mut loaded = loaded.map_err(|error| load_problem(&error))?;
         let pairs = if config.has_tunnels() {
@@ -145,12 +188,19 @@ impl Programs {
         } else {
             &PROGRAMS[..PROGRAMS_WITHOUT_ENCRYPTION]
         };
+        let mut tcx_stubs = Vec::new();
         for name in pairs.iter().flat_map(|pair| [pair.caller, pair.called]) {
             let program = classifier(loaded.program_mut(name)).map_err(problem)?;
             program.load().map_err(|error| load_problem(&error))?;
+            if [FROM_PEER.caller, FROM_WIREGUARD.caller].contains(&name) {
+                tcx_stubs.push(program.info().map_err(problem)?.id());
+            }
         }
+        stubs::record(config, tcx_stubs)?;
         let mut take_map = |name| loaded.take_map(name).ok_or_else(|| missing_map(name));
         let flows = take_map(FLOW_TABLE)?;
+        let templates = take_map(TEMPLATES)?;
+        let youth = take_map(YOUTH)?;
         let called = take_map(CALLED)?;
         let reports = take_map(REPORTS)?;
         let maps = Maps {
@@ -162,11 +212,16 @@ impl Programs {
             Encryption::Required => config.cluster_cidrs.clone(),
             Encryption::Auto => Vec::new(),
         };
-        flow_table.set(flows, encrypted_cidrs).map_err(problem)?;
+        flow_table.set(Tables {
+            flows: FlowTable::new(flows, encrypted_cidrs.clone()).map_err(problem)?,
+            templates: Templates::new(templates, youth, sweeper, encrypted_cidrs)
+                .map_err(problem)?,
+        });
         let called = register_called_programs(&mut loaded, called, pairs)?;
         let programs = Self {
             loaded,
             _called: called,
+            flow_table: flow_table.clone(),
         };
         Ok((programs, maps))
     }
@@ -179,6 +234,7 @@ impl Programs {
     pub fn attach(
         &mut self,
         link: &str,
+        index: u32,
         kind: LinkKind,
         hook: Hook,
     ) -> Result<AttachedPrograms, Problem> {
@@ -187,35 +243,53 @@ impl Programs {
             LinkKind::Vxlan | LinkKind::Uplink => (FROM_PEER, TO_PEER),
             LinkKind::Wireguard => (FROM_WIREGUARD, TO_WIREGUARD),
         };
-        let ingress = self.attach_one(ingress, link, hook, TcAttachType::Ingress)?;
-        let egress = self.attach_one(egress, link, hook, TcAttachType::Egress)?;
+        // A connection must not become young on a link that lacks the stub for arriving packets.
+        let (ingress, egress) = match hook {
+            Hook::Tcx => {
+                let _stub = self.attach_tcx_stub(ingress.caller, index)?;
+                let egress = self.attach_link(egress.called, |program| {
+                    let options = TcAttachOptions::TcxOrder(LinkOrder::last());
+                    program.attach_with_options(link, TcAttachType::Egress, options)
+                })?;
+                (IngressStub::Tcx { _stub }, egress)
+            }
+            Hook::Filter => {
+                let mut filter = |name, direction| {
+                    self.attach_link(name, |program| add_filter(program, link, direction))
+                };
+                let _link = filter(ingress.caller, TcAttachType::Ingress)?;
+                let egress = filter(egress.caller, TcAttachType::Egress)?;
+                (IngressStub::Filter { _link }, egress)
+            }
+        };
         Ok(AttachedPrograms {
-            _links: [ingress, egress],
+            _ingress: ingress,
+            _egress: egress,
         })
     }
 
-    /// Attaches the program for one direction of a link. Dropping the result detaches it.
-    fn attach_one(
-        &mut self,
-        pair: ProgramPair,
-        link: &str,
-        hook: Hook,
-        direction: TcAttachType,
-    ) -> Result<SchedClassifierLink, Problem> {
-        let name = match hook {
-            Hook::Tcx => pair.called,
-            Hook::Filter => pair.caller,
-        };
+    fn attach_tcx_stub(&mut self, name: &str, link: u32) -> Result<TcxStub, Problem> {
         let program = classifier(self.loaded.program_mut(name)).map_err(problem)?;
-        let id = match hook {
-            Hook::Tcx => program.attach_with_options(
-                link,
-                direction,
-                TcAttachOptions::TcxOrder(LinkOrder::last()),
-            ),
-            Hook::Filter => add_filter(program, link, direction),
-        };
-        id.and_then(|id| program.take_link(id)).map_err(problem)
+        let id = program.info().map_err(problem)?.id();
+        let descriptor = program.fd().map_err(problem)?;
+        tcx::attach_ingress(link, descriptor.as_fd()).map_err(problem)?;
+        let flow_table = self.flow_table.clone();
+        Ok(TcxStub {
+            link,
+            id,
+            flow_table,
+        })
+    }
+
+    /// Attaches a program by calling `attach`. Dropping the result detaches it.
+    fn attach_link(
+        &mut self,
+        name: &str,
+        attach: impl FnOnce(&mut SchedClassifier) -> Result<SchedClassifierLinkId, ProgramError>,
+    ) -> Result<SchedClassifierLink, Problem> {
+        let program = classifier(self.loaded.program_mut(name)).map_err(problem)?;
+        let id = attach(program).map_err(problem)?;
+        program.take_link(id).map_err(problem)
     }
 }
 
@@ -271,14 +345,6 @@ pub fn prepare(link: &str) -> Result<(), Problem> {
     }
 }
 
-/// Converts the result of an object file lookup to a `tc` program. Fails if the program is missing
-/// or has another type.
-fn classifier(program: Option<&mut Program>) -> Result<&mut SchedClassifier, ProgramError> {
-    program
-        .ok_or(ProgramError::UnexpectedProgramType)?
-        .try_into()
-}
-
 fn missing_map(name: &str) -> Problem {
     Problem::new("fast path", format!("the object file has no map {name}"))
 }
@@ -298,11 +364,11 @@ fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
     );
     let cause = match ebpf::errno(error) {
         Some(errno @ Errno::EPERM) => format!(
-            "the daemon may not load eBPF programs ({}), which requires CAP_BPF and Linux 5.11",
+            "the daemon may not load eBPF programs ({}), which requires CAP_BPF and Linux 5.12",
             errno.desc()
         ),
         errno => format!(
-            "the kernel rejects the eBPF programs ({}), which require Linux 5.11; HEDDLE_LOG=debug shows the details",
+            "the kernel rejects the eBPF programs ({}), which require Linux 5.12; HEDDLE_LOG=debug shows the details",
             errno.map_or("unsupported", Errno::desc)
         ),
     };

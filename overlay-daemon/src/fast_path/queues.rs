@@ -14,6 +14,8 @@ const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
 pub struct Qdiscs {
     /// The indexes of the links that have a queueing discipline, even if it only holds filters.
     links: HashSet<u32>,
+    /// The indexes of the links that have a real queue.
+    queued_links: HashSet<u32>,
     /// Whether any link has a queue other than the kernel's default.
     pub has_shaper: bool,
 }
@@ -21,17 +23,22 @@ pub struct Qdiscs {
 impl Qdiscs {
     pub fn read(route: &mut Handle) -> netlink::Result<Self> {
         let all = route.qdiscs()?;
+        let queues = || all.iter().filter(|qdisc| qdisc.for_filters.is_none());
         Ok(Self {
             links: all.iter().map(|qdisc| qdisc.link).collect(),
-            has_shaper: all
-                .iter()
-                .any(|qdisc| qdisc.for_filters.is_none() && !qdisc.is_default),
+            queued_links: queues().map(|qdisc| qdisc.link).collect(),
+            has_shaper: queues().any(|qdisc| !qdisc.is_default),
         })
     }
 
     /// Whether the link with this index has a queueing discipline.
     pub fn are_on(&self, link: u32) -> bool {
         self.links.contains(&link)
+    }
+
+    /// Like [`Self::are_on`], but ignores a queueing discipline that only holds filters.
+    pub fn have_queue_on(&self, link: u32) -> bool {
+        self.queued_links.contains(&link)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP};
+use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, Scope, UDP};
 use netlink::conntrack::Tuple;
 use netlink::{Handle, Link, ethtool, sysctl};
 use node_api::names::DEVICES;
@@ -14,7 +14,7 @@ use node_api::names::DEVICES;
 use super::links::find_uplink;
 use super::queues::{self, Qdiscs};
 use super::shortcut_maps::ShortcutConfig;
-use crate::system::ebpf::{TcxHook, tcx_programs};
+use crate::system::tcx::{TcxHook, tcx_programs};
 
 /// The kinds of virtual links that carry a frame without looking at its IP headers. A network card
 /// has no kind.
@@ -181,6 +181,7 @@ fn check_rules(
             packets,
             is_reply: false,
             role: Role::Tunnel,
+            scope: Scope::Connection,
             from: device,
             to: device,
             bridge: device,

@@ -2,14 +2,10 @@
 //! switches.
 //!
 //! The kernel itself sends them only when a link changes, or after duplicate address detection,
-//! which takes a second. A packet socket would require CAP_NET_RAW, which would also let the daemon
-//! read all traffic. Instead, we pass the frame to a one-off run (`BPF_PROG_RUN`,
-//! Documentation/bpf/bpf_prog_run.rst) of `bpf/send_frame.c`, which transmits it.
+//! which takes a second.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use aya::programs::SchedClassifier;
-use aya::{Ebpf, TestRun, TestRunOptions, include_bytes_aligned};
 use etherparse::icmpv6::NeighborAdvertisementHeader;
 use etherparse::{ArpEthIpv4Packet, ArpOperation, Icmpv6Type, PacketBuilder};
 use netlink::Mac;
@@ -17,36 +13,20 @@ use node_api::{Problem, error_chain};
 use tracing::debug;
 
 use crate::system::ebpf;
+use crate::system::frames::{FrameKind, FrameSender};
 
-static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/send_frame.o");
-const PROGRAM: &str = "heddle_announce";
-/// The offset of `mark` in `struct __sk_buff` (include/uapi/linux/bpf.h).
-const MARK_OFFSET: usize = 8;
 const MIN_FRAME_LENGTH: usize = 60;
 
-/// Sends announcements through the loaded eBPF program.
-pub(super) struct Announcer(Ebpf);
+pub(super) struct Announcer(FrameSender);
 
 impl Announcer {
     pub fn load() -> Result<Self, Problem> {
-        let mut loaded = ebpf::loader()
-            .load(OBJECT)
-            .map_err(|error| load_problem(&error))?;
-        for (_, program) in loaded.programs_mut() {
-            let program = <&mut SchedClassifier>::try_from(program);
-            program
-                .and_then(SchedClassifier::load)
-                .map_err(|error| load_problem(&error))?;
-        }
-        Ok(Self(loaded))
+        let sender = FrameSender::load(FrameKind::Announcement);
+        sender.map(Self).map_err(|error| load_problem(&error))
     }
 
     /// Announces on `link` that `address` is at `mac`. A failure is treated as a lost frame.
     pub fn announce(&self, link: u32, mac: Mac, address: IpAddr) {
-        // The object file contains the program, and `load` has checked its type.
-        let Some(Ok(program)) = self.0.program(PROGRAM).map(<&SchedClassifier>::try_from) else {
-            return;
-        };
         let frames = match address {
             // Some routers accept only requests, others only replies.
             IpAddr::V4(v4) => vec![
@@ -55,18 +35,10 @@ impl Announcer {
             ],
             IpAddr::V6(v6) => vec![advertisement(mac, v6)],
         };
-        // The program reads the link index from the mark.
-        let context = [&[0; MARK_OFFSET][..], &link.to_ne_bytes()].concat();
         // These frames are far below the lengths that the builder rejects.
         for frame in frames.into_iter().flatten() {
-            let options = TestRunOptions {
-                data_in: Some(&frame),
-                ctx_in: Some(&context),
-                ..TestRunOptions::default()
-            };
-            // The program returns 0, or a negative error number.
-            match program.test_run(options).map(|result| result.return_value) {
-                Ok(0) => {}
+            match self.0.send(link, 0, &frame) {
+                Ok(true) => {}
                 result => debug!(?result, %address, "cannot announce an address"),
             }
         }

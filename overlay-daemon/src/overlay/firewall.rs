@@ -5,6 +5,7 @@
 //! - `detoured`: an exception to the `uplink_source` guard
 //! - `drops`: counts, logs and drops the packets that a guard rejects
 //! - `masquerade`, `fixed_source`: source NAT
+//! - `notices`: drops the packets with which the fast path updates conntrack
 //! - `to_nodes`: selects the tunnel for pods' packets to encrypted peers
 //! - `vpn_only`: keeps the traffic between nodes inside a VPN
 //! - `tailscale`: keeps Tailscale's tunnel out of the overlay that runs over it
@@ -28,6 +29,7 @@ mod fixed_source;
 pub mod forward;
 pub mod limits;
 mod masquerade;
+mod notices;
 pub mod overlay_ports;
 mod rules;
 mod sources;
@@ -44,7 +46,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::nft::{Chain, Element, Expr, Handle, Hook, IpFamily, Key, Op, Transaction, Type};
 use node_api::channel::Kind;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Config, Encryption, FastPath, MembershipKind};
 use node_api::names::MULTICAST_VNI_BIT;
 use node_api::{Guard, Node, contains};
 use node_host::tables::TABLE;
@@ -128,6 +130,7 @@ pub struct Firewall {
     /// Whether kube-proxy or the Services table may mark connections for source NAT.
     may_have_service_proxy: bool,
     has_egress: bool,
+    has_fast_path: bool,
     disabled_guards: Vec<Guard>,
     /// The nflog group for the packets that guards drop.
     log_group: u16,
@@ -214,6 +217,7 @@ impl Firewall {
             has_services: config.services,
             may_have_service_proxy: config.membership == MembershipKind::Kubernetes,
             has_egress: config.has_egress(),
+            has_fast_path: config.fast_path != FastPath::Off,
             disabled_guards: config.disabled_guards.clone(),
             log_group: config.flow_log_group,
             ..Self::default()
@@ -271,6 +275,7 @@ impl Firewall {
             .chain(overlay_ports::CHAINS)
             .chain(limits::CHAINS)
             .chain(masquerade::CHAINS)
+            .chain(notices::CHAINS)
             .chain(vpn_only::CHAINS)
             .chain(tailscale::CHAINS);
         // A base chain costs time even if it is empty.
@@ -309,6 +314,7 @@ impl Firewall {
         self.add_fixed_source(&mut rules);
         self.add_vpn_only(&mut rules);
         self.add_tailscale_rules(&mut rules);
+        self.add_notice_rule(&mut rules);
         rules.into_list()
     }
 

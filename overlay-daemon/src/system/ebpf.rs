@@ -1,6 +1,8 @@
-//! Helpers for loading eBPF programs and counting the programs attached to a link.
+//! Helpers for loading eBPF programs.
 
 use aya::EbpfLoader;
+use aya::programs::{Program, ProgramError, SchedClassifier};
+use aya::util::KernelVersion;
 use nix::errno::Errno;
 use nix::libc::{
     self, BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W, sock_filter, sock_fprog,
@@ -22,6 +24,19 @@ const OPEN_CALLS: &[libc::c_long] = &[
 /// open any files. aya 0.15 loads BTF on demand, but requires Rust 1.98.
 pub fn loader() -> EbpfLoader<'static> {
     without_files(EbpfLoader::new)
+}
+
+/// Converts the result of an object file lookup to a `tc` program. Fails if the program is missing
+/// or has another type.
+pub fn classifier(program: Option<&mut Program>) -> Result<&mut SchedClassifier, ProgramError> {
+    program
+        .ok_or(ProgramError::UnexpectedProgramType)?
+        .try_into()
+}
+
+/// Whether the running kernel has at least this version. An unknown version counts as older.
+pub fn kernel_is_at_least(major: u8, minor: u8) -> bool {
+    KernelVersion::current().is_ok_and(|current| current >= KernelVersion::new(major, minor, 0))
 }
 
 /// Finds the errno in an error's source chain.
@@ -49,67 +64,6 @@ fn without_files<T: Send + 'static>(create: fn() -> T) -> T {
             create()
         }
     }
-}
-
-/// `BPF_TCX_INGRESS` and `BPF_TCX_EGRESS`, include/uapi/linux/bpf.h.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum TcxHook {
-    Ingress = 46,
-    Egress = 47,
-}
-
-/// Returns the number of tcx programs attached to a link, or 0 if the kernel lacks tcx or the link
-/// is gone.
-///
-/// # Errors
-/// If the query fails for another reason. The link may then have any number of programs.
-pub(crate) fn tcx_programs(link: u32, hook: TcxHook) -> nix::Result<u32> {
-    zero_without_hook(query_tcx(link, hook))
-}
-
-/// Whether the kernel predates tcx. `link` is the index of any link.
-pub(crate) fn lacks_tcx(link: u32) -> bool {
-    query_tcx(link, TcxHook::Ingress) == Err(Errno::EINVAL)
-}
-
-/// Maps the two errors that imply "no programs" to a count of 0.
-fn zero_without_hook(count: nix::Result<u32>) -> nix::Result<u32> {
-    match count {
-        // The kernel does not know the attach type (`bpf_prog_query` in kernel/bpf/syscall.c).
-        Err(Errno::EINVAL) => Ok(0),
-        // No link has the index (`tcx_prog_query` in kernel/bpf/tcx.c).
-        Err(Errno::ENODEV) => Ok(0),
-        other => other,
-    }
-}
-
-#[allow(
-    unsafe_code,
-    reason = "aya's query opens each program, which requires CAP_SYS_ADMIN"
-)]
-fn query_tcx(link: u32, hook: TcxHook) -> nix::Result<u32> {
-    /// `BPF_PROG_QUERY`.
-    const QUERY: libc::c_long = 16;
-    // The size of `query` in `union bpf_attr`, and the positions of its fields, in 32-bit words.
-    const WORDS: usize = 16;
-    const TARGET_IFINDEX: usize = 0;
-    const ATTACH_TYPE: usize = 1;
-    const COUNT: usize = 6;
-    let mut attributes = [0_u32; WORDS];
-    attributes[TARGET_IFINDEX] = link;
-    attributes[ATTACH_TYPE] = hook as u32;
-    // SAFETY: the array has the size of `query`, and all its pointers are null. So the kernel
-    // writes only to the array.
-    let status = unsafe {
-        libc::syscall(
-            libc::SYS_bpf,
-            QUERY,
-            attributes.as_mut_ptr(),
-            size_of_val(&attributes),
-        )
-    };
-    Errno::result(status)?;
-    Ok(attributes[COUNT])
 }
 
 /// Makes all further attempts to open a file on this thread fail with EACCES. Neither the seccomp
@@ -152,17 +106,6 @@ mod tests {
     use nix::sys::resource::{Resource, getrlimit};
 
     use super::*;
-
-    #[test]
-    fn only_a_missing_hook_or_link_counts_as_no_program() {
-        assert_eq!(zero_without_hook(Ok(2)), Ok(2));
-        for errno in [Errno::EINVAL, Errno::ENODEV] {
-            assert_eq!(zero_without_hook(Err(errno)), Ok(0));
-        }
-        for errno in [Errno::EPERM, Errno::ENOMEM, Errno::ENOSYS] {
-            assert_eq!(zero_without_hook(Err(errno)), Err(errno));
-        }
-    }
 
     #[test]
     fn file_access_is_blocked_only_in_the_loader_thread() {

@@ -39,6 +39,14 @@ const SHORTCUT_CONFIG: ShortcutConfig = ShortcutConfig {
     last_port: 60_999,
 };
 
+fn busy(flow: Flow, ends: Ends) -> ProgramReport {
+    ProgramReport::Busy(Sample {
+        flow,
+        ends,
+        is_bridged: false,
+    })
+}
+
 struct FakeKernel {
     now: Instant,
     /// The deadline of the last wait.
@@ -54,6 +62,9 @@ struct FakeKernel {
     changes: Vec<TcpChange>,
     mode_writes: usize,
     has_current_rules: bool,
+    has_bridge_netfilter: bool,
+    /// The connection of each examined pair.
+    pairs: Vec<Connection>,
     obstacle: Option<Obstacle>,
     transmission: Transmission,
     /// The links and the earlier verdict of each examination.
@@ -159,7 +170,7 @@ impl ConnectionKernel for FakeKernel {
     fn examine_connection(
         &mut self,
         _: &Connection,
-        _: &Tracked,
+        _: Option<&Tracked>,
         ends: [Ends; 2],
         earlier: Option<OffloadVerdict>,
     ) -> Result<OffloadVerdict, Obstacle> {
@@ -172,6 +183,24 @@ impl ConnectionKernel for FakeKernel {
                 forwarding: both_ways(self.transmission),
             }),
         }
+    }
+
+    fn is_untracked(&self, _: &Connection) -> bool {
+        !self.has_bridge_netfilter
+    }
+
+    fn examine_pair(
+        &mut self,
+        connection: &Connection,
+        _: Option<&Tracked>,
+        _: Ends,
+    ) -> Result<Option<Obstacle>, MapError> {
+        self.pairs.push(*connection);
+        Ok(self.obstacle.clone())
+    }
+
+    fn remove_expired_pairs(&mut self) -> Option<Instant> {
+        None
     }
 
     fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {
@@ -199,6 +228,8 @@ fn node() -> Node {
         changes: Vec::new(),
         mode_writes: 0,
         has_current_rules: true,
+        has_bridge_netfilter: true,
+        pairs: Vec::new(),
         obstacle: None,
         transmission: Transmission::Original,
         examinations: Vec::new(),
@@ -233,7 +264,7 @@ impl Node {
     /// Adds a conntrack entry, and reports it as busy.
     fn open(&mut self, entry: Tracked) -> Flow {
         let key = self.track(entry);
-        self.report(ProgramReport::Busy(key, OUTBOUND));
+        self.report(busy(key, OUTBOUND));
         key
     }
 
@@ -371,7 +402,7 @@ fn only_established_connections_are_offloaded() {
         |entry| entry.tcp_state = Some(TcpState::FinWait),
     ];
     let mut node = node();
-    node.report(ProgramReport::Busy(replies(&tcp(1)), OUTBOUND));
+    node.report(busy(replies(&tcp(1)), OUTBOUND));
     for change in changes {
         let mut entry = tcp(1);
         change(&mut entry);
@@ -389,7 +420,7 @@ fn report_for_either_direction_offloads_the_connection_once() {
         let mut node = node();
         let key = node.track(tcp(1));
         for direction in [first, 1 - first] {
-            node.report(ProgramReport::Busy(flows[direction], directions[direction]));
+            node.report(busy(flows[direction], directions[direction]));
             assert_eq!(node.mode(key), Some(FAST));
             assert_eq!(node.kernel.examinations, [(directions, None)]);
         }
@@ -402,7 +433,7 @@ fn dormant_connection_returns_with_its_counters_and_a_new_window() {
     let key = node.open_dormant();
     node.seen(key)[0].fast_packets = 7;
     node.kernel.now += 10 * CHECK_INTERVAL;
-    node.report(ProgramReport::Busy(key, OUTBOUND));
+    node.report(busy(key, OUTBOUND));
     assert_eq!(node.step(), FIRST_CHECK);
     assert_eq!((node.mode(key), node.status().packets), (Some(FAST), 7));
     assert_eq!(node.status().connections, 1);
@@ -585,15 +616,15 @@ fn shortcut_is_enabled_while_the_node_is_busy_or_has_a_fast_connection() {
 #[test]
 fn reports_of_a_round_and_candidates_of_a_second_are_limited() {
     let mut node = node();
-    let busy = ProgramReport::Busy(replies(&tcp(1)), OUTBOUND);
-    node.kernel.reports.resize(MAX_REPORTS + 1, busy);
+    let report = busy(replies(&tcp(1)), OUTBOUND);
+    node.kernel.reports.resize(MAX_REPORTS + 1, report);
     node.step();
     assert_eq!(node.kernel.reports.len(), 1);
     node.kernel.now += CHECK_INTERVAL / 2;
     node.step();
     assert_eq!(node.kernel.lookups, MAX_CANDIDATES);
     node.kernel.now += CHECK_INTERVAL / 2;
-    node.report(busy);
+    node.report(report);
     assert_eq!(node.kernel.lookups, MAX_CANDIDATES + 1);
 }
 

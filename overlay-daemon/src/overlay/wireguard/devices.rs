@@ -20,8 +20,8 @@ use crate::overlay::sysctls;
 use crate::overlay::wireguard::first_handshakes::FirstHandshakes;
 use crate::overlay::wireguard::state::{Endpoint, TunnelPeer, TunnelState};
 use crate::overlay::wireguard::tunnel_device::TunnelDevice;
-use crate::system::ebpf::lacks_tcx;
 use crate::system::port_holder::port_holder;
+use crate::system::tcx::lacks_tcx;
 
 const KIND: &str = "wireguard";
 /// NAT routers and stateful firewalls may forget a flow after 30 s. Only a packet from the inside

@@ -1,0 +1,238 @@
+// SPDX-License-Identifier: Apache-2.0
+// Hands young connections over to conntrack. None of this needs the daemon: the attached stubs do
+// it, and they stay on their links when the daemon is killed.
+//
+// The work travels in *commands*. A command is a clone of any packet, with IS_INTERNAL in
+// `tc_index` and the task in its mark, that arrives once more on the same link. The stub is free to
+// overwrite it. Commands and notices share the CPU's backlog queue, so they keep their order.
+// Meanwhile, the connection's packets *circle* through that queue, counting their rounds in the
+// bits of the ticket.
+
+// The tasks, in the upper half of a command's mark. The lower half is the position of a client's
+// slot. overlay-daemon/src/fast_path/young/sweeper.rs mirrors the two that start a sweep.
+enum task {
+	// Send the notices.
+	NOTIFY = 1,
+	// The notices have been handled: vacate the slots.
+	RELEASE,
+	// From this position on, hand over the connections whose youth has ended, or all of them.
+	SWEEP_OLD,
+	SWEEP_ALL,
+};
+
+#define COMMAND(task, position) ((task) << 16 | (position))
+// How long a connection stays young.
+#define TCP_YOUTH (SECOND / 4)
+// How long notices may take. Must exceed two ticks of the coarse clock.
+#define NOTICE_TIME (SECOND / 40)
+// The most slots that one command of a sweep examines.
+#define SWEEP_STEP 32
+
+static __always_inline int is_internal(struct __sk_buff *skb)
+{
+	return (skb->tc_index & IS_INTERNAL) == IS_INTERNAL;
+}
+
+static __always_inline int requeue(struct __sk_buff *skb)
+{
+	__u32 link = skb->ifindex;
+	FINISH(link);
+	return bpf_redirect(link, BPF_F_INGRESS);
+}
+
+// Queues a clone of the packet as a command.
+static __always_inline void send_command(struct __sk_buff *skb, __u32 command)
+{
+	__u32 mark = skb->mark, bits = skb->tc_index & OWN_BITS;
+	skb->mark = command;
+	change_bits(skb, OWN_BITS, IS_INTERNAL);
+	bpf_clone_redirect(skb, skb->ifindex, BPF_F_INGRESS);
+	change_bits(skb, OWN_BITS, bits);
+	skb->mark = mark;
+}
+
+// Queues the packet itself as the next command.
+static __always_inline int continue_with(struct __sk_buff *skb, __u32 command)
+{
+	skb->mark = command;
+	change_bits(skb, OWN_BITS, IS_INTERNAL);
+	return requeue(skb);
+}
+
+// Queues the packet again. It is dropped once the counter of its rounds overflows.
+static __always_inline int circle(struct __sk_buff *skb)
+{
+	__u32 rounds = is_internal(skb) ? skb->tc_index & TICKET : 0;
+	if (rounds == TICKET)
+		return TC_ACT_SHOT;
+	change_bits(skb, OWN_BITS, IS_INTERNAL | (rounds + TICKET_STEP));
+	return requeue(skb);
+}
+
+// Only the CPU that has moved the client's slot to TAKEN may call this.
+static __always_inline void vacate(struct slot *client, struct slot *server, __u64 deadline)
+{
+	client->deadline = server->deadline = deadline;
+	move(server, TAKEN, VACANT);
+	move(client, TAKEN, VACANT);
+}
+
+// Starts the handover of a connection, or repeats it if a command or notice was lost. `position` is
+// that of the client's slot.
+static __always_inline void start_handover(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, __u32 position)
+{
+	if (client->state == OPEN) {
+		client->deadline = scratch->now + NOTICE_TIME;
+		if (!move(client, OPEN, LEAVING))
+			return;
+	} else if (client->state == LEAVING && scratch->now >= client->deadline) {
+		client->deadline = scratch->now + NOTICE_TIME;
+	} else {
+		return;
+	}
+	send_command(skb, COMMAND(NOTIFY, position % SLOTS));
+}
+
+// Handles a packet of a young connection that cannot be forwarded. Returns whether it may take the
+// slow path now. Otherwise it has to circle.
+static __always_inline int leave(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, struct slot *opposite)
+{
+	struct slot *client = slot->is_server ? opposite : slot, *server = slot->is_server ? slot : opposite;
+	if (is_linked(scratch, opposite)) {
+		if (move(client, OPENING, TAKEN))
+			vacate(client, server, 0);
+		else
+			start_handover(skb, scratch, client, server->opposite);
+	}
+	return slot->state == VACANT;
+}
+
+// Whether a side has sent a RST, or each has acknowledged the other's FIN.
+static __always_inline int has_ended(struct way *one, struct way *other)
+{
+	return (one->ends | other->ends) & RST ||
+	       (one->ends & other->ends & FIN && one->acknowledged == other->sent && other->acknowledged == one->sent);
+}
+
+static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server, enum link_kind from)
+{
+	__u32 position = server->opposite % SLOTS;
+	if (!make_frame(skb, from) || prepare_notices(skb, scratch, &client->arriving))
+		return TC_ACT_SHOT;
+	int is_over = has_ended(&client->way, &server->way);
+	// CLOSE takes half as many notices as TIME_WAIT, but expires much sooner. That matters if NAT
+	// could then choose the same ports while the server's socket still has them.
+	int must_linger = server->lingers && !is_same_flow(&client->arriving, &client->way.leaving);
+	if (is_over && (!must_linger || (client->way.ends | server->way.ends) & RST)) {
+		if (notify_answer(skb, scratch, client, server, server->way.sent) ||
+		    write_notice(skb, scratch, &client->arriving, RST, client->way.sent, server->way.sent))
+			return TC_ACT_SHOT;
+		if (move(client, LEAVING, TAKEN))
+			vacate(client, server, scratch->now + NOTICE_TIME);
+		return bpf_redirect(youth.bridge, BPF_F_INGRESS);
+	}
+	if (notify_answer(skb, scratch, client, server, client->way.acknowledged))
+		return TC_ACT_SHOT;
+	if (client->has_spoken && (notify_progress(skb, scratch, client, FIN) || notify_progress(skb, scratch, server, FIN)))
+		return TC_ACT_SHOT;
+	if (is_over && notify_progress(skb, scratch, client, 0))
+		return TC_ACT_SHOT;
+	return continue_with(skb, COMMAND(RELEASE, position));
+}
+
+// Looks for a client's slot among the next few from `start` on. Returns whether it has found one,
+// and leaves the last position that it examined in `scratch->position`.
+static __always_inline int find_client(struct scratch *scratch, __u32 start)
+{
+#pragma nounroll
+	for (__u32 i = 0; i < SWEEP_STEP && start + i < SLOTS; i++) {
+		struct slot *slot = slot_at(scratch, start + i);
+		if (slot && slot->state >= OPENING)
+			return 1;
+	}
+	return 0;
+}
+
+static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch, enum task task, __u32 start)
+{
+	if (!start) {
+		sweeps.due = scratch->now + TCP_YOUTH;
+		sweeps.has_remainder = 0;
+	}
+	if (find_client(scratch, start)) {
+		sweeps.has_remainder = 1;
+		struct slot *client = slot_at(scratch, scratch->position);
+		if (client && (task == SWEEP_ALL || scratch->now >= client->way.expires))
+			send_command(skb, COMMAND(NOTIFY, scratch->position));
+	}
+	if (scratch->position + 1 < SLOTS)
+		return continue_with(skb, COMMAND(task, scratch->position + 1));
+	if (!sweeps.has_remainder)
+		sweeps.due = 0;
+	return TC_ACT_SHOT;
+}
+
+// Carries out a command.
+static __always_inline int obey(struct __sk_buff *skb, struct scratch *scratch, enum link_kind from)
+{
+	enum task task = skb->mark >> 16;
+	__u32 position = skb->mark % SLOTS;
+	if (task >= SWEEP_OLD)
+		return sweeps.due ? sweep(skb, scratch, task, position) : TC_ACT_SHOT;
+	struct slot *client = slot_at(scratch, position);
+	if (!client)
+		return TC_ACT_SHOT;
+	struct slot *server = slot_at(scratch, client->opposite);
+	if (!server)
+		return TC_ACT_SHOT;
+	if (move(client, task == RELEASE ? LEAVING : OPENING, TAKEN)) {
+		vacate(client, server, 0);
+		return TC_ACT_SHOT;
+	}
+	if (task == RELEASE)
+		return TC_ACT_SHOT;
+	// A sweep leaves this step to its commands.
+	client->deadline = scratch->now + NOTICE_TIME;
+	move(client, OPEN, LEAVING);
+	return client->state == LEAVING ? notify(skb, scratch, client, server, from) : TC_ACT_SHOT;
+}
+
+// A connection that has fallen silent needs its handover as well, so any packet can start a sweep.
+static __always_inline void start_due_sweep(struct __sk_buff *skb, struct scratch *scratch)
+{
+	if (!sweeps.due || scratch->now < sweeps.due)
+		return;
+	sweeps.due = scratch->now + TCP_YOUTH;
+	send_command(skb, COMMAND(SWEEP_OLD, 0));
+}
+
+// Handles commands, circling packets and, once the daemon has gone, all packets. Returns
+// TC_ACT_UNSPEC if the packet is not, or no longer, that of a young connection.
+static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
+{
+	struct scratch *scratch = own_scratch();
+	if (!scratch)
+		return TC_ACT_UNSPEC;
+	scratch->now = bpf_ktime_get_coarse_ns();
+	if ((skb->tc_index & OWN_BITS) == IS_INTERNAL)
+		return obey(skb, scratch, from);
+	if (!is_internal(skb) && !sweeps.is_final) {
+		sweeps.is_final = 1;
+		send_command(skb, COMMAND(SWEEP_ALL, 0));
+	}
+	start_due_sweep(skb, scratch);
+	struct packet *packet = &scratch->packet;
+	if (!parse(skb, network_offset(from), skb->protocol, packet) && !packet->has_flow)
+		return TC_ACT_UNSPEC;
+	scratch->hash = hash_of(&packet->flow);
+	struct slot *slot = slot_at(scratch, scratch->hash);
+	if (!slot || !is_same_flow(&slot->arriving, &packet->flow))
+		return TC_ACT_UNSPEC;
+	if (slot->state == VACANT) {
+		// After one round, no notice is ahead of the packet.
+		slot->deadline = 0;
+		return TC_ACT_UNSPEC;
+	}
+	struct slot *opposite = slot_at(scratch, slot->opposite);
+	return !opposite || leave(skb, scratch, slot, opposite) ? TC_ACT_UNSPEC : circle(skb);
+}

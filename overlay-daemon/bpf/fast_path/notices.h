@@ -1,0 +1,94 @@
+// SPDX-License-Identifier: Apache-2.0
+// Brings a young connection's conntrack entry from SYN_SENT to the state that it would have if
+// conntrack had seen all packets.
+//
+// A notice is a TCP segment that stands for the missed ones. It arrives on the bridge, passes
+// conntrack, and is dropped by the rule in overlay-daemon/src/overlay/firewall/notices.rs, which
+// recognises its source MAC address of zero. Should that rule be missing, its broadcast destination
+// keeps the kernel from forwarding or delivering it.
+
+// The window scale option with the largest shift (RFC 7323, section 2.2), after a NOP. Conntrack
+// only reads it in the SYN-ACK, and ignores it unless the client has offered scaling.
+#define LARGEST_WINDOW_SCALE 0x0103030e
+#define NOTICE_HOP_LIMIT 64
+
+static __always_inline void fill_segment(struct segment *segment, struct flow *flow, __u8 flags, __u32 sequence, __u32 acknowledgement)
+{
+	segment->transport.ports = flow->ports;
+	segment->transport.sequence = bpf_htonl(sequence);
+	segment->transport.acknowledgement = bpf_htonl(acknowledgement);
+	segment->transport.length = sizeof(*segment) / 4 << 4;
+	segment->transport.flags = flags | ACK;
+	segment->transport.window = 0xffff;
+	segment->check = 0;
+	segment->option = bpf_htonl(LARGEST_WINDOW_SCALE);
+	__u64 pseudo_header = sum_of(flow, offsetof(struct flow, ports)) + bpf_htons(IPPROTO_TCP + sizeof(*segment));
+	segment->check = negated(pseudo_header + sum_of(segment, sizeof(*segment)));
+}
+
+// Overwrites the packet from its IP header on with a segment of `flow`. Returns 0 on success.
+static __always_inline int write_notice(struct __sk_buff *skb, struct scratch *scratch, struct flow *flow, __u8 flags, __u32 sequence,
+					__u32 acknowledgement)
+{
+	union notice *notice = &scratch->notice;
+	*(__u64 *)notice = 0;
+	if (flow->is_ipv4) {
+		struct iphdr *ip = &notice->v4.ip;
+		ip->version = 4;
+		ip->ihl = sizeof(*ip) / 4;
+		ip->tot_len = bpf_htons(sizeof(notice->v4));
+		ip->ttl = NOTICE_HOP_LIMIT;
+		ip->protocol = IPPROTO_TCP;
+		ip->check = 0;
+		ip->saddr = flow->source[1] >> 32;
+		ip->daddr = flow->destination[1] >> 32;
+		ip->check = negated(sum_of(ip, sizeof(*ip)));
+		fill_segment(&notice->v4.segment, flow, flags, sequence, acknowledgement);
+		int error = bpf_skb_store_bytes(skb, ETH_HLEN, notice, sizeof(notice->v4), BPF_F_RECOMPUTE_CSUM);
+		END_OF_BRANCH("IPv4");
+		return error;
+	}
+	struct ipv6hdr *ip = &notice->v6.ip;
+	ip->version = 6;
+	ip->payload_len = bpf_htons(sizeof(struct segment));
+	ip->nexthdr = IPPROTO_TCP;
+	ip->hop_limit = NOTICE_HOP_LIMIT;
+	__builtin_memcpy((__u64 *)&ip->saddr, flow, offsetof(struct flow, ports));
+	fill_segment(&notice->v6.segment, flow, flags, sequence, acknowledgement);
+	return bpf_skb_store_bytes(skb, ETH_HLEN, notice, sizeof(notice->v6), BPF_F_RECOMPUTE_CSUM);
+}
+
+// Gives the packet the length and the Ethernet header of a notice. The IP stack trims what follows
+// the segment. Returns 0 on success.
+static __always_inline int prepare_notices(struct __sk_buff *skb, struct scratch *scratch, struct flow *flow)
+{
+	__u32 length = ETH_HLEN + network_length(flow->is_ipv4) + sizeof(struct segment);
+	if (skb->len < length && bpf_skb_change_tail(skb, length, 0))
+		return -1;
+	__u64 *ethernet = (__u64 *)&scratch->notice;
+	ethernet[0] = 0xffffffffffffULL;
+	ethernet[1] = (__u64)(flow->is_ipv4 ? bpf_htons(ETH_P_IP) : bpf_htons(ETH_P_IPV6)) << 32;
+	skb->mark = 0;
+	change_bits(skb, OWN_BITS, 0);
+	return bpf_skb_store_bytes(skb, 0, ethernet, ETH_HLEN, 0);
+}
+
+static __always_inline int send_notice(struct __sk_buff *skb)
+{
+	return bpf_clone_redirect(skb, youth.bridge, BPF_F_INGRESS);
+}
+
+// Sends the server's SYN-ACK. It claims that the server's data starts at `start`, because conntrack
+// rejects the acknowledgement of data that it has not seen. Returns 0 on success.
+static __always_inline int notify_answer(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server, __u32 start)
+{
+	return write_notice(skb, scratch, &server->arriving, SYN, start - 1, client->first) || send_notice(skb);
+}
+
+// Sends a segment with the highest numbers of one side, and with its FIN if `with_fin` is FIN and
+// it has sent one. Returns 0 on success.
+static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, __u8 with_fin)
+{
+	__u8 fin = slot->way.ends & with_fin;
+	return write_notice(skb, scratch, &slot->arriving, fin, slot->way.sent - fin, slot->way.acknowledged) || send_notice(skb);
+}

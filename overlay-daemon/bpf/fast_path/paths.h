@@ -1,0 +1,54 @@
+// SPDX-License-Identifier: Apache-2.0
+// Describes what the slow path did with a watched packet, for a cached path or for the daemon.
+
+// Whether this path carries unencrypted packets that the barriers should block. We can see such a
+// path while the barriers are missing, or if a delayed packet has the same ticket as a forged one.
+// `opposite` tells us about the destination after NAT, which is the source of the replies.
+static __always_inline int evades_encryption(struct last_packet *last, struct way *way, struct way *opposite, enum link_kind to)
+{
+	return (last->is_unencrypted && way->needs_encryption) || (to == PLAIN_LINK && opposite->needs_encryption);
+}
+
+static __always_inline __u8 hops_of(struct scratch *scratch)
+{
+	return scratch->last.arrival.hop_limit - scratch->packet.hop_limit;
+}
+
+// Whether `forward` may repeat what the slow path did with this packet.
+static __always_inline int is_repeatable(struct scratch *scratch, struct way *way, struct way *opposite, enum link_kind to)
+{
+	struct last_packet *last = &scratch->last;
+	return !evades_encryption(last, way, opposite, to) && hops_of(scratch) <= 1 && scratch->packet.dscp == last->arrival.dscp;
+}
+
+// The length up to which packets fit a path that this one has passed.
+static __always_inline __u32 proven_length(struct packet *packet, struct way *way)
+{
+	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;
+	return way->length_limit && longest > way->length_limit ? way->length_limit : longest;
+}
+
+// Stores how the packet leaves. Returns 0 if its Ethernet header cannot be read.
+static __always_inline int record_departure(struct __sk_buff *skb, struct scratch *scratch, struct way *way, enum link_kind to)
+{
+	way->is_routed = hops_of(scratch);
+	way->link = skb->ifindex;
+	way->mark = skb->mark;
+	way->priority = skb->priority;
+	way->is_to_pod = to == POD_LINK;
+	// A redirect to a WireGuard device removes the Ethernet header, whatever it contains.
+	return to == WIREGUARD_LINK || !bpf_skb_load_bytes(skb, 0, way->ethernet, ETH_HLEN);
+}
+
+static __always_inline void report_busy(struct __sk_buff *skb, struct scratch *scratch, enum reason reason, enum link_kind to)
+{
+	struct report *report = &scratch->report;
+	report->flow = scratch->last.flow;
+	report->from = scratch->last.arrival.link;
+	report->to = skb->ifindex;
+	report->is_from_pod = scratch->last.arrival.is_from_pod;
+	report->is_to_pod = to == POD_LINK;
+	report->reason = reason;
+	report->is_bridged = !hops_of(scratch) && is_same_flow(&scratch->last.flow, &scratch->packet.flow);
+	bpf_ringbuf_output(&reports, report, sizeof(*report), 0);
+}

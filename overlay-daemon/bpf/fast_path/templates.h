@@ -1,0 +1,185 @@
+// SPDX-License-Identifier: Apache-2.0
+// Handles the first packets of TCP connections when they leave after the slow path: reports busy
+// pairs, records their templates, and makes new connections young.
+//
+// A template is valid for a second. A connection that finds none *teaches*: it stays on the slow
+// path, where its SYN-ACK and the client's ACK show what the host does with each direction.
+
+// A pair is busy once it opens this many connections within a second. What they save pays for the
+// daemon's examination, which is repeated every second.
+#define BUSY_PAIR 64
+// The time between two reports of a pair.
+#define PAIR_REPORT_PAUSE (SECOND / 8)
+// The bits of `flow.ports` that hold the source port.
+#define SOURCE_PORT 0xffff
+
+// Looks up the template for the watched packet's direction. `client_port` is the mask of that port,
+// and `link` is the one on which the packet leaves.
+static __always_inline struct template *own_template(struct scratch *scratch, __u32 client_port, __u32 link)
+{
+	struct pair *pair = &scratch->pair;
+	pair->arriving = scratch->last.flow;
+	pair->leaving = scratch->packet.flow;
+	pair->arriving.ports &= ~client_port;
+	pair->leaving.ports &= ~client_port;
+	pair->from = scratch->last.arrival.link;
+	pair->to = link;
+	return bpf_map_lookup_elem(&templates, pair);
+}
+
+// Looks up the template for the direction opposite to the one that was looked up last.
+static __always_inline struct template *opposite_template(struct scratch *scratch)
+{
+	struct pair *pair = &scratch->pair;
+	reverse(&scratch->key, &pair->leaving);
+	reverse(&pair->leaving, &pair->arriving);
+	pair->arriving = scratch->key;
+	__u32 from = pair->from;
+	pair->from = pair->to;
+	pair->to = from;
+	return bpf_map_lookup_elem(&templates, pair);
+}
+
+static __always_inline int is_current(struct scratch *scratch, struct template *template)
+{
+	return scratch->now < template->way.expires && template->generation == youth.generation;
+}
+
+// Whether it is time to ask for the next examination, so that it comes before this one expires.
+static __always_inline int needs_examination(struct scratch *scratch, struct template *template)
+{
+	return scratch->now + SECOND >= template->examined_until;
+}
+
+static __always_inline void teach(struct __sk_buff *skb, struct scratch *scratch, enum link_kind to)
+{
+	__u32 client_port = scratch->last.purpose == TEACH_CLIENT ? SOURCE_PORT : ~SOURCE_PORT;
+	struct template *template = own_template(scratch, client_port, skb->ifindex);
+	if (!template)
+		return;
+	struct template *opposite = opposite_template(scratch);
+	if (!opposite)
+		return;
+	struct way *way = &template->way;
+	if (!way->is_permitted || !is_repeatable(scratch, way, &opposite->way, to))
+		return;
+	// A length is proven only for the lifetime of the template, since the path MTU can shrink.
+	__u32 longest = proven_length(&scratch->packet, way);
+	if (is_current(scratch, template)) {
+		if (longest > way->longest)
+			way->longest = longest;
+		return;
+	}
+	way->expires = 0;
+	way->arrival = scratch->last.arrival;
+	way->longest = longest;
+	template->generation = scratch->last.generation;
+	if (record_departure(skb, scratch, way, to))
+		way->expires = scratch->now + LIFETIME;
+}
+
+// Reports the pair of the watched SYN if it is busy. Needs `scratch->pair`.
+static __always_inline void count_opening(struct __sk_buff *skb, struct scratch *scratch, enum link_kind to)
+{
+	scratch->hash = hash_of(&scratch->pair.arriving) + 2 * hash_of(&scratch->pair.leaving) + skb->ifindex;
+	if (exceeds(scratch, BUSY_PAIR, SECOND, PAIR_REPORT_PAUSE))
+		report_busy(skb, scratch, PAIR_IS_BUSY, to);
+}
+
+static __always_inline void fill_slot(struct scratch *scratch, struct slot *slot, struct template *template)
+{
+	slot->way = template->way;
+	slot->way.expires = scratch->now + TCP_YOUTH;
+	slot->generation = template->generation;
+	slot->is_untracked = template->is_untracked;
+	slot->enters_pod = template->enters_pod;
+	slot->has_spoken = slot->lingers = 0;
+	slot->deadline = 0;
+}
+
+// Whether the SYN has left as the template says. A multipath route can choose another next hop.
+static __always_inline int leaves_alike(struct scratch *scratch, struct way *way, enum link_kind to)
+{
+	return to == WIREGUARD_LINK || mac_at(scratch->packet.frame.ethernet) == mac_at(way->ethernet);
+}
+
+// Gives the watched SYN's connection its slots. It becomes young if `may_be_fast` and the templates
+// allow it. Otherwise it may teach.
+static __always_inline void take_slots(struct scratch *scratch, struct template *outward, int may_be_fast)
+{
+	struct template *homeward = opposite_template(scratch);
+	if (!homeward)
+		return;
+	reverse(&scratch->key, &scratch->packet.flow);
+	__u32 client_position = hash_of(&scratch->last.flow), server_position = hash_of(&scratch->key);
+	struct slot *client = slot_at(scratch, client_position);
+	if (!client)
+		return;
+	struct slot *server = slot_at(scratch, server_position);
+	if (!server || !move(client, VACANT, TAKEN))
+		return;
+	if (!move(server, VACANT, TAKEN)) {
+		move(client, TAKEN, VACANT);
+		return;
+	}
+	client->arriving = scratch->last.flow;
+	server->arriving = scratch->key;
+	client->opposite = server_position;
+	server->opposite = client_position;
+	client->is_server = 0;
+	server->is_server = 1;
+	int has_templates = is_current(scratch, outward) && is_current(scratch, homeward);
+	client->teaches = server->teaches = !has_templates;
+	// The server's flow may still be in the flow table, as that of an earlier connection.
+	if (!has_templates || !may_be_fast || bpf_map_lookup_elem(&ways, &scratch->key)) {
+		vacate(client, server, 0);
+		return;
+	}
+	fill_slot(scratch, client, outward);
+	fill_slot(scratch, server, homeward);
+	client->way.leaving = scratch->packet.flow;
+	reverse(&server->way.leaving, &scratch->last.flow);
+	client->first = client->way.sent = server->way.acknowledged = scratch->packet.sequence + 1;
+	move(client, TAKEN, OPENING);
+	if (!sweeps.has_remainder)
+		sweeps.has_remainder = 1;
+	if (!sweeps.due)
+		sweeps.due = scratch->now + TCP_YOUTH;
+}
+
+static __always_inline void open_young(struct __sk_buff *skb, struct scratch *scratch, enum link_kind to)
+{
+	struct template *outward = own_template(scratch, SOURCE_PORT, skb->ifindex);
+	if (!outward) {
+		count_opening(skb, scratch, to);
+		return;
+	}
+	if (needs_examination(scratch, outward))
+		count_opening(skb, scratch, to);
+	if (outward->way.is_permitted && scratch->now < outward->examined_until)
+		take_slots(scratch, outward, leaves_alike(scratch, &outward->way, to));
+}
+
+// Makes an untracked connection young as its SYN arrives. Needs `note_arrival`.
+static __always_inline void open_untracked(struct __sk_buff *skb, struct scratch *scratch)
+{
+	struct template *outward = own_template(scratch, SOURCE_PORT, 0);
+	if (!outward)
+		return;
+	outward = own_template(scratch, SOURCE_PORT, outward->way.link);
+	// Only SYNs on the slow path can lead to the next examination.
+	if (!outward || !outward->is_untracked || needs_examination(scratch, outward) || !is_current(scratch, outward))
+		return;
+	if (is_like_recorded(skb, scratch, &outward->way, skb->ifindex))
+		take_slots(scratch, outward, 1);
+}
+
+// Handles a packet that was watched for one of the purposes of young connections.
+static __always_inline void learn_young(struct __sk_buff *skb, struct scratch *scratch, enum link_kind to)
+{
+	scratch->now = bpf_ktime_get_coarse_ns();
+	if (scratch->last.purpose == OPEN_YOUNG)
+		open_young(skb, scratch, to);
+	else
+		teach(skb, scratch, to);
+}

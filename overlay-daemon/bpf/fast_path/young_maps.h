@@ -1,0 +1,121 @@
+// SPDX-License-Identifier: Apache-2.0
+// The maps and variables for young connections. overlay-daemon/src/fast_path/young/maps.rs mirrors
+// the structures that the daemon writes.
+
+#define SLOTS 4096
+
+// Written by the daemon. This is the only variable in the `.data` section.
+struct youth {
+	// Counts the changes of rules and routes. Templates and young connections of an earlier
+	// generation are void.
+	__u32 generation;
+	// The interface index of the pods' bridge.
+	__u32 bridge;
+	// Whether a template of an untracked pair has ever been written.
+	__u32 has_untracked;
+} youth SEC(".data");
+
+struct sweeps {
+	// When the next sweep starts; 0 if all slots are vacant.
+	__u64 due;
+	// Whether a connection may be left when the current sweep ends.
+	__u32 has_remainder;
+	// Whether the daemon has gone, and the sweep of all connections has been started.
+	__u32 is_final;
+} sweeps SEC(".data.sweeps");
+
+// The cached path for one direction of a pair. Only the daemon adds and deletes templates. For an
+// untracked pair, it adds a third one without `pair.to`, whose `way.link` supplies that link.
+struct template {
+	// Set by the daemon: when its examination of the pair expires.
+	__u64 examined_until;
+	__u32 generation;
+	// Set by the daemon: whether the connections have no conntrack entries.
+	__u16 is_untracked;
+	// Set by the daemon: whether packets may skip the host's end of the destination pod's link.
+	__u16 enters_pod;
+	// `is_permitted` is the daemon's verdict. `leaving` is unused.
+	struct way way;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1536);
+	__type(key, struct pair);
+	__type(value, struct template);
+} templates SEC(".maps");
+
+// The server's slot is only ever VACANT or TAKEN. The client's has the state of the connection.
+enum state {
+	VACANT,
+	// One CPU is writing to the slot, or it is a server's.
+	TAKEN,
+	// Conntrack has seen the SYN, and no packet has been forwarded.
+	OPENING,
+	// Conntrack has missed packets, so none may take the slow path.
+	OPEN,
+	// The notices are on their way to conntrack, and packets have to wait for them.
+	LEAVING,
+};
+
+// One direction of a young connection. A vacant slot keeps its flow until it is taken again.
+struct slot {
+	// `sent` includes a FIN, and `expires` is the end of the connection's youth. As the first
+	// field, it needs no register of its own.
+	struct way way;
+	__u64 state;
+	struct flow arriving;
+	// The hash of the other direction's flow.
+	__u32 opposite;
+	__u32 generation;
+	// The sequence number of the first byte of data.
+	__u32 first;
+	__u8 is_server;
+	// Whether a packet after the SYN or SYN-ACK has been forwarded.
+	__u8 has_spoken;
+	__u8 is_untracked;
+	__u8 enters_pod;
+	// While LEAVING: when the notices count as lost. While VACANT: until when they may still be
+	// queued.
+	__u64 deadline;
+	// Whether the next packet of this flow on the slow path is to be recorded in the template.
+	__u32 teaches;
+	// Whether this side has closed actively, so that its socket will stay in TIME_WAIT.
+	__u32 lingers;
+};
+
+// Indexed by the hash of the arriving flow. A connection whose slots are taken stays slow.
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, SLOTS);
+	__type(key, __u32);
+	__type(value, struct slot);
+} slots SEC(".maps");
+
+static __always_inline struct slot *slot_at(struct scratch *scratch, __u32 position)
+{
+	scratch->position = position % SLOTS;
+	return bpf_map_lookup_elem(&slots, &scratch->position);
+}
+
+// Whether `opposite` belongs to the connection of the packet with `scratch->hash`. It need not,
+// while another CPU is filling the packet's slot.
+static __always_inline int is_linked(struct scratch *scratch, struct slot *opposite)
+{
+	return opposite->opposite == scratch->hash;
+}
+
+// Changes the state if it is `from`. This is also a full memory barrier.
+static __always_inline int move(struct slot *slot, enum state from, enum state to)
+{
+	return __sync_val_compare_and_swap(&slot->state, from, to) == from;
+}
+
+SIZE(youth, 12);
+OFFSET(youth, bridge, 4);
+OFFSET(youth, has_untracked, 8);
+SIZE(template, 176);
+OFFSET(template, is_untracked, 12);
+OFFSET(template, enters_pod, 14);
+OFFSET(template, way, 16);

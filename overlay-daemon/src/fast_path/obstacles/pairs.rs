@@ -1,0 +1,183 @@
+//! Finds the further obstacles for a pair's young connections, whose handshake and end bypass the
+//! slow path too, and whose conntrack entries lag behind.
+
+use std::fs;
+
+use foreign_rules::{Interface, PacketFlow, Role, Scope};
+use netlink::conntrack::{Connection, Tracked};
+use netlink::sysctl;
+use netlink::tc::Direction;
+
+use super::{Obstacle, ObstacleFinder, OffloadVerdict, count_programs};
+use crate::fast_path::layout::FILTER_HANDLE;
+use crate::fast_path::maps::{End, Ends};
+use crate::system::ebpf::kernel_is_at_least;
+use crate::system::tcx::TcxHook;
+
+/// Lists the netlink sockets of this network namespace.
+const NETLINK_SOCKETS: &str = "/proc/self/net/netlink";
+
+/// The finding that a pair has no obstacle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PairVerdict {
+    pub offload: OffloadVerdict,
+    /// Whether the connections have no conntrack entries.
+    pub is_untracked: bool,
+    /// Whether the client's and the server's packets may skip the host's end of a pod's link.
+    pub enters_pod: [bool; 2],
+    /// The index of the bridge, on which the notices arrive.
+    pub bridge: u32,
+}
+
+impl ObstacleFinder {
+    /// Examines all connections that differ from `connection` only in the client's port. `entry` is
+    /// `None` if they are untracked, and `ends` are the links of the client's packets.
+    pub fn examine_pair(
+        &mut self,
+        connection: &Connection,
+        entry: Option<&Tracked>,
+        ends: Ends,
+        earlier: Option<PairVerdict>,
+    ) -> Result<PairVerdict, Obstacle> {
+        if self.has_flow_history {
+            return Err(Obstacle::FlowHistory);
+        }
+        let is_untracked = entry.is_none();
+        let earlier = earlier
+            .filter(|earlier| earlier.is_untracked == is_untracked)
+            .map(|earlier| earlier.offload);
+        let both_ends = [ends, ends.reversed()];
+        let offload = self.examine(connection, entry, both_ends, earlier, Scope::Pair)?;
+        if !is_untracked {
+            check_conntrack()?;
+            self.check_bridge_accepts(connection)?;
+            if earlier != Some(offload) {
+                self.check_notices(connection)?;
+            }
+        }
+        Ok(PairVerdict {
+            offload,
+            is_untracked,
+            enters_pod: [self.examine_end(ends.to)?, self.examine_end(ends.from)?],
+            bridge: self.bridge.index,
+        })
+    }
+
+    /// Fails if another program would see the commands and circling packets on this link. Returns
+    /// whether packets may skip the link's egress, and enter its pod directly.
+    fn examine_end(&mut self, end: End) -> Result<bool, Obstacle> {
+        let link = self.interface(end)?;
+        if self.has_other_filters(&link, Direction::Ingress)? {
+            return Err(Obstacle::Filter(link.name));
+        }
+        if !link.is_port {
+            return Ok(false);
+        }
+        if count_programs(&link, TcxHook::Ingress)? > 0 {
+            return Err(Obstacle::Program(link.name));
+        }
+        // Before Linux 6.7, the pod's interface would not count these packets.
+        Ok(kernel_is_at_least(6, 7)
+            && !self.qdiscs.have_queue_on(link.index)
+            && !self.has_other_filters(&link, Direction::Egress)?
+            && count_programs(&link, TcxHook::Egress)? == 0)
+    }
+
+    fn has_other_filters(
+        &mut self,
+        link: &Interface,
+        direction: Direction,
+    ) -> netlink::Result<bool> {
+        let filters = self.route.clsact_filters(link.index, direction)?;
+        Ok(filters
+            .iter()
+            .any(|filter| filter.handle() != FILTER_HANDLE))
+    }
+
+    /// Fails if the bridge's IPv6 settings drop notices before netfilter.
+    fn check_bridge_accepts(&self, connection: &Connection) -> Result<(), Obstacle> {
+        if connection.original.source.is_ipv4() {
+            return Ok(());
+        }
+        for name in ["disable_ipv6", "drop_unicast_in_l2_multicast"] {
+            let key = format!("net/ipv6/conf/{}/{name}", self.bridge.name);
+            if sysctl::get(&key)? != "0" {
+                return Err(Obstacle::Sysctl(key.replace('/', ".")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a rule could keep a notice from conntrack.
+    fn check_notices(&mut self, connection: &Connection) -> Result<(), Obstacle> {
+        for (packets, is_reply) in [(connection.original, false), (connection.reply, true)] {
+            let flow = PacketFlow {
+                protocol: connection.protocol,
+                packets,
+                is_reply,
+                role: Role::Notice,
+                scope: Scope::Pair,
+                from: &self.bridge,
+                to: &self.bridge,
+                bridge: &self.bridge,
+            };
+            if let Some(rule) = self.rules.packet_rule(&flow)? {
+                return Err(Obstacle::Rule(rule));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Fails if the delay of a young connection's entry would matter.
+fn check_conntrack() -> Result<(), Obstacle> {
+    let sockets = fs::read_to_string(NETLINK_SOCKETS)
+        .map_err(|error| Obstacle::Unreadable(format!("cannot read {NETLINK_SOCKETS}: {error}")))?;
+    if has_event_listener(&sockets) {
+        return Err(Obstacle::EventListener);
+    }
+    // A full table evicts entries that have seen no reply (`early_drop` in
+    // net/netfilter/nf_conntrack_core.c).
+    let read = |name: &str| -> netlink::Result<u64> {
+        let value = sysctl::get(&format!("net/netfilter/nf_conntrack_{name}"))?;
+        Ok(value.parse().unwrap_or(0))
+    };
+    let capacity = read("max")?;
+    if capacity != 0 && read("count")? > capacity / 4 * 3 {
+        return Err(Obstacle::FullTable);
+    }
+    Ok(())
+}
+
+/// Whether one of the sockets in [`NETLINK_SOCKETS`] receives conntrack's events.
+fn has_event_listener(sockets: &str) -> bool {
+    const NETLINK_NETFILTER: &str = "12";
+    /// `NF_NETLINK_CONNTRACK_NEW`, `_UPDATE` and `_DESTROY`.
+    const CONNTRACK_GROUPS: u32 = 0b111;
+    sockets.lines().any(|line| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [_, NETLINK_NETFILTER, _, groups, ..] = columns[..] else {
+            return false;
+        };
+        u32::from_str_radix(groups, 16).is_ok_and(|groups| groups & CONNTRACK_GROUPS != 0)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_groups_of_conntrack_count_as_listening() {
+        for (protocol, groups, expected) in [
+            (12, "00000004", true),
+            (12, "00000040", false),
+            (0, "00000001", false),
+        ] {
+            let sockets = format!(
+                "sk               Eth Pid        Groups   Rmem\n00000000c0ffee00 {protocol:<3} 815        {groups} 0\n"
+            );
+            assert_eq!(has_event_listener(&sockets), expected, "{sockets}");
+        }
+    }
+}

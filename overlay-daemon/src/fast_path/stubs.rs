@@ -1,0 +1,85 @@
+//! Removes the stubs that a daemon has attached by tcx.
+//!
+//! They stay on the uplink and the overlay's devices if the daemon is killed, because they hand its
+//! young connections over to conntrack. Without CAP_SYS_ADMIN, nothing tells them from other
+//! programs, so the daemon records their ids in `run_dir`.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use netlink::Handle;
+use node_api::Problem;
+use node_api::config::Config;
+use node_host::{is_pod_port, run_files};
+use serde::{Deserialize, Serialize};
+
+use super::young::{Sweep, Sweeper};
+use crate::core::state_files;
+use crate::system::clocks::boot_id;
+use crate::system::tcx;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    /// The ids start again at each boot.
+    boot_id: Option<String>,
+    programs: Vec<u32>,
+}
+
+/// Records the ids of this daemon's stubs. This must precede their attachment.
+pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
+    let path = path(config);
+    let record = Record {
+        boot_id: boot_id(),
+        programs,
+    };
+    let bytes = serde_json::to_vec(&record).map_err(io::Error::from);
+    bytes
+        .and_then(|bytes| state_files::write_blocking(&path, &bytes))
+        .map_err(|error| problem(&path, &error))
+}
+
+/// Detaches the recorded stubs from all links, and returns whether there were any. With a `sweeper`,
+/// they first hand over the young connections that they may still have.
+pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Problem> {
+    let path = path(config);
+    let record: Record = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        bytes => bytes
+            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+            .map_err(|error| problem(&path, &error))?,
+    };
+    if record.boot_id != boot_id() {
+        return Ok(false);
+    }
+    let links = Handle::new()?.links()?;
+    let bridge = links.iter().find(|link| link.name == config.bridge);
+    let (ports, others): (Vec<_>, Vec<_>) = links
+        .iter()
+        .partition(|link| bridge.is_some_and(|bridge| is_pod_port(link, bridge.index)));
+    if let Some(sweeper) = sweeper {
+        // Any of the ports may lack the programs.
+        for port in ports {
+            sweeper.start(Sweep::All, port.index);
+        }
+    }
+    let mut has_detached = false;
+    for link in others {
+        for &id in &record.programs {
+            has_detached |= tcx::detach_ingress(link.index, id).map_err(|error| {
+                Problem::new(
+                    &link.name,
+                    format!("cannot detach an eBPF program: {error}"),
+                )
+            })?;
+        }
+    }
+    Ok(has_detached)
+}
+
+fn path(config: &Config) -> PathBuf {
+    config.run_dir.join(run_files::STUBS)
+}
+
+fn problem(path: &Path, error: &io::Error) -> Problem {
+    Problem::new("fast path", format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,17 @@
+//! The daemon's part in forwarding *young* connections: TCP connections during their first quarter
+//! of a second. `bpf/fast_path/young.h` describes the rest.
+//!
+//! A *pair* is a client's address with a server's address and port, their NAT and their links. When
+//! the programs report a pair as busy, the daemon looks for obstacles, and writes its verdict to the
+//! pair's two *templates*. It does nothing for individual connections.
+//!
+//! - `pairs`: which pairs have templates, and for how long
+//! - `templates`: the maps; `sweeper`: tells the programs to hand connections over to conntrack
+
+mod pairs;
+mod sweeper;
+mod templates;
+
+pub use self::pairs::Pair;
+pub use self::sweeper::{Sweep, Sweeper};
+pub use self::templates::Templates;

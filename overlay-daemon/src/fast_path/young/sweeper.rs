@@ -1,0 +1,45 @@
+//! Tells the programs to hand young connections over to conntrack.
+//!
+//! On a node with traffic, the programs start these sweeps themselves. The daemon does it for a node
+//! that has fallen silent, and when it cannot wait.
+
+use aya::EbpfError;
+use tracing::debug;
+
+use crate::system::frames::{FrameKind, FrameSender};
+
+const FRAME_LENGTH: usize = 60;
+/// Local Experimental EtherType 1 (RFC 9542, section 3).
+const ETHER_TYPE: u16 = 0x88b5;
+const ETHER_TYPE_OFFSET: usize = 12;
+
+/// The values of `enum task` in `bpf/fast_path/hand_over.h`. The next release sends them to this
+/// one's programs, so they must not change.
+#[derive(Clone, Copy, Debug)]
+pub enum Sweep {
+    /// Hand over the connections whose youth has ended.
+    Old = 3,
+    All = 4,
+}
+
+#[derive(Debug)]
+pub struct Sweeper(FrameSender);
+
+impl Sweeper {
+    pub fn load() -> Result<Self, EbpfError> {
+        FrameSender::load(FrameKind::Command).map(Self)
+    }
+
+    /// Sends the command to the programs on a pod's link, and returns whether the link took it. A
+    /// sweep covers the connections of all links. If the link has no programs, the bridge drops the
+    /// frame for its source address.
+    pub fn start(&self, sweep: Sweep, pod_link: u32) -> bool {
+        let mut frame = [0; FRAME_LENGTH];
+        frame[ETHER_TYPE_OFFSET..][..size_of::<u16>()].copy_from_slice(&ETHER_TYPE.to_be_bytes());
+        let sent = self.0.send(pod_link, (sweep as u32) << u16::BITS, &frame);
+        sent.unwrap_or_else(|error| {
+            debug!(%error, "cannot hand young connections over to conntrack");
+            false
+        })
+    }
+}

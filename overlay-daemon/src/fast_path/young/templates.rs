@@ -1,0 +1,172 @@
+//! Writes the map `templates` and the variable `youth` of `bpf/fast_path/young_maps.h`.
+
+use std::time::Instant;
+
+use aya::maps::{Array, HashMap, Map, MapData, MapError};
+use ipnetwork::IpNetwork;
+use tracing::debug;
+
+use super::pairs::{ExaminedPairs, Pair, VALIDITY};
+use super::sweeper::{Sweep, Sweeper};
+use crate::fast_path::layout::{pair, template, way, youth};
+use crate::fast_path::maps::{Flow, FlowEntry, Mode, NO_FLAGS};
+use crate::fast_path::obstacles::PairVerdict;
+use crate::system::clocks::monotonic_time;
+
+pub struct Templates {
+    map: HashMap<MapData, [u8; pair::SIZE], [u8; template::SIZE]>,
+    youth: Array<MapData, [u8; youth::SIZE]>,
+    sweeper: Sweeper,
+    /// See [`crate::fast_path::maps::FlowTable`].
+    encrypted_cidrs: Vec<IpNetwork>,
+    pub examined: ExaminedPairs,
+    generation: u32,
+    bridge: u32,
+    has_untracked: bool,
+    /// Whether the daemon is exiting.
+    is_closed: bool,
+}
+
+impl Templates {
+    pub fn new(
+        map: Map,
+        youth: Map,
+        sweeper: Sweeper,
+        encrypted_cidrs: Vec<IpNetwork>,
+    ) -> Result<Self, MapError> {
+        Ok(Self {
+            map: map.try_into()?,
+            youth: youth.try_into()?,
+            sweeper,
+            encrypted_cidrs,
+            examined: ExaminedPairs::default(),
+            generation: 0,
+            bridge: 0,
+            has_untracked: false,
+            is_closed: false,
+        })
+    }
+
+    /// Replaces a pair's templates with ones that have no paths yet. Without a verdict, they only
+    /// keep the programs from reporting the pair again at once.
+    pub fn write(&mut self, pair: Pair, verdict: Option<PairVerdict>) -> Result<(), MapError> {
+        if self.is_closed {
+            return Ok(());
+        }
+        if let Some(verdict) = verdict {
+            self.bridge = verdict.bridge;
+            self.has_untracked |= verdict.is_untracked;
+            self.write_youth()?;
+        }
+        self.examined.insert(pair, verdict, Instant::now());
+        // The programs read the same clock.
+        let until = (monotonic_time() + VALIDITY).as_nanos() as u64;
+        let flows = Flow::of(&pair.connection);
+        // The programs look for the client's template first, so it is written last.
+        for (direction, key) in keys(&pair).iter().enumerate().rev() {
+            let mut way = FlowEntry::new(
+                &flows[direction],
+                &flows[1 - direction],
+                &self.encrypted_cidrs,
+            );
+            let mut bytes = [0; template::SIZE];
+            bytes[..size_of_val(&until)].copy_from_slice(&until.to_ne_bytes());
+            if let Some(verdict) = verdict {
+                way = way.in_mode(Mode::Fast(verdict.offload.forwarding), direction);
+                bytes[template::IS_UNTRACKED] = verdict.is_untracked.into();
+                bytes[template::ENTERS_POD] = verdict.enters_pod[direction].into();
+            }
+            bytes[template::WAY..].copy_from_slice(way.bytes());
+            self.map.insert(key, bytes, NO_FLAGS)?;
+        }
+        if verdict.is_some_and(|verdict| verdict.is_untracked) {
+            let link = pair.ends.to.index.to_ne_bytes();
+            let mut bytes = [0; template::SIZE];
+            bytes[template::WAY + way::TO..][..link.len()].copy_from_slice(&link);
+            self.map.insert(key_on_arrival(&pair), bytes, NO_FLAGS)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the templates of the pairs that are no longer busy, and hands over what is left of
+    /// their connections.
+    pub fn remove_expired(&mut self, now: Instant) {
+        let expired = self.examined.take_expired(now);
+        for pair in &expired {
+            remove(&mut self.map, pair);
+        }
+        self.sweep(Sweep::Old, expired.iter());
+    }
+
+    /// Voids the recorded paths, and hands all young connections over. The verdicts stay.
+    pub fn void(&mut self) {
+        self.generation = self.generation.wrapping_add(1);
+        if let Err(error) = self.write_youth() {
+            debug!(%error, "cannot void the templates, which expire within a second");
+        }
+        self.sweep(Sweep::All, self.examined.pairs());
+    }
+
+    /// Like [`Self::void`], but the pairs also need a new verdict.
+    pub fn withdraw(&mut self) {
+        for pair in self.examined.pairs() {
+            remove(&mut self.map, pair);
+        }
+        self.void();
+    }
+
+    /// Like [`Self::withdraw`], but for good.
+    pub fn close(&mut self) {
+        self.is_closed = true;
+        self.withdraw();
+    }
+
+    /// Starts one sweep, on the first of these pairs' links that still exists.
+    fn sweep<'a>(&self, sweep: Sweep, pairs: impl Iterator<Item = &'a Pair>) {
+        for pair in pairs {
+            if self.sweeper.start(sweep, pair.pod_link()) {
+                return;
+            }
+        }
+    }
+
+    fn write_youth(&mut self) -> Result<(), MapError> {
+        let mut bytes = [0; youth::SIZE];
+        bytes[..youth::BRIDGE].copy_from_slice(&self.generation.to_ne_bytes());
+        bytes[youth::BRIDGE..youth::HAS_UNTRACKED].copy_from_slice(&self.bridge.to_ne_bytes());
+        bytes[youth::HAS_UNTRACKED] = self.has_untracked.into();
+        self.youth.set(0, bytes, NO_FLAGS)
+    }
+}
+
+/// The keys of the templates for the client's and for the server's packets.
+fn keys(pair: &Pair) -> [[u8; pair::SIZE]; 2] {
+    let [original, replies] = Flow::of(&pair.connection);
+    let directions = [
+        (original, replies, pair.ends),
+        (replies, original, pair.ends.reversed()),
+    ];
+    directions.map(|(arriving, answers, ends)| {
+        let mut key = [0; pair::SIZE];
+        key[..pair::LEAVING].copy_from_slice(arriving.bytes());
+        key[pair::LEAVING..pair::FROM].copy_from_slice(answers.opposite().bytes());
+        key[pair::FROM..pair::TO].copy_from_slice(&ends.from.index.to_ne_bytes());
+        key[pair::TO..].copy_from_slice(&ends.to.index.to_ne_bytes());
+        key
+    })
+}
+
+/// The key under which the programs look for an untracked pair when a SYN arrives. It lacks the
+/// link on which the SYN will leave.
+fn key_on_arrival(pair: &Pair) -> [u8; pair::SIZE] {
+    let [mut key, _] = keys(pair);
+    key[pair::TO..].fill(0);
+    key
+}
+
+fn remove(map: &mut HashMap<MapData, [u8; pair::SIZE], [u8; template::SIZE]>, pair: &Pair) {
+    for key in keys(pair).into_iter().chain([key_on_arrival(pair)]) {
+        // The removal fails only if there is no template.
+        let _ = map.remove(&key);
+    }
+}
