@@ -15,7 +15,6 @@ mod rules;
 mod script;
 mod testbed;
 
-use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -44,39 +43,68 @@ pub fn many_seeds_behave_as_on_the_slow_path() -> Result {
     compare_seeds(MANY_SEEDS)
 }
 
-/// A difference does not end the run, so that a long run reports all failing seeds.
-#[allow(clippy::print_stdout, reason = "a long run shows its progress")]
+/// The result of one seed.
+struct Comparison {
+    seed: u64,
+    is_equal: bool,
+    /// See [`testbed::Record::burst_packets`].
+    slow_packets: u64,
+    fast_packets: u64,
+}
+
+/// A difference does not end the run, so that a long run reports all failing seeds. The modes run
+/// side by side, because much of a seed's time is spent waiting for daemons and timers.
+#[allow(clippy::print_stdout, reason = "the figure shows what was tested")]
 fn compare_seeds(count: u64) -> Result {
     let plans = Random::seeds(count)?.map(Plan::draw);
-    let mut failed_seeds = BTreeSet::new();
-    let (mut slow_packets, mut fast_packets) = (0, 0);
-    for (mode, plans) in plans.into_group_map_by(|plan| plan.mode) {
-        let mut testbeds =
-            in_parallel([Path::Slow, Path::Fast], |path| Testbed::start(mode, path))?;
-        for plan in plans {
-            let (seed, start) = (plan.seed, Instant::now());
-            let records = in_parallel(&mut testbeds, |testbed| testbed.play(&plan))
-                .with_context(|| format!("HEDDLE_SEED={seed}"))?;
-            let (slow, fast) = (&records[0], &records[1]);
-            slow_packets += slow.burst_packets;
-            fast_packets += fast.burst_packets;
-            println!(
-                "seed {seed}: {:.1?}, netfilter saw {} of {} packets of warm bursts",
-                start.elapsed(),
-                fast.burst_packets,
-                slow.burst_packets
-            );
-            for (pair, slow, fast) in izip!(&plan.pairs, &slow.logs, &fast.logs) {
-                if let Some(difference) = first_difference(slow, fast) {
-                    println!("HEDDLE_SEED={seed} differs for {pair:?}\n{plan}\n{difference}");
-                    failed_seeds.insert(seed);
-                }
-            }
-        }
-    }
+    let by_mode = in_parallel(
+        plans.into_group_map_by(|plan| plan.mode),
+        |(mode, plans)| {
+            let mut testbeds =
+                in_parallel([Path::Slow, Path::Fast], |path| Testbed::start(mode, path))?;
+            plans
+                .iter()
+                .map(|plan| compare(plan, &mut testbeds))
+                .collect()
+        },
+    )?;
+    let comparisons: Vec<Comparison> = by_mode.into_iter().concat();
+
+    let slow_packets: u64 = comparisons.iter().map(|seed| seed.slow_packets).sum();
+    let fast_packets: u64 = comparisons.iter().map(|seed| seed.fast_packets).sum();
     println!("netfilter saw {fast_packets} of {slow_packets} packets of warm bursts");
+    let failures = comparisons.iter().filter(|seed| !seed.is_equal);
+    let failed_seeds: Vec<u64> = failures.map(|failure| failure.seed).sorted().collect();
     ensure!(failed_seeds.is_empty(), "seeds {failed_seeds:?} differ");
     Ok(())
+}
+
+/// Plays a plan on the testbed without the fast path and on the one with it.
+#[allow(clippy::print_stdout, reason = "a long run shows its progress")]
+fn compare(plan: &Plan, testbeds: &mut [Testbed]) -> Result<Comparison> {
+    let (seed, start) = (plan.seed, Instant::now());
+    let records = in_parallel(testbeds, |testbed| testbed.play(plan))
+        .with_context(|| format!("HEDDLE_SEED={seed}\n{plan}"))?;
+    let (slow, fast) = (&records[0], &records[1]);
+    println!(
+        "seed {seed}: {:.1?}, netfilter saw {} of {} packets of warm bursts",
+        start.elapsed(),
+        fast.burst_packets,
+        slow.burst_packets
+    );
+    let mut is_equal = true;
+    for (pair, slow, fast) in izip!(&plan.pairs, &slow.logs, &fast.logs) {
+        if let Some(difference) = first_difference(slow, fast) {
+            println!("HEDDLE_SEED={seed} differs for {pair:?}\n{plan}\n{difference}");
+            is_equal = false;
+        }
+    }
+    Ok(Comparison {
+        seed,
+        is_equal,
+        slow_packets: slow.burst_packets,
+        fast_packets: fast.burst_packets,
+    })
 }
 
 /// Describes the first difference between two logs of a pair, and what has led to it.

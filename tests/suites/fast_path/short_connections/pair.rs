@@ -58,7 +58,7 @@ impl fmt::Display for Observation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
-            "step {}, {:?}: {:?}, waited {:.0?} of {:.0?}",
+            "step {}, {:?}: {:?}, waited {:.1?} of {:.1?}",
             self.step, self.action, self.outcome, self.waited, self.elapsed
         )
     }
