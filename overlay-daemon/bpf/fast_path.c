@@ -9,6 +9,9 @@
 // including NAT. The next packet takes the slow path again, so that changed routes and rules take
 // effect and the conntrack entry does not expire.
 //
+// Short TCP connections never become busy. If a client opens many to one server's port, they are
+// forwarded while they are young (young.h), along paths that an earlier one has shown.
+//
 // The daemon can also enable a shortcut (tunnel.h) through the `permit` variable. Packets of all
 // connections then bypass the VXLAN devices, using outer headers that are cached per peer, also for
 // one second.
@@ -21,13 +24,14 @@
 // A packet matches a cached path if it arrives on the same link as the recorded packet (other pods
 // can forge the addresses), has the same Ethernet header, DSCP, hop limit, mark and priority, and
 // is not longer (it might exceed the path MTU). Fragments, packets with IP options, TCP packets
-// with SYN, FIN, RST or URG, and protocols other than TCP and UDP always take the slow path.
+// with SYN, FIN, RST or URG (unless the connection is young), and protocols other than TCP and UDP
+// take the slow path.
 //
-// The tc filters on the links are only stubs. They tail-call the real programs through a map that
-// the kernel empties when the daemon exits, so all packets then take the slow path. Attaching with
-// tcx has the same effect, but requires Linux 6.6, and the kernel waits for an RCU grace period for
-// each link, blocking changes to all other links meanwhile. So only the uplink and the overlay
-// devices use tcx.
+// The programs on the links are stubs. They tail-call the real programs through a map that the
+// kernel empties when the daemon exits. The stubs then hand the young connections over to conntrack
+// (hand_over.h), and all packets take the slow path. Pod links have the stubs as tc filters. tcx is
+// faster, but requires Linux 6.6, and the kernel waits for an RCU grace period for each link,
+// blocking changes to all other links meanwhile. So only the uplink and the overlay devices use it.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers
 // (`allow_ptr_leaks` in kernel/bpf/verifier.c). That rules out direct packet access, so we copy

@@ -90,7 +90,10 @@ static __always_inline void start_handover(struct __sk_buff *skb, struct scratch
 	} else {
 		return;
 	}
-	send_command(skb, COMMAND(NOTIFY, position % SLOTS));
+	// Only a sweep checks whether an unusual packet can be turned into notices.
+	if (!is_ordinary(&scratch->packet))
+		client->way.expires = 0;
+	send_command(skb, is_ordinary(&scratch->packet) ? COMMAND(NOTIFY, position % SLOTS) : COMMAND(SWEEP_OLD, 0));
 }
 
 // Handles a packet of a young connection that cannot be forwarded. Returns whether it may take the
@@ -114,30 +117,33 @@ static __always_inline int has_ended(struct way *one, struct way *other)
 	       (one->ends & other->ends & FIN && one->acknowledged == other->sent && other->acknowledged == one->sent);
 }
 
+// Sends the notices for a connection that has ended, which leave its entry in CLOSE or TIME_WAIT.
+// The packet itself becomes the last one.
+static __always_inline int notify_end(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server)
+{
+	__u8 last_flags = (client->way.ends | server->way.ends) & RST;
+	if (notify_answer(skb, scratch, client, server, server->way.sent))
+		return TC_ACT_SHOT;
+	if (!last_flags && (notify_progress(skb, scratch, client) || notify_progress(skb, scratch, server)))
+		return TC_ACT_SHOT;
+	if (write_notice(skb, scratch, &client->arriving, last_flags, client->way.sent, server->way.sent))
+		return TC_ACT_SHOT;
+	if (move(client, LEAVING, TAKEN))
+		vacate(client, server, scratch->now + NOTICE_TIME);
+	return bpf_redirect(youth.bridge, BPF_F_INGRESS);
+}
+
 static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server, enum link_kind from)
 {
-	__u32 position = server->opposite % SLOTS;
 	if (!make_frame(skb, from) || prepare_notices(skb, scratch, &client->arriving))
 		return TC_ACT_SHOT;
-	int is_over = has_ended(&client->way, &server->way);
-	// CLOSE takes half as many notices as TIME_WAIT, but expires much sooner. That matters if NAT
-	// could then choose the same ports while the server's socket still has them.
-	int must_linger = server->lingers && !is_same_flow(&client->arriving, &client->way.leaving);
-	if (is_over && (!must_linger || (client->way.ends | server->way.ends) & RST)) {
-		if (notify_answer(skb, scratch, client, server, server->way.sent) ||
-		    write_notice(skb, scratch, &client->arriving, RST, client->way.sent, server->way.sent))
-			return TC_ACT_SHOT;
-		if (move(client, LEAVING, TAKEN))
-			vacate(client, server, scratch->now + NOTICE_TIME);
-		return bpf_redirect(youth.bridge, BPF_F_INGRESS);
-	}
+	if (has_ended(&client->way, &server->way))
+		return notify_end(skb, scratch, client, server);
 	if (notify_answer(skb, scratch, client, server, client->way.acknowledged))
 		return TC_ACT_SHOT;
-	if (client->has_spoken && (notify_progress(skb, scratch, client, FIN) || notify_progress(skb, scratch, server, FIN)))
+	if (client->has_spoken && (notify_progress(skb, scratch, client) || notify_progress(skb, scratch, server)))
 		return TC_ACT_SHOT;
-	if (is_over && notify_progress(skb, scratch, client, 0))
-		return TC_ACT_SHOT;
-	return continue_with(skb, COMMAND(RELEASE, position));
+	return continue_with(skb, COMMAND(RELEASE, server->opposite % SLOTS));
 }
 
 // Looks for a client's slot among the next few from `start` on. Returns whether it has found one,
@@ -153,9 +159,15 @@ static __always_inline int find_client(struct scratch *scratch, __u32 start)
 	return 0;
 }
 
-static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch, enum task task, __u32 start)
+static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch, enum task task, __u32 start, enum link_kind from)
 {
 	if (!start) {
+		if (!fit_for_notices(skb, from)) {
+			// Let the next packet try.
+			sweeps.due = scratch->now;
+			sweeps.is_final = 0;
+			return TC_ACT_SHOT;
+		}
 		sweeps.due = scratch->now + TCP_YOUTH;
 		sweeps.has_remainder = 0;
 	}
@@ -178,7 +190,7 @@ static __always_inline int obey(struct __sk_buff *skb, struct scratch *scratch, 
 	enum task task = skb->mark >> 16;
 	__u32 position = skb->mark % SLOTS;
 	if (task >= SWEEP_OLD)
-		return sweeps.due ? sweep(skb, scratch, task, position) : TC_ACT_SHOT;
+		return sweeps.due ? sweep(skb, scratch, task, position, from) : TC_ACT_SHOT;
 	struct slot *client = slot_at(scratch, position);
 	if (!client)
 		return TC_ACT_SHOT;

@@ -294,6 +294,8 @@ union notice {
 	struct {
 		struct iphdr ip;
 		struct segment segment;
+		// Optional: zeros that make the TCP header as much longer as an IPv6 header would.
+		__u32 padding[5];
 	} v4;
 	struct {
 		struct ipv6hdr ip;

@@ -6,23 +6,36 @@
 // conntrack, and is dropped by the rule in overlay-daemon/src/overlay/firewall/notices.rs, which
 // recognises its source MAC address of zero. Should that rule be missing, its broadcast destination
 // keeps the kernel from forwarding or delivering it.
+//
+// A notice is written over a clone of another packet. If that packet's checksum is left to the
+// network card, the checksum field has to lie within the notice, or the IP stack drops it
+// (`pskb_trim_rcsum_slow` in net/core/skbuff.c). That holds for an ordinary packet of the same
+// connection, and for any packet that `fit_for_notices` accepts.
 
 // The window scale option with the largest shift (RFC 7323, section 2.2), after a NOP. Conntrack
 // only reads it in the SYN-ACK, and ignores it unless the client has offered scaling.
 #define LARGEST_WINDOW_SCALE 0x0103030e
 #define NOTICE_HOP_LIMIT 64
 
-static __always_inline void fill_segment(struct segment *segment, struct flow *flow, __u8 flags, __u32 sequence, __u32 acknowledgement)
+// Cuts or extends a packet to the length of the longest notice. The kernel refuses if that would cut
+// off the checksum field.
+static __always_inline int fit_for_notices(struct __sk_buff *skb, enum link_kind from)
+{
+	return !bpf_skb_change_tail(skb, network_offset(from) + sizeof(union notice), 0);
+}
+
+// `length` includes any padding.
+static __always_inline void fill_segment(struct segment *segment, __u32 length, struct flow *flow, __u8 flags, __u32 sequence, __u32 acknowledgement)
 {
 	segment->transport.ports = flow->ports;
 	segment->transport.sequence = bpf_htonl(sequence);
 	segment->transport.acknowledgement = bpf_htonl(acknowledgement);
-	segment->transport.length = sizeof(*segment) / 4 << 4;
+	segment->transport.length = length / 4 << 4;
 	segment->transport.flags = flags | ACK;
 	segment->transport.window = 0xffff;
 	segment->check = 0;
 	segment->option = bpf_htonl(LARGEST_WINDOW_SCALE);
-	__u64 pseudo_header = sum_of(flow, offsetof(struct flow, ports)) + bpf_htons(IPPROTO_TCP + sizeof(*segment));
+	__u64 pseudo_header = sum_of(flow, offsetof(struct flow, ports)) + bpf_htons(IPPROTO_TCP + length);
 	segment->check = negated(pseudo_header + sum_of(segment, sizeof(*segment)));
 }
 
@@ -34,17 +47,21 @@ static __always_inline int write_notice(struct __sk_buff *skb, struct scratch *s
 	*(__u64 *)notice = 0;
 	if (flow->is_ipv4) {
 		struct iphdr *ip = &notice->v4.ip;
+		__u32 length = sizeof(notice->v4);
+		if (skb->len < ETH_HLEN + length)
+			length -= sizeof(notice->v4.padding);
+		__builtin_memset(notice->v4.padding, 0, sizeof(notice->v4.padding));
 		ip->version = 4;
 		ip->ihl = sizeof(*ip) / 4;
-		ip->tot_len = bpf_htons(sizeof(notice->v4));
+		ip->tot_len = bpf_htons(length);
 		ip->ttl = NOTICE_HOP_LIMIT;
 		ip->protocol = IPPROTO_TCP;
 		ip->check = 0;
 		ip->saddr = flow->source[1] >> 32;
 		ip->daddr = flow->destination[1] >> 32;
 		ip->check = negated(sum_of(ip, sizeof(*ip)));
-		fill_segment(&notice->v4.segment, flow, flags, sequence, acknowledgement);
-		int error = bpf_skb_store_bytes(skb, ETH_HLEN, notice, sizeof(notice->v4), BPF_F_RECOMPUTE_CSUM);
+		fill_segment(&notice->v4.segment, length - sizeof(*ip), flow, flags, sequence, acknowledgement);
+		int error = bpf_skb_store_bytes(skb, ETH_HLEN, notice, length, BPF_F_RECOMPUTE_CSUM);
 		END_OF_BRANCH("IPv4");
 		return error;
 	}
@@ -54,7 +71,7 @@ static __always_inline int write_notice(struct __sk_buff *skb, struct scratch *s
 	ip->nexthdr = IPPROTO_TCP;
 	ip->hop_limit = NOTICE_HOP_LIMIT;
 	__builtin_memcpy((__u64 *)&ip->saddr, flow, offsetof(struct flow, ports));
-	fill_segment(&notice->v6.segment, flow, flags, sequence, acknowledgement);
+	fill_segment(&notice->v6.segment, sizeof(struct segment), flow, flags, sequence, acknowledgement);
 	return bpf_skb_store_bytes(skb, ETH_HLEN, notice, sizeof(notice->v6), BPF_F_RECOMPUTE_CSUM);
 }
 
@@ -85,10 +102,10 @@ static __always_inline int notify_answer(struct __sk_buff *skb, struct scratch *
 	return write_notice(skb, scratch, &server->arriving, SYN, start - 1, client->first) || send_notice(skb);
 }
 
-// Sends a segment with the highest numbers of one side, and with its FIN if `with_fin` is FIN and
-// it has sent one. Returns 0 on success.
-static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, __u8 with_fin)
+// Sends a segment with the highest numbers of one side, and with its FIN if it has sent one.
+// Returns 0 on success.
+static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot)
 {
-	__u8 fin = slot->way.ends & with_fin;
+	__u8 fin = slot->way.ends & FIN;
 	return write_notice(skb, scratch, &slot->arriving, fin, slot->way.sent - fin, slot->way.acknowledged) || send_notice(skb);
 }

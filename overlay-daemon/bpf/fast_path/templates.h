@@ -93,7 +93,7 @@ static __always_inline void fill_slot(struct scratch *scratch, struct slot *slot
 	slot->generation = template->generation;
 	slot->is_untracked = template->is_untracked;
 	slot->enters_pod = template->enters_pod;
-	slot->has_spoken = slot->lingers = 0;
+	slot->has_spoken = 0;
 	slot->deadline = 0;
 }
 

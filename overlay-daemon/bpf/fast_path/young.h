@@ -52,8 +52,6 @@ static __always_inline int note_segment(struct packet *packet, struct slot *slot
 		return 0;
 	advance(&way->sent, packet->sequence + packet->data + fin);
 	advance(&way->acknowledged, packet->acknowledgement);
-	if (fin && !(way->ends & FIN))
-		slot->lingers = !(opposite->way.ends & FIN) || packet->acknowledgement != opposite->way.sent;
 	way->ends |= fin;
 	slot->has_spoken = 1;
 	return 1;

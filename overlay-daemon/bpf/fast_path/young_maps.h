@@ -80,9 +80,7 @@ struct slot {
 	// queued.
 	__u64 deadline;
 	// Whether the next packet of this flow on the slow path is to be recorded in the template.
-	__u32 teaches;
-	// Whether this side has closed actively, so that its socket will stay in TIME_WAIT.
-	__u32 lingers;
+	__u64 teaches;
 };
 
 // Indexed by the hash of the arriving flow. A connection whose slots are taken stays slow.

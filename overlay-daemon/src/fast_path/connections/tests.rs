@@ -669,3 +669,45 @@ fn full_flow_table_evicts_only_dormant_connections() {
     let key = node.open(tcp(count + 1));
     assert_eq!(node.mode(key), None);
 }
+
+fn bridged_sample(flow: Flow) -> Sample {
+    Sample {
+        flow,
+        ends: OUTBOUND,
+        is_bridged: true,
+    }
+}
+
+#[test]
+fn bridged_connection_without_entry_is_fast_only_without_br_netfilter() {
+    let mut node = node();
+    let [key, _] = Flow::of(&tcp(1).connection);
+    node.report(ProgramReport::Busy(bridged_sample(key)));
+    assert_eq!(node.mode(key), None);
+    node.kernel.has_bridge_netfilter = false;
+    node.report(busy(key, OUTBOUND));
+    assert_eq!(node.mode(key), None, "a routed packet needs an entry");
+
+    node.report(ProgramReport::Busy(bridged_sample(key)));
+    assert_eq!(node.step(), FIRST_CHECK);
+    assert_eq!(node.mode(key), Some(FAST));
+    assert_eq!(node.kernel.changes, []);
+
+    node.kernel.has_bridge_netfilter = true;
+    node.seen(key)[0].fast_packets = 1000;
+    assert_eq!(node.step(), CHECK_INTERVAL);
+    assert_eq!(node.mode(key), None);
+}
+
+#[test]
+fn pair_is_examined_only_for_the_direction_of_its_entry() {
+    let mut node = node();
+    let key = node.track(tcp(1));
+    node.kernel.obstacle = Some(Obstacle::FullTable);
+    node.report(ProgramReport::PairIsBusy(bridged_sample(replies(&tcp(1)))));
+    assert_eq!(node.kernel.pairs, []);
+    node.report(ProgramReport::PairIsBusy(bridged_sample(key)));
+    assert_eq!(node.kernel.pairs, [tcp(1).connection]);
+    let expected = Obstacle::OfPair(Obstacle::FullTable.into());
+    assert_eq!(node.recent_obstacles[0].obstacle, expected);
+}
