@@ -14,8 +14,9 @@ test-kernels: kernel-deps build test-deps ## Suites in virtual machines with Deb
 
 test-relays: firewall-system packages previous-release ## Hosts behind NAT on Linux 6.12: the suite `relays`, and the package behind each pair of routers and behind ufw
 	@$(AS_ROOT) tests/fresh.sh systemd
-	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES) $(LONG) \
-	$(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="relays systemd::nat:: systemd::encryption::config_set_"
+	@$(AS_ROOT) tests/fresh.sh ssh
+	HEDDLE_SYSTEM="$(CURDIR)/target/fresh/systemd" HEDDLE_SSH="$(CURDIR)/target/fresh/ssh" HEDDLE_FIREWALLS="$(CURDIR)/target/fresh/firewalls" $(PACKAGES) $(LONG) \
+	$(MAKE) test-kernels KERNEL=$(or $(KERNEL),6.12) SUITES="relays systemd::nat:: systemd::encryption::config_set_ systemd::provision::descriptions::running_cluster_"
 
 test-lacking: test-deps programs ## The cases for which this machine's kernel lacks a feature, and which `make test-kernels` leaves out, on Linux 6.12
 	@lacking=$$(HEDDLE_LACKING=1 $(CARGO_TEST) --quiet --test suites -- --list) && lacking=$$(echo "$$lacking" | sed -n 's/: test$$//p') && \

@@ -19,6 +19,7 @@ mod tracking;
 pub mod traffic;
 mod translation;
 mod tunnel;
+mod young;
 
 use lab::overlay::NEEDS;
 use lab::{Case, Need, cases};
@@ -28,6 +29,7 @@ use self::loading::{
 };
 
 const IPTABLES: [Need; 1] = [Need::Program("iptables")];
+const CONNTRACK: [Need; 1] = [Need::Program("conntrack")];
 const ETHTOOL: [Need; 1] = [Need::Program("ethtool")];
 const TSHARK: [Need; 2] = [Need::Program("ethtool"), Need::Program("tshark")];
 
@@ -40,6 +42,15 @@ pub fn cases() -> Vec<Case> {
         random_hosts::many_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
         short_connections::few_seeds_behave_as_on_the_slow_path: short_connections::NEEDS,
         short_connections::many_seeds_behave_as_on_the_slow_path: short_connections::NEEDS,
+        young::only_the_syn_takes_the_slow_path,
+        young::entries_follow_idle_and_closed_connections: CONNTRACK,
+        young::young_connections_outlive_the_daemon,
+        young::stubs_remain_only_after_a_kill: [Need::Tcx],
+        young::rules_that_need_the_later_packets_get_them,
+        young::a_rule_for_new_connections_sees_each_one,
+        young::observers_of_connections_keep_them_slow: CONNTRACK,
+        young::flow_history_keeps_new_connections_slow,
+        young::untracked_connections_bypass_the_bridge,
         tracking::resets_close_entries_after_gigabytes,
         tracking::idle_connections_keep_their_timeout_across_a_restart,
         tracking::stray_resets_and_silent_peers_are_recognised,
@@ -81,13 +92,13 @@ pub fn cases() -> Vec<Case> {
         icmp_errors::local_service_traffic_does_not_suppress_errors: [Need::BridgeNetfilter],
         translation::translated_connections_use_the_fast_path: ETHTOOL,
         translation::unusual_datagrams_are_translated: ETHTOOL,
-        translation::deleted_entries_move_flows_to_the_new_endpoint: [Need::Program("conntrack")],
+        translation::deleted_entries_move_flows_to_the_new_endpoint: CONNTRACK,
         programs_load_with_the_shipped_capabilities,
         missing_capability_disables_the_fast_path,
         loading::pods_wait_for_the_programs_only_with_further_plugins,
         forwarding::connections_use_the_fast_path,
         forwarding::new_rules_reach_fast_connections,
-        forwarding::changes_of_the_node_reach_fast_connections: [Need::Program("conntrack")],
+        forwarding::changes_of_the_node_reach_fast_connections: CONNTRACK,
         forwarding::forged_packets_do_not_use_the_fast_path,
         forwarding::direct_routes_use_the_fast_path_unless_the_uplink_has_filters,
         forwarding::pods_on_one_node_use_the_fast_path: [Need::BridgeNetfilter],

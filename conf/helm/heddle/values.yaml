@@ -63,7 +63,7 @@ loadBalancer:
   affinity: {}
   resources: {}
 
-# Forward established connections with eBPF programs: auto, true or false. Requires Linux 5.11.
+# Forward established connections with eBPF programs: auto, true or false. Requires Linux 5.12.
 fastPath: auto
 
 # Each daemon's HTTP server, for health checks and the status page. It has no authentication: with the address 0.0.0.0, anyone

@@ -73,6 +73,10 @@ fn compare_seeds(count: u64) -> Result {
     let slow_packets: u64 = comparisons.iter().map(|seed| seed.slow_packets).sum();
     let fast_packets: u64 = comparisons.iter().map(|seed| seed.fast_packets).sum();
     println!("netfilter saw {fast_packets} of {slow_packets} packets of warm bursts");
+    ensure!(
+        fast_packets < slow_packets / 4 * 3,
+        "too few connections were young"
+    );
     let failures = comparisons.iter().filter(|seed| !seed.is_equal);
     let failed_seeds: Vec<u64> = failures.map(|failure| failure.seed).sorted().collect();
     ensure!(failed_seeds.is_empty(), "seeds {failed_seeds:?} differ");

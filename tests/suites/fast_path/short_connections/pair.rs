@@ -20,8 +20,8 @@ use super::testbed::Hosts;
 
 /// Between the first and the second retransmission of a SYN.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// A pair is eligible for the fast path from about 32 connections per second.
-const BURST_LENGTH: usize = 40;
+/// A pair is eligible for the fast path from 64 connections per second.
+const BURST_LENGTH: usize = 48;
 const BURST_GAP: Duration = Duration::from_millis(3);
 const KEEP_WARM_INTERVAL: Duration = Duration::from_millis(15);
 const FIRST_BURST_PORT: u16 = 33_000;

@@ -1,0 +1,334 @@
+//! Young connections: when they bypass the slow path, and what conntrack learns of them.
+//! `short_connections` compares their behaviour with the slow path's.
+
+use std::net::{SocketAddr, TcpListener, TcpStream};
+
+use anyhow::{Context, ensure};
+use aya::programs::{SchedClassifier, TcAttachType};
+use lab::inspect::{conntrack, has_tcx, sh};
+use lab::overlay::{Cluster, Member, Placed};
+use lab::{Daemon, Node, Result, Space, wait};
+
+use crate::fast_path::entries::{name_timeouts, wait_for_entry};
+use crate::fast_path::traffic::{
+    DEVICE, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, counters, first_port, has_obstacle,
+    start_cluster, wait_for_links, with_pods,
+};
+
+const PORT: u16 = 7000;
+const SERVICE: &str = "10.96.0.1:80";
+const SERVER: usize = 1;
+
+/// A client that opens a connection for each request.
+struct NewStreams<'a> {
+    client: &'a Space,
+    to: SocketAddr,
+    listener: TcpListener,
+}
+
+impl<'a> NewStreams<'a> {
+    fn new(client: &'a Placed, server: &Placed, family: usize) -> Result<Self> {
+        let to = SocketAddr::new(server.addresses[family], PORT);
+        Ok(Self {
+            client: client.pod.space(),
+            to,
+            listener: server.pod.run(|| TcpListener::bind(to))?,
+        })
+    }
+
+    /// Makes the client connect to a Service of its node.
+    fn through_service(mut self, node: &Node) -> Result<Self> {
+        let chain = format!(
+            "type nat hook prerouting priority dstnat; tcp dport 80 dnat to {};",
+            self.to
+        );
+        sh(
+            node.space(),
+            &format!("nft 'table ip s {{ chain in {{ {chain} }}; }}'"),
+        )?;
+        self.to = SERVICE.parse()?;
+        Ok(self)
+    }
+
+    /// Must be called in the client's namespace.
+    fn open(&self) -> Result<Streams> {
+        let client = TcpStream::connect_timeout(&self.to, TIMEOUT)?;
+        let ends = [client, self.listener.accept()?.0];
+        for end in &ends {
+            end.set_read_timeout(Some(TIMEOUT))?;
+        }
+        Ok(Streams(ends))
+    }
+
+    /// Opens [`ROUND_TRIPS`] connections on one thread, which keeps the pair busy also on a loaded
+    /// machine.
+    fn burst(&self, bytes: &[u8]) -> Result {
+        let connection = |_| self.open()?.round_trip(bytes);
+        self.client
+            .run(|| (0..ROUND_TRIPS).try_for_each(connection))
+    }
+
+    /// Opens connections until the bridge carries fewer than `limit` frames for each, in both
+    /// directions together. On the slow path, it carries at least seven.
+    fn wait_until_young(&self, member: &Member, limit: u64, bytes: &[u8]) -> Result {
+        wait::until(TIMEOUT, "young connections", || {
+            let frames = self.frames(&member.node, bytes)?;
+            let state = &member.status()?["fast_path"];
+            ensure!(frames < limit * ROUND_TRIPS, "{frames} frames, {state}");
+            Ok(())
+        })
+    }
+
+    fn frames(&self, node: &Node, bytes: &[u8]) -> Result<u64> {
+        let before = bridged_frames(node)?;
+        self.burst(bytes)?;
+        Ok(bridged_frames(node)? - before)
+    }
+
+    /// Opens connections until they take the slow path, and the status gives this reason.
+    fn wait_until_slow(&self, member: &Member, reason: &str) -> Result {
+        wait::until(TIMEOUT, reason, || {
+            let frames = self.frames(&member.node, &[7])?;
+            let status = member.status()?;
+            let is_slow = frames >= 7 * ROUND_TRIPS && has_obstacle(&status, reason);
+            ensure!(is_slow, "{frames} frames, {}", status["fast_path"]);
+            Ok(())
+        })
+    }
+
+    /// Opens a connection of which only the SYN has passed the bridge.
+    fn open_young(&self, member: &Member) -> Result<Streams> {
+        wait::until(TIMEOUT, "a young connection", || {
+            self.burst(&[7])?;
+            let before = bridged_frames(&member.node)?;
+            let streams = self.client.run(|| {
+                let streams = self.open()?;
+                streams.round_trip(&[7]).map(|()| streams)
+            })?;
+            let frames = bridged_frames(&member.node)? - before;
+            ensure!(frames == 1, "{frames} frames");
+            Ok(streams)
+        })
+    }
+}
+
+/// The frames that the bridge has received and sent.
+fn bridged_frames(node: &Node) -> Result<u64> {
+    Ok(counters(node, "cbr0")?.iter().sum())
+}
+
+fn entry_of(node: &Node, streams: &Streams) -> Result<String> {
+    let [source, destination] = [streams.0[0].local_addr()?, streams.0[0].peer_addr()?];
+    let ports = format!("sport={} dport={} ", source.port(), destination.port());
+    let table = conntrack(node.space())?;
+    let line = table.lines().find(|line| line.contains(&ports));
+    Ok(line.context("no conntrack entry")?.to_owned())
+}
+
+fn wait_until_established(node: &Node, streams: &Streams) -> Result {
+    wait::until(TIMEOUT, "an established entry", || {
+        let entry = entry_of(node, streams)?;
+        let is_established = entry.contains("ESTABLISHED") && entry.contains("ASSURED");
+        ensure!(is_established, "{entry}");
+        Ok(())
+    })
+}
+
+/// The long messages exceed what the handshake has shown to fit the path.
+pub fn only_the_syn_takes_the_slow_path() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    // The second node is on a direct route, whose uplink needs tcx.
+    let servers: &[usize] = if has_tcx()? { &[1, 2] } else { &[2] };
+    for &server in servers {
+        for family in 0..2 {
+            let client = NewStreams::new(&pods[0], &pods[server], family)?;
+            for node in [0, server] {
+                client.wait_until_young(&cluster.members[node], 2, &[7])?;
+            }
+            client.wait_until_young(&cluster.members[0], 2, &[7; 1200])?;
+        }
+    }
+    Ok(())
+}
+
+pub fn entries_follow_idle_and_closed_connections() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    name_timeouts(&member.node)?;
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?.through_service(&member.node)?;
+    let idle = client.open_young(member)?;
+    wait_until_established(&member.node, &idle)?;
+    wait::until(TIMEOUT, "no entry that has seen only a SYN", || {
+        let table = conntrack(member.node.space())?;
+        ensure!(!table.contains("SYN_SENT"), "{table}");
+        Ok(())
+    })?;
+    sh(member.node.space(), "conntrack -D -p tcp --state TIME_WAIT")?;
+    wait_for_entry(&member.node, 80, "ESTABLISHED", "established")?;
+    idle.transfer(SERVER, &[7; 4000], 100)
+}
+
+/// Without its entry, the Service's connection would lose its translation.
+pub fn young_connections_outlive_the_daemon() -> Result {
+    let (mut cluster, pods) = start_cluster()?;
+    let member = &mut cluster.members[0];
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?.through_service(&member.node)?;
+    for kill in [true, false] {
+        let streams = client.open_young(member)?;
+        member.stop(kill)?;
+        wait_until_established(&member.node, &streams)?;
+        streams.transfer(SERVER, &[7; 4000], 100)?;
+        streams.round_trip(&[7; 4000])?;
+        member.start()?;
+        wait_for_links(member, 1)?;
+    }
+    Ok(())
+}
+
+pub fn stubs_remain_only_after_a_kill() -> Result {
+    let mut cluster = Cluster::fixed("")?;
+    let member = &mut cluster.members[0];
+    let wait_for_stubs = |member: &Member, expected: usize| {
+        wait::until(TIMEOUT, &format!("{expected} programs"), || {
+            for link in ["eth0", DEVICE] {
+                let query = || SchedClassifier::query_tcx(link, TcAttachType::Ingress);
+                let (_, programs) = member.node.run(query)?;
+                ensure!(programs.len() == expected, "{} on {link}", programs.len());
+            }
+            Ok(())
+        })
+    };
+    for (kill, remaining) in [(true, 1), (false, 0)] {
+        wait_for_stubs(member, 1)?;
+        member.stop(kill)?;
+        wait_for_stubs(member, remaining)?;
+        member.start()?;
+        // The daemon replaces the stubs before it publishes this.
+        wait_for_links(member, 0)?;
+    }
+    wait_for_stubs(member, 1)?;
+    member.stop(true)?;
+    member.heddle("cleanup").ok()?;
+    let query = || SchedClassifier::query_tcx("eth0", TcAttachType::Ingress);
+    ensure!(member.node.run(query)?.1.is_empty(), "a program remains");
+    Ok(())
+}
+
+pub fn rules_that_need_the_later_packets_get_them() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?;
+    for (hook, rule, reason) in [
+        (
+            "forward priority 0",
+            "tcp flags syn tcp option maxseg size set 1200",
+            "each packet",
+        ),
+        (
+            "forward priority 0",
+            "tcp flags fin counter",
+            "counts packets",
+        ),
+        (
+            "forward priority 0",
+            "tcp sport 1-99 drop",
+            "distinguishes the packets",
+        ),
+        (
+            "prerouting priority raw",
+            "iifname cbr0 ip saddr != 10.32.1.0/24 drop",
+            "may drop the packets that update conntrack",
+        ),
+    ] {
+        client.wait_until_young(member, 2, &[7])?;
+        let chain = format!("type filter hook {hook}; {rule};");
+        sh(
+            space,
+            &format!("nft 'table inet t {{ chain c {{ {chain} }}; }}'"),
+        )?;
+        client.wait_until_slow(member, reason)?;
+        sh(space, "nft delete table inet t")?;
+    }
+    Ok(())
+}
+
+pub fn a_rule_for_new_connections_sees_each_one() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?;
+    let chain =
+        "type filter hook forward priority 0; ct state new tcp dport 7000 counter name new;";
+    sh(
+        space,
+        &format!("nft 'table inet t {{ counter new {{}}; chain c {{ {chain} }}; }}'"),
+    )?;
+    client.wait_until_young(member, 2, &[7])?;
+    sh(space, "nft reset counter inet t new")?;
+    client.burst(&[7])?;
+    let counter = sh(space, "nft list counter inet t new")?;
+    let expected = format!("packets {ROUND_TRIPS} ");
+    ensure!(counter.contains(&expected), "{counter}");
+    Ok(())
+}
+
+pub fn observers_of_connections_keep_them_slow() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?;
+    client.wait_until_young(member, 2, &[7])?;
+    let events = Daemon::start(space, &["conntrack", "-E", "-p", "icmp"])?;
+    client.wait_until_slow(member, "collects the events")?;
+    drop(events);
+
+    client.wait_until_young(member, 2, &[7])?;
+    let port = first_port(&member.node)?;
+    sh(
+        space,
+        &format!("tc filter add dev {port} ingress pref 1 protocol arp u32 match u32 0 0"),
+    )?;
+    client.wait_until_slow(member, "ingress filters")
+}
+
+pub fn flow_history_keeps_new_connections_slow() -> Result {
+    let (cluster, pods) = with_pods(Cluster::fixed("flow_history = true")?)?;
+    NewStreams::new(&pods[0], &pods[2], 0)?.wait_until_slow(&cluster.members[0], "flow_history")
+}
+
+/// The bridge's own counters miss frames between its ports, so a rule of the bridge counts them.
+pub fn untracked_connections_bypass_the_bridge() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    let near = member.add_pod("near")?;
+    wait_for_links(member, 2)?;
+    sh(
+        space,
+        "sysctl -qew net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0
+         nft 'table bridge t { chain c { type filter hook forward priority 0; counter accept; }; }'",
+    )?;
+    let bridged = || -> Result<u64> {
+        let chain = sh(space, "nft list chain bridge t c")?;
+        let mut words = chain.split(' ').skip_while(|word| *word != "packets");
+        Ok(words.nth(1).context("no counter")?.parse()?)
+    };
+    for family in 0..2 {
+        let short = NewStreams::new(&pods[0], &near, family)?;
+        let busy = short.client.run(|| short.open())?;
+        let use_busy = || (0..ROUND_TRIPS).try_for_each(|_| busy.round_trip(&[7]));
+        for traffic in [&use_busy as &dyn Fn() -> Result, &|| short.burst(&[7])] {
+            wait::until(TIMEOUT, "few bridged frames", || {
+                let before = bridged()?;
+                traffic()?;
+                let frames = bridged()? - before;
+                ensure!(frames < ROUND_TRIPS / 2, "{frames} frames");
+                Ok(())
+            })?;
+        }
+    }
+    let table = conntrack(space)?;
+    ensure!(!table.contains("dport=7000"), "{table}");
+    Ok(())
+}
