@@ -137,7 +137,7 @@ static __always_inline int receive(struct __sk_buff *skb, __u32 position, enum l
 {
 	if (!forwards_young || !is_internal(skb)) {
 		bpf_tail_call(skb, &programs, position);
-		if (!forwards_young || !sweeps.due)
+		if (!forwards_young || !sweeps.is_in_use)
 			return TC_ACT_UNSPEC;
 	}
 	int verdict = hand_over(skb, from);

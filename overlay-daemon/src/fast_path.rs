@@ -76,6 +76,7 @@ use self::obstacles::ObstacleFinder;
 use self::programs::{Maps, Programs};
 pub use self::shared::SharedFlowTable;
 use self::shortcut_maps::{PeerCache, ShortcutMap};
+pub use self::stubs::detach_abandoned_stubs;
 use self::young::Templates;
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};

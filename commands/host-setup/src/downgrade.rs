@@ -19,7 +19,7 @@ use crate::process::{is_this_binary, output_of};
 use crate::settings::Settings;
 use crate::tunnels::{ENCRYPTION, TRUSTED_NETWORKS};
 use crate::upgrade::previous::Previous;
-use crate::upgrade::restart::Restart;
+use crate::upgrade::restart::{Restart, remove_killed_programs};
 use crate::{firewall, location};
 
 #[derive(Debug, Args)]
@@ -83,6 +83,7 @@ impl Downgrade {
             has_succeeded &= run(&self.binary, &init)?;
         }
         previous.remove();
+        remove_killed_programs(&config).await;
         // The older binary has printed the cause.
         Ok(exit_code(has_succeeded))
     }

@@ -4,9 +4,8 @@
 //! can take over when the owner leaves.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
-use crate::model::{Key, Protocol};
+use crate::model::Key;
 use crate::route::{Frontend, Route};
 
 /// The route that a Service wants for a frontend.
@@ -46,18 +45,6 @@ impl Claims {
             .values()
             .flat_map(|claims| &claims[1..])
             .map(|claim| &claim.service)
-    }
-
-    pub fn has_address(&self, address: IpAddr) -> bool {
-        Protocol::ALL.into_iter().any(|protocol| {
-            let at_port = |port| Frontend {
-                address,
-                protocol,
-                port,
-            };
-            let mut all_ports = self.by_frontend.range(at_port(0)..=at_port(u16::MAX));
-            all_ports.next().is_some()
-        })
     }
 
     /// Each frontend with its owner's claim.

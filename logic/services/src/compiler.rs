@@ -8,7 +8,6 @@
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::backlog::Backlog;
@@ -132,10 +131,6 @@ impl Compiler {
         self.claims
             .owner(frontend)
             .map(|claim| (&claim.service, &claim.route))
-    }
-
-    pub fn has_address(&self, address: IpAddr) -> bool {
-        self.claims.has_address(address)
     }
 
     /// All frontends in order, each with its Service and its route.

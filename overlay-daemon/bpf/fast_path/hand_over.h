@@ -8,8 +8,11 @@
 // Meanwhile, the connection's packets *circle* through that queue, counting their rounds in the
 // bits of the ticket.
 
-// The tasks, in the upper half of a command's mark. The lower half is the position of a client's
-// slot. overlay-daemon/src/fast_path/young/sweeper.rs mirrors the two that start a sweep.
+// A command's mark consists of this byte, a byte for the task, and the position of a client's slot.
+// Another program's filter may set the same bits in `tc_index`, but hardly this mark as well.
+#define COMMAND_MARK 0xed000000
+
+// overlay-daemon/src/fast_path/young/sweeper.rs mirrors the two that start a sweep.
 enum task {
 	// Send the notices.
 	NOTIFY = 1,
@@ -20,11 +23,13 @@ enum task {
 	SWEEP_ALL,
 };
 
-#define COMMAND(task, position) ((task) << 16 | (position))
+#define COMMAND(task, position) (COMMAND_MARK | (task) << 16 | (position))
 // How long a connection stays young.
 #define TCP_YOUTH (SECOND / 4)
 // How long notices may take. Must exceed two ticks of the coarse clock.
 #define NOTICE_TIME (SECOND / 40)
+// How long a due sweep waits for a packet of a young connection, or for the daemon.
+#define SWEEP_PATIENCE (3 * SECOND)
 // The most slots that one command of a sweep examines.
 #define SWEEP_STEP 32
 
@@ -124,13 +129,28 @@ static __always_inline int notify_end(struct __sk_buff *skb, struct scratch *scr
 	__u8 last_flags = (client->way.ends | server->way.ends) & RST;
 	if (notify_answer(skb, scratch, client, server, server->way.sent))
 		return TC_ACT_SHOT;
-	if (!last_flags && (notify_progress(skb, scratch, client) || notify_progress(skb, scratch, server)))
+	if (!last_flags && (notify_progress(skb, scratch, client, FIN) || notify_progress(skb, scratch, server, FIN)))
 		return TC_ACT_SHOT;
 	if (write_notice(skb, scratch, &client->arriving, last_flags, client->way.sent, server->way.sent))
 		return TC_ACT_SHOT;
 	if (move(client, LEAVING, TAKEN))
 		vacate(client, server, scratch->now + NOTICE_TIME);
 	return bpf_redirect(youth.bridge, BPF_F_INGRESS);
+}
+
+// Sends the notices that follow the SYN-ACK for a connection that goes on. Returns 0 on success.
+static __always_inline int notify_open(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server)
+{
+	// The first one completes the handshake, which also protects the entry from eviction.
+	if (write_notice(skb, scratch, &client->arriving, 0, client->way.sent - (client->way.ends & FIN), client->way.acknowledged) || send_notice(skb))
+		return -1;
+	if (client->way.ends & FIN && notify_progress(skb, scratch, client, FIN))
+		return -1;
+	if (notify_progress(skb, scratch, server, server->way.ends & FIN))
+		return -1;
+	// An acknowledged FIN leads to CLOSE_WAIT, which has a timeout of its own.
+	int is_half_closed = server->way.ends & ~client->way.ends & FIN && client->way.acknowledged == server->way.sent;
+	return is_half_closed && notify_progress(skb, scratch, client, 0);
 }
 
 static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server, enum link_kind from)
@@ -141,7 +161,7 @@ static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch
 		return notify_end(skb, scratch, client, server);
 	if (notify_answer(skb, scratch, client, server, client->way.acknowledged))
 		return TC_ACT_SHOT;
-	if (client->has_spoken && (notify_progress(skb, scratch, client) || notify_progress(skb, scratch, server)))
+	if (client->has_spoken && notify_open(skb, scratch, client, server))
 		return TC_ACT_SHOT;
 	return continue_with(skb, COMMAND(RELEASE, server->opposite % SLOTS));
 }
@@ -164,7 +184,7 @@ static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch,
 	if (!start) {
 		if (!fit_for_notices(skb, from)) {
 			// Let the next packet try.
-			sweeps.due = scratch->now;
+			sweeps.due = 1;
 			sweeps.is_final = 0;
 			return TC_ACT_SHOT;
 		}
@@ -187,10 +207,10 @@ static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch,
 // Carries out a command.
 static __always_inline int obey(struct __sk_buff *skb, struct scratch *scratch, enum link_kind from)
 {
-	enum task task = skb->mark >> 16;
+	enum task task = skb->mark >> 16 & 0xff;
 	__u32 position = skb->mark % SLOTS;
 	if (task >= SWEEP_OLD)
-		return sweeps.due ? sweep(skb, scratch, task, position, from) : TC_ACT_SHOT;
+		return sweeps.is_in_use ? sweep(skb, scratch, task, position, from) : TC_ACT_SHOT;
 	struct slot *client = slot_at(scratch, position);
 	if (!client)
 		return TC_ACT_SHOT;
@@ -209,10 +229,12 @@ static __always_inline int obey(struct __sk_buff *skb, struct scratch *scratch, 
 	return client->state == LEAVING ? notify(skb, scratch, client, server, from) : TC_ACT_SHOT;
 }
 
-// A connection that has fallen silent needs its handover as well, so any packet can start a sweep.
-static __always_inline void start_due_sweep(struct __sk_buff *skb, struct scratch *scratch)
+// A connection that has fallen silent needs its handover as well, so other packets start sweeps.
+// The links of young connections are known to have no filters that the commands could disturb. Any
+// other link is the last resort, so its packets pass SWEEP_PATIENCE as `delay`.
+static __always_inline void start_due_sweep(struct __sk_buff *skb, struct scratch *scratch, __u64 delay)
 {
-	if (!sweeps.due || scratch->now < sweeps.due)
+	if (!sweeps.due || scratch->now < sweeps.due + delay)
 		return;
 	sweeps.due = scratch->now + TCP_YOUTH;
 	send_command(skb, COMMAND(SWEEP_OLD, 0));
@@ -226,13 +248,13 @@ static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
 	if (!scratch)
 		return TC_ACT_UNSPEC;
 	scratch->now = bpf_ktime_get_coarse_ns();
-	if ((skb->tc_index & OWN_BITS) == IS_INTERNAL)
+	if ((skb->tc_index & OWN_BITS) == IS_INTERNAL && (skb->mark & 0xff000000) == COMMAND_MARK)
 		return obey(skb, scratch, from);
 	if (!is_internal(skb) && !sweeps.is_final) {
 		sweeps.is_final = 1;
 		send_command(skb, COMMAND(SWEEP_ALL, 0));
 	}
-	start_due_sweep(skb, scratch);
+	start_due_sweep(skb, scratch, SWEEP_PATIENCE);
 	struct packet *packet = &scratch->packet;
 	if (!parse(skb, network_offset(from), skb->protocol, packet) && !packet->has_flow)
 		return TC_ACT_UNSPEC;

@@ -18,10 +18,10 @@
 #define NOTICE_HOP_LIMIT 64
 
 // Cuts or extends a packet to the length of the longest notice. The kernel refuses if that would cut
-// off the checksum field.
+// off the checksum field. A VLAN tag would stay, and keep the notices from conntrack.
 static __always_inline int fit_for_notices(struct __sk_buff *skb, enum link_kind from)
 {
-	return !bpf_skb_change_tail(skb, network_offset(from) + sizeof(union notice), 0);
+	return !skb->vlan_present && !bpf_skb_change_tail(skb, network_offset(from) + sizeof(union notice), 0);
 }
 
 // `length` includes any padding.
@@ -102,10 +102,8 @@ static __always_inline int notify_answer(struct __sk_buff *skb, struct scratch *
 	return write_notice(skb, scratch, &server->arriving, SYN, start - 1, client->first) || send_notice(skb);
 }
 
-// Sends a segment with the highest numbers of one side, and with its FIN if it has sent one.
-// Returns 0 on success.
-static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot)
+// Sends a segment with the highest numbers of one side. `fin` is FIN or 0. Returns 0 on success.
+static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, __u8 fin)
 {
-	__u8 fin = slot->way.ends & FIN;
 	return write_notice(skb, scratch, &slot->arriving, fin, slot->way.sent - fin, slot->way.acknowledged) || send_notice(skb);
 }

@@ -140,7 +140,7 @@ static __always_inline int replay(struct __sk_buff *skb, enum link_kind from)
 	}
 	scratch->hash = hash_of(&packet->flow);
 	if (forwards_young)
-		start_due_sweep(skb, scratch);
+		start_due_sweep(skb, scratch, SWEEP_PATIENCE);
 	if (is_from_pod && is_ordinary(packet) && is_opening(packet) && youth.has_untracked) {
 		note_arrival(skb, scratch, from);
 		open_untracked(skb, scratch);

@@ -143,8 +143,10 @@ static __always_inline void take_slots(struct scratch *scratch, struct template 
 	move(client, TAKEN, OPENING);
 	if (!sweeps.has_remainder)
 		sweeps.has_remainder = 1;
-	if (!sweeps.due)
+	if (!sweeps.due) {
+		sweeps.is_in_use = 1;
 		sweeps.due = scratch->now + TCP_YOUTH;
+	}
 }
 
 static __always_inline void open_young(struct __sk_buff *skb, struct scratch *scratch, enum link_kind to)

@@ -91,6 +91,8 @@ static __always_inline void end_young(struct __sk_buff *skb, struct scratch *scr
 static __always_inline int forward_young(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, struct slot *opposite, enum link_kind from)
 {
 	scratch->opposite = slot->opposite;
+	if (from == POD_LINK)
+		start_due_sweep(skb, scratch, 0);
 	if (has_ended(&slot->way, &opposite->way))
 		end_young(skb, scratch, slot->is_server ? opposite : slot, slot->is_server ? slot : opposite);
 	OPAQUE(slot);

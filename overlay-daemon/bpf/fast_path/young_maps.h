@@ -16,8 +16,10 @@ struct youth {
 } youth SEC(".data");
 
 struct sweeps {
-	// When the next sweep starts; 0 if all slots are vacant.
+	// When the next sweep starts; 0 if the last one has found all slots vacant.
 	__u64 due;
+	// Whether a connection has ever been young.
+	__u64 is_in_use;
 	// Whether a connection may be left when the current sweep ends.
 	__u32 has_remainder;
 	// Whether the daemon has gone, and the sweep of all connections has been started.

@@ -332,7 +332,9 @@ impl<K: ConnectionKernel> Connections<K> {
             original,
             reply: original.reversed(),
         };
-        let is_untracked = sample.is_bridged && self.kernel.is_untracked(&connection);
+        // A multicast stream has no replies, which a cached path needs.
+        let is_bridged = sample.is_bridged && !original.destination.is_multicast();
+        let is_untracked = is_bridged && self.kernel.is_untracked(&connection);
         Ok(is_untracked.then_some((connection, None)))
     }
 

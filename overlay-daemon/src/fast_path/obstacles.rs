@@ -79,6 +79,8 @@ pub enum Obstacle {
     FullTable,
     #[error("{0} has another program's ingress filters")]
     Filter(String),
+    #[error("connection tracking may see packets on {0} before the fast path does")]
+    EarlyTracking(String),
     #[error("the sysctl {0} is set")]
     Sysctl(String),
     /// An obstacle for a pair's young connections. Their later packets may still become fast.
@@ -215,17 +217,10 @@ impl ObstacleFinder {
         self.revision
     }
 
-    /// Whether frames between two ports of the bridge bypass the IP hooks, and with them conntrack.
-    /// `address` selects the family.
+    /// Whether frames between two pods bypass the IP hooks, and with them conntrack. `address`
+    /// selects the family.
     pub fn is_bridge_untracked(&self, address: IpAddr) -> bool {
-        let is_off = match sysctl::get(bridge_netfilter(address)) {
-            Ok(value) => value == "0",
-            // br_netfilter is not loaded, so the bridge's own option has no effect either.
-            Err(error) => return error.is_not_found(),
-        };
-        let option = IpFamily::of(address).choose("nf_call_iptables", "nf_call_ip6tables");
-        let path = format!("/sys/class/net/{}/bridge/{option}", self.bridge.name);
-        is_off && fs::read_to_string(path).is_ok_and(|value| value.trim() == "0")
+        is_untracked(&self.bridge.name, address)
     }
 
     /// Reads iptables-legacy, the bridge, IPsec and the queueing disciplines. An error is an
@@ -512,6 +507,18 @@ impl ObstacleFinder {
             is_port: end.is_pod,
         })
     }
+}
+
+/// Whether br_netfilter ignores the frames on this bridge that have the family of `address`.
+fn is_untracked(bridge: &str, address: IpAddr) -> bool {
+    let is_off = match sysctl::get(bridge_netfilter(address)) {
+        Ok(value) => value == "0",
+        // br_netfilter is not loaded, so the bridge's own option has no effect either.
+        Err(error) => return error.is_not_found(),
+    };
+    let option = IpFamily::of(address).choose("nf_call_iptables", "nf_call_ip6tables");
+    let path = format!("/sys/class/net/{bridge}/bridge/{option}");
+    is_off && fs::read_to_string(path).is_ok_and(|value| value.trim() == "0")
 }
 
 /// The number of tcx programs on one of a link's hooks. A failed query counts as an obstacle.

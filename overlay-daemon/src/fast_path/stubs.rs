@@ -22,6 +22,8 @@ use crate::system::tcx;
 struct Record {
     /// The ids start again at each boot.
     boot_id: Option<String>,
+    /// The daemon's process id.
+    process: u32,
     programs: Vec<u32>,
 }
 
@@ -30,6 +32,7 @@ pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
     let path = path(config);
     let record = Record {
         boot_id: boot_id(),
+        process: std::process::id(),
         programs,
     };
     let bytes = serde_json::to_vec(&record).map_err(io::Error::from);
@@ -41,16 +44,9 @@ pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
 /// Detaches the recorded stubs from all links, and returns whether there were any. With a `sweeper`,
 /// they first hand over the young connections that they may still have.
 pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Problem> {
-    let path = path(config);
-    let record: Record = match fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        bytes => bytes
-            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
-            .map_err(|error| problem(&path, &error))?,
-    };
-    if record.boot_id != boot_id() {
+    let Some(record) = read(config)? else {
         return Ok(false);
-    }
+    };
     let links = Handle::new()?.links()?;
     let bridge = links.iter().find(|link| link.name == config.bridge);
     let (ports, others): (Vec<_>, Vec<_>) = links
@@ -74,6 +70,30 @@ pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Proble
         }
     }
     Ok(has_detached)
+}
+
+/// Detaches the recorded stubs, unless they belong to the running daemon, which has this process id.
+/// Releases before 0.7.0 take them for another program's, and would not use the fast path there.
+///
+/// # Errors
+/// If the record or the links cannot be read, or a program cannot be detached.
+pub fn detach_abandoned_stubs(config: &Config, daemon: u32) -> Result<(), Problem> {
+    if read(config)?.is_some_and(|record| record.process != daemon) {
+        detach(config, None)?;
+    }
+    Ok(())
+}
+
+/// The record of this boot, if there is one.
+fn read(config: &Config) -> Result<Option<Record>, Problem> {
+    let path = path(config);
+    let record: Record = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        bytes => bytes
+            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+            .map_err(|error| problem(&path, &error))?,
+    };
+    Ok((record.boot_id == boot_id()).then_some(record))
 }
 
 fn path(config: &Config) -> PathBuf {

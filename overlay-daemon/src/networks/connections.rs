@@ -79,7 +79,7 @@ impl<H: Host> ConnectionSweeper<H> {
 
     /// Removes the paths that the rules refuse in either direction, since a path's direction is
     /// unknown without conntrack. Allowed connections simply get cached again.
-    fn remove_paths(&self, rules: &RuleSet) {
+    pub fn remove_paths(&self, rules: &RuleSet) {
         self.host.remove_paths(|source, destination| {
             refuses(rules, source, destination) || refuses(rules, destination, source)
         });

@@ -144,6 +144,9 @@ impl<H: Host> Kernel<H> {
                     }
                 })?;
         }
+        // Bridged packets pass only this table, so they may have been cached again since the rules
+        // changed.
+        self.connections.remove_paths(isolation.rules());
         self.segment = Some(new);
         Ok(())
     }

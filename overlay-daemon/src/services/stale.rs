@@ -141,10 +141,19 @@ fn is_stale_affinity(compiler: &Compiler, element: &nft::Element, family: IpFami
     route.affinity.is_none() || !may_be_chosen
 }
 
-/// Whether a handshake goes to the address of a Service without having been translated.
+/// Whether a handshake goes to a Service's port without having been translated. On other ports of
+/// the address, the entry may belong to a connection that is open on the fast path.
 fn is_stale_handshake(compiler: &Compiler, entry: &Addresses) -> bool {
+    let Some((protocol, port)) = entry.port else {
+        return false;
+    };
+    let frontend = Frontend {
+        address: entry.destination,
+        protocol,
+        port,
+    };
     // The responder is the destination after NAT.
-    entry.responder == entry.destination && compiler.has_address(entry.destination)
+    entry.responder == entry.destination && compiler.route(&frontend).is_some()
 }
 
 #[cfg(test)]

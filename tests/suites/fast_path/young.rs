@@ -1,12 +1,13 @@
 //! Young connections: when they bypass the slow path, and what conntrack learns of them.
 //! `short_connections` compares their behaviour with the slow path's.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 
 use anyhow::{Context, ensure};
 use aya::programs::{SchedClassifier, TcAttachType};
 use lab::inspect::{conntrack, has_tcx, sh};
 use lab::overlay::{Cluster, Member, Placed};
+use lab::probe::Tap;
 use lab::{Daemon, Node, Result, Space, wait};
 
 use crate::fast_path::entries::{name_timeouts, wait_for_entry};
@@ -125,11 +126,13 @@ fn entry_of(node: &Node, streams: &Streams) -> Result<String> {
     Ok(line.context("no conntrack entry")?.to_owned())
 }
 
-fn wait_until_established(node: &Node, streams: &Streams) -> Result {
-    wait::until(TIMEOUT, "an established entry", || {
+fn wait_for_state(node: &Node, streams: &Streams, state: &str) -> Result {
+    wait::until(TIMEOUT, state, || {
         let entry = entry_of(node, streams)?;
-        let is_established = entry.contains("ESTABLISHED") && entry.contains("ASSURED");
-        ensure!(is_established, "{entry}");
+        ensure!(
+            entry.contains(state) && entry.contains("ASSURED"),
+            "{entry}"
+        );
         Ok(())
     })
 }
@@ -157,7 +160,7 @@ pub fn entries_follow_idle_and_closed_connections() -> Result {
     name_timeouts(&member.node)?;
     let client = NewStreams::new(&pods[0], &pods[2], 0)?.through_service(&member.node)?;
     let idle = client.open_young(member)?;
-    wait_until_established(&member.node, &idle)?;
+    wait_for_state(&member.node, &idle, "ESTABLISHED")?;
     wait::until(TIMEOUT, "no entry that has seen only a SYN", || {
         let table = conntrack(member.node.space())?;
         ensure!(!table.contains("SYN_SENT"), "{table}");
@@ -176,7 +179,7 @@ pub fn young_connections_outlive_the_daemon() -> Result {
     for kill in [true, false] {
         let streams = client.open_young(member)?;
         member.stop(kill)?;
-        wait_until_established(&member.node, &streams)?;
+        wait_for_state(&member.node, &streams, "ESTABLISHED")?;
         streams.transfer(SERVER, &[7; 4000], 100)?;
         streams.round_trip(&[7; 4000])?;
         member.start()?;
@@ -331,4 +334,72 @@ pub fn untracked_connections_bypass_the_bridge() -> Result {
     let table = conntrack(space)?;
     ensure!(!table.contains("dport=7000"), "{table}");
     Ok(())
+}
+
+pub fn half_closed_connections_reach_close_wait() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?;
+    for side in 0..2 {
+        let streams = client.open_young(member)?;
+        streams.0[side].shutdown(Shutdown::Write)?;
+        wait_for_state(&member.node, &streams, "CLOSE_WAIT")?;
+    }
+    Ok(())
+}
+
+/// The frames are the first that the stubs see after the kill, unless another one is faster. A
+/// notice cannot be made of the tagged one, and the IPv6 segment has its checksum further back.
+pub fn any_frame_can_start_the_last_sweep() -> Result {
+    let (mut cluster, pods) = start_cluster()?;
+    let member = &mut cluster.members[0];
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?;
+    let other_family = NewStreams::new(&pods[0], &pods[2], 1)?;
+    let other = other_family.client.run(|| other_family.open())?;
+    let tap = Tap::open_for_sending(client.client, "eth0")?;
+    let mut tagged = [2; 64];
+    tagged[12..18].copy_from_slice(&[0x81, 0, 0, 7, 0x88, 0xb5]);
+    let send_tagged = || tap.send(&tagged);
+    for send in [&send_tagged as &dyn Fn() -> Result, &|| {
+        other.round_trip(&[7])
+    }] {
+        let streams = client.open_young(member)?;
+        member.stop(true)?;
+        send()?;
+        streams.round_trip(&[7; 4000])?;
+        member.start()?;
+        wait_for_links(member, 1)?;
+    }
+    Ok(())
+}
+
+/// `flowid` sets the bits of `tc_index` that mark the programs' own packets.
+pub fn classes_of_a_pods_filters_are_not_commands() -> Result {
+    let (_cluster, pods) = start_cluster()?;
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?;
+    sh(
+        client.client,
+        "tc qdisc add dev eth0 clsact
+         tc filter add dev eth0 egress protocol ip u32 match u32 0 0 flowid 1:30",
+    )?;
+    client.burst(&[7])
+}
+
+/// With br_netfilter, conntrack sees a packet on the bridge's port, before the programs.
+pub fn bridged_uplink_keeps_new_connections_slow() -> Result {
+    let (mut cluster, pods) = start_cluster()?;
+    let member = &mut cluster.members[0];
+    member.stop(false)?;
+    sh(
+        member.node.space(),
+        "sysctl -qw net.bridge.bridge-nf-call-iptables=1
+         ip link add br0 up type bridge; ip link set eth0 master br0; ip -4 address flush dev eth0
+         ip address add 192.0.1.11/24 dev br0; ip route add default via 192.0.1.1",
+    )?;
+    member.start()?;
+    member.wait_for("the direct path", |status| {
+        status["peers"]["n2"]["path"] == "direct"
+    })?;
+    wait_for_links(member, 1)?;
+    NewStreams::new(&pods[0], &pods[1], 0)?.wait_until_slow(member, "packets on br0")
 }

@@ -25,7 +25,9 @@ sed -i 's|/usr/local/bin/|/usr/bin/|' conf/*.service
 install -D -m 644 -t package/usr/lib/systemd/system conf/*.service
 dpkg-deb -Znone --build package former.deb"#;
 /// The addresses and routes of a container.
-const VIEW: &str = "sh -c 'ip -o address show scope global; ip route; ip -6 route'";
+/// Leaves out the source addresses of IPv6 routes, which the upgrade adds.
+const VIEW: &str =
+    r#"sh -c 'ip -o address show scope global; ip route; ip -6 route | sed "s/  src [^ ]*//"'"#;
 
 #[derive(Clone, Copy)]
 enum Method {

@@ -250,7 +250,7 @@ pub fn daemon_outside_the_unit_is_neither_started_nor_stopped() -> Result {
     expect_upgraded_service(&host, "own")?;
 
     host.sh("systemctl stop own")?;
-    expect_refusal(&host, "heddle uninstall", "use --force")?;
+    expect_refusal(&host, "heddle uninstall", "heddle uninstall --force")?;
     host.sh("systemd-run --unit supervised -p Restart=always -p RestartSec=2 heddle daemon")?;
     host.sh("heddle status --wait 60")?;
     expect_refusal(

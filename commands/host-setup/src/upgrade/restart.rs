@@ -4,8 +4,9 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::api;
+use diagnosis::{api, client};
 use node_api::config::{Config, ConfigText};
+use overlay_daemon::commands::detach_abandoned_stubs;
 use tokio::time::sleep;
 
 use super::baseline::Baseline;
@@ -115,6 +116,17 @@ impl Restart<'_> {
         let started = self.start_daemon().await;
         started.map_err(|symptom| Failure::new(format!("their daemon {symptom}")))?;
         self.previous.remove();
+        remove_killed_programs(self.config).await;
         Baseline::remove(self.config)
+    }
+}
+
+/// Detaches the eBPF programs that a newer daemon has left if it was killed. They only cost speed.
+pub async fn remove_killed_programs(config: &Config) {
+    let Some(daemon) = client::daemon_process(&config.run_dir).await else {
+        return;
+    };
+    if let Err(problem) = detach_abandoned_stubs(config, daemon.as_raw().cast_unsigned()) {
+        print_error(&problem.to_string());
     }
 }

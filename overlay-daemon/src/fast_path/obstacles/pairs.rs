@@ -2,13 +2,14 @@
 //! slow path too, and whose conntrack entries lag behind.
 
 use std::fs;
+use std::net::IpAddr;
 
 use foreign_rules::{Interface, PacketFlow, Role, Scope};
 use netlink::conntrack::{Connection, Tracked};
 use netlink::sysctl;
 use netlink::tc::Direction;
 
-use super::{Obstacle, ObstacleFinder, OffloadVerdict, count_programs};
+use super::{Obstacle, ObstacleFinder, OffloadVerdict, count_programs, is_untracked};
 use crate::fast_path::layout::FILTER_HANDLE;
 use crate::fast_path::maps::{End, Ends};
 use crate::system::ebpf::kernel_is_at_least;
@@ -42,14 +43,17 @@ impl ObstacleFinder {
         if self.has_flow_history {
             return Err(Obstacle::FlowHistory);
         }
-        let is_untracked = entry.is_none();
+        let has_entry = entry.is_some();
         let earlier = earlier
-            .filter(|earlier| earlier.is_untracked == is_untracked)
+            .filter(|earlier| earlier.is_untracked != has_entry)
             .map(|earlier| earlier.offload);
         let both_ends = [ends, ends.reversed()];
         let offload = self.examine(connection, entry, both_ends, earlier, Scope::Pair)?;
-        if !is_untracked {
+        if has_entry {
             check_conntrack()?;
+            for end in [ends.from, ends.to].into_iter().filter(|end| !end.is_pod) {
+                self.check_lower_links(end.index, connection.original.source)?;
+            }
             self.check_bridge_accepts(connection)?;
             if earlier != Some(offload) {
                 self.check_notices(connection)?;
@@ -57,7 +61,7 @@ impl ObstacleFinder {
         }
         Ok(PairVerdict {
             offload,
-            is_untracked,
+            is_untracked: !has_entry,
             enters_pod: [self.examine_end(ends.to)?, self.examine_end(ends.from)?],
             bridge: self.bridge.index,
         })
@@ -92,6 +96,24 @@ impl ObstacleFinder {
         Ok(filters
             .iter()
             .any(|filter| filter.handle() != FILTER_HANDLE))
+    }
+
+    /// Fails if packets may pass conntrack on their way up to this link, as on a bridge with
+    /// br_netfilter. Conntrack would then see one direction, and ignore the notices.
+    fn check_lower_links(&mut self, index: u32, address: IpAddr) -> Result<(), Obstacle> {
+        let Some(link) = self.route.link_by_index(index)? else {
+            return Ok(());
+        };
+        match (link.kind.as_deref(), link.peer_index) {
+            (None | Some("bond" | "tun" | "veth" | "vxlan" | "wireguard"), _) => Ok(()),
+            (Some("bridge"), _) if is_untracked(&link.name, address) => Ok(()),
+            // A parent in another namespace has its own conntrack.
+            (Some("ipvlan" | "macvlan" | "vlan"), _) if link.peer_netns_id.is_some() => Ok(()),
+            (Some("ipvlan" | "macvlan" | "vlan"), Some(parent)) => {
+                self.check_lower_links(parent, address)
+            }
+            _ => Err(Obstacle::EarlyTracking(link.name)),
+        }
     }
 
     /// Fails if the bridge's IPv6 settings drop notices before netfilter.

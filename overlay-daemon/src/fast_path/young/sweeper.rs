@@ -8,6 +8,8 @@ use tracing::debug;
 
 use crate::system::frames::{FrameKind, FrameSender};
 
+/// `COMMAND_MARK` in `bpf/fast_path/hand_over.h`.
+const COMMAND_MARK: u32 = 0xed00_0000;
 const FRAME_LENGTH: usize = 60;
 /// Local Experimental EtherType 1 (RFC 9542, section 3).
 const ETHER_TYPE: u16 = 0x88b5;
@@ -36,7 +38,8 @@ impl Sweeper {
     pub fn start(&self, sweep: Sweep, pod_link: u32) -> bool {
         let mut frame = [0; FRAME_LENGTH];
         frame[ETHER_TYPE_OFFSET..][..size_of::<u16>()].copy_from_slice(&ETHER_TYPE.to_be_bytes());
-        let sent = self.0.send(pod_link, (sweep as u32) << u16::BITS, &frame);
+        let command = COMMAND_MARK | (sweep as u32) << u16::BITS;
+        let sent = self.0.send(pod_link, command, &frame);
         sent.unwrap_or_else(|error| {
             debug!(%error, "cannot hand young connections over to conntrack");
             false

@@ -94,15 +94,22 @@ fn only_untranslated_handshakes_with_a_service_are_deleted() {
         reply_destination: pod(999),
         is_closed: false,
         is_unanswered: true,
-        port: None,
+        port: Some((Protocol::Tcp, 80)),
     };
     let early = handshake(cluster_ip(1), cluster_ip(1));
     let translated = handshake(cluster_ip(1), pod(1));
     let direct = handshake(pod(1), pod(1));
     let mut node = Node::default();
-    node.kernel.lock().handshakes = vec![early, translated, direct];
+    let other_port = Addresses {
+        port: Some((Protocol::Tcp, 81)),
+        ..early
+    };
+    node.kernel.lock().handshakes = vec![early, translated, direct, other_port];
     node.change(&TestService::tcp(1, &[1]));
-    assert_eq!(node.kernel.lock().handshakes, [translated, direct]);
+    assert_eq!(
+        node.kernel.lock().handshakes,
+        [translated, direct, other_port]
+    );
 }
 
 #[test]
