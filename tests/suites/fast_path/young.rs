@@ -393,13 +393,14 @@ pub fn bridged_uplink_keeps_new_connections_slow() -> Result {
     sh(
         member.node.space(),
         "sysctl -qw net.bridge.bridge-nf-call-iptables=1
-         ip link add br0 up type bridge; ip link set eth0 master br0; ip -4 address flush dev eth0
-         ip address add 192.0.1.11/24 dev br0; ip route add default via 192.0.1.1",
+         ip link set eth0 down; ip address flush dev eth0; ip link set eth0 name cable
+         ip link add eth0 type bridge; ip link set cable master eth0 up",
     )?;
+    cluster.fabric.address(&member.node, 1, 11)?;
     member.start()?;
     member.wait_for("the direct path", |status| {
         status["peers"]["n2"]["path"] == "direct"
     })?;
     wait_for_links(member, 1)?;
-    NewStreams::new(&pods[0], &pods[1], 0)?.wait_until_slow(member, "packets on br0")
+    NewStreams::new(&pods[0], &pods[1], 0)?.wait_until_slow(member, "packets on eth0")
 }
