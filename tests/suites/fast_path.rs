@@ -11,6 +11,7 @@ mod host_rules;
 mod icmp_errors;
 mod loading;
 mod new_connections;
+pub mod new_streams;
 mod observers;
 mod order;
 mod random_hosts;

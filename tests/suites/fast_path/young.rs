@@ -1,122 +1,23 @@
 //! Young connections: when they bypass the slow path, and what conntrack learns of them.
 //! `short_connections` compares their behaviour with the slow path's.
 
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::Shutdown;
 
 use anyhow::{Context, ensure};
 use aya::programs::{SchedClassifier, TcAttachType};
 use lab::inspect::{conntrack, has_tcx, sh};
-use lab::overlay::{Cluster, Member, Placed};
+use lab::overlay::{Cluster, Member};
 use lab::probe::Tap;
-use lab::{Daemon, Node, Result, Space, wait};
+use lab::{Daemon, Node, Result, wait};
 
 use crate::fast_path::entries::{name_timeouts, wait_for_entry};
+use crate::fast_path::new_streams::NewStreams;
 use crate::fast_path::traffic::{
-    DEVICE, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, counters, first_port, has_obstacle,
-    start_cluster, wait_for_links, with_pods,
+    DEVICE, ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, first_port, start_cluster, wait_for_links,
+    with_pods,
 };
 
-const PORT: u16 = 7000;
-const SERVICE: &str = "10.96.0.1:80";
 const SERVER: usize = 1;
-
-/// A client that opens a connection for each request.
-struct NewStreams<'a> {
-    client: &'a Space,
-    to: SocketAddr,
-    listener: TcpListener,
-}
-
-impl<'a> NewStreams<'a> {
-    fn new(client: &'a Placed, server: &Placed, family: usize) -> Result<Self> {
-        let to = SocketAddr::new(server.addresses[family], PORT);
-        Ok(Self {
-            client: client.pod.space(),
-            to,
-            listener: server.pod.run(|| TcpListener::bind(to))?,
-        })
-    }
-
-    /// Makes the client connect to a Service of its node.
-    fn through_service(mut self, node: &Node) -> Result<Self> {
-        let chain = format!(
-            "type nat hook prerouting priority dstnat; tcp dport 80 dnat to {};",
-            self.to
-        );
-        sh(
-            node.space(),
-            &format!("nft 'table ip s {{ chain in {{ {chain} }}; }}'"),
-        )?;
-        self.to = SERVICE.parse()?;
-        Ok(self)
-    }
-
-    /// Must be called in the client's namespace.
-    fn open(&self) -> Result<Streams> {
-        let client = TcpStream::connect_timeout(&self.to, TIMEOUT)?;
-        let ends = [client, self.listener.accept()?.0];
-        for end in &ends {
-            end.set_read_timeout(Some(TIMEOUT))?;
-        }
-        Ok(Streams(ends))
-    }
-
-    /// Opens [`ROUND_TRIPS`] connections on one thread, which keeps the pair busy also on a loaded
-    /// machine.
-    fn burst(&self, bytes: &[u8]) -> Result {
-        let connection = |_| self.open()?.round_trip(bytes);
-        self.client
-            .run(|| (0..ROUND_TRIPS).try_for_each(connection))
-    }
-
-    /// Opens connections until the bridge carries fewer than `limit` frames for each, in both
-    /// directions together. On the slow path, it carries at least seven.
-    fn wait_until_young(&self, member: &Member, limit: u64, bytes: &[u8]) -> Result {
-        wait::until(TIMEOUT, "young connections", || {
-            let frames = self.frames(&member.node, bytes)?;
-            let state = &member.status()?["fast_path"];
-            ensure!(frames < limit * ROUND_TRIPS, "{frames} frames, {state}");
-            Ok(())
-        })
-    }
-
-    fn frames(&self, node: &Node, bytes: &[u8]) -> Result<u64> {
-        let before = bridged_frames(node)?;
-        self.burst(bytes)?;
-        Ok(bridged_frames(node)? - before)
-    }
-
-    /// Opens connections until they take the slow path, and the status gives this reason.
-    fn wait_until_slow(&self, member: &Member, reason: &str) -> Result {
-        wait::until(TIMEOUT, reason, || {
-            let frames = self.frames(&member.node, &[7])?;
-            let status = member.status()?;
-            let is_slow = frames >= 7 * ROUND_TRIPS && has_obstacle(&status, reason);
-            ensure!(is_slow, "{frames} frames, {}", status["fast_path"]);
-            Ok(())
-        })
-    }
-
-    /// Opens a connection of which only the SYN has passed the bridge.
-    fn open_young(&self, member: &Member) -> Result<Streams> {
-        wait::until(TIMEOUT, "a young connection", || {
-            self.burst(&[7])?;
-            let before = bridged_frames(&member.node)?;
-            let streams = self.client.run(|| {
-                let streams = self.open()?;
-                streams.round_trip(&[7]).map(|()| streams)
-            })?;
-            let frames = bridged_frames(&member.node)? - before;
-            ensure!(frames == 1, "{frames} frames");
-            Ok(streams)
-        })
-    }
-}
-
-/// The frames that the bridge has received and sent.
-fn bridged_frames(node: &Node) -> Result<u64> {
-    Ok(counters(node, "cbr0")?.iter().sum())
-}
 
 fn entry_of(node: &Node, streams: &Streams) -> Result<String> {
     let [source, destination] = [streams.0[0].local_addr()?, streams.0[0].peer_addr()?];

@@ -1,0 +1,113 @@
+//! Many short TCP connections of one pair, and the path that they take.
+
+use std::net::{SocketAddr, TcpListener, TcpStream};
+
+use anyhow::ensure;
+use lab::inspect::sh;
+use lab::overlay::{Member, Placed};
+use lab::{Node, Result, Space, wait};
+
+use crate::fast_path::traffic::{
+    ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, counters, has_obstacle,
+};
+
+const PORT: u16 = 7000;
+const SERVICE: &str = "10.96.0.1:80";
+
+/// A client that opens a connection for each request.
+pub struct NewStreams<'a> {
+    pub client: &'a Space,
+    to: SocketAddr,
+    listener: TcpListener,
+}
+
+impl<'a> NewStreams<'a> {
+    pub fn new(client: &'a Placed, server: &Placed, family: usize) -> Result<Self> {
+        let to = SocketAddr::new(server.addresses[family], PORT);
+        Ok(Self {
+            client: client.pod.space(),
+            to,
+            listener: server.pod.run(|| TcpListener::bind(to))?,
+        })
+    }
+
+    /// Makes the client connect to a Service of its node.
+    pub fn through_service(mut self, node: &Node) -> Result<Self> {
+        let chain = format!(
+            "type nat hook prerouting priority dstnat; tcp dport 80 dnat to {};",
+            self.to
+        );
+        sh(
+            node.space(),
+            &format!("nft 'table ip s {{ chain in {{ {chain} }}; }}'"),
+        )?;
+        self.to = SERVICE.parse()?;
+        Ok(self)
+    }
+
+    /// Must be called in the client's namespace.
+    pub fn open(&self) -> Result<Streams> {
+        let client = TcpStream::connect_timeout(&self.to, TIMEOUT)?;
+        let ends = [client, self.listener.accept()?.0];
+        for end in &ends {
+            end.set_read_timeout(Some(TIMEOUT))?;
+        }
+        Ok(Streams(ends))
+    }
+
+    /// Opens [`ROUND_TRIPS`] connections on one thread, which keeps the pair busy also on a loaded
+    /// machine.
+    pub fn burst(&self, bytes: &[u8]) -> Result {
+        let connection = |_| self.open()?.round_trip(bytes);
+        self.client
+            .run(|| (0..ROUND_TRIPS).try_for_each(connection))
+    }
+
+    /// Opens connections until the bridge carries fewer than `limit` frames for each, in both
+    /// directions together. On the slow path, it carries at least seven.
+    pub fn wait_until_young(&self, member: &Member, limit: u64, bytes: &[u8]) -> Result {
+        wait::until(TIMEOUT, "young connections", || {
+            let frames = self.frames(&member.node, bytes)?;
+            let state = &member.status()?["fast_path"];
+            ensure!(frames < limit * ROUND_TRIPS, "{frames} frames, {state}");
+            Ok(())
+        })
+    }
+
+    fn frames(&self, node: &Node, bytes: &[u8]) -> Result<u64> {
+        let before = bridged_frames(node)?;
+        self.burst(bytes)?;
+        Ok(bridged_frames(node)? - before)
+    }
+
+    /// Opens connections until they take the slow path, and the status gives this reason.
+    pub fn wait_until_slow(&self, member: &Member, reason: &str) -> Result {
+        wait::until(TIMEOUT, reason, || {
+            let frames = self.frames(&member.node, &[7])?;
+            let status = member.status()?;
+            let is_slow = frames >= 7 * ROUND_TRIPS && has_obstacle(&status, reason);
+            ensure!(is_slow, "{frames} frames, {}", status["fast_path"]);
+            Ok(())
+        })
+    }
+
+    /// Opens a connection of which only the SYN has passed the bridge.
+    pub fn open_young(&self, member: &Member) -> Result<Streams> {
+        wait::until(TIMEOUT, "a young connection", || {
+            self.burst(&[7])?;
+            let before = bridged_frames(&member.node)?;
+            let streams = self.client.run(|| {
+                let streams = self.open()?;
+                streams.round_trip(&[7]).map(|()| streams)
+            })?;
+            let frames = bridged_frames(&member.node)? - before;
+            ensure!(frames == 1, "{frames} frames");
+            Ok(streams)
+        })
+    }
+}
+
+/// The frames that the bridge has received and sent.
+fn bridged_frames(node: &Node) -> Result<u64> {
+    Ok(counters(node, "cbr0")?.iter().sum())
+}
