@@ -30,8 +30,9 @@ enum task {
 #define NOTICE_TIME (SECOND / 40)
 // How long a due sweep waits for a packet of a young connection, or for the daemon.
 #define SWEEP_PATIENCE (3 * SECOND)
-// The most slots that one command of a sweep examines.
-#define SWEEP_STEP 32
+// The most slots that one command of a sweep examines. A real loop would overwhelm the verifier of
+// Linux 6.12, which also follows mispredicted iterations.
+#define SWEEP_STEP 16
 
 static __always_inline int is_internal(struct __sk_buff *skb)
 {
@@ -166,17 +167,18 @@ static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch
 	return continue_with(skb, COMMAND(RELEASE, server->opposite % SLOTS));
 }
 
-// Looks for a client's slot among the next few from `start` on. Returns whether it has found one,
-// and leaves the last position that it examined in `scratch->position`.
-static __always_inline int find_client(struct scratch *scratch, __u32 start)
+// Sets `scratch->cursor` to the first client's slot among the next few from `start` on, or else to
+// the last of them.
+static __always_inline void find_client(struct scratch *scratch, __u32 start)
 {
-#pragma nounroll
-	for (__u32 i = 0; i < SWEEP_STEP && start + i < SLOTS; i++) {
+	scratch->cursor = start + SWEEP_STEP - 1;
+#pragma unroll
+	for (int i = SWEEP_STEP - 2; i >= 0; i--) {
 		struct slot *slot = slot_at(scratch, start + i);
 		if (slot && slot->state >= OPENING)
-			return 1;
+			scratch->cursor = start + i;
+		FINISH(start);
 	}
-	return 0;
 }
 
 static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch, enum task task, __u32 start, enum link_kind from)
@@ -191,14 +193,15 @@ static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch,
 		sweeps.due = scratch->now + TCP_YOUTH;
 		sweeps.has_remainder = 0;
 	}
-	if (find_client(scratch, start)) {
+	find_client(scratch, start);
+	struct slot *client = slot_at(scratch, scratch->cursor);
+	if (client && client->state >= OPENING) {
 		sweeps.has_remainder = 1;
-		struct slot *client = slot_at(scratch, scratch->position);
-		if (client && (task == SWEEP_ALL || scratch->now >= client->way.expires))
+		if (task == SWEEP_ALL || scratch->now >= client->way.expires)
 			send_command(skb, COMMAND(NOTIFY, scratch->position));
 	}
-	if (scratch->position + 1 < SLOTS)
-		return continue_with(skb, COMMAND(task, scratch->position + 1));
+	if (scratch->cursor + 1 < SLOTS)
+		return continue_with(skb, COMMAND(task, scratch->cursor + 1));
 	if (!sweeps.has_remainder)
 		sweeps.due = 0;
 	return TC_ACT_SHOT;

@@ -324,6 +324,8 @@ struct scratch {
 	// The hash of `packet.flow`.
 	__u32 hash;
 	__u32 position;
+	// How far a sweep has come.
+	__u32 cursor;
 	// The `opposite` of the slot whose packet is being forwarded.
 	__u32 opposite;
 	// For a decapsulated packet: its VXLAN device, and whether the program there must see it.

@@ -14,13 +14,17 @@ const HEADER: [&str; 5] = [
 ];
 
 /// The ids of rows, each with the highest ratio that meets the goal.
-const LIMITS: [(&str, f64); 29] = [
+const LIMITS: [(&str, f64); 33] = [
     ("packet.vxlan.v4.chart.trip", 0.58),
     ("packet.direct.v4.chart.trip", 0.72),
     ("packet.near.v4.chart.trip", 0.85),
-    ("packet.vxlan.v4.chart.connect", 1.0),
-    ("packet.near.v4.chart.connect", 1.28),
-    ("packet.direct.v4.chart.connect", 1.22),
+    ("packet.vxlan.v4.chart.connect", 0.58),
+    ("packet.near.v4.chart.connect", 0.82),
+    ("packet.direct.v4.chart.connect", 0.70),
+    ("k3s.near.direct.connect", 0.82),
+    ("docker.far.isolated.connect", 0.68),
+    ("docker.near.isolated.connect", 1.08),
+    ("docker.near.isolated.trip", 1.08),
     ("packet.near.v4.plain.connect", 1.16),
     ("packet.direct.v4.plain.connect", 1.19),
     ("packet.near.v4.slow.connect", 1.07),
@@ -32,7 +36,7 @@ const LIMITS: [(&str, f64); 29] = [
     ("encryption.near.v4.init.trip", 0.85),
     ("encryption.outside.v4.init.trip", 0.90),
     ("encryption.v4.init.megabyte", 1.02),
-    ("encryption.v4.init.connect", 1.24),
+    ("encryption.v4.init.connect", 1.0),
     ("egress.pod.connect", 1.03),
     ("egress.host.connect", 1.03),
     ("docker.near.name.connect", 1.03),
