@@ -66,7 +66,7 @@ impl<'a> NewStreams<'a> {
     /// Opens connections until the bridge carries fewer than `limit` frames for each, in both
     /// directions together. On the slow path, it carries at least seven.
     pub fn wait_until_young(&self, member: &Member, limit: u64, bytes: &[u8]) -> Result {
-        wait::until(TIMEOUT, "young connections", || {
+        wait::until(wait::TIMEOUT, "young connections", || {
             let frames = self.frames(&member.node, bytes)?;
             let state = &member.status()?["fast_path"];
             ensure!(frames < limit * ROUND_TRIPS, "{frames} frames, {state}");
@@ -82,7 +82,7 @@ impl<'a> NewStreams<'a> {
 
     /// Opens connections until they take the slow path, and the status gives this reason.
     pub fn wait_until_slow(&self, member: &Member, reason: &str) -> Result {
-        wait::until(TIMEOUT, reason, || {
+        wait::until(wait::TIMEOUT, reason, || {
             let frames = self.frames(&member.node, &[7])?;
             let status = member.status()?;
             let is_slow = frames >= 7 * ROUND_TRIPS && has_obstacle(&status, reason);
@@ -93,7 +93,7 @@ impl<'a> NewStreams<'a> {
 
     /// Opens a connection of which only the SYN has passed the bridge.
     pub fn open_young(&self, member: &Member) -> Result<Streams> {
-        wait::until(TIMEOUT, "a young connection", || {
+        wait::until(wait::TIMEOUT, "a young connection", || {
             self.burst(&[7])?;
             let before = bridged_frames(&member.node)?;
             let streams = self.client.run(|| {

@@ -73,8 +73,9 @@ fn compare_seeds(count: u64) -> Result {
     let slow_packets: u64 = comparisons.iter().map(|seed| seed.slow_packets).sum();
     let fast_packets: u64 = comparisons.iter().map(|seed| seed.fast_packets).sum();
     println!("netfilter saw {fast_packets} of {slow_packets} packets of warm bursts");
+    // On a loaded machine, the pairs of a few seeds may all stay below the rate that makes them busy.
     ensure!(
-        fast_packets < slow_packets / 4 * 3,
+        count < MANY_SEEDS || fast_packets < slow_packets / 2,
         "too few connections were young"
     );
     let failures = comparisons.iter().filter(|seed| !seed.is_equal);
