@@ -9,7 +9,7 @@
 // bits of the ticket.
 
 // A command's mark consists of this byte, a byte for the task, and the position of a client's slot.
-// Another program's filter may set the same bits in `tc_index`, but hardly this mark as well.
+// Another program's filter may set the same bits in `tc_index`, but is unlikely to set this mark.
 #define COMMAND_MARK 0xed000000
 
 // overlay-daemon/src/fast_path/young/sweeper.rs mirrors the two that start a sweep.
@@ -156,8 +156,12 @@ static __always_inline int notify_open(struct __sk_buff *skb, struct scratch *sc
 
 static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server, enum link_kind from)
 {
-	if (!make_frame(skb, from) || prepare_notices(skb, scratch, &client->arriving))
+	if (!make_frame(skb, from) || prepare_notices(skb, scratch, &client->arriving)) {
+		// Let the next packet start a sweep, which tries again.
+		client->way.expires = 0;
+		sweeps.due = 1;
 		return TC_ACT_SHOT;
+	}
 	if (has_ended(&client->way, &server->way))
 		return notify_end(skb, scratch, client, server);
 	if (notify_answer(skb, scratch, client, server, client->way.acknowledged))
@@ -226,7 +230,7 @@ static __always_inline int obey(struct __sk_buff *skb, struct scratch *scratch, 
 	}
 	if (task == RELEASE)
 		return TC_ACT_SHOT;
-	// A sweep leaves this step to its commands.
+	// A NOTIFY from a sweep finds the slot still OPEN.
 	client->deadline = scratch->now + NOTICE_TIME;
 	move(client, OPEN, LEAVING);
 	return client->state == LEAVING ? notify(skb, scratch, client, server, from) : TC_ACT_SHOT;
@@ -234,7 +238,7 @@ static __always_inline int obey(struct __sk_buff *skb, struct scratch *scratch, 
 
 // A connection that has fallen silent needs its handover as well, so other packets start sweeps.
 // The links of young connections are known to have no filters that the commands could disturb. Any
-// other link is the last resort, so its packets pass SWEEP_PATIENCE as `delay`.
+// other link is the last resort, so callers there pass SWEEP_PATIENCE as `delay`.
 static __always_inline void start_due_sweep(struct __sk_buff *skb, struct scratch *scratch, __u64 delay)
 {
 	if (!sweeps.due || scratch->now < sweeps.due + delay)
@@ -255,6 +259,8 @@ static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
 		return obey(skb, scratch, from);
 	if (!is_internal(skb) && !sweeps.is_final) {
 		sweeps.is_final = 1;
+		// Two sweeps in step would send each connection's notices twice.
+		sweeps.due = scratch->now + TCP_YOUTH;
 		send_command(skb, COMMAND(SWEEP_ALL, 0));
 	}
 	start_due_sweep(skb, scratch, SWEEP_PATIENCE);

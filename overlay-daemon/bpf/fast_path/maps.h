@@ -294,7 +294,7 @@ union notice {
 	struct {
 		struct iphdr ip;
 		struct segment segment;
-		// Optional: zeros that make the TCP header as much longer as an IPv6 header would.
+		// Optional padding of the TCP options, which makes the notice as long as one for IPv6.
 		__u32 padding[5];
 	} v4;
 	struct {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The maps and variables for young connections. overlay-daemon/src/fast_path/young/maps.rs mirrors
+// The maps and variables for young connections. overlay-daemon/src/fast_path/layout.rs mirrors
 // the structures that the daemon writes.
 
 #define SLOTS 4096

@@ -45,6 +45,11 @@ impl SharedFlowTable {
         self.remove_refused(&mut |_, _| true);
     }
 
+    /// Brings the conntrack entries of all young connections up to date.
+    pub fn hand_over_young(&self) {
+        self.change_templates(Templates::void);
+    }
+
     /// Calls `change` with the locked templates, if the programs are loaded.
     pub(super) fn change_templates(&self, change: impl FnOnce(&mut Templates)) {
         if let Some(tables) = self.0.lock().as_mut() {

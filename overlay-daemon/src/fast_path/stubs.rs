@@ -44,9 +44,16 @@ pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
 /// Detaches the recorded stubs from all links, and returns whether there were any. With a `sweeper`,
 /// they first hand over the young connections that they may still have.
 pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Problem> {
-    let Some(record) = read(config)? else {
-        return Ok(false);
-    };
+    read(config)?.map_or(Ok(false), |record| {
+        detach_recorded(config, &record, sweeper)
+    })
+}
+
+fn detach_recorded(
+    config: &Config,
+    record: &Record,
+    sweeper: Option<&Sweeper>,
+) -> Result<bool, Problem> {
     let links = Handle::new()?.links()?;
     let bridge = links.iter().find(|link| link.name == config.bridge);
     let (ports, others): (Vec<_>, Vec<_>) = links
@@ -72,14 +79,15 @@ pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Proble
     Ok(has_detached)
 }
 
-/// Detaches the recorded stubs, unless they belong to the running daemon, which has this process id.
-/// Releases before 0.7.0 take them for another program's, and would not use the fast path there.
+/// Detaches the recorded stubs, unless they belong to the running daemon, whose process id is
+/// `daemon`. Releases before 0.7.0 take them for another program's, and would not use the fast path
+/// on those links.
 ///
 /// # Errors
 /// If the record or the links cannot be read, or a program cannot be detached.
-pub fn detach_abandoned_stubs(config: &Config, daemon: u32) -> Result<(), Problem> {
-    if read(config)?.is_some_and(|record| record.process != daemon) {
-        detach(config, None)?;
+pub fn detach_abandoned_stubs(config: &Config, daemon: Option<u32>) -> Result<(), Problem> {
+    if let Some(record) = read(config)?.filter(|record| Some(record.process) != daemon) {
+        detach_recorded(config, &record, None)?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use services::Protocol;
 
 use super::conntrack_limits;
 use super::sets::{self, Set};
+use crate::fast_path::SharedFlowTable;
 use crate::nft::Operation;
 
 /// Access to the elements of the table, and to connection tracking.
@@ -41,14 +42,16 @@ pub(super) struct NetlinkKernel {
     config: Config,
     conntrack: conntrack::Handle,
     nft: nft::Handle,
+    paths: SharedFlowTable,
 }
 
 impl NetlinkKernel {
-    pub fn new(config: &Config) -> netlink::Result<Self> {
+    pub fn new(config: &Config, paths: SharedFlowTable) -> netlink::Result<Self> {
         Ok(Self {
             config: config.clone(),
             conntrack: conntrack::Handle::new()?,
             nft: nft::Handle::new()?,
+            paths,
         })
     }
 }
@@ -92,6 +95,8 @@ impl ServiceKernel for NetlinkKernel {
     }
 
     fn delete_handshakes(&mut self, is_stale: impl Fn(&Addresses) -> bool) -> netlink::Result<()> {
+        // A connection that predates its Service must not be taken for a handshake.
+        self.paths.hand_over_young();
         let handshakes = self.conntrack.unanswered(is_stale)?;
         self.conntrack.delete_entries(handshakes)
     }

@@ -141,8 +141,8 @@ fn is_stale_affinity(compiler: &Compiler, element: &nft::Element, family: IpFami
     route.affinity.is_none() || !may_be_chosen
 }
 
-/// Whether a handshake goes to a Service's port without having been translated. On other ports of
-/// the address, the entry may belong to a connection that is open on the fast path.
+/// Whether a handshake goes to a Service's port without having been translated. No other entry may
+/// be deleted, because a young connection on the fast path looks like a handshake.
 fn is_stale_handshake(compiler: &Compiler, entry: &Addresses) -> bool {
     let Some((protocol, port)) = entry.port else {
         return false;
@@ -152,8 +152,13 @@ fn is_stale_handshake(compiler: &Compiler, entry: &Addresses) -> bool {
         protocol,
         port,
     };
-    // The responder is the destination after NAT.
-    entry.responder == entry.destination && compiler.route(&frontend).is_some()
+    let Some((_, route)) = compiler.route(&frontend) else {
+        return false;
+    };
+    // The responder is the destination after NAT. An endpoint in a node's network can have the
+    // frontend's address.
+    let is_responder = |endpoint: &SocketAddr| endpoint.ip() == entry.responder;
+    entry.responder == entry.destination && !route.serving.iter().any(is_responder)
 }
 
 #[cfg(test)]

@@ -121,12 +121,12 @@ impl Restart<'_> {
     }
 }
 
-/// Detaches the eBPF programs that a newer daemon has left if it was killed. They only cost speed.
+/// Detaches the eBPF programs that a newer daemon has left if it was killed. A failure is only
+/// printed, because they merely keep connections on the slow path.
 pub async fn remove_killed_programs(config: &Config) {
-    let Some(daemon) = client::daemon_process(&config.run_dir).await else {
-        return;
-    };
-    if let Err(problem) = detach_abandoned_stubs(config, daemon.as_raw().cast_unsigned()) {
+    let daemon = client::daemon_process(&config.run_dir).await;
+    let daemon = daemon.map(|process| process.as_raw().cast_unsigned());
+    if let Err(problem) = detach_abandoned_stubs(config, daemon) {
         print_error(&problem.to_string());
     }
 }

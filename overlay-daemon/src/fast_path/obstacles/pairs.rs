@@ -55,9 +55,11 @@ impl ObstacleFinder {
                 self.check_lower_links(end.index, connection.original.source)?;
             }
             self.check_bridge_accepts(connection)?;
-            if earlier != Some(offload) {
-                self.check_notices(connection)?;
-            }
+        }
+        // An untracked connection that outlives its youth gets notices too, in case br_netfilter
+        // has been loaded meanwhile.
+        if earlier != Some(offload) {
+            self.check_notices(connection)?;
         }
         Ok(PairVerdict {
             offload,

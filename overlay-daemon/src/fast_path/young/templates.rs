@@ -98,8 +98,16 @@ impl Templates {
         self.sweep(Sweep::Old, expired.iter());
     }
 
-    /// Voids the recorded paths, and hands all young connections over. The verdicts stay.
+    /// Voids the recorded paths, and hands all young connections over. Tracked pairs keep their
+    /// verdicts, because each of their SYNs passes the rules.
     pub fn void(&mut self) {
+        let is_untracked = |pair: &&Pair| {
+            let verdict = self.examined.verdict(pair);
+            verdict.is_some_and(|verdict| verdict.is_untracked)
+        };
+        for pair in self.examined.pairs().filter(is_untracked) {
+            remove(&mut self.map, pair);
+        }
         self.generation = self.generation.wrapping_add(1);
         if let Err(error) = self.write_youth() {
             debug!(%error, "cannot void the templates, which expire within a second");
@@ -107,7 +115,7 @@ impl Templates {
         self.sweep(Sweep::All, self.examined.pairs());
     }
 
-    /// Like [`Self::void`], but the pairs also need a new verdict.
+    /// Like [`Self::void`], but all pairs need a new verdict.
     pub fn withdraw(&mut self) {
         for pair in self.examined.pairs() {
             remove(&mut self.map, pair);

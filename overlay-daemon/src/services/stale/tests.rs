@@ -110,6 +110,12 @@ fn only_untranslated_handshakes_with_a_service_are_deleted() {
         node.kernel.lock().handshakes,
         [translated, direct, other_port]
     );
+
+    let served = handshake(pod(2), pod(2));
+    node.kernel.lock().handshakes = vec![served];
+    let own_address = serde_json::json!({"clusterIPs": [pod(2)]});
+    node.change(&TestService::new(2, &[2], &own_address));
+    assert_eq!(node.kernel.lock().handshakes, [served]);
 }
 
 #[test]
