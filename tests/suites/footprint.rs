@@ -95,11 +95,11 @@ fn hardened() -> Result {
     Ok(())
 }
 
-fn check_elf(data: &[u8], kind: u16) -> Result {
+fn check_elf(data: &[u8], kind: elf::FileType) -> Result {
     let file = ElfFile64::<Endianness>::parse(data)?;
     let endian = file.endian();
     let found = file.elf_header().e_type(endian);
-    ensure!(found == kind, "ELF type {found} instead of {kind}");
+    ensure!(found == kind, "ELF type {found:?} instead of {kind:?}");
 
     let segments = file.elf_program_headers();
     let of_type = |kind| {
@@ -113,13 +113,13 @@ fn check_elf(data: &[u8], kind: u16) -> Result {
     let constants = file.section_by_name(".rodata").context("no .rodata")?;
     for segment in segments {
         let flags = segment.p_flags(endian);
-        if flags & elf::PF_X == 0 {
+        if !flags.contains(elf::PF_X) {
             continue;
         }
         let start = segment.p_vaddr(endian);
         let range = start..start + segment.p_memsz(endian);
         ensure!(
-            flags & elf::PF_W == 0,
+            !flags.contains(elf::PF_W),
             "{range:x?} is writable and executable"
         );
         ensure!(

@@ -75,7 +75,8 @@ impl Uninstall {
                 force: self.force,
                 is_uninstalling: true,
             };
-            leave.run(settings).await?;
+            // A failure is an error, so the exit code is always that of success.
+            let _ = leave.run(settings).await?;
         }
         // A supervisor would restart the daemon, and no binary would be left to clean up after it.
         if has_other_manager {

@@ -176,7 +176,7 @@ impl Reflector {
     /// only waits.
     async fn follow(&mut self, scope: Option<Scope>) -> Infallible {
         let Some(scope) = scope else {
-            return std::future::pending().await;
+            match std::future::pending::<Infallible>().await {}
         };
         let mut step = self.resume(&scope).await.unwrap_or(Step::List);
         loop {

@@ -55,7 +55,7 @@ pub async fn serve(config: Config, state: DaemonState) -> Result<(), Problem> {
 /// Serves the read-only routes on the TCP address in the `http` setting, if it is set.
 async fn serve_status_port(config: &Config, state: &DaemonState) -> Infallible {
     let Some(address) = config.http else {
-        return pending().await;
+        match pending::<Infallible>().await {}
     };
     let port = Binding::new(
         node_api::ports::HTTP,

@@ -27,7 +27,7 @@ pub(super) async fn report_health(mut health: watch::Receiver<Health>) -> Infall
         notify(&format!("READY=1\nSTATUS={status}"), &[]);
         let is_state_dropped = health.changed().await.is_err();
         if is_state_dropped {
-            return std::future::pending().await;
+            match std::future::pending::<Infallible>().await {}
         }
     }
 }

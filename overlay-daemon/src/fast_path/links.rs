@@ -345,7 +345,7 @@ impl KnownLink {
             self.stage = AttachStage::Prepared;
             return;
         }
-        self.stage = match prepare(&self.name) {
+        self.stage = match prepare(self.index) {
             Ok(()) => AttachStage::Prepared,
             Err(problem) => AttachStage::Failed(problem.cause),
         };
@@ -354,7 +354,7 @@ impl KnownLink {
     /// Attaches the programs. On failure, falls back to another hook if possible, and otherwise
     /// enters `AttachStage::Failed`.
     fn attach(&mut self, programs: &mut Programs) {
-        let problem = match programs.attach(&self.name, self.index, self.kind, self.hook) {
+        let problem = match programs.attach(self.index, self.kind, self.hook) {
             Ok(_programs) => {
                 self.stage = AttachStage::Attached { _programs };
                 return;

@@ -381,7 +381,7 @@ impl FlowTable {
     /// lost.
     fn set(&mut self, flows: &[Flow; 2], entries: [FlowEntry; 2]) -> Result<(), MapError> {
         for (flow, entry) in flows.iter().zip(entries) {
-            self.map.insert(flow.0, entry.0, NO_FLAGS)?;
+            self.map.insert(&flow.0, &entry.0, NO_FLAGS)?;
         }
         Ok(())
     }

@@ -4,8 +4,8 @@ use std::os::fd::AsFd;
 
 use aya::maps::{Map, MapData, ProgramArray, RingBuf};
 use aya::programs::tc::{
-    NlOptions, SchedClassifier, SchedClassifierLink, SchedClassifierLinkId, TcAttachOptions,
-    TcAttachType, TcError, TcHandle, qdisc_add_clsact,
+    NlOptions, SchedClassifier, SchedClassifierLink, SchedClassifierLinkId, TcAttach, TcAttachType,
+    TcError, TcHandle, qdisc_add_clsact,
 };
 use aya::programs::{LinkOrder, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
@@ -173,7 +173,7 @@ impl Programs {
         // The programs take the ports as a range, which starts at `wireguard_port`.
         let last_port = config.relayed_port().or(config.tunnel_port());
         let wireguard_ports = last_port.map_or(0, |last| last - config.wireguard_port + 1);
-        let mut loader: EbpfLoader = ebpf::loader();
+        let mut loader = EbpfLoader::new();
         // The programs compare the VXLAN port in network byte order. Passing `true` makes a missing
         // variable an error.
         let loaded = loader
@@ -233,8 +233,7 @@ impl Programs {
     /// If the link does not exist, or does not support the hook.
     pub fn attach(
         &mut self,
-        link: &str,
-        index: u32,
+        link: u32,
         kind: LinkKind,
         hook: Hook,
     ) -> Result<AttachedPrograms, Problem> {
@@ -246,10 +245,13 @@ impl Programs {
         // A connection must not become young on a link that lacks the stub for arriving packets.
         let (ingress, egress) = match hook {
             Hook::Tcx => {
-                let _stub = self.attach_tcx_stub(ingress.caller, index)?;
+                let _stub = self.attach_tcx_stub(ingress.caller, link)?;
                 let egress = self.attach_link(egress.called, |program| {
-                    let options = TcAttachOptions::TcxOrder(LinkOrder::last());
-                    program.attach_with_options(link, TcAttachType::Egress, options)
+                    let last = TcAttach::Tcx {
+                        attach_type: TcAttachType::Egress,
+                        order: LinkOrder::last(),
+                    };
+                    program.attach(link, last)
                 })?;
                 (IngressStub::Tcx { _stub }, egress)
             }
@@ -313,7 +315,7 @@ fn register_called_programs(
 /// Adds the filter, or replaces the one left by a previous daemon.
 fn add_filter(
     program: &mut SchedClassifier,
-    link: &str,
+    link: u32,
     direction: TcAttachType,
 ) -> Result<SchedClassifierLinkId, ProgramError> {
     let options = NlOptions {
@@ -321,9 +323,10 @@ fn add_filter(
         handle: HANDLE,
         classid: None,
     };
-    match program.attach_with_options(link, direction, TcAttachOptions::Netlink(options)) {
+    let parent = direction.into();
+    match program.attach(link, TcAttach::Netlink { parent, options }) {
         Err(ProgramError::TcError(error)) if already_exists(&error) => program.attach_to_link(
-            SchedClassifierLink::attached(link, direction, PRIORITY, HANDLE, None)?,
+            SchedClassifierLink::attached(link, parent, PRIORITY, HANDLE, None)?,
         ),
         outcome => outcome,
     }
@@ -338,7 +341,7 @@ fn already_exists(error: &TcError) -> bool {
 ///
 /// # Errors
 /// If the link does not exist, or the kernel does not support it.
-pub fn prepare(link: &str) -> Result<(), Problem> {
+pub fn prepare(link: u32) -> Result<(), Problem> {
     match qdisc_add_clsact(link) {
         Err(error) if already_exists(&error) => Ok(()),
         outcome => outcome.map_err(problem),

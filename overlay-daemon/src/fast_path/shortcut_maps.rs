@@ -53,7 +53,7 @@ impl ShortcutMap {
         bytes[..permit::DEVICES].copy_from_slice(&until.to_ne_bytes());
         bytes[permit::DEVICES..permit::PORTS].copy_from_slice(devices.as_flattened());
         bytes[permit::PORTS..][..size_of_val(&ports)].copy_from_slice(ports.as_flattened());
-        self.0.set(0, bytes, NO_FLAGS)
+        self.0.set(0, &bytes, NO_FLAGS)
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) async fn run(state: State, config: Config, pools: Vec<IpNetwork>) -> 
     );
     let Ok(client) = kube::client(&state, &config).await else {
         // The membership source reports the same problem and stops the daemon.
-        return std::future::pending().await;
+        match std::future::pending::<Infallible>().await {}
     };
     let ranges = ExternalRanges {
         load_balancers: pools,

@@ -43,7 +43,7 @@ pub(super) async fn wait_for_listed_address(SourceInputs { config, out, .. }: &S
 pub(super) async fn record(config: Config, state: State) -> Infallible {
     // In Kubernetes, kubelet determines the name.
     if config.membership == MembershipKind::Kubernetes {
-        return std::future::pending().await;
+        match std::future::pending::<Infallible>().await {}
     }
     let mut membership = state.watch::<Membership>();
     let mut endpoints = state.shared::<OwnNode>().endpoints.subscribe();

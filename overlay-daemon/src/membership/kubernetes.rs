@@ -195,7 +195,7 @@ impl NodeWatcher<'_> {
                 let has_new_cidrs = self.discover_cluster_cidrs().await;
                 if has_new_cidrs {
                     state.request_reload();
-                    return pending().await;
+                    match pending::<Infallible>().await {}
                 }
                 self.publish(publish_error.borrow().as_ref());
                 if self.origin == Origin::ApiServer && !self.is_listing {

@@ -74,7 +74,7 @@ async fn publish_notices(
             .map(|notices| notices.clone());
         let Ok(current) = changed else {
             // The channel closes only when the daemon exits.
-            return pending().await;
+            match pending::<Infallible>().await {}
         };
         match with_uids(client, &current.0).await {
             Ok(complete) => {

@@ -70,7 +70,7 @@ pub(super) async fn send(
         let received = new_pods.recv_many(&mut pods, MAX_PODS).await;
         if received == 0 {
             // The channel is closed.
-            return std::future::pending().await;
+            match std::future::pending::<Infallible>().await {}
         }
         // The sequence number must increase with every notification, even across restarts.
         sequence = microseconds().max(sequence + 1);

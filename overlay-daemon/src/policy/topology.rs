@@ -33,7 +33,7 @@ pub(super) async fn run(
                 let cidrs = report.borrow_and_update().programmed_cidrs.clone();
                 enforcer.send(PolicyInput::PodCidrs(cidrs.unwrap_or_default()));
             }
-            else => return pending().await,
+            else => match pending::<Infallible>().await {},
         }
     }
 }

@@ -40,7 +40,7 @@ pub struct FrameSender {
 
 impl FrameSender {
     pub fn load(kind: FrameKind) -> Result<Self, EbpfError> {
-        let mut loaded = ebpf::loader().load(OBJECT)?;
+        let mut loaded = Ebpf::load(OBJECT)?;
         ebpf::classifier(loaded.program_mut(kind.program()))?.load()?;
         Ok(Self { loaded, kind })
     }

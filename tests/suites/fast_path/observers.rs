@@ -1,4 +1,6 @@
 //! What must see each packet besides rules: other programs, our guards, IPVS and shapers.
+use std::ffi::CString;
+
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
@@ -35,9 +37,10 @@ pub fn later_tcx_programs_see_each_packet() -> Result {
         )?;
         let flow = Flow::new(&pods[0].pod, echo.address())?;
         flow.wait_until_fast(&member.node)?;
+        let name = CString::new(link)?;
         let attached = member
             .node
-            .run(|| program.attach(link, TcAttachType::Ingress))?;
+            .run(|| program.attach(&name, TcAttachType::Ingress))?;
         if (link, server) == ("eth0", 2) {
             flow.wait_until_seen(&member.node, "vxlan.heddle", [true; 2])?;
         } else {

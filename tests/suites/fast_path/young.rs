@@ -1,6 +1,7 @@
 //! Young connections: when they bypass the slow path, and what conntrack learns of them.
 //! `short_connections` compares their behaviour with the slow path's.
 
+use std::ffi::CString;
 use std::net::Shutdown;
 
 use anyhow::{Context, ensure};
@@ -95,7 +96,8 @@ pub fn stubs_remain_only_after_a_kill() -> Result {
     let wait_for_stubs = |member: &Member, expected: usize| {
         wait::until(TIMEOUT, &format!("{expected} programs"), || {
             for link in ["eth0", DEVICE] {
-                let query = || SchedClassifier::query_tcx(link, TcAttachType::Ingress);
+                let name = CString::new(link)?;
+                let query = || SchedClassifier::query_tcx(&name, TcAttachType::Ingress);
                 let (_, programs) = member.node.run(query)?;
                 ensure!(programs.len() == expected, "{} on {link}", programs.len());
             }
@@ -113,7 +115,7 @@ pub fn stubs_remain_only_after_a_kill() -> Result {
     wait_for_stubs(member, 1)?;
     member.stop(true)?;
     member.heddle("cleanup").ok()?;
-    let query = || SchedClassifier::query_tcx("eth0", TcAttachType::Ingress);
+    let query = || SchedClassifier::query_tcx(c"eth0", TcAttachType::Ingress);
     ensure!(member.node.run(query)?.1.is_empty(), "a program remains");
     Ok(())
 }

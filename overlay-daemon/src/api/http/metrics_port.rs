@@ -36,7 +36,7 @@ const CONNECTION_INTERVAL: Duration = Duration::from_millis(5);
 /// not return.
 pub(super) async fn serve(port: Option<u16>, state: &DaemonState) -> Infallible {
     let Some(port) = port else {
-        return pending().await;
+        match pending::<Infallible>().await {}
     };
     let routes = routes(state.clone());
     let mut report = state.watch::<OverlayReport>();

@@ -77,13 +77,13 @@ impl Templates {
                 bytes[template::ENTERS_POD] = verdict.enters_pod[direction].into();
             }
             bytes[template::WAY..].copy_from_slice(way.bytes());
-            self.map.insert(key, bytes, NO_FLAGS)?;
+            self.map.insert(key, &bytes, NO_FLAGS)?;
         }
         if verdict.is_some_and(|verdict| verdict.is_untracked) {
             let link = pair.ends.to.index.to_ne_bytes();
             let mut bytes = [0; template::SIZE];
             bytes[template::WAY + way::TO..][..link.len()].copy_from_slice(&link);
-            self.map.insert(key_on_arrival(&pair), bytes, NO_FLAGS)?;
+            self.map.insert(&key_on_arrival(&pair), &bytes, NO_FLAGS)?;
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ impl Templates {
         bytes[..youth::BRIDGE].copy_from_slice(&self.generation.to_ne_bytes());
         bytes[youth::BRIDGE..youth::HAS_UNTRACKED].copy_from_slice(&self.bridge.to_ne_bytes());
         bytes[youth::HAS_UNTRACKED] = self.has_untracked.into();
-        self.youth.set(0, bytes, NO_FLAGS)
+        self.youth.set(0, &bytes, NO_FLAGS)
     }
 }
 

@@ -87,7 +87,7 @@ impl Quota {
     fn take(&self, bytes: usize) -> io::Result<()> {
         match self
             .0
-            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes))
+            .try_update(Relaxed, Relaxed, |left| left.checked_sub(bytes))
         {
             Ok(_) => Ok(()),
             Err(_too_few) => Err(ErrorKind::QuotaExceeded.into()),

@@ -38,7 +38,7 @@ pub(super) async fn use_kept_cidrs(
         .filter(|peer| !peer.forgotten);
     if let Some(problem) = contradiction(peers.map(|peer| (&peer.node, peer.slot)), config) {
         publish_problem(out, problem);
-        return std::future::pending().await;
+        match std::future::pending::<Infallible>().await {}
     }
     let slot = state
         .filter(|state| state.is_claim_kept && state.name.as_ref() == Some(&config.node_name))

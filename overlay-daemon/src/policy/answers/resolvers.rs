@@ -130,7 +130,7 @@ impl Resolvers {
     ) -> Infallible {
         // Without a cache, the resolvers are configured, and there is nothing to discover.
         let Some(cache) = &self.cache else {
-            return pending().await;
+            match pending::<Infallible>().await {}
         };
         let has_names = |state: &PolicyState| !state.domain_policies.is_empty();
         let is_needed =
