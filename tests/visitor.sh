@@ -9,7 +9,7 @@ bookworm() {
     : "${SUITES=lab plugins::whole_chain::}"
     create_root bookworm
     # The programs under test are linked in the new system, so that a missing part of the C toolchain is noticed.
-    rm -f target/debug/deps/demo-*
+    rm -f target/debug/build/*/*/out/demo
 
     state >"$cache/before"
     # The first block of shell commands.

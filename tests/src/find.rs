@@ -98,11 +98,20 @@ fn built(variable: &str, name: &str) -> Result<PathBuf> {
         );
         return Ok(file);
     }
-    // Programs are in `target/debug`, tests in `target/debug/deps`.
+    let file = profile_directory()?.join(name);
+    ensure!(
+        file.is_file(),
+        "{name} is not built: run `cargo build --workspace` or set {variable}"
+    );
+    Ok(file)
+}
+
+/// The directory such as `target/debug` below which cargo has put the running executable. How far
+/// below depends on cargo's version, but the lock file is always at the top.
+pub(crate) fn profile_directory() -> Result<PathBuf> {
     let executable = env::current_exe().context("cannot find the running executable")?;
-    let mut directories = executable.ancestors().skip(1).take(2);
-    let found = directories.find_map(|dir| Some(dir.join(name)).filter(|file| file.is_file()));
-    found.with_context(|| {
-        format!("{name} is not built: run `cargo build --workspace` or set {variable}")
-    })
+    let mut directories = executable.ancestors();
+    let found = directories.find(|dir| dir.join(".cargo-lock").exists());
+    let found = found.context("the running executable is not in a target directory of cargo")?;
+    Ok(found.to_owned())
 }

@@ -28,9 +28,8 @@ pub fn build_programs() {
 }
 
 fn build(cargo: &OsStr) -> Result {
-    const UNKNOWN: &str = "the test is not in TARGET/PROFILE/deps";
-    let test = env::current_exe()?;
-    let output = test.ancestors().nth(2).context(UNKNOWN)?;
+    const UNKNOWN: &str = "the test is not below TARGET/PROFILE";
+    let output = find::profile_directory()?;
     #[allow(clippy::disallowed_methods, reason = "no part of the product")]
     let mut command = Command::new(cargo);
     command.current_dir(find::workspace());

@@ -1,6 +1,5 @@
 //! What must see each packet besides rules: other programs, our guards, IPVS and shapers.
 use std::ffi::CString;
-
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
