@@ -86,12 +86,12 @@ firewalls() {
 
 examples() {
     compose
-    [ ! -d "$cache/examples" ] || return 0
-    rm -rf "$root"
+    [ ! -e "$cache/examples/usr/sbin/keepalived" ] || return 0
+    rm -rf "$root" "$cache/examples"
     cp -a "$cache/compose" "$root"
     rm "$root/etc/resolv.conf"
-    run chroot "scripts/require.sh curl:curl caddy:caddy psql:postgresql-15 wg:wireguard-tools wireguard-go:wireguard-go" \
-        >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
+    run chroot "scripts/require.sh curl:curl caddy:caddy psql:postgresql-15 wg:wireguard-tools wireguard-go:wireguard-go \
+        keepalived:keepalived" >"$cache/apt.log" 2>&1 || { tail -n 20 "$cache/apt.log"; exit 1; }
     install -t "$root/usr/bin" target/tools/coredns
     ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
     : >"$root/etc/machine-id"

@@ -41,6 +41,14 @@ services:
     volumes: ["data:/var/lib/postgresql/data"]
     networks: [back]
 
+  # Optional: moves one address of the LAN to a host whose proxy answers.
+  keepalived:
+    image: shop:keepalived # Built from the directory keepalived.
+    pull_policy: never
+    restart: unless-stopped
+    network_mode: host
+    cap_add: [NET_ADMIN]
+
 networks:
   public:
     name: public # Without the project's prefix, because other projects may join it.

@@ -22,7 +22,7 @@ import() {
     tar -C $root -c . | docker import --change 'ENV PATH=/usr/lib/postgresql/15/bin:/usr/local/bin:/usr/sbin:/usr/bin' "$@" - "$name"
 }
 
-images=$(grep -rhE '^(FROM| *image:) ' "$@" | awk '$2 != "shop:current" { print $2 }')
+images=$(grep -rhE '^(FROM| *image:) ' "$@" | awk '$2 !~ /^shop:/ { print $2 }' | sort -u)
 cd / # `cp --archive --parents` fails in other directories.
 for image in busybox $images; do
     mkdir -p $root/etc $root/run $root/usr/bin $root/usr/sbin $root/usr/lib $root/usr/lib64 $root/usr/local/bin
@@ -41,8 +41,8 @@ for image in busybox $images; do
             --change 'CMD ["caddy", "run", "--config", "/etc/caddy/Caddyfile", "--adapter", "caddyfile"]'
         ;;
     debian:*)
-        # It already has the packages that the application's Dockerfile installs.
-        add /usr/lib/postgresql/15/bin/psql
+        # It already has the packages that the Dockerfiles install.
+        add /usr/lib/postgresql/15/bin/psql keepalived curl
         printf '#!/bin/sh\n' | install /dev/stdin $root/usr/bin/apt-get
         import "$image"
         ;;

@@ -26,12 +26,21 @@ pub fn cases() -> Vec<Case> {
         examples::shop::deployment_loses_no_request,
         examples::shop::application_survives_the_loss_of_a_host,
         examples::shop::proxy_publishes_only_its_sites,
+        examples::shop::floating_address_follows_a_working_proxy,
         examples::wireguard::laptop_reaches_only_the_chosen_networks,
     ]
 }
 
-/// The cluster of the tutorial: `host1` at 192.0.1.11, and `host2` at 192.0.2.12. The machine
-/// `laptop` is no member.
+/// Where `host2` is.
+#[derive(Clone, Copy)]
+enum Layout {
+    /// At 192.0.1.12.
+    OneLan,
+    /// At 192.0.2.12.
+    Routed,
+}
+
+/// The cluster of the tutorial, with `host1` at 192.0.1.11. The machine `laptop` is no member.
 struct Site {
     host1: Host,
     host2: Host,
@@ -43,7 +52,7 @@ struct Site {
 
 impl Site {
     /// Both hosts get the folder of an example, and stand-ins for the images that it names.
-    fn new(example: &str) -> Result<Site> {
+    fn new(example: &str, layout: Layout) -> Result<Site> {
         let fabric = Fabric::new()?;
         fabric.switch(1)?;
         fabric.switch(2)?;
@@ -61,7 +70,10 @@ impl Site {
             Host::new(machine, DEB)
         };
         let host1 = host("host1", 1, 11)?;
-        let host2 = host("host2", 2, 12)?;
+        let host2 = match layout {
+            Layout::OneLan => host("host2", 1, 12)?,
+            Layout::Routed => host("host2", 2, 12)?,
+        };
         let laptop = machine("laptop", 2, 13)?;
         let output = host1.sh("heddle init")?;
         let token = tutorial::token(&output).with_context(|| output.clone())?;

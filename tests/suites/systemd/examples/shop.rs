@@ -3,18 +3,19 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use lab::inspect::sh;
 use lab::systemd::Machine;
-use lab::{Result, tutorial, wait};
+use lab::{Result, guide, tutorial, wait};
 
-use super::{Site, reboot};
+use super::{Layout, Site, reboot};
 use crate::systemd::host::{Host, TIMEOUT};
 use crate::systemd::runtimes::expect_page;
 
 const GUIDE: &str = "docs/guides/web-application.md";
 const HOST1: &str = "192.0.1.11";
 const HOST2: &str = "192.0.2.12";
+const FLOATING: &str = "192.0.1.80";
 const SITE: &str = "shop.example.test";
 /// The fewest requests of a client during a deployment.
 const MIN_REQUESTS: usize = 500;
@@ -26,7 +27,7 @@ services:
     networks: {public: {aliases: [shop-live]}, back: {}}"#;
 
 pub fn deployment_loses_no_request() -> Result {
-    follow_guide(|site| {
+    follow_guide(Layout::Routed, |site| {
         for answers in deploy_under_load(site, "1")? {
             eprintln!("with the label, {answers}");
             ensure!(answers.lost() == 0, "{answers}");
@@ -45,7 +46,7 @@ pub fn deployment_loses_no_request() -> Result {
 }
 
 pub fn application_survives_the_loss_of_a_host() -> Result {
-    follow_guide(|site| {
+    follow_guide(Layout::Routed, |site| {
         // These containers compete for the addresses at each boot.
         for host in [&site.host1, &site.host2] {
             for name in ["admin", "blog", "wiki"] {
@@ -78,7 +79,7 @@ pub fn application_survives_the_loss_of_a_host() -> Result {
 }
 
 pub fn proxy_publishes_only_its_sites() -> Result {
-    follow_guide(|site| {
+    follow_guide(Layout::Routed, |site| {
         let names = "--name admin --hostname shop --network-alias shop.example.test";
         start_private_server(&site.host1, names)?;
         start_private_server(
@@ -119,10 +120,86 @@ pub fn proxy_publishes_only_its_sites() -> Result {
     })
 }
 
+pub fn floating_address_follows_a_working_proxy() -> Result {
+    follow_guide(Layout::OneLan, |site| {
+        let recipe = &guide::blocks(GUIDE, "Add a floating address", "sh")?[0];
+        let edit = format!("sed -i s/192.168.1.80/{FLOATING}/ keepalived/keepalived.conf");
+        for host in [&site.host1, &site.host2] {
+            host.sh(&format!("cd /root/shop\n{edit}\n{recipe}"))?;
+        }
+        let [first, second] = wait::until(TIMEOUT, "one holder", || match holders(site)?[..] {
+            ["host1"] => Ok(["host1", "host2"]),
+            ["host2"] => Ok(["host2", "host1"]),
+            ref others => bail!("{others:?} have the address"),
+        })?;
+        let compose = |name, arguments| {
+            let script = format!("cd /root/shop; docker compose {arguments}");
+            host_named(site, name).sh(&script)
+        };
+        expect_replicas(site, FLOATING, &["host1", "host2"])?;
+
+        // A daemon that starts on the holder keeps the host's own address as its endpoint.
+        host_named(site, first).sh("systemctl restart heddle")?;
+        for host in [&site.host1, &site.host2] {
+            host.wait_ready(1)?;
+            let peers = host.sh("heddle peers")?;
+            ensure!(!peers.contains(FLOATING), "{peers}");
+        }
+
+        compose(first, "stop proxy")?;
+        expect_holder(site, second)?;
+        expect_replicas(site, FLOATING, &["host1", "host2"])?;
+
+        // As after a power failure, keepalived starts with the PID files of its last run.
+        compose(first, "kill keepalived")?;
+        compose(first, "start proxy keepalived")?;
+        sh(site.fabric.space(), &format!("ip link set {second} down"))?;
+        expect_holder(site, first)?;
+        expect_replicas(site, FLOATING, &[first])?;
+
+        sh(site.fabric.space(), &format!("ip link set {second} up"))?;
+        expect_replicas(site, FLOATING, &["host1", "host2"])?;
+        expect_holder(site, first)?;
+        for host in [&site.host1, &site.host2] {
+            wait::until(TIMEOUT, "a healthy host", || host.sh("heddle doctor"))?;
+        }
+        Ok(())
+    })
+}
+
+fn host_named<'a>(site: &'a Site, name: &str) -> &'a Host {
+    if name == "host1" {
+        &site.host1
+    } else {
+        &site.host2
+    }
+}
+
+/// The hosts that have the floating address.
+fn holders(site: &Site) -> Result<Vec<&'static str>> {
+    let mut holders = Vec::new();
+    for name in ["host1", "host2"] {
+        let addresses = host_named(site, name).sh("ip -brief address show eth0")?;
+        if addresses.contains(FLOATING) {
+            holders.push(name);
+        }
+    }
+    Ok(holders)
+}
+
+/// Waits until only this host has the floating address.
+fn expect_holder(site: &Site, name: &str) -> Result {
+    wait::until(TIMEOUT, &format!("the address on {name}"), || {
+        let holders = holders(site)?;
+        ensure!(holders == [name], "{holders:?} have the address");
+        Ok(())
+    })
+}
+
 /// Follows the guide, and calls `examine` before the application is removed. Both hosts then run
 /// version 2.
-fn follow_guide(examine: impl Fn(&mut Site) -> Result) -> Result {
-    let mut site = Site::new("shop")?;
+fn follow_guide(layout: Layout, examine: impl Fn(&mut Site) -> Result) -> Result {
+    let mut site = Site::new("shop", layout)?;
     tutorial::follow(GUIDE, |step| {
         if step.command.ends_with("compose down") {
             examine(&mut site)?;

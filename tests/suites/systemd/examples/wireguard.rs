@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use lab::{Result, tutorial, wait};
 
-use super::{Site, reboot};
+use super::{Layout, Site, reboot};
 use crate::systemd::host::TIMEOUT;
 
 const GUIDE: &str = "docs/guides/laptop.md";
@@ -12,7 +12,7 @@ const COMPOSE: &str = "cd /root/wireguard; docker compose";
 const TIMED_OUT: &str = "28";
 
 pub fn laptop_reaches_only_the_chosen_networks() -> Result {
-    let mut site = Site::new("wireguard")?;
+    let mut site = Site::new("wireguard", Layout::Routed)?;
     // For wireguard-go, which wg-quick starts if the kernel lacks WireGuard.
     site.laptop
         .sh("mkdir /dev/net; mknod /dev/net/tun c 10 200")?;
