@@ -109,7 +109,7 @@ pub struct Config {
     pub vni: u32,
     /// UDP port for VXLAN. Must be the same on all nodes.
     pub vxlan_port: u16,
-    /// Which peers are reached without VXLAN.
+    /// Which unencrypted peers are reached without VXLAN.
     pub routing: Routing,
     /// Which traffic between nodes WireGuard encrypts.
     pub encryption: Encryption,
@@ -142,7 +142,7 @@ pub struct Config {
     /// Whether to append rules that accept pod traffic to the iptables FORWARD chain if the chain's
     /// policy is DROP.
     pub forward_rules: bool,
-    /// Whether eBPF programs forward busy pod connections, bypassing the bridge and netfilter.
+    /// Whether eBPF programs forward pod connections, bypassing the bridge and netfilter.
     pub fast_path: FastPath,
     /// Whether multicast from pods reaches pods on other nodes.
     pub multicast: bool,
@@ -210,7 +210,7 @@ pub struct Config {
     pub ingress_policy: Option<IngressPolicy>,
     /// Additional plugins for the conflist. Each is a table with `type` and that plugin's options.
     pub chained_plugins: Vec<ChainedPlugin>,
-    /// `kubernetes`: whether NetworkPolicies are enforced. Default: `true`, unless another key
+    /// `kubernetes`: whether NetworkPolicies are enforced. Default: `true`, unless another setting
     /// excludes that.
     pub network_policy: bool,
     /// `network_policy`: the resolvers whose answers are trusted for `domainNames`, listed by the
@@ -274,7 +274,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Which peers are reached without VXLAN.
+/// Which unencrypted peers are reached without VXLAN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Routing {

@@ -104,7 +104,7 @@ catalog! {
         key: "wireguard_port",
         number: Number::SameOnAllNodes,
         protocols: UDP,
-        used: "with `encryption`",
+        used: "while the node encrypts",
         reached_by: "all nodes",
     };
     /// DNS on the gateway addresses, where port 53 is redirected to this port. For an address

@@ -1,4 +1,5 @@
-//! The elements that express a route. `docs/develop/internals.md` shows the rules that use them.
+//! The elements that express a route. The rules that use them are in
+//! `overlay-daemon/src/services/rules.rs`.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

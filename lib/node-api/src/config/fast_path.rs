@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const AUTO: &str = "auto";
 
-/// Whether eBPF programs forward busy connections of pods past the bridge and netfilter: `"auto"`,
+/// Whether eBPF programs forward connections of pods past the bridge and netfilter: `"auto"`,
 /// `true` or `false`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FastPath {
