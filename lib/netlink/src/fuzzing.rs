@@ -36,7 +36,10 @@ fn payload(bytes: &[u8]) {
     let _ = link::mdb::parse(bytes);
     let _ = link::read::parse(bytes);
     let _ = link::settings::parse(bytes);
-    let _ = neighbour::parse(bytes);
+    if let Ok(entry) = neighbour::decode(bytes) {
+        let _ = neighbour::permanent(&entry);
+        let _ = crate::ManagedNeighbour::of(&entry);
+    }
     let _ = nexthop::parse(bytes);
     let _ = nflog::parse(bytes);
     let _ = nft::chain::parse(TABLE, bytes);

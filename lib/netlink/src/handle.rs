@@ -10,7 +10,7 @@ use crate::address::{self, Address, LeasedAddress};
 use crate::error::{Error, Result};
 use crate::fdb::{self, FdbEntry};
 use crate::link::{self, Counters, Link, LinkSettings, MdbEntry, PortVlan};
-use crate::neighbour::{self, Neighbour, Reachability};
+use crate::neighbour::{self, ManagedNeighbour, Neighbour, Reachability};
 use crate::netns::{self, Netns};
 use crate::nexthop::{self, Nexthop};
 use crate::request::Request;
@@ -243,6 +243,17 @@ impl Handle {
     /// `ip neighbour show dev NAME nud permanent`.
     pub fn neighbours(&mut self, dev: u32) -> Result<Vec<Neighbour>> {
         neighbour::list(&mut self.0, dev)
+    }
+
+    /// The managed neighbours of a link.
+    pub fn managed_neighbours(&mut self, dev: u32) -> Result<Vec<ManagedNeighbour>> {
+        neighbour::dump(&mut self.0, dev, ManagedNeighbour::of)
+    }
+
+    /// Whether a neighbour has a managed entry.
+    pub fn is_managed_neighbour(&mut self, dev: u32, ip: IpAddr) -> Result<bool> {
+        let entry = neighbour::get(&mut self.0, dev, ip)?;
+        Ok(entry.as_ref().and_then(ManagedNeighbour::of).is_some())
     }
 
     /// The MAC of a neighbour in any state; `None` if it is unknown. Equivalent to

@@ -75,7 +75,7 @@ pub use fdb::{FdbEntry, pin_to_port};
 pub use handle::Handle;
 pub use link::{Link, LinkSettings};
 pub use monitor::{Event, Monitor};
-pub use neighbour::{Neighbour, Reachability, Solicitation};
+pub use neighbour::{ManagedNeighbour, Neighbour, Reachability, Solicitation};
 pub use nexthop::Nexthop;
 pub use remedy::netlink_problem;
 pub use request::Request;

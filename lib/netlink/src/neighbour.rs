@@ -1,6 +1,7 @@
 //! Permanent neighbours: configured MAC addresses, for which the kernel sends no ARP or NDP
 //! requests.
 
+mod managed;
 mod solicitation;
 
 use std::net::IpAddr;
@@ -13,6 +14,7 @@ use netlink_packet_route::neighbour::{
 use netlink_packet_route::route::RouteProtocol;
 use nix::libc::{RTM_DELNEIGH, RTM_GETNEIGH, RTM_NEWNEIGH};
 
+pub use self::managed::ManagedNeighbour;
 pub use self::solicitation::{Reachability, Solicitation};
 use crate::attributes;
 use crate::error::{Error, Result};
@@ -72,60 +74,68 @@ fn message(dev: u32, ip: IpAddr, state: NeighbourState) -> NeighbourMessage {
 
 /// The permanent neighbours of `dev`, IPv4 and IPv6.
 pub(crate) fn list(socket: &mut Socket, dev: u32) -> Result<Vec<Neighbour>> {
+    dump(socket, dev, permanent)
+}
+
+/// The entries of `dev` that `convert` accepts, IPv4 and IPv6.
+pub(crate) fn dump<T>(
+    socket: &mut Socket,
+    dev: u32,
+    convert: fn(&NeighbourMessage) -> Option<T>,
+) -> Result<Vec<T>> {
     let mut message = NeighbourMessage::default();
     message.attributes.push(NeighbourAttribute::IfIndex(dev));
     socket.dump(RTM_GETNEIGH, &emit(&message), "neighbours", |_, payload| {
-        let found = parse(payload)?;
-        Ok(found.filter(|neighbour| neighbour.dev == dev))
+        let entry = decode(payload)?;
+        Ok(convert(&entry).filter(|_| entry.header.ifindex == dev))
     })
 }
 
 pub(crate) fn mac(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Option<Mac>> {
-    let Some(entry) = get(socket, dev, ip)? else {
-        return Ok(None);
-    };
-    Ok(entry
-        .attributes
-        .iter()
-        .find_map(|attribute| match attribute {
-            NeighbourAttribute::LinkLayerAddress(bytes) => attributes::mac(bytes),
-            _ => None,
-        }))
+    Ok(get(socket, dev, ip)?.as_ref().and_then(mac_of))
 }
 
 /// The kernel's entry for a neighbour in any state; `None` if it has none.
-fn get(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Option<NeighbourMessage>> {
+pub(crate) fn get(socket: &mut Socket, dev: u32, ip: IpAddr) -> Result<Option<NeighbourMessage>> {
     let query = emit(&message(dev, ip, NeighbourState::None));
-    socket.get(
-        RTM_GETNEIGH,
-        &query,
-        || object(dev, ip),
-        |payload| NeighbourMessage::parse(payload).map_err(Error::decode("a neighbour")),
-    )
+    socket.get(RTM_GETNEIGH, &query, || object(dev, ip), decode)
 }
 
-/// Parses a neighbour; `None` unless it is permanent and has an IP address and a MAC.
-pub(crate) fn parse(payload: &[u8]) -> Result<Option<Neighbour>> {
-    let message = NeighbourMessage::parse(payload).map_err(Error::decode("a neighbour"))?;
-    if message.header.state != NeighbourState::Permanent {
-        return Ok(None);
+pub(crate) fn decode(payload: &[u8]) -> Result<NeighbourMessage> {
+    NeighbourMessage::parse(payload).map_err(Error::decode("a neighbour"))
+}
+
+/// `None` unless the entry is permanent and has an IP address and a MAC.
+pub(crate) fn permanent(entry: &NeighbourMessage) -> Option<Neighbour> {
+    if entry.header.state != NeighbourState::Permanent {
+        return None;
     }
-    let mut ip = None;
-    let mut mac = None;
-    let mut protocol = None;
-    for attribute in message.attributes {
-        match attribute {
-            NeighbourAttribute::Destination(NeighbourAddress::Inet(v4)) => ip = Some(v4.into()),
-            NeighbourAttribute::Destination(NeighbourAddress::Inet6(v6)) => ip = Some(v6.into()),
-            NeighbourAttribute::LinkLayerAddress(bytes) => mac = attributes::mac(&bytes),
-            NeighbourAttribute::Protocol(owner) => protocol = Some(u8::from(owner)),
-            _ => {}
-        }
-    }
-    Ok(ip.zip(mac).map(|(ip, mac)| Neighbour {
-        dev: message.header.ifindex,
-        ip,
-        mac,
+    let mut attributes = entry.attributes.iter();
+    let protocol = attributes.find_map(|attribute| match attribute {
+        NeighbourAttribute::Protocol(owner) => Some(u8::from(*owner)),
+        _ => None,
+    });
+    Some(Neighbour {
+        dev: entry.header.ifindex,
+        ip: ip_of(entry)?,
+        mac: mac_of(entry)?,
         protocol,
-    }))
+    })
+}
+
+fn ip_of(entry: &NeighbourMessage) -> Option<IpAddr> {
+    let mut attributes = entry.attributes.iter();
+    attributes.find_map(|attribute| match attribute {
+        NeighbourAttribute::Destination(NeighbourAddress::Inet(v4)) => Some((*v4).into()),
+        NeighbourAttribute::Destination(NeighbourAddress::Inet6(v6)) => Some((*v6).into()),
+        _ => None,
+    })
+}
+
+fn mac_of(entry: &NeighbourMessage) -> Option<Mac> {
+    let mut attributes = entry.attributes.iter();
+    attributes.find_map(|attribute| match attribute {
+        NeighbourAttribute::LinkLayerAddress(bytes) => attributes::mac(bytes),
+        _ => None,
+    })
 }

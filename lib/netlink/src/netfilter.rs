@@ -133,6 +133,7 @@ pub const NF_CT_STATE_UNTRACKED_BIT: u32 = 1 << 6;
 // The bits of `ct status` (nf_conntrack_common.h).
 /// Packets have been seen in both directions.
 pub const IPS_SEEN_REPLY: u32 = 1 << 1;
+pub const IPS_ASSURED: u32 = 1 << 2;
 pub const IPS_CONFIRMED: u32 = 1 << 3;
 pub const IPS_SRC_NAT: u32 = 1 << 4;
 pub const IPS_DST_NAT: u32 = 1 << 5;

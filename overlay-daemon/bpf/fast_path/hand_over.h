@@ -28,6 +28,10 @@ enum task {
 #define TCP_YOUTH (SECOND / 4)
 // How long notices may take. Must exceed two ticks of the coarse clock.
 #define NOTICE_TIME (SECOND / 40)
+// How long the daemon can still find a connection after its handover, in case a new rule has dropped
+// the notices (overlay-daemon/src/fast_path/young/rescue.rs). A busy node's daemon looks at the rules
+// every second.
+#define RESCUE_TIME (SECOND * 3 / 2)
 // How long a due sweep waits for a packet of a young connection, or for the daemon.
 #define SWEEP_PATIENCE (3 * SECOND)
 // The most slots that one command of a sweep examines. A real loop would overwhelm the verifier of
@@ -164,6 +168,7 @@ static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch
 	}
 	if (has_ended(&client->way, &server->way))
 		return notify_end(skb, scratch, client, server);
+	client->kept_until = scratch->now + RESCUE_TIME;
 	if (notify_answer(skb, scratch, client, server, client->way.acknowledged))
 		return TC_ACT_SHOT;
 	if (client->has_spoken && notify_open(skb, scratch, client, server))

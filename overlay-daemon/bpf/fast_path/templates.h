@@ -103,6 +103,13 @@ static __always_inline int leaves_alike(struct scratch *scratch, struct way *way
 	return to == WIREGUARD_LINK || mac_at(scratch->packet.frame.ethernet) == mac_at(way->ethernet);
 }
 
+// Whether the slot is reserved for an earlier connection. If that had the same `opposite`, it had the
+// same ports, and has ended.
+static __always_inline int is_kept(struct scratch *scratch, struct slot *slot, __u32 opposite)
+{
+	return scratch->now < slot->kept_until && slot->opposite != opposite;
+}
+
 // Gives the watched SYN's connection its slots. It becomes young if `may_be_fast` and the templates
 // allow it. Otherwise it may teach.
 static __always_inline void take_slots(struct scratch *scratch, struct template *outward, int may_be_fast)
@@ -116,7 +123,7 @@ static __always_inline void take_slots(struct scratch *scratch, struct template 
 	if (!client)
 		return;
 	struct slot *server = slot_at(scratch, server_position);
-	if (!server || !move(client, VACANT, TAKEN))
+	if (!server || is_kept(scratch, client, server_position) || is_kept(scratch, server, client_position) || !move(client, VACANT, TAKEN))
 		return;
 	if (!move(server, VACANT, TAKEN)) {
 		move(client, TAKEN, VACANT);
@@ -128,6 +135,7 @@ static __always_inline void take_slots(struct scratch *scratch, struct template 
 	server->opposite = client_position;
 	client->is_server = 0;
 	server->is_server = 1;
+	client->kept_until = server->kept_until = 0;
 	int has_templates = is_current(scratch, outward) && is_current(scratch, homeward);
 	client->teaches = server->teaches = !has_templates;
 	// The server's flow may still be in the flow table, as that of an earlier connection.

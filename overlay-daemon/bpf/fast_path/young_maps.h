@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // The maps and variables for young connections. overlay-daemon/src/fast_path/layout.rs mirrors
-// the structures that the daemon writes.
+// the structures that the daemon uses.
 
 #define SLOTS 4096
 
@@ -83,6 +83,9 @@ struct slot {
 	__u64 deadline;
 	// Whether the next packet of this flow on the slow path is to be recorded in the template.
 	__u64 teaches;
+	// For the client's slot of a connection that was still open at its handover: until when no
+	// other connection may take the slot. Otherwise 0.
+	__u64 kept_until;
 };
 
 // Indexed by the hash of the arriving flow. A connection whose slots are taken stays slow.
@@ -119,3 +122,7 @@ SIZE(template, 176);
 OFFSET(template, is_untracked, 12);
 OFFSET(template, enters_pod, 14);
 OFFSET(template, way, 16);
+SIZE(slot, 248);
+OFFSET(slot, state, 160);
+OFFSET(slot, arriving, 168);
+OFFSET(slot, kept_until, 240);

@@ -56,7 +56,8 @@ const MAX_OBSTACLES: usize = 8;
 pub trait ConnectionKernel: Conntrack {
     fn now(&self) -> Instant;
 
-    /// Blocks until the programs have written a report, or until the deadline.
+    /// Blocks until the programs have written a report, a changed rule needs attention, or the
+    /// deadline has passed.
     fn wait_for_report(&mut self, deadline: Option<Instant>);
 
     fn sleep(&mut self, duration: Duration);
@@ -81,6 +82,9 @@ pub trait ConnectionKernel: Conntrack {
     /// Rereads the host's rules and links. Returns false if our copy of the rules is outdated and
     /// cannot be refreshed yet.
     fn refresh_rules(&mut self) -> bool;
+
+    /// The young connections whose entries [`Self::refresh_rules`] had to complete.
+    fn take_rescued(&mut self) -> Vec<Connection>;
 
     /// Whether conntrack misses this connection's packets if they are bridged.
     fn is_untracked(&self, connection: &Connection) -> bool;
@@ -222,6 +226,11 @@ impl<K: ConnectionKernel> Connections<K> {
         self.kernel.wait_for_report(deadline);
         let demands = self.read_reports();
         let has_current_rules = self.kernel.refresh_rules();
+        for connection in self.kernel.take_rescued() {
+            if let Err(error) = self.follow(&connection) {
+                debug!(%error, packets = ?connection.original, "cannot follow a rescued connection");
+            }
+        }
         // Don't offload or enable the shortcut based on outdated rules. The programs repeat their
         // reports after a second.
         if has_current_rules {

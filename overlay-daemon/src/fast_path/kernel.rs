@@ -1,12 +1,15 @@
 //! Connects the loop in `connections` to the real kernel: the programs' maps, conntrack, the rules
 //! and the clock.
 
+use std::collections::HashSet;
+use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{mem, thread};
 
 use aya::maps::{MapData, MapError, RingBuf};
+use netlink::Handle;
 use netlink::conntrack::{self, BE_LIBERAL, Connection, TcpChange, Tracked, Tuple};
 use netlink::sysctl::Tree;
 use node_api::config::Config;
@@ -19,18 +22,22 @@ use super::obstacles::{Obstacle, ObstacleFinder, OffloadVerdict};
 use super::shared::SharedFlowTable;
 use super::shortcut::ShortcutObstacle;
 use super::shortcut_maps::{ShortcutConfig, ShortcutMap};
-use super::young::{Pair, Templates};
-use crate::system::poll::wait_readable;
+use super::young::{Pair, Rescue, Templates, complete_entries, heartbeat};
 
 pub struct FastPathKernel {
     reports: RingBuf<MapData>,
     shortcut: ShortcutMap,
     flow_table: SharedFlowTable,
     conntrack: conntrack::Handle,
+    route: Handle,
     obstacles: ObstacleFinder,
     sysctls: Tree<PathBuf>,
     /// The revision of the rules on which the templates rest.
     revision: u64,
+    rescue: Rescue,
+    /// Whether a tracked pair has been admitted since the templates were last withdrawn.
+    has_tracked_pairs: bool,
+    rescued: Vec<Connection>,
 }
 
 impl FastPathKernel {
@@ -39,6 +46,7 @@ impl FastPathKernel {
         obstacles: ObstacleFinder,
         reports: RingBuf<MapData>,
         shortcut: ShortcutMap,
+        rescue: Rescue,
         flow_table: SharedFlowTable,
     ) -> netlink::Result<Self> {
         Ok(Self {
@@ -48,8 +56,76 @@ impl FastPathKernel {
             conntrack: conntrack::Handle::new()?,
             obstacles,
             sysctls: Tree::new(config.sysctl_dir.clone()),
+            route: Handle::new()?,
             revision: 0,
+            rescue,
+            has_tracked_pairs: false,
+            rescued: Vec::new(),
         })
+    }
+
+    fn pairs(&self) -> Vec<Pair> {
+        let pairs = self
+            .flow_table
+            .with(|tables| Ok(tables.templates.examined.pairs().copied().collect()));
+        pairs.unwrap_or_default()
+    }
+
+    /// Takes the precautions that keep a tracked pair's young connections safe from a new rule and
+    /// from the daemon's death.
+    fn protect(&mut self, pair: &Pair) -> Result<(), Obstacle> {
+        let bridge = self.obstacles.bridge();
+        let pod = pair.pod_address();
+        let period = heartbeat::period(&bridge.name, pod)?.as_secs();
+        if self
+            .tcp_timeout("syn_sent")
+            .is_none_or(|timeout| u64::from(timeout) < period)
+        {
+            return Err(Obstacle::ShortTimeout(period));
+        }
+        if !heartbeat::start(&mut self.route, bridge.index, pod)? {
+            return Err(Obstacle::NoHeartbeat(pod));
+        }
+        self.rescue.arm()?;
+        self.has_tracked_pairs = true;
+        Ok(())
+    }
+
+    /// Hands all young connections over after a change of the rules. `has_current_rules` is false
+    /// if we have not read the new ones yet.
+    fn withdraw_pairs(&mut self, has_current_rules: bool) {
+        let needs_rescue = mem::take(&mut self.has_tracked_pairs) && {
+            let connections: Vec<_> = self.pairs().iter().map(|pair| pair.connection).collect();
+            !(has_current_rules && self.obstacles.notices_pass(&connections))
+        };
+        // The entries must be complete before the packets return to the slow path.
+        if needs_rescue {
+            self.rescue_connections();
+        }
+        self.flow_table.change_templates(Templates::withdraw);
+        // More connections may have become young meanwhile.
+        if needs_rescue {
+            self.rescue_connections();
+        }
+    }
+
+    fn rescue_connections(&mut self) {
+        let flows = self.rescue.endangered_flows();
+        let connections = complete_entries(self, &flows);
+        self.rescued.extend(connections);
+    }
+
+    /// Ends the precautions that the remaining pairs don't need.
+    fn release_expired_pairs(&mut self) {
+        let pods: HashSet<IpAddr> = self.pairs().iter().map(Pair::pod_address).collect();
+        if pods.is_empty() {
+            self.rescue.disarm();
+            self.has_tracked_pairs = false;
+        }
+        let bridge = self.obstacles.bridge().index;
+        if let Err(error) = heartbeat::stop(&mut self.route, bridge, |pod| pods.contains(&pod)) {
+            debug!(%error, "cannot remove the managed neighbour entries of pods");
+        }
     }
 }
 
@@ -81,7 +157,7 @@ impl ConnectionKernel for FastPathKernel {
     }
 
     fn wait_for_report(&mut self, deadline: Option<Instant>) {
-        wait_readable([self.reports.as_fd()], deadline);
+        self.rescue.wait(self.reports.as_fd(), deadline);
     }
 
     fn sleep(&mut self, duration: Duration) {
@@ -123,9 +199,13 @@ impl ConnectionKernel for FastPathKernel {
         let is_current = self.obstacles.refresh();
         if !is_current || self.obstacles.revision() != self.revision {
             self.revision = self.obstacles.revision();
-            self.flow_table.change_templates(Templates::withdraw);
+            self.withdraw_pairs(is_current);
         }
         is_current
+    }
+
+    fn take_rescued(&mut self) -> Vec<Connection> {
+        mem::take(&mut self.rescued)
     }
 
     fn is_untracked(&self, connection: &Connection) -> bool {
@@ -158,9 +238,14 @@ impl ConnectionKernel for FastPathKernel {
         if !has_room {
             return Ok(None);
         }
-        let outcome = self
+        let mut outcome = self
             .obstacles
             .examine_pair(connection, entry, ends, earlier);
+        if let Ok(verdict) = outcome
+            && !verdict.is_untracked
+        {
+            outcome = self.protect(&pair).map(|()| verdict);
+        }
         let verdict = outcome.as_ref().ok().copied();
         self.flow_table
             .with(|tables| tables.templates.write(pair, verdict))?;
@@ -168,11 +253,15 @@ impl ConnectionKernel for FastPathKernel {
     }
 
     fn remove_expired_pairs(&mut self) -> Option<Instant> {
-        let next_removal = self.flow_table.with(|tables| {
-            tables.templates.remove_expired(Instant::now());
-            Ok(tables.templates.examined.next_removal())
+        let removal = self.flow_table.with(|tables| {
+            let has_removed = tables.templates.remove_expired(Instant::now());
+            Ok((has_removed, tables.templates.examined.next_removal()))
         });
-        next_removal.ok().flatten()
+        let (has_removed, next_removal) = removal.ok()?;
+        if has_removed {
+            self.release_expired_pairs();
+        }
+        next_removal
     }
 
     fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {

@@ -54,6 +54,14 @@ pub mod template {
     pub const WAY: usize = 16;
 }
 
+/// `struct slot`: one direction of a young connection.
+pub mod slot {
+    pub const SIZE: usize = 248;
+    pub const STATE: usize = 160;
+    pub const ARRIVING: usize = 168;
+    pub const KEPT_UNTIL: usize = 240;
+}
+
 /// `struct youth`.
 pub mod youth {
     pub const SIZE: usize = 12;
@@ -117,6 +125,10 @@ mod tests {
             ("OFFSET(template, is_untracked", template::IS_UNTRACKED),
             ("OFFSET(template, enters_pod", template::ENTERS_POD),
             ("OFFSET(template, way", template::WAY),
+            ("SIZE(slot", slot::SIZE),
+            ("OFFSET(slot, state", slot::STATE),
+            ("OFFSET(slot, arriving", slot::ARRIVING),
+            ("OFFSET(slot, kept_until", slot::KEPT_UNTIL),
             ("SIZE(youth", youth::SIZE),
             ("OFFSET(youth, bridge", youth::BRIDGE),
             ("OFFSET(youth, has_untracked", youth::HAS_UNTRACKED),

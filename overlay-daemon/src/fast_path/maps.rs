@@ -48,6 +48,11 @@ impl Flow {
         Self(bytes)
     }
 
+    /// The flow at an offset of another structure.
+    pub fn at(bytes: &[u8], offset: usize) -> Self {
+        Self(field(bytes, offset))
+    }
+
     pub fn protocol(&self) -> u8 {
         u16::from_ne_bytes(field(&self.0, flow::PROTOCOL)) as u8
     }
@@ -140,7 +145,7 @@ impl ProgramReport {
         const IS_BUSY: u16 = 0;
         const HAS_CHANGED: u16 = 1;
         const PAIR_IS_BUSY: u16 = 2;
-        let flow = Flow(field(bytes, report::FLOW));
+        let flow = Flow::at(bytes, report::FLOW);
         let end = |index_offset: usize, is_pod_offset: usize| End {
             index: u32::from_ne_bytes(field(bytes, index_offset)),
             is_pod: flag16(bytes, is_pod_offset),
@@ -237,7 +242,7 @@ impl FlowEntry {
 
     /// The flow after NAT.
     fn leaving(&self) -> Flow {
-        Flow(field(&self.0, way::LEAVING))
+        Flow::at(&self.0, way::LEAVING)
     }
 
     fn observation(&self) -> Observation {
@@ -388,7 +393,7 @@ impl FlowTable {
 }
 
 /// The `N` bytes at an offset. The assertions described in `layout` keep it within bounds.
-fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+pub fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
     debug_assert!(field.is_some(), "no field of {N} bytes at offset {offset}");
     field.copied().unwrap_or([0; N])

@@ -81,6 +81,10 @@ pub enum Obstacle {
     Filter(String),
     #[error("connection tracking may see packets on {0} before the fast path does")]
     EarlyTracking(String),
+    #[error("net.netfilter.nf_conntrack_tcp_timeout_syn_sent is less than {0} seconds")]
+    ShortTimeout(u64),
+    #[error("the pod {0} has a static neighbour entry, or does not answer the host's ARP or NDP")]
+    NoHeartbeat(IpAddr),
     #[error("the sysctl {0} is set")]
     Sysctl(String),
     /// An obstacle for a pair's young connections. Their later packets may still become fast.
@@ -215,6 +219,10 @@ impl ObstacleFinder {
     /// A number that changes whenever the rules do.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    pub fn bridge(&self) -> &Interface {
+        &self.bridge
     }
 
     /// Whether frames between two pods bypass the IP hooks, and with them conntrack. `address`

@@ -29,6 +29,7 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
 const FLOW_TABLE: &str = "ways";
 /// The maps for young connections.
 const TEMPLATES: &str = "templates";
+const SLOTS: &str = "slots";
 const YOUTH: &str = ".data";
 /// The ring buffer through which the programs report flows.
 const REPORTS: &str = "reports";
@@ -153,6 +154,7 @@ pub struct Maps {
     pub reports: RingBuf<MapData>,
     pub shortcut: Map,
     pub peers: Map,
+    pub slots: Map,
 }
 
 impl Programs {
@@ -207,6 +209,7 @@ impl Programs {
             reports: RingBuf::try_from(reports).map_err(problem)?,
             shortcut: take_map(SHORTCUT_CONFIG)?,
             peers: take_map(PEERS)?,
+            slots: take_map(SLOTS)?,
         };
         let encrypted_cidrs = match config.encryption {
             Encryption::Required => config.cluster_cidrs.clone(),

@@ -13,7 +13,7 @@ use node_api::config::Config;
 use node_host::{is_pod_port, run_files};
 use serde::{Deserialize, Serialize};
 
-use super::young::{Sweep, Sweeper};
+use super::young::{Sweep, Sweeper, heartbeat};
 use crate::core::state_files;
 use crate::system::clocks::boot_id;
 use crate::system::tcx;
@@ -41,8 +41,9 @@ pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
         .map_err(|error| problem(&path, &error))
 }
 
-/// Detaches the recorded stubs from all links, and returns whether there were any. With a `sweeper`,
-/// they first hand over the young connections that they may still have.
+/// Detaches the recorded stubs from all links, stops the pods' heartbeats, and returns whether there
+/// were any stubs. With a `sweeper`, they first hand over the young connections that they may still
+/// have.
 pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Problem> {
     read(config)?.map_or(Ok(false), |record| {
         detach_recorded(config, &record, sweeper)
@@ -54,7 +55,8 @@ fn detach_recorded(
     record: &Record,
     sweeper: Option<&Sweeper>,
 ) -> Result<bool, Problem> {
-    let links = Handle::new()?.links()?;
+    let mut route = Handle::new()?;
+    let links = route.links()?;
     let bridge = links.iter().find(|link| link.name == config.bridge);
     let (ports, others): (Vec<_>, Vec<_>) = links
         .iter()
@@ -75,6 +77,9 @@ fn detach_recorded(
                 )
             })?;
         }
+    }
+    if let Some(bridge) = bridge {
+        heartbeat::stop(&mut route, bridge.index, |_| false)?;
     }
     Ok(has_detached)
 }

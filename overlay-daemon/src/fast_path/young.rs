@@ -3,15 +3,20 @@
 //!
 //! A *pair* is a client's address with a server's address and port, their NAT and their links. When
 //! the programs report a pair as busy, the daemon looks for obstacles, and writes its verdict to the
-//! pair's two *templates*. It does nothing for individual connections.
+//! pair's two *templates*. It normally does nothing for individual connections.
 //!
 //! - `pairs`: which pairs have templates, and for how long
 //! - `templates`: the maps; `sweeper`: tells the programs to hand connections over to conntrack
+//! - `rescue`: updates conntrack if a new rule keeps the programs from doing so
+//! - `heartbeat`: ensures that the programs get to run if the daemon is killed
 
+pub mod heartbeat;
 mod pairs;
+mod rescue;
 mod sweeper;
 mod templates;
 
 pub use self::pairs::Pair;
+pub use self::rescue::{Rescue, complete_entries};
 pub use self::sweeper::{Sweep, Sweeper};
 pub use self::templates::Templates;

@@ -90,6 +90,112 @@ pub fn young_connections_outlive_the_daemon() -> Result {
     Ok(())
 }
 
+fn ensure_young(node: &Node, streams: &Streams) -> Result {
+    let entry = entry_of(node, streams)?;
+    ensure!(entry.contains("SYN_SENT"), "{entry}");
+    Ok(())
+}
+
+fn managed_neighbours(node: &Node) -> Result<usize> {
+    let entries = sh(node.space(), "ip neighbour show dev cbr0")?;
+    Ok(entries.matches("managed").count())
+}
+
+fn wait_for_no_heartbeat(node: &Node) -> Result {
+    wait::until(TIMEOUT, "end of the heartbeat", || {
+        ensure!(managed_neighbours(node)? == 0, "a managed entry");
+        Ok(())
+    })
+}
+
+/// The node has no uplink, and its pods have neither IPv6 nor a reason to send ARP requests. The
+/// connection carries no data before the kill, so no delayed acknowledgement follows.
+pub fn young_connections_outlive_the_daemon_on_a_silent_node() -> Result {
+    let (mut cluster, pods) = start_cluster()?;
+    for peer in &mut cluster.members[1..] {
+        peer.stop(false)?;
+    }
+    let member = &mut cluster.members[0];
+    let near = member.add_pod("near")?;
+    wait_for_links(member, 2)?;
+    sh(
+        member.node.space(),
+        "ip link set eth0 down
+         sysctl -qw net.bridge.bridge-nf-call-iptables=1 net.ipv4.neigh.cbr0.base_reachable_time_ms=1000",
+    )?;
+    let client = NewStreams::new(&pods[0], &near, 0)?.through_service(&member.node)?;
+    for pod in [&pods[0], &near] {
+        sh(
+            pod.pod.space(),
+            "sysctl -qw net.ipv6.conf.eth0.disable_ipv6=1 net.ipv4.neigh.eth0.base_reachable_time_ms=3600000",
+        )?;
+    }
+    let streams = wait::until(wait::TIMEOUT, "young connection at the kill", || {
+        let streams = wait::until(TIMEOUT, "young connection", || {
+            client.burst(&[7])?;
+            let streams = client.client.run(|| client.open())?;
+            ensure_young(&member.node, &streams).map(|()| streams)
+        })?;
+        member.stop(true)?;
+        if let Err(error) = ensure_young(&member.node, &streams) {
+            member.start()?;
+            wait_for_links(member, 2)?;
+            return Err(error);
+        }
+        Ok(streams)
+    })?;
+    wait_for_state(&member.node, &streams, "ESTABLISHED")?;
+    streams.round_trip(&[7; 4000])?;
+    ensure!(managed_neighbours(&member.node)? == 1, "no heartbeat");
+    member.start()?;
+    wait_for_no_heartbeat(&member.node)
+}
+
+/// The first rule drops only the notices. The second one drops everything until it is deleted.
+pub fn young_connections_survive_a_new_rule_that_drops_their_notices() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?.through_service(&member.node)?;
+    for rule in ["fib saddr . iif oif missing drop", "iifname cbr0 drop"] {
+        let streams = client.open_young(member)?;
+        let chain = format!("type filter hook prerouting priority raw; {rule};");
+        sh(
+            space,
+            &format!("nft 'table inet t {{ chain c {{ {chain} }}; }}'"),
+        )?;
+        wait_for_state(&member.node, &streams, "ESTABLISHED")?;
+        sh(space, "nft delete table inet t")?;
+        streams.transfer(SERVER, &[7; 4000], 100)?;
+        streams.round_trip(&[7; 4000])?;
+    }
+    Ok(())
+}
+
+pub fn pods_without_a_heartbeat_keep_new_connections_slow() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?;
+    client.wait_until_young(member, 2, &[7])?;
+    let timeout = "net.netfilter.nf_conntrack_tcp_timeout_syn_sent";
+    sh(space, &format!("sysctl -qw {timeout}=30"))?;
+    client.wait_until_slow(member, "less than 60 seconds")?;
+    wait_for_no_heartbeat(&member.node)?;
+
+    let pod = pods[0].addresses[0];
+    let mac = sh(
+        client.client,
+        "ip -brief link show eth0 | awk '{ print $3 }'",
+    )?;
+    let entry = format!("{pod} dev cbr0 lladdr {} nud permanent", mac.trim());
+    sh(
+        space,
+        &format!("sysctl -qw {timeout}=120; ip neighbour replace {entry}"),
+    )?;
+    client.wait_until_slow(member, "static neighbour entry")
+}
+
 pub fn stubs_remain_only_after_a_kill() -> Result {
     let mut cluster = Cluster::fixed("")?;
     let member = &mut cluster.members[0];

@@ -65,6 +65,7 @@ struct FakeKernel {
     has_bridge_netfilter: bool,
     /// The connection of each examined pair.
     pairs: Vec<Connection>,
+    rescued: Vec<Connection>,
     obstacle: Option<Obstacle>,
     transmission: Transmission,
     /// The links and the earlier verdict of each examination.
@@ -185,6 +186,10 @@ impl ConnectionKernel for FakeKernel {
         }
     }
 
+    fn take_rescued(&mut self) -> Vec<Connection> {
+        std::mem::take(&mut self.rescued)
+    }
+
     fn is_untracked(&self, _: &Connection) -> bool {
         !self.has_bridge_netfilter
     }
@@ -230,6 +235,7 @@ fn node() -> Node {
         has_current_rules: true,
         has_bridge_netfilter: true,
         pairs: Vec::new(),
+        rescued: Vec::new(),
         obstacle: None,
         transmission: Transmission::Original,
         examinations: Vec::new(),
@@ -697,6 +703,16 @@ fn bridged_connection_without_entry_is_fast_only_without_br_netfilter() {
     node.seen(key)[0].fast_packets = 1000;
     assert_eq!(node.step(), CHECK_INTERVAL);
     assert_eq!(node.mode(key), None);
+}
+
+#[test]
+fn rescued_connection_is_followed() {
+    let mut node = node();
+    let key = node.track(liberal(1));
+    node.kernel.rescued.push(tcp(1).connection);
+    node.report(ProgramReport::NodeIsBusy);
+    node.step();
+    assert_eq!(node.mode(key), Some(Mode::Dormant));
 }
 
 #[test]

@@ -69,6 +69,13 @@ impl ObstacleFinder {
         })
     }
 
+    /// Whether the current rules let the notices of all these connections' pairs reach conntrack.
+    pub fn notices_pass(&mut self, connections: &[Connection]) -> bool {
+        let mut connections = connections.iter();
+        self.from_nftables.is_none()
+            && connections.all(|connection| self.check_notices(connection).is_ok())
+    }
+
     /// Fails if another program would see the commands and circling packets on this link. Returns
     /// whether packets may skip the link's egress, and enter its pod directly.
     fn examine_end(&mut self, end: End) -> Result<bool, Obstacle> {

@@ -1,6 +1,7 @@
 //! Remembers the pairs that have templates, and when these have to be removed.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use netlink::conntrack::Connection;
@@ -35,6 +36,18 @@ impl Pair {
     pub fn pod_link(&self) -> u32 {
         let Ends { from, to } = self.ends;
         if from.is_pod { from.index } else { to.index }
+    }
+
+    /// The address of the pod behind [`Self::pod_link`].
+    pub fn pod_address(&self) -> IpAddr {
+        let Connection {
+            original, reply, ..
+        } = self.connection;
+        if self.ends.from.is_pod {
+            original.source
+        } else {
+            reply.source
+        }
     }
 }
 
@@ -111,6 +124,7 @@ mod tests {
         assert_eq!(pairs.take_expired(removal - AFTERMATH), []);
         assert_eq!(pairs.take_expired(removal), [pair(1, 80)]);
         assert_eq!(pair(1, 80).pod_link(), 9);
+        assert_eq!(pair(1, 80).pod_address(), IpAddr::from([10, 32, 2, 2]));
     }
 
     #[test]

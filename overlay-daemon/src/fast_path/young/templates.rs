@@ -89,13 +89,14 @@ impl Templates {
     }
 
     /// Removes the templates of the pairs that are no longer busy, and hands over what is left of
-    /// their connections.
-    pub fn remove_expired(&mut self, now: Instant) {
+    /// their connections. Returns whether there were any such pairs.
+    pub fn remove_expired(&mut self, now: Instant) -> bool {
         let expired = self.examined.take_expired(now);
         for pair in &expired {
             remove(&mut self.map, pair);
         }
         self.sweep(Sweep::Old, expired.iter());
+        !expired.is_empty()
     }
 
     /// Voids the recorded paths, and hands all young connections over. Tracked pairs keep their

@@ -1,0 +1,62 @@
+//! Managed neighbours, which the kernel keeps probing even without traffic (Linux 5.16).
+
+use std::net::IpAddr;
+
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_route::neighbour::{
+    NeighbourAttribute, NeighbourExtFlags, NeighbourMessage, NeighbourState,
+};
+use nix::libc::RTM_NEWNEIGH;
+
+use super::{Solicitation, ip_of, message, object};
+use crate::request::Request;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct ManagedNeighbour {
+    /// Index of the link.
+    pub dev: u32,
+    pub ip: IpAddr,
+    /// Protocol number (`RTPROT_…`, as for routes); 0 if the entry has none.
+    pub protocol: u8,
+}
+
+impl ManagedNeighbour {
+    /// Adds the entry, or makes an existing one managed, which keeps its MAC but ends its
+    /// permanence. Equivalent to `ip neighbour replace IP dev NAME managed protocol P`.
+    pub fn replace(&self) -> Request {
+        let mut message = message(self.dev, self.ip, NeighbourState::None);
+        message.attributes.extend([
+            NeighbourAttribute::ExtFlags(NeighbourExtFlags::Managed),
+            NeighbourAttribute::Protocol(self.protocol.into()),
+        ]);
+        let flags = NLM_F_CREATE | NLM_F_REPLACE;
+        let object = object(self.dev, self.ip);
+        Request::new(RTM_NEWNEIGH, flags, &message, "replace", object)
+    }
+
+    /// Deletes the entry. Equivalent to `ip neighbour delete IP dev NAME`.
+    pub fn delete(&self) -> Request {
+        let Self { dev, ip, .. } = *self;
+        Solicitation { dev, ip }.forget()
+    }
+
+    /// `None` unless the entry is managed.
+    pub(crate) fn of(entry: &NeighbourMessage) -> Option<Self> {
+        let mut is_managed = false;
+        let mut protocol = 0;
+        for attribute in &entry.attributes {
+            match attribute {
+                NeighbourAttribute::ExtFlags(flags) => {
+                    is_managed = flags.contains(NeighbourExtFlags::Managed);
+                }
+                NeighbourAttribute::Protocol(owner) => protocol = u8::from(*owner),
+                _ => {}
+            }
+        }
+        is_managed.then_some(Self {
+            dev: entry.header.ifindex,
+            ip: ip_of(entry)?,
+            protocol,
+        })
+    }
+}
