@@ -1,4 +1,5 @@
 # The defaults render the same objects as conf/kubernetes/base. distributions/ contains values for other distributions.
+# To undo a value, run `helm upgrade` with `--reset-then-reuse-values --set KEY=null`. With --reuse-values, it would stay in effect.
 
 # For `condition: heddle.enabled` in a chart that depends on this one.
 enabled: true
@@ -10,7 +11,7 @@ imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
 # The value of kube-controller-manager's --cluster-cidr, for example [10.244.0.0/16, "fd00:10:244::/56"].
-# The daemon discovers missing ranges. config.encryption=required needs them in advance, so with it an empty list means 10.244.0.0/16.
+# The daemon discovers missing ranges, except with config.encryption=required, where an empty list means 10.244.0.0/16.
 clusterCidrs: []
 
 # The container runtime's CNI directories on the nodes.
@@ -63,7 +64,7 @@ loadBalancer:
   affinity: {}
   resources: {}
 
-# Forward established connections with eBPF programs: auto, true or false. Requires Linux 5.12.
+# Forward pods' connections with eBPF programs: auto, true or false. Requires Linux 5.12.
 fastPath: auto
 
 # Each daemon's HTTP server, for health checks and the status page. It has no authentication: with the address 0.0.0.0, anyone

@@ -1,3 +1,3 @@
-# Nodes with the containerd package of Debian, which expects plugins in /usr/lib/cni.
+# Nodes with Debian's containerd package, which expects plugins in /usr/lib/cni.
 directories:
   plugins: /usr/lib/cni

@@ -1,2 +1,2 @@
-# kind with networking.disableDefaultCNI: true. It uses the usual directories, and kubeadm has the cluster CIDRs.
+# kind with networking.disableDefaultCNI: true. It uses the usual directories, and the daemon reads the cluster CIDRs from kubeadm.
 clusterCidrs: []

@@ -1,2 +1,2 @@
-# Talos without flannel. It uses the usual directories, and the Nodes yield the cluster CIDRs.
+# Talos without flannel. It uses the usual directories, and the daemon discovers the cluster CIDRs.
 clusterCidrs: []
