@@ -3,6 +3,7 @@
 # Puts the programs of packages from conda-forge into a directory: those that Debian does not have. They need no conda and no library but
 # glibc. podman also needs those of Debian's podman, and searches netavark and a newer libseccomp in ../lib: its DIRECTORY must end with
 # /bin, like that of go, whose other files go to ../go. CONDA_FORGE selects a mirror.
+# PACKAGE@MAJOR is a second version of a package: kubernetes-helm@4 is installed as helm4.
 set -eu
 : "${CONDA_FORGE:=https://conda.anaconda.org/conda-forge}"
 
@@ -17,6 +18,7 @@ pin() {
     go) echo 1.26.3-h282a287_0 55e33ea26cb7d52150b3fa7f8cab54a114ba26171d81fd62740c90ca20a86c73 ;;
     kubernetes-client) echo 1.34.3-h6950dcc_0 1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e ;;
     kubernetes-helm) echo 3.19.0-h519d9b9_0 fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899 ;;
+    kubernetes-helm@4) echo 4.2.0-h519d9b9_0 3ffe57d53a8e727ac8c896efad0c2cd334bda2aa9d79332a0b63beccbbff693b ;;
     kubernetes-node) echo 1.34.3-h6950dcc_0 d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16 ;;
     kubernetes-server) echo 1.34.3-h6950dcc_0 631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907 ;;
     libseccomp) echo 2.6.0-hb03c661_0 5702c323cc6e1b9327f4f2aad32269301a4189944cdc847ee3ac9d6f96694d24 ;;
@@ -32,6 +34,7 @@ pin() {
 extract() {
     case $1 in
     go) set -- --directory "$directory/.." bin go ;;
+    kubernetes-helm@4) set -- --directory "$directory" --transform 's|.*|helm4|' bin/helm ;;
     libseccomp) set -- --directory "$directory/.." --wildcards 'lib/libseccomp.so.*' ;;
     netavark) set -- --directory "$directory/.." lib/podman/netavark ;;
     podman) set -- --directory "$directory" --strip-components 1 bin/podman ;;
@@ -60,7 +63,7 @@ directory=$1
 shift
 for package; do
     pinned=$(pin "$package")
-    name=$package-${pinned% *}
+    name=${package%@*}-${pinned% *}
     [ ! -e "$directory/.$name" ] || continue
     if [ "$(uname -m)" != x86_64 ]; then
         echo "$package is only downloaded for x86_64: put its programs into $directory, and create the file .$name there" >&2

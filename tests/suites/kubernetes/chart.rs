@@ -1,28 +1,80 @@
-//! Helm's conventions, with an API server that has no controllers.
-use lab::kubernetes::ControlPlane;
+//! The chart under Helm 3 and Helm 4, with an API server that has no controllers.
+pub mod manual;
+
+use std::time::Duration;
+
+use anyhow::Context;
+use lab::kubernetes::{ControlPlane, Kubectl};
 use lab::releases::PREVIOUS;
-use lab::{Fabric, Result, oci};
+use lab::{Command, Fabric, Need, Result, find, oci};
 
 use crate::tutorial::checkout;
 
+const HELM_3: &str = "helm";
+const HELM_4: &str = "helm4";
+pub const NEEDS: [Need; 2] = [Need::Program(HELM_3), Need::Program(HELM_4)];
+
+/// Has the links `helm` and `conf`. Scripts run in it.
+const DIRECTORY: &str = "/run/checkout";
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 const STATE: &str = "kubectl get namespace heddle -o 'jsonpath={.status.phase} '
     kubectl -n heddle get daemonset heddle -o 'jsonpath={.spec.template.spec.containers[0].image}'";
 
-/// After the script, a new cluster has the namespace and this version's image.
-fn expect_installation(script: &str) -> Result {
+/// An administrator's shell for an empty cluster.
+struct Shell {
+    kubectl: Kubectl,
+    /// The program that the command `helm` runs.
+    helm: &'static str,
+}
+
+impl Shell {
+    /// Without controllers no rollout ends, so `rollout status` only looks up its object.
+    fn command(&self, script: &str) -> Command {
+        let script = script.replace("rollout status", "get");
+        let script = format!("cd {DIRECTORY}\nPATH={DIRECTORY}:$PATH\n{script}");
+        let mut command = self.kubectl.script(&script);
+        command.deadline(SCRIPT_TIMEOUT);
+        command
+    }
+
+    fn run(&self, script: &str) -> Result<String> {
+        self.command(script).ok()
+    }
+}
+
+fn with_shell(helm: &'static str, body: impl Fn(&Shell) -> Result) -> Result {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;
     let control_plane = ControlPlane::without_controllers(&fabric)?;
     let kubectl = control_plane.kubectl();
-    kubectl
-        .script(&format!("cd {}\n{script}", checkout()?))
-        .ok()?;
-    assert_eq!(
-        kubectl.script(STATE).ok()?,
-        format!("Active {}", oci::HEDDLE),
-        "{script}"
+    let program = find::program(helm).context(helm)?;
+    let setup = format!(
+        "mkdir {DIRECTORY}\nln -s {}/conf {DIRECTORY}\nln -s {} {DIRECTORY}/helm",
+        checkout()?,
+        program.display()
     );
-    Ok(())
+    kubectl.script(&setup).ok()?;
+    let shell = Shell { kubectl, helm };
+    let version = shell.run("helm version --short")?;
+    let major = if helm == HELM_4 { "v4." } else { "v3." };
+    anyhow::ensure!(version.starts_with(major), "{helm} is {version}");
+    body(&shell).with_context(|| format!("with Helm {version}"))
+}
+
+/// Each version gets a new cluster.
+fn with_each_helm(body: impl Fn(&Shell) -> Result) -> Result {
+    with_shell(HELM_3, &body)?;
+    with_shell(HELM_4, &body)
+}
+
+/// After the script, a new cluster has the namespace and this version's image.
+fn expect_installation(script: &str) -> Result {
+    with_each_helm(|shell| {
+        shell.run(script)?;
+        let expected = format!("Active {}", oci::HEDDLE);
+        assert_eq!(shell.run(STATE)?, expected, "{}: {script}", shell.helm);
+        Ok(())
+    })
 }
 
 pub fn namespace_may_exist_or_be_created_by_helm() -> Result {
@@ -36,9 +88,10 @@ pub fn namespace_may_exist_or_be_created_by_helm() -> Result {
 
 pub fn upgrade_keeps_the_namespace_and_replaces_the_image() -> Result {
     expect_installation(&format!(
-        "git -c safe.directory='*' archive {PREVIOUS} conf | tar -x -C /run
+        "git -C {} -c safe.directory='*' archive {PREVIOUS} conf | tar -x -C /run
          helm install heddle /run/conf/helm/heddle
          helm upgrade heddle conf/helm/heddle --reuse-values
-         helm upgrade heddle conf/helm/heddle --reuse-values --set metrics.enabled=true"
+         helm upgrade heddle conf/helm/heddle --reuse-values --set metrics.enabled=true",
+        checkout()?
     ))
 }

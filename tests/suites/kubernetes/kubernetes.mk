@@ -16,7 +16,7 @@ ifndef HEDDLE_K8S_BIN
 	@scripts/conda-forge.sh $(K8S_BIN) kubernetes-server kubernetes-node kubernetes-client coredns
 	@for name in containerd containerd-shim-runc-v2 ctr runc etcd; do ln -sf "$$(command -v $$name)" $(K8S_BIN); done
 endif
-	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm || true
+	@scripts/conda-forge.sh $(TOOLS) kubernetes-helm kubernetes-helm@4 || true
 
 test-k8s: kubernetes ## The Kubernetes suite (CASE=name: one group or case; HEDDLE_K8S_BIN=dir: with these programs of Kubernetes)
 	$(call run_kubernetes,$(CASE))

@@ -267,9 +267,18 @@ fn groups() -> Vec<Group> {
             name: "chart",
             start: None,
             cases: cases![
-                NEEDS.into_iter().chain(HELM);
+                NEEDS.into_iter().chain(chart::NEEDS);
                 chart::namespace_may_exist_or_be_created_by_helm,
                 chart::upgrade_keeps_the_namespace_and_replaces_the_image: [Need::Program("git")],
+                chart::manual::values_are_set_and_undone,
+                chart::manual::undoing_keeps_other_values_and_needs_its_own_flag,
+                chart::manual::upgrade_replaces_a_configmap_that_was_edited_by_hand,
+                chart::manual::upgrade_replaces_the_seccomp_patch,
+                chart::manual::load_balancer_egress_and_bgp_guides_apply,
+                chart::manual::kube_proxy_guide_applies,
+                chart::manual::flannel_guide_hands_over_to_helm,
+                chart::manual::k3s_installation_and_the_removal_apply,
+                chart::manual::commands_without_helm_apply,
             ],
         },
         Group {
