@@ -127,9 +127,16 @@ pub fn young_connections_outlive_the_daemon_on_a_silent_node() -> Result {
     for pod in [&pods[0], &near] {
         sh(
             pod.pod.space(),
-            "sysctl -qw net.ipv6.conf.eth0.disable_ipv6=1 net.ipv4.neigh.eth0.base_reachable_time_ms=3600000",
+            "sysctl -qw net.ipv6.conf.eth0.disable_ipv6=1 net.ipv4.neigh.eth0.delay_first_probe_time=3600",
         )?;
     }
+    // The node would otherwise probe the server, to which it has just sent packets.
+    client.burst(&[7])?;
+    let server = near.addresses[0];
+    sh(
+        member.node.space(),
+        &format!("ip neighbour change {server} dev cbr0 nud permanent"),
+    )?;
     let streams = wait::until(wait::TIMEOUT, "young connection at the kill", || {
         let streams = wait::until(TIMEOUT, "young connection", || {
             client.burst(&[7])?;
