@@ -136,7 +136,8 @@ pub fn install_node(settings: &Settings, documents: Documents, verbosity: Verbos
     Ok(())
 }
 
-/// The units, plugins and drivers that [`install_node`] would write, if this binary is `installed`.
+/// The units, plugins and drivers that [`install_node`] would write. `installed` is the path of the
+/// installed `heddle`, which must be the same build as this binary.
 pub fn missing_files(settings: &Settings, installed: &Path) -> Result<Vec<Files>> {
     let options = Options {
         conflist: conflist(settings),

@@ -15,7 +15,8 @@ use crate::settings::Settings;
 /// How the alias of a container's host interface starts.
 const ALIAS_PREFIX: &str = "heddle/";
 
-/// The refusal of a host that has this version and running containers.
+/// The error for a host that runs containers under an unsupported release. Holds that release's
+/// version.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this host has Heddle {0} and running containers: upgrade it to {OLDEST_SUPPORTED} first, or stop its containers"

@@ -172,7 +172,8 @@ impl Facts {
         self.wireguard && !self.cluster.iter().any(has_obstacle)
     }
 
-    /// Whether all pairs that need encryption have it. A daemon that is reloading does not tell.
+    /// Whether all pairs that need encryption have it. False while the daemon is not ready, such as
+    /// during a reload, because its status is then incomplete.
     pub(crate) fn has_switched(&self) -> bool {
         let daemon = self.daemon.as_ref();
         daemon.is_some_and(|daemon| daemon.ready && daemon.pending_encryption.is_empty())

@@ -1,4 +1,5 @@
-//! `heddle provision`: makes hosts what its command line describes, through the user's own `ssh`.
+//! `heddle provision`: brings hosts into the state that its command line describes, through the
+//! user's own `ssh`.
 //!
 //! A run keeps one root shell open on each host. It gathers the [`Facts`] and the differences of
 //! all hosts at once, builds a plan, and only then runs commands such as `heddle upgrade`, `init`,

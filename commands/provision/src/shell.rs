@@ -20,11 +20,13 @@ use crate::question::Trap;
 use crate::ssh::Ssh;
 use crate::terminal::report;
 
-/// What follows a marker when ssh has logged in, when sudo wants a password, when a shell is
-/// ready, and before an exit code.
+/// The character after a marker once ssh has logged in.
 const LOGGED_IN: u8 = b'_';
+/// The character after a marker when sudo asks for a password.
 const PASSWORD: u8 = b':';
+/// The character after a marker when a shell is ready.
 const READY: u8 = b'+';
+/// The character between a marker and an exit code.
 const EXIT: u8 = b'=';
 
 /// sshd allows a login two minutes. A server that waits for an approval says so, and Tailscale

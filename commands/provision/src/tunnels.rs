@@ -69,7 +69,8 @@ struct PlannedNode<'a> {
     trust: Trust,
 }
 
-/// `issuer` is the host whose settings the new ones get, or the founder.
+/// `issuer` is the host whose settings the joining hosts inherit: an existing member, or the host
+/// that will create the cluster.
 pub(crate) fn check(
     hosts: &[SurveyedHost],
     issuer: &SurveyedHost,

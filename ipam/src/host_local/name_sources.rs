@@ -7,7 +7,8 @@ use cni::Call;
 use cni::netavark::CHOSEN_SERVERS;
 use serde_json::Value;
 
-/// The Nomad namespace whose jobs have short names for all clients outside Nomad.
+/// The Nomad namespace whose jobs also get names without the namespace suffix, which clients
+/// outside Nomad can resolve.
 pub const DEFAULT_NAMESPACE: &str = "default";
 /// The maximum number of names per address. The daemon reports any more.
 pub const MAX_NAMES: usize = 16;

@@ -109,8 +109,8 @@ impl Isolation {
         objects::port_lists(self.local.values())
     }
 
-    /// Like [`Self::port_refusal`], for a protocol without ports, which only unlimited networks
-    /// allow.
+    /// Like [`Self::port_refusal`], for a protocol without ports, such as ICMP. A network that is
+    /// limited to certain ports does not allow such protocols.
     pub fn refusal(&self, source: IpAddr, destination: IpAddr) -> Option<&'static str> {
         self.port_refusal(source, destination, None)
     }

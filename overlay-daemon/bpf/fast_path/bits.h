@@ -6,7 +6,8 @@
 // bits.
 #define TICKET 0xffc0
 #define TICKET_STEP 0x40
-// `learn` does not need to see this packet. The program on the next link only collects the ticket.
+// Set on a decapsulated packet that needs no further look. On the VXLAN device, `replay` only
+// removes it from the queue accounting (`leave_queue`), so `learn` ignores it too.
 #define IS_DONE 0x20
 // This packet goes through the VXLAN device so that we can cache the result for the shortcut.
 #define IS_ON_TRIAL 0x10

@@ -21,7 +21,8 @@ static __always_inline int is_repeatable(struct scratch *scratch, struct way *wa
 	return !evades_encryption(last, way, opposite, to) && hops_of(scratch) <= 1 && scratch->packet.dscp == last->arrival.dscp;
 }
 
-// The length up to which packets fit a path that this one has passed.
+// The longest packet length that is known to fit the path that `packet` has just taken, capped at
+// the daemon's limit.
 static __always_inline __u32 proven_length(struct packet *packet, struct way *way)
 {
 	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;

@@ -344,8 +344,8 @@ pub(super) fn problem(cause: impl ToString, remedy: impl Into<String>) -> Proble
     Problem::new("cannot join", cause).with_remedy(remedy)
 }
 
-/// Connects to an issuer. It refuses connections for a moment while it reloads, as it does to start
-/// WireGuard for the previous host that joined.
+/// Connects to an issuer, retrying if the connection is refused. An issuer briefly stops listening
+/// while it reloads, for example to start WireGuard for a host that has just joined.
 async fn connect_past_reload(address: SocketAddr) -> io::Result<TcpStream> {
     const PAUSE: Duration = Duration::from_millis(250);
     const RETRIES: usize = 8;

@@ -91,7 +91,7 @@ fn vxlan_peers(device: &str) -> netlink::Result<Vec<IpAddr>> {
     Ok(entries.into_iter().map(|entry| entry.dst).collect())
 }
 
-/// The peers in this host's LANs that VXLAN reaches, and no direct route.
+/// The peers on this host's LANs that are reached through VXLAN rather than a direct route.
 fn encapsulated_neighbours() -> netlink::Result<Vec<IpAddr>> {
     let mut handle = Handle::new()?;
     let own = handle.addresses(None)?;

@@ -214,7 +214,8 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
         .flat_map(|maps| [maps.targets, maps.policies, maps.hairpins])
         .collect();
     sets.push(LOCALNET_LINKS);
-    // 0.6.0 may have left a table without these sets, and deleting a missing set would fail.
+    // A table inherited from 0.6.0 may lack the IPVS sets. Deleting a missing set would fail, so
+    // create them first.
     if chains.iter().any(|chain| chain.name == LOOKUPS) {
         add_ipvs_sets(transaction);
     }

@@ -45,7 +45,8 @@ pub fn private_cluster_has_no_trace_of_wireguard() -> Result {
     Ok(())
 }
 
-/// Only n1 has the default trust, and the nodes file has no keys.
+/// n1 uses Heddle's default `trusted_networks`, while n2 and n3 trust all addresses. The nodes file
+/// has no WireGuard keys.
 pub fn untrusted_peers_without_keys_have_no_path() -> Result {
     let mut cluster = Cluster::new("membership = \"static\"")?;
     let n1 = cluster.members[0].node.space().clone();

@@ -70,7 +70,8 @@ fn document(kind: PolicyKind, subject: &str, policy: &impl Serialize) -> Result<
     object["kind"] = kind.name().into();
     object["apiVersion"] = kind.api_version().into();
     remove_nulls(&mut object);
-    // Without block scalars, the final line break is never part of a value.
+    // Avoid block scalars: their final line break is part of the value, and we trim the output's
+    // trailing line breaks below.
     let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
     let yaml = serde_saphyr::to_string_with_options(&Styled(&object), options)?;
     Ok(format!(

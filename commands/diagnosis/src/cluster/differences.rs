@@ -58,7 +58,8 @@ fn current_value<'a>(key: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// A node must encrypt all of its traffic before it can require that.
+/// The commands that nodes must run before they can set `encryption = "required"`, each with the
+/// nodes that need it. A node must first encrypt all of its traffic.
 fn preparations<'a>(key: &str, nodes: &'a [Node]) -> BTreeMap<&'static str, Vec<&'a str>> {
     let mut preparations: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for node in nodes.iter().filter(|_| key == "encryption") {

@@ -1,5 +1,6 @@
-//! The sysctls in a report. They are listed, because some others are keys, and each kernel may add
-//! more. `sysctl -a` would also take seconds on a host with hundreds of interfaces.
+//! The sysctls in a report. We use an allowlist because some sysctls hold secret keys, and a new
+//! kernel may add more of those. `sysctl -a` would also take seconds on a host with hundreds of
+//! interfaces.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -62,7 +62,8 @@ pub async fn preview(
     let old_text = settings.read_text()?;
     let (old, new) = (load(&old_text, settings)?, change.edit(&old_text)?);
     let new_config = load(&new, settings)?;
-    // The daemon of another release may not know the keys, and the upgrade replaces it first.
+    // Ignore a daemon of another release: it may not know these keys, and `heddle provision`
+    // upgrades it before changing the settings.
     let is_current = client::daemon_version(&old.run_dir)
         .await
         .is_ok_and(|it| it == VERSION);

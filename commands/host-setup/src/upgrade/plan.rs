@@ -47,7 +47,7 @@ pub struct Daemon {
     pub is_this_binary: bool,
     pub is_run_by_unit: bool,
     pub version: String,
-    /// What the node can do now.
+    /// The node's readiness and reachable peers before the upgrade.
     pub baseline: Baseline,
     /// The other nodes of the cluster, whether or not they are reachable. `None` if unknown.
     pub members: Option<BTreeSet<String>>,

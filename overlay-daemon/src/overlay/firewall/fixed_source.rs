@@ -54,8 +54,10 @@ impl Firewall {
             return;
         }
 
-        // kube-proxy does not mark a pod's connections, because it expects them on the pod's own
-        // node. But an encrypted peer's pods reach our node ports with their own addresses.
+        // kube-proxy does not mark connections from pods for masquerading, because it assumes that
+        // the pod's own node applies the DNAT. But an encrypted peer's pods reach our node ports
+        // through the tunnel with their own source addresses, so we translate those connections
+        // without the mark.
         let from_tunnel = || Expr::input_interface_prefix(TUNNEL, Op::Equal);
         let redirected = Expr::ct_status_dnat().then(from_tunnel());
         rules.add(FORWARDED, redirected, Expr::goto(FIXED_SOURCE));

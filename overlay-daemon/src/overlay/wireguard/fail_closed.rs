@@ -262,7 +262,8 @@ fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
             Expr::destination_is_remote(Op::Equal).then(Expr::notrack()),
         ),
     ];
-    // Only the WireGuard device for relayed packets, gossip and probes use transit addresses.
+    // Transit addresses are only used by gossip, probes, and the WireGuard device that carries
+    // relayed packets.
     let accepted = [relayed_port, config.gossip_port, config.probe_port]
         .into_iter()
         .map(Expr::udp_destination_port)

@@ -177,7 +177,8 @@ impl TunnelState {
     pub fn lacks_handshakes(&self, peers: &BTreeMap<String, TunnelPeer>) -> bool {
         let mut encrypted = peers.values().filter(|peer| peer.needs_encryption);
         encrypted.any(|peer| {
-            // A punched path carries packets again as soon as it has a handshake.
+            // A punched peer uses a relay until its direct handshake completes, so check the direct
+            // device rather than the one in use.
             let device = match peer.direct {
                 Some(Endpoint::Punched(_)) => TunnelDevice::Direct,
                 _ => peer.device,

@@ -5,7 +5,8 @@
 //! therefore records when datagrams arrive from a peer's VXLAN device, for each address
 //! family. `heddle cluster check` collects the results from all nodes.
 //!
-//! While a path works, the ordinary probes cover the first family.
+//! While a path works, the ordinary probes cover their own address family, so these datagrams are
+//! only sent for the other one, the *second family*.
 //!
 //! On-demand tests would let any member flood the cluster, so these datagrams are sent at a
 //! constant rate, and results in a large cluster can be minutes old. Pod traffic cannot replace

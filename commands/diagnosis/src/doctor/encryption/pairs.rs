@@ -151,7 +151,8 @@ fn without_handshake(config: &Config, blockades: &[Blockade]) -> (String, String
     (cause, remedy)
 }
 
-/// How to make the pairs with these peers trusted; `None` if no list can.
+/// Advice on adding these peers to `trusted_networks`. `None` if that would not help, because
+/// encryption is required or a node is hidden, or if the status lacks the current list.
 fn trust_command(peers: &[&Peer], status: &Status, config: &Config) -> Option<String> {
     let is_hidden = config.public_address == Some(PublicAddress::Hidden)
         || peers.iter().any(|peer| peer.is_hidden);
