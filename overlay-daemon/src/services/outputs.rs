@@ -60,18 +60,18 @@ impl BlockedPorts {
             .map(|(port, _)| port)
             .take(LISTED_PORTS)
             .join(", ");
-        let text;
-        let remedy;
-        if *error == Errno::EADDRINUSE {
-            text = format!(
+        let (text, remedy) = if *error == Errno::EADDRINUSE {
+            let text = format!(
                 "another process, such as kube-proxy, answers health checks at TCP port {ports}"
             );
-            remedy = format!("stop it; `ss -ltnp sport = {first}` shows its name");
+            let remedy = format!("stop it; `ss -ltnp sport = {first}` shows its name");
+            (text, remedy)
         } else {
             let cause = error.desc();
-            text = format!("cannot open TCP port {ports} for health checks: {cause}");
-            remedy = "check the limits and the capabilities of the daemon; it tries again".into();
-        }
+            let text = format!("cannot open TCP port {ports} for health checks: {cause}");
+            let remedy = "check the limits and the capabilities of the daemon; it tries again";
+            (text, remedy.into())
+        };
         Some(Warning::new(ABOUT, Severity::Warning, text, remedy))
     }
 }

@@ -94,7 +94,7 @@ impl Row {
             true => (other, one),
             false => (one, other),
         };
-        (unit != 0.0).then(|| cost / unit)
+        (unit != 0.0).then_some(cost / unit)
     }
 }
 

@@ -117,9 +117,10 @@ fn readable(socket: &OwnedFd, until: Instant) -> Result<bool> {
 
 /// The Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes
-        .chunks_exact(2)
-        .map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]])));
+    let (pairs, _) = bytes.as_chunks();
+    let words = pairs
+        .iter()
+        .map(|pair| u32::from(u16::from_be_bytes(*pair)));
     let sum: u32 = words.sum();
     !((sum & 0xffff) + (sum >> 16)) as u16
 }

@@ -71,11 +71,9 @@ pub fn etcd_cache_and_keys_are_loaded() -> Result {
         let keys = release.text("etcd/keys.txt")?;
         let keys: Vec<&str> = keys.lines().collect();
         // The registration of a stopped node expires.
-        for pair in keys
-            .chunks_exact(2)
-            .filter(|pair| pair[0] != "/heddle/nodes/n1")
-        {
-            etcd.ctl(0, &format!("put '{}' '{}'", pair[0], pair[1]))?;
+        let (pairs, _) = keys.as_chunks();
+        for [key, value] in pairs.iter().filter(|[key, _]| *key != "/heddle/nodes/n1") {
+            etcd.ctl(0, &format!("put '{key}' '{value}'"))?;
         }
         let claims = etcd.claims(0)?;
         testbed.first.start()?;

@@ -75,8 +75,8 @@ pub fn events_and_commands_name_the_address_and_the_obstacles() -> Result {
                 .to_owned();
             bed.objects.set("services", object);
             bed.wait_for_event(&name, "EgressBlocked", text)?;
-            for node in 0..2 {
-                bed.cluster.members[node].wait_for("the Service", |status| {
+            for member in &bed.cluster.members[..2] {
+                member.wait_for("the Service", |status| {
                     status["egress"].to_string().contains(text)
                 })?;
             }

@@ -80,8 +80,8 @@ pub fn restart_writes_nothing_and_a_reboot_needs_no_api_server() -> Result {
     for kind in ["services", "pods"] {
         bed.objects.forbid(kind);
     }
-    for node in 0..2 {
-        bed.cluster.members[node].stop(false)?;
+    for member in &mut bed.cluster.members[..2] {
+        member.stop(false)?;
     }
     recorder.expect_only(&MAIL)?;
     sh(bed.node(sender), DELETE_RULES)?;

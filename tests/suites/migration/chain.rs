@@ -161,7 +161,7 @@ pub fn attachment_added_by_heddle_is_deleted_by_the_reference() -> Result {
     let pod = testbed.node.pod("x")?;
     for with_result in [true, false] {
         let result = heddle.add(&pod)?;
-        let previous = Some(&result).filter(|_| with_result);
+        let previous = with_result.then_some(&result);
         for plugin in (1..reference.confs.len()).rev() {
             reference
                 .call("DEL", plugin, &pod, previous)

@@ -148,11 +148,11 @@ impl Network {
     /// An index with private copies of all tables, as in a daemon.
     pub fn index(&self) -> Index {
         let mut index = Index::default();
-        for peer in 0..self.nodes.len() {
+        for (peer, node) in self.nodes.iter().enumerate() {
             let entry = NodeTable {
                 cidrs: vec![ipnetwork::IpNetwork::new(address(peer), 24).unwrap()],
                 is_hidden: false,
-                table: Arc::new(Table::clone(&self.nodes[peer].table)),
+                table: Arc::new(Table::clone(&node.table)),
             };
             index.insert(&format!("node-{peer}"), entry);
         }
