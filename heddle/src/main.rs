@@ -1,6 +1,6 @@
 //! `heddle`: the node daemon and the commands that operate it. When invoked as `kubectl-heddle`, it
-//! acts as a kubectl plugin. The ssh clients of `heddle provision` also run it when they have a
-//! question.
+//! acts as a kubectl plugin. It is also the `SSH_ASKPASS` program of the ssh clients that
+//! `heddle provision` starts.
 
 mod cli;
 #[cfg(test)]

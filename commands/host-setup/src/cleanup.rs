@@ -62,8 +62,8 @@ pub(crate) async fn remove_daemon_objects(settings: &Settings) -> Result<Vec<Str
     Ok(lines)
 }
 
-/// Stops the Docker driver if the daemon is stopped and no containers are left. The driver outlives
-/// the daemon, and would undo a removal.
+/// Stops the Docker driver if the daemon is stopped and no containers are left. The driver keeps
+/// running without the daemon, and would recreate what the caller is about to remove.
 pub async fn stop_unused_driver(settings: &Settings, config: &Config) {
     if !api::is_daemon_running(config).await && check_cleanup(config).is_ok() {
         systemd::stop_docker_driver(settings);

@@ -28,7 +28,8 @@ pub async fn find(wanted: &Description, settings: &Settings) -> Result<Differenc
             networks::check_supported(&new_config.map_or_else(|| settings.load(), Ok)?)?;
         }
         let mut runtimes = Runtimes::find()?;
-        // A request could start a stopped runtime, so all its networks count as missing.
+        // A request could start a stopped runtime through socket activation, so don't ask it: count
+        // all wanted networks as missing.
         let stopped = runtimes.usable.extract_if(.., |it| !it.is_running());
         let mut missing = Vec::from_iter(stopped.cartesian_product(&wanted.networks));
         missing.extend(runtimes.missing(&wanted.networks).await?);
@@ -53,16 +54,19 @@ pub async fn find(wanted: &Description, settings: &Settings) -> Result<Differenc
     Ok(differences)
 }
 
-/// `heddle init` would start a second daemon on such a host.
+/// Whether the host has systemd, but the daemon runs outside heddle.service. Such a host must not
+/// be repaired, because `heddle init` would start a second daemon.
 async fn is_run_outside_unit(config: &Config, unit: Unit) -> Result<bool> {
     let daemon = process::host_daemon(config).await?;
     Ok(installer::has_systemd() && daemon.is_some() && !unit.is_started)
 }
 
-/// What `heddle init` would do to the files and the units. `unit` is the daemon's.
+/// The repairs that `heddle init` would make to the installed files and the units. `unit` is the
+/// state of heddle.service.
 fn repairs(settings: &Settings, unit: Unit) -> Result<Vec<String>> {
     let mut repairs = Vec::new();
-    // An upgrade replaces the files of another build.
+    // Check the files only if this build is the installed one. Otherwise, the upgrade replaces them
+    // anyway.
     let installed = location::installed_or_packaged_binary();
     if let Some(installed) = installed.filter(|path| process::is_this_binary(path)) {
         let missing = install::missing_files(settings, &installed)?;

@@ -1,5 +1,6 @@
 //! `heddle downgrade`: returns this host to an older release, for `heddle provision --downgrade`.
-//! The older binary installs itself, but only this one knows what it cannot take over.
+//! The older binary does the installation, but this binary runs the checks, because only it knows
+//! which features the older release lacks.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -55,7 +56,8 @@ impl Downgrade {
         let installed = env::current_exe()?;
         let previous = Previous::of(&installed);
         previous.save(&installed, &location::installed_plugins()?)?;
-        // The daemon must not reload this text: without the list, it may trust other networks.
+        // Don't reload the running daemon with this text: without `trusted_networks`, it would fall
+        // back to the default list, and might trust other networks.
         if text.reveal() != old_text.reveal() {
             text.write_keeping_permissions()?;
             let path = settings.config.display();
@@ -78,7 +80,8 @@ impl Downgrade {
                 "the older daemon does not start, so the newer binaries run again: see `journalctl -u heddle`",
             ));
         } else if opens_firewall {
-            // That release uses a second port for WireGuard.
+            // The older release uses a second port for WireGuard, so have its `init` open the
+            // firewall.
             let init = ["init", "--no-token", "--no-install", &wait];
             has_succeeded &= run(&self.binary, &init)?;
         }
@@ -105,7 +108,8 @@ impl Downgrade {
     }
 }
 
-/// A network with a list of ports, in one of this host's runtimes or with a container on this host.
+/// Finds a network that is limited to certain ports, and that is defined in one of this host's
+/// runtimes or has a container on this host.
 async fn network_with_ports(config: &Config) -> Result<Option<String>> {
     for runtime in Runtimes::find()?.usable {
         if !runtime.is_running() {
@@ -119,7 +123,7 @@ async fn network_with_ports(config: &Config) -> Result<Option<String>> {
             }
         }
     }
-    // A daemon that is down, or has no names, lists none.
+    // The request fails if the daemon is down or `names` is off. Treat that as an empty list.
     let listed = api::call(config, Method::GET, api_networks::PATH).await;
     let listed: Vec<ListedNetwork> = listed.unwrap_or_default();
     let has_ports = |network: &ListedNetwork| {
@@ -129,7 +133,8 @@ async fn network_with_ports(config: &Config) -> Result<Option<String>> {
     Ok(listed.into_iter().find(has_ports).map(|it| it.name))
 }
 
-/// Expresses the encryption in the settings of the older release, which encrypts all pairs or none.
+/// Translates the encryption settings for the older release, which encrypts the traffic to either
+/// all peers or none.
 fn for_older_release(text: &ConfigText, config: &Config) -> Result<ConfigText> {
     let mut text = text.clone();
     match config.encryption_level() {
@@ -145,7 +150,7 @@ fn for_older_release(text: &ConfigText, config: &Config) -> Result<ConfigText> {
     Ok(text)
 }
 
-/// Runs a command with our output, and returns whether it succeeded.
+/// Runs a command that inherits our stdout and stderr, and returns whether it succeeded.
 fn run(binary: &Path, arguments: &[&str]) -> Result<bool> {
     Ok(command(binary, arguments).status()?.success())
 }

@@ -64,8 +64,8 @@ impl Draft {
         })
     }
 
-    /// Makes a VPN the `underlay` if the cluster runs over it, unless the operator has decided.
-    /// Returns a remark for the operator.
+    /// Makes a VPN the `underlay` if the cluster is reachable only over it, unless the operator has
+    /// set `underlay` or `public_address`. Returns a remark for the operator.
     pub fn consider_vpn(&mut self, vpn: &VpnToIssuer) -> Result<Option<String>> {
         if self.has_chosen_path {
             return Ok(None);
@@ -96,7 +96,8 @@ impl Draft {
         if self.has_chosen_networks {
             values.remove(TRUSTED_NETWORKS);
         }
-        // That is the default, and in a file its word would mislead.
+        // This level is the default, so leave it out. `encryption = "off"` in the file would be
+        // misleading, since traffic outside trusted networks is still encrypted.
         if EncryptionLevel::in_settings(&values) == Some(EncryptionLevel::Off) {
             values.remove(ENCRYPTION);
             text.unset(ENCRYPTION)?;
@@ -110,7 +111,8 @@ impl Draft {
     pub fn complete(&self, values: &Table) -> std::result::Result<(ConfigText, Config), Problem> {
         let mut values = values.clone();
         let (_, uplink) = self.predict(&values)?;
-        // Containers on a host without IPv4 reach other machines only over IPv6.
+        // Containers on a host without IPv4 reach other machines only over IPv6, so they must not
+        // prefer IPv4.
         if !uplink.endpoints.iter().any(IpAddr::is_ipv4) {
             values.remove(PREFER_IPV4);
         }
@@ -128,7 +130,8 @@ pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config
     let mut values = Table::try_from(settings)?;
     values.insert("cluster_cidrs".to_owned(), vec![PLACEHOLDER_CIDR].into());
     text.set(&values)?;
-    // Whether "none" is valid depends on cluster settings that we don't know yet.
+    // Leave out `public_address`: whether "none" is valid for it depends on cluster settings that
+    // we don't know yet.
     text.unset(PUBLIC_ADDRESS)?;
     let mut local = text.parse(host_addresses).map_err(Failure::configuration)?;
     // The electors influence the choice of the uplink, but these are only the example's
@@ -137,8 +140,9 @@ pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config
     Ok(local)
 }
 
-/// Saves the list from `--trusted-network`. The list from the environment is saved only if the
-/// unit's daemon would not see it. Returns whether the operator has given either.
+/// Sets `trusted_networks` in `text` from `--trusted-network`, or else from
+/// `HEDDLE_TRUSTED_NETWORKS` if heddle.service would not inherit that variable. Returns whether the
+/// operator has given the option or the variable.
 pub fn set_trusted_networks(
     text: &mut ConfigText,
     settings: &Settings,

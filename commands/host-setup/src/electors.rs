@@ -25,7 +25,8 @@ const FORCE_WARNING: &str = "warning: the grants are rebuilt from what the nodes
 reserved. If the lost electors still run elsewhere, both parts can give away the same subnet; when they reconnect, one node loses it, \
 and its containers have to be recreated.";
 
-/// Requests the change in `path`, and returns when the handover from the old electors is complete.
+/// Posts a change request to the daemon's API at `path`, and waits until the handover from the old
+/// electors is complete.
 pub async fn change(config: &Config, path: &str) -> Result<ElectorsStatus> {
     let before = status(config).await?;
     let failure = match propose(config, path, &before).await {
@@ -73,8 +74,8 @@ async fn wait_for_handover(config: &Config) -> Result<ElectorsStatus> {
     }
 }
 
-/// Requests the change in `path` and waits for it to finish. Fails unless the requested nodes end
-/// up as the electors. `before` is the list before the change.
+/// Posts a change request to `path`, and waits for the change to finish. Fails unless the requested
+/// nodes end up as the electors. `before` is the list before the change.
 async fn propose(config: &Config, path: &str, before: &ElectorsStatus) -> Result<ElectorsStatus> {
     let wanted: Vec<SocketAddr> = call(config, Method::POST, path).await?;
     let status = wait_for_handover(config).await?;

@@ -39,7 +39,8 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
     let unit = Unit::find("heddle")?;
     let installed = installed();
     let daemon = daemon(&config, installed.as_ref()).await;
-    // A Kubernetes node has state too, but its configuration is in the daemon's pod.
+    // Skip this check if a daemon is running: a Kubernetes node also has state but no configuration
+    // file, which is in the daemon's pod.
     if !is_configured && daemon.is_none() {
         draft::check_no_node_state(&config, settings)?;
     }
@@ -82,7 +83,7 @@ fn cluster(handle: &mut Handle, config: &Config) -> Result<Cluster> {
     });
     let configured = config.keys.iter();
     let configured = configured.map(|key| gossip::Key::from_secret(key.reveal().as_bytes()));
-    // Damaged state yields no keys; the standing reports the damage.
+    // If the state is damaged, go on without its keys. `standing` reports the damage.
     let keys = configured.chain(inspect::applied_keys(config).unwrap_or_default());
     let fingerprints = keys.map(|key| format!("{:016x}", key.fingerprint()));
     Ok(Cluster {

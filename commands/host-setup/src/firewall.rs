@@ -52,14 +52,15 @@ pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> 
     Ok(())
 }
 
-/// The firewall that refuses the cluster's traffic for lack of our rules. One that has none of them
-/// is the administrator's, and counts only if it certainly separates nodes or containers.
+/// The name of the firewall that blocks the cluster's traffic because our rules are missing. A
+/// firewall with none of our rules is managed by the administrator, so it is reported only if it
+/// certainly blocks traffic between nodes or between containers.
 pub fn closed_firewall(config: &Config, status: Option<&Status>) -> Result<Option<&'static str>> {
     let mut found = blockades(config, status)?;
     if !found.is_empty() && !has_rules()? {
         found = blockades_in_use(config, status)?;
         found.retain(|it| it.is_certain && (it.separates_nodes() || it.separates_containers()));
-        // The daemon opens this itself.
+        // Ignore the policy of iptables' FORWARD chain, which the daemon overrides itself.
         found.retain(|it| !it.is_opened_by_daemon(config));
     }
     if found.iter().any(|it| it.is_certain && it.is_of_firewalld()) {
@@ -70,7 +71,8 @@ pub fn closed_firewall(config: &Config, status: Option<&Status>) -> Result<Optio
     Ok(is_closed.then_some("ufw"))
 }
 
-/// The UDP port after `wireguard_port`, which only a daemon of the previous release uses.
+/// The UDP port after `wireguard_port`, which only a daemon of the previous release uses. `None` if
+/// it is among the `needed` ports, and so must stay open.
 fn retired_port(config: &Config, needed: &[Opening]) -> Option<u16> {
     let port = config.wireguard_port.checked_add(1)?;
     let is_needed = needed
@@ -81,10 +83,10 @@ fn retired_port(config: &Config, needed: &[Opening]) -> Option<u16> {
 
 /// Whether a configuration change requires different rules.
 pub fn needs_update(old: &Config, new: &Config) -> bool {
-    // In both branches, `open` reports the error.
+    // If the firewall cannot be inspected, return true, so that `open` runs and reports the error.
     if openings(old) != openings(new) {
-        // A public address may add WireGuard's port, which is no reason to take over a firewall
-        // that the administrator manages.
+        // Setting `public_address` may add WireGuard's port. That is no reason to take over a
+        // firewall that the administrator manages, so update it only if it has our rules.
         return old.public_address == new.public_address || has_rules().unwrap_or(true);
     }
     leaves_vpn_rules_behind(old, new).unwrap_or(true)
@@ -116,7 +118,7 @@ pub fn close(config: &Config) -> Result<Vec<String>> {
     if had_ufw_rules {
         closed.push("the rules in ufw".to_owned());
     }
-    // The node may have had tunnels when the rules were written.
+    // Assume tunnels, because the node may have had them when the rules were written.
     let with_tunnels = Config {
         has_automatic_tunnels: true,
         ..config.clone()

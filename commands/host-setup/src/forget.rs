@@ -1,5 +1,5 @@
-//! `heddle forget`: removes another node from the cluster. This interrupts the traffic of a node
-//! that is still in use, and then needs `--force`.
+//! `heddle forget`: removes another node from the cluster. Forgetting a node that is still in use
+//! interrupts its traffic, so that needs `--force`.
 
 use std::process::ExitCode;
 

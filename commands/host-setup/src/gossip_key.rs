@@ -15,8 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The daemon's route for starting a gossip key rotation (POST) and reading its progress (GET).
 const ROTATION: &str = "/gossip-key/rotation";
 
-/// Removes a node, and replaces the gossip key without it. Nodes that are down get the key when
-/// they return.
+/// Removes a node, and replaces the gossip key on all the others. Nodes that are down get the new
+/// key when they return.
 pub(crate) async fn expel(config: &Config, node: &str) -> Result<()> {
     call::<()>(config, Method::POST, &format!("/expel/{node}")).await?;
     print(&format!("{node} is removed from the cluster"))?;

@@ -74,11 +74,12 @@ impl Init {
         let (status, mut summary) = launcher.launch(new.as_ref(), Role::First).await?;
         let config = settings.load()?;
         let is_gossip = config.membership == MembershipKind::Gossip;
-        // A repair without a token prepares no further host.
+        // Skip the advice on joining if this is a rerun with `--no-token`, since no host is about
+        // to join.
         if is_gossip && (new.is_some() || !self.no_token) {
             describe_cluster(&config, self.start.verbosity, &mut summary)?;
         }
-        // A hidden host's token would be useless, since nobody can connect to it.
+        // A token from a host that accepts no incoming connections would be useless.
         let is_hidden = config.public_address == Some(PublicAddress::Hidden);
         let can_invite = is_gossip && !is_hidden && !self.no_token;
         // Only a running daemon can create a token.
@@ -187,7 +188,7 @@ impl Init {
 
 /// Adds what the operator should know before other hosts join.
 fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary) -> Result<()> {
-    // The daemon reports a missing uplink.
+    // Ignore a missing uplink here. The daemon reports that problem itself.
     let uplink = inspect::uplink(&mut Handle::new()?, config).ok();
     let vpn = uplink
         .as_ref()

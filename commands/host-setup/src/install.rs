@@ -82,7 +82,8 @@ impl Install {
                 print(&line)?;
             }
         }
-        // The installer's advice only applies to a host in a cluster, and must be printed last.
+        // Hold back the installer's next step: it applies only to a host in a cluster, and must be
+        // printed last.
         let mut step_of_node = None;
         run_installer(&options, |notice| {
             let is_step = matches!(notice, Notice::ConfigureDaemon | Notice::RestartDaemon);
@@ -171,7 +172,8 @@ pub fn replace_node(
         );
     }
     install_and_summarise(&options, verbosity)?;
-    // No runtime is known to use these plugins, so they must not block the upgrade.
+    // Also update plugins left in directories that no detected runtime uses. A failure there must
+    // not block the upgrade.
     if let Err(error) = installer::update_leftover_plugins(&options, &mut |_notice| ()) {
         print_error(&format!("warning: {error}"));
     }
@@ -219,7 +221,7 @@ pub fn run_installer(options: &Options, mut is_printed: impl FnMut(&Notice) -> b
 }
 
 /// The path of the daemon's conflist, or `None` (the default path) if the configuration is invalid.
-/// That must not block the installation, which may be an upgrade that makes it valid.
+/// An invalid configuration must not block the installation, because the new version may accept it.
 fn conflist(settings: &Settings) -> Option<PathBuf> {
     let config = settings.load_optional().ok()?;
     Some(config.conflist_path())

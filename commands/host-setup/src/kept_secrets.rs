@@ -1,4 +1,4 @@
-//! Tells the operator which of the files that `leave` and `uninstall` keep still have a secret.
+//! Tells the operator about files that still contain a cluster secret after `leave` or `uninstall`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,9 +16,9 @@ pub struct KeptSecrets {
 }
 
 impl KeptSecrets {
-    /// Must run before the node's state is removed.
+    /// Collects the secrets, so call this before the node's state is removed.
     pub fn new(config: &Config, file: &Path) -> Self {
-        // Damaged state has no keys to look for.
+        // If the state is damaged, search only for the secrets in the configuration.
         let rotated = applied_keys(config).unwrap_or_default();
         let rotated = rotated.iter().map(|key| key.reveal());
         let secrets = config.secrets().map(Secret::reveal).chain(rotated);

@@ -57,7 +57,7 @@ pub struct Launcher<'a> {
     pub options: &'a SetupOptions,
     pub settings: &'a Settings,
     documents: Documents,
-    /// The firewall is opened in several steps, and reported once.
+    /// The firewall is opened in several steps. This flag makes sure that we report it only once.
     has_reported_firewall: Cell<bool>,
 }
 
@@ -121,7 +121,8 @@ impl<'a> Launcher<'a> {
         if let Some(new) = new {
             new.text.write()?;
             print(&format!("wrote {}", settings.config.display()))?;
-            // The firewall's rules follow the marker, and it saves the daemon a reload.
+            // Write the tunnel marker, so that WireGuard's port is opened below, and the daemon
+            // starts with tunnels instead of reloading to add them.
             if new.has_tunnels {
                 write_tunnel_marker(&settings.load()?, true).map_err(Failure::new)?;
             }
@@ -154,7 +155,8 @@ impl<'a> Launcher<'a> {
         }
         let timeout = Duration::from_secs(self.options.wait.into());
         let outcome = readiness::wait(&config, role, timeout).await;
-        // The node may have received its CIDRs or started tunnels, even if it reaches no peer yet.
+        // Update the firewall before checking the outcome: the node may have received its CIDRs or
+        // started tunnels, even if it reaches no peer yet.
         let config = settings.load()?;
         self.open_firewall(&config).await?;
         let (status, mut summary) = outcome?;

@@ -23,10 +23,11 @@ use crate::{cleanup, electors, firewall, service};
 /// How long the daemon gets to notify its peers.
 const FAREWELL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A resignation is repeated, because the proposed successors may be leaving too.
+/// How often an elector repeats its request to resign. One request may not be enough, because the
+/// proposed successors may be leaving too.
 const RESIGNATION_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a node that the others still need waits for one of them to leave or take over as
-/// elector. By then, any proposal that names it as an elector has expired.
+/// How long a node that is still needed as an elector waits for another node to leave or take over.
+/// By then, any proposal that names this node as an elector has expired.
 const PATIENCE: Duration = Duration::from_secs(12);
 
 const OTHER_SERVICE_MANAGER: &str = "note: if a service manager runs Heddle, stop and disable \
@@ -100,7 +101,8 @@ impl Leave {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// The daemon's remedies all need other nodes that run.
+    /// Adds the advice to use `--force`, because the daemon's own remedies only work while other
+    /// nodes are running.
     fn with_way_out(&self, failure: Failure) -> Failure {
         let command = if self.is_uninstalling {
             "uninstall"

@@ -3,6 +3,10 @@
 //! Each command prints its progress as it goes. A command that fails or is killed can be run again.
 //! The doc comments of the options, which derive clap's `Args`, are the help texts of `heddle`.
 //!
+//! *Tunnels* are the node's WireGuard devices. A node is *exposed* if it must encrypt the traffic
+//! to all peers (see `node_api::trust`). The *tunnel marker* is a state file that makes the daemon
+//! start with tunnels. *The unit* is heddle.service.
+//!
 //! # Layout
 //! In reading order. A module uses only those above it.
 //!

@@ -15,7 +15,7 @@ use crate::process::output_of;
 use crate::settings::Settings;
 use crate::systemd::Unit;
 
-/// Checks all networks before it creates one.
+/// Creates the missing networks. All of them are checked for conflicts before the first is created.
 pub async fn create(wanted: &[WantedNetwork], settings: &Settings) -> Result {
     WantedNetwork::check_distinct(wanted).map_err(Failure::usage)?;
     if !settings.read_text()?.names_cluster() {
@@ -128,12 +128,13 @@ impl Runtimes {
 }
 
 impl Runtime {
-    /// podman has no daemon.
+    /// Always true for podman, which has no daemon.
     pub fn is_running(self) -> bool {
         matches!(self, Self::Podman) || docker_driver::is_docker_running()
     }
 
-    /// The name of each network, with its cluster network if it has Heddle's driver.
+    /// The runtime's networks by name, each with its Heddle definition, or `None` if it uses
+    /// another driver.
     pub async fn networks(self) -> Result<Vec<(String, Option<Networks>)>> {
         let listed = match self {
             Self::Docker => docker_driver::list_networks().await.map_err(Failure::new),

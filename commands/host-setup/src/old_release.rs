@@ -25,7 +25,8 @@ pub struct TooOld(pub String);
 
 /// Fails if installing the daemon would replace an unsupported release under running containers.
 pub async fn check_before_install(settings: &Settings) -> Result<()> {
-    // An invalid configuration must not block the installation, which may make it valid.
+    // An invalid configuration must not block the installation, because the new version may accept
+    // it.
     let config = settings.load_optional().unwrap_or_default();
     let versions = [
         client::daemon_version(&config.run_dir).await.ok(),
@@ -58,7 +59,8 @@ pub fn has_containers(config: &Config) -> Result<bool> {
     Ok(has_container_link(&links, &config.bridge))
 }
 
-/// A veth pair disappears with its container, unlike a lease or an ifb device.
+/// Looks for Heddle's veth devices, because they disappear with their container, whereas a lease or
+/// an ifb device can be left behind.
 fn has_container_link(links: &[Link], bridge_name: &str) -> bool {
     let bridge = links.iter().find(|link| link.name == bridge_name);
     let is_port = |link: &Link| bridge.is_some_and(|bridge| link.master == Some(bridge.index));

@@ -1,4 +1,4 @@
-//! Other processes: the daemon's, for the commands that replace or remove its binary, and the
+//! Inspects the daemon's process, for the commands that replace or remove its binary, and runs the
 //! host's tools.
 
 use std::ffi::OsStr;
@@ -17,7 +17,7 @@ use procfs::process::Process;
 /// kubelet sets this variable in each container.
 const POD_VARIABLE: &str = "KUBERNETES_SERVICE_HOST";
 
-/// The running daemon.
+/// The PID of the running daemon, if any.
 ///
 /// # Errors
 /// If it runs in a Kubernetes pod or outside this PID namespace, where other tools manage it.
@@ -39,7 +39,7 @@ pub async fn host_daemon(config: &Config) -> Result<Option<Pid>> {
     }
 }
 
-/// The binary that a process runs. It stays readable after its file is replaced.
+/// The path of a process's binary in `/proc`, which stays readable after the file is replaced.
 pub fn binary(process: Pid) -> PathBuf {
     format!("/proc/{process}/exe").into()
 }
@@ -48,7 +48,8 @@ pub fn runs_this_binary(process: Pid) -> bool {
     is_this_binary(&binary(process))
 }
 
-/// Builds from source share a version number, so the contents are compared.
+/// Whether `path` is the same build as the running binary. Different builds can have the same
+/// version number, so this compares the contents.
 pub fn is_this_binary(path: &Path) -> bool {
     // The link stays valid after an installation has replaced the file.
     have_same_content(path, Path::new("/proc/self/exe"))
@@ -71,7 +72,7 @@ pub fn output_of(command: &mut Command) -> Result<String> {
 }
 
 fn is_in_pod(process: Pid) -> bool {
-    // A process that just exited has no environment.
+    // A process that has just exited has no environment to read, and counts as not in a pod.
     let environment = Process::new(process.as_raw()).and_then(|process| process.environ());
     environment.is_ok_and(|variables| variables.contains_key(OsStr::new(POD_VARIABLE)))
 }

@@ -24,7 +24,8 @@ const OTHER_RANGES: [(Ipv4Addr, u8); 2] = [
 /// Second 16-bit groups of the IPv6 candidates, fd00:32::/48 to fd00:ff::/48.
 const IPV6_RANGES: RangeInclusive<u16> = 0x32..=0xff;
 const IPV6_PREFIX: u8 = 48;
-/// Routes with a shorter prefix count as default routes, including the two halves that VPNs use.
+/// Routes with a shorter prefix count as default routes, such as the `0.0.0.0/1` and `128.0.0.0/1`
+/// that VPNs add.
 const MIN_ROUTE_PREFIX: u8 = 8;
 
 /// Picks an IPv4 range, and an IPv6 range if the host has IPv6, that overlap neither a route in any
@@ -32,7 +33,8 @@ const MIN_ROUTE_PREFIX: u8 = 8;
 pub fn free_ranges() -> Result<Vec<IpNetwork>> {
     let mut handle = Handle::new()?;
     let routes = handle.routes(RouteFilter::default())?;
-    // Tailscale routes only its peers' addresses, but drops its whole range on other interfaces.
+    // Avoid a VPN's whole range: Tailscale has routes only for its peers, but drops packets from
+    // any address in its range that arrive on other interfaces.
     let vpns = Vpn::all(&mut handle)?;
     let foreign = routes
         .iter()

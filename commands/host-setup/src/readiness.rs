@@ -54,7 +54,7 @@ pub async fn wait(config: &Config, role: Role, timeout: Duration) -> Result<(Sta
         why_peers_are_unreached(config, &status, role, &blockades)
     };
     if let Some(failure) = failure {
-        // The message refers to the commands in the warnings.
+        // Print the warnings first, because the error message refers to the commands in them.
         summary.print()?;
         return Err(Failure::new(format!(
             "{failure}; the daemon keeps trying; to undo this command, run `heddle leave --force`"
@@ -143,7 +143,8 @@ fn why_peers_are_unreached(
     }
     let (name, peer) = status.peers.iter().find(|(_, peer)| !is_reached(peer))?;
     let reaches_none = !status.peers.values().any(is_reached);
-    // With relays, closed ports of this host are a failure only if it reaches no peer at all.
+    // A node that can use relays works with closed ports, so blame its firewall only if it reaches
+    // no peer at all.
     if (reaches_none || needs_open_ports(config, status))
         && let Some(cause) = own_firewall_cause(blockades, Blockade::separates_nodes)
     {
@@ -183,8 +184,8 @@ fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
     is_blocked.then(|| format!("; its gossip arrives, so allow UDP port {port} between the nodes"))
 }
 
-/// Whether the other nodes must be able to dial this one. With relays, a node can be the one that
-/// dials all others, unless it has plain pairs.
+/// Whether this node must accept incoming connections. A node that can use relays may open all
+/// connections itself, but only if it is exposed: unencrypted paths need open ports.
 fn needs_open_ports(config: &Config, status: &Status) -> bool {
     let trust = status.trust.as_ref();
     config.relayed_port().is_none() || trust.is_some_and(|trust| trust.exposure.is_none())
@@ -202,7 +203,8 @@ pub fn find_blockades(config: &Config, status: Option<&Status>) -> Vec<Blockade>
         }
     };
     if status.is_none() {
-        // The daemon hasn't started yet, and will add its own rules to iptables' FORWARD chain.
+        // The daemon hasn't started yet, so ignore the policy of iptables' FORWARD chain, which it
+        // will override with its own rules.
         found.retain(|blockade| !blockade.is_opened_by_daemon(config));
     }
     found

@@ -14,7 +14,8 @@ use crate::systemd::{self, has_unit, systemctl};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Stops the daemon for good, even if systemd didn't start it, and stops the Docker driver.
+/// Stops the Docker driver and the daemon, even if systemd didn't start the daemon, and disables
+/// heddle.service.
 pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     systemd::stop_docker_driver(settings);
     if has_unit(settings) {
@@ -23,7 +24,7 @@ pub async fn stop(settings: &Settings, config: &Config) -> Result<()> {
     terminate(config).await
 }
 
-/// Stops the daemon until its next start.
+/// Stops the daemon, but leaves heddle.service enabled.
 pub async fn stop_daemon(settings: &Settings, config: &Config) -> Result<()> {
     if has_unit(settings) && is_daemon_running(config).await {
         systemctl(&["stop", "heddle"])?;

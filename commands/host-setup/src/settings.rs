@@ -1,4 +1,4 @@
-//! Loads the configuration that a command was pointed to.
+//! Loads the configuration from the `--config` file and the command-line overrides.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use node_api::config::{Config, ConfigText};
 use node_host::host_addresses;
 use serde::Serialize;
 
-/// The default file, which the unit's daemon reads.
+/// The default configuration file, which heddle.service uses.
 pub const UNIT_CONFIG: &str = "/etc/heddle/heddle.toml";
 
 /// The path of the configuration file, and the settings that the command line overrides. Only the

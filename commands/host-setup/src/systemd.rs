@@ -31,7 +31,8 @@ pub struct Unit {
     /// Whether its unit file exists, but is not enabled.
     pub is_disabled: bool,
     pub is_masked: bool,
-    /// How often systemd has restarted it after an exit; 0 if the last time is long ago.
+    /// How many times systemd has restarted the service after an exit; 0 if the latest start was
+    /// more than `STABLE` ago.
     pub recent_restarts: u32,
     /// Whether a start, stop or reload is queued or in progress.
     has_job: bool,
@@ -69,8 +70,8 @@ impl Unit {
         Ok(unit)
     }
 
-    /// Like [`Self::find`], but first waits for the unit's jobs to finish. A job outlives the
-    /// command that started it.
+    /// Like [`Self::find`], but first waits for the unit's jobs to finish. A job keeps running even
+    /// if the command that started it, such as an earlier upgrade, was killed.
     pub async fn find_when_idle(name: &str) -> Result<Self> {
         let deadline = Instant::now() + JOB_TIMEOUT;
         loop {

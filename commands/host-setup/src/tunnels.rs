@@ -12,7 +12,7 @@ use overlay_daemon::inspect::{self, Uplink};
 pub const ENCRYPTION: &str = "encryption";
 pub const TRUSTED_NETWORKS: &str = "trusted_networks";
 
-/// The remedies for an operator who trusts the network, by command.
+/// How to mark a network as trusted, worded for `init`, `join` and `config set` respectively.
 pub const TRUST_AT_INIT: &str = "pass --trusted-network CIDR";
 pub const TRUST_AT_JOIN: &str =
     "pass --trusted-network CIDR, and add it to \"trusted_networks\" on the other nodes";
@@ -22,7 +22,7 @@ pub fn trust(config: &Config, uplink: &Uplink) -> Trust {
     Trust::new(config, &uplink.endpoints, &uplink.vpn_ranges)
 }
 
-/// Returns false if the host has no uplink.
+/// Whether this host must encrypt the traffic to all peers. False if it has no uplink.
 pub fn is_exposed(config: &Config) -> bool {
     let uplink = Handle::new()
         .ok()
@@ -30,8 +30,8 @@ pub fn is_exposed(config: &Config) -> bool {
     uplink.is_some_and(|uplink| !trust(config, &uplink).is_trusting())
 }
 
-/// Gives the configuration tunnels if this host is exposed, as the daemon will. Returns the uplink,
-/// whose MTU depends on that.
+/// Sets `has_automatic_tunnels` if this host is exposed and no setting rules out WireGuard, as the
+/// daemon will. Returns the uplink, whose MTU depends on whether there are tunnels.
 pub fn anticipate(config: &mut Config) -> Result<Uplink, Problem> {
     let mut handle = Handle::new()?;
     let uplink = inspect::uplink(&mut handle, config)?;
@@ -42,8 +42,8 @@ pub fn anticipate(config: &mut Config) -> Result<Uplink, Problem> {
     inspect::uplink(&mut handle, config)
 }
 
-/// Fails if this host cannot start WireGuard, which it needs because of `cause`. This loads the
-/// module.
+/// Fails if this host cannot start WireGuard, which it needs because of `cause`. The check loads
+/// WireGuard's kernel module.
 pub fn check_possible(
     config: &Config,
     trust: &Trust,

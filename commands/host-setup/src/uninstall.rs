@@ -42,7 +42,8 @@ pub struct Uninstall {
 impl Uninstall {
     pub async fn run(self, settings: &Settings) -> Result {
         let has_default_path = settings.config == Path::new(UNIT_CONFIG);
-        // With a mistyped path, the node would be removed without leaving its cluster.
+        // A file given with `--config` must exist. Otherwise, a mistyped path would uninstall the
+        // node without leaving its cluster.
         let config = if has_default_path {
             settings.load_optional()?
         } else {
@@ -75,10 +76,11 @@ impl Uninstall {
                 force: self.force,
                 is_uninstalling: true,
             };
-            // A failure is an error, so the exit code is always that of success.
+            // `leave` reports failures as `Err`, so its exit code can be ignored.
             let _ = leave.run(settings).await?;
         }
-        // A supervisor would restart the daemon, and no binary would be left to clean up after it.
+        // Don't go on if another service manager runs the daemon: it would restart the daemon, and
+        // no binary would be left to clean up after that.
         if has_other_manager {
             return Err(Failure::unavailable(
                 "Heddle is still installed, because heddle.service does not run the daemon: stop and disable `heddle daemon` and `heddle docker` yourself, then run this command again",
@@ -112,7 +114,8 @@ impl Uninstall {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Keeps a file with the operator's own settings, since it may be the only copy.
+    /// Removes the configuration file, unless it has the operator's own settings, of which it may
+    /// be the only copy.
     fn remove_configuration(&self, path: &Path, text: &ConfigText) -> Result<()> {
         if let Some(key) = text.own_keys().find(|key| !is_written_by_setup(key)) {
             return print(&format!(

@@ -2,12 +2,14 @@
 //! the services.
 //!
 //! `survey` gathers the host's facts, `plan` decides from them what to do, and this file does it.
-//! The command can therefore be killed and repeated. Only the `baseline` cannot be observed after
-//! the restart, so it is saved before the first change.
+//! The command can therefore be killed and repeated. Only the `baseline` (whether the node was
+//! ready, and which peers it reached) cannot be observed after the restart, so it is saved before
+//! the first change.
 //!
-//! `tunnels` checks that the node can encrypt where it must, and `networks` stores the operator's
-//! alternative to that. `outsiders` finds the clients that the new daemon would refuse. `restart`
-//! starts the new daemon, or else returns to the binaries in `previous`.
+//! `tunnels` checks that the node can encrypt where it must, and `networks` saves the
+//! `trusted_networks` that the operator may give instead. `outsiders` finds the clients that the
+//! new daemon would refuse. `restart` starts the new daemon, and rolls back to the binaries in
+//! `previous` if that fails.
 
 mod baseline;
 mod networks;
@@ -42,7 +44,7 @@ use crate::systemd::{self, Unit, systemctl};
 use crate::verbosity::Verbosity;
 use crate::{VERSION, config, firewall, location, process};
 
-/// The number of unencrypted peers that the result names.
+/// The maximum number of unencrypted peers to list in the final message.
 const LISTED_PEERS: usize = 5;
 
 #[derive(Debug, Args)]
@@ -118,8 +120,9 @@ impl Upgrade {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Runs the checks of `heddle config check` and those for outside clients and tunnels, and then
-    /// updates the firewall. Does nothing if the host isn't in a cluster.
+    /// Validates the configuration, checks that no outside client would be locked out and that the
+    /// needed tunnels can start, and then updates the firewall. Does nothing if the host isn't in a
+    /// cluster.
     async fn prepare(&self, settings: &Settings, networks: Option<&NewNetworks>) -> Result<()> {
         if !settings.read_text()?.names_cluster() {
             return Ok(());
@@ -134,19 +137,20 @@ impl Upgrade {
         }
         // firewalld's rules name the node's CIDRs, which only a running daemon knows.
         let mut needs_rules = status.is_some() && outsiders::is_closing(&config);
-        // A daemon that reports its trust already encrypts the same pairs as the new one will.
+        // If the old daemon's status has `trust`, it already encrypts the same traffic as the new
+        // one will, unless `trusted_networks` is changing.
         let has_same_trust =
             networks.is_none() && status.as_ref().is_some_and(|status| status.trust.is_some());
         if !has_same_trust && config.encryption != Encryption::Required {
             if let Some(networks) = networks {
                 config = networks.configuration(settings)?;
             }
-            // The new daemon has yet to write the marker from which a loaded configuration knows
-            // this.
+            // A loaded configuration gets this flag from the tunnel marker, which the new daemon
+            // hasn't written yet, so set it here.
             config.has_automatic_tunnels |= tunnels::check(&config, status.as_ref())?;
             needs_rules |= config.has_tunnels() || config.public_address.is_some();
         }
-        // A firewall without our rules is the administrator's.
+        // If the firewall has none of our rules, the administrator manages it, so leave it alone.
         if needs_rules && !self.no_firewall && firewall::has_rules()? {
             firewall::open(&config).await?;
         }
@@ -224,7 +228,8 @@ impl Upgrade {
         let outcome = baseline.wait(config, self.timeout()).await;
         // Ask right away: the socket is briefly closed if a peer's upgrade makes the daemon reload.
         let daemon = process::host_daemon(config).await;
-        // The driver must match the daemon even if the node has lost its peers.
+        // Restart the Docker driver before checking the outcome: it must run the same binary as the
+        // daemon even if the node has lost its peers.
         restart_outdated_driver()?;
         let status = outcome?;
         if !daemon?.is_some_and(runs_this_binary) {
@@ -238,13 +243,14 @@ impl Upgrade {
     }
 }
 
-/// Why `heddle upgrade` would refuse this node. An upgrade by package has no other check than
-/// `heddle config check`.
+/// The reasons why `heddle upgrade` would refuse this node. `heddle config check` prints them,
+/// because a package upgrade bypasses `heddle upgrade` and its checks.
 pub async fn upgrade_warnings(config: &Config) -> Vec<String> {
     let Ok(status) = api::status(config).await else {
         return Vec::new();
     };
-    // A daemon that reports its trust has the same defaults as this binary.
+    // If the daemon's status has `trust`, it already has this binary's defaults for encryption and
+    // `direct_access`, so there is nothing to warn about.
     if status.trust.is_some() {
         return Vec::new();
     }

@@ -15,12 +15,14 @@ use super::prefix::{USUAL_PREFIX, prefix_for};
 use super::program::{self, Program};
 use super::runtimes::{Directories, find_in_path, resolve};
 
-/// Below the prefix: the directory of the manifest, and of the plugins that podman's driver runs.
+/// The directory of the drivers' manifest, and of the plugins that podman's driver runs. Relative
+/// to the installation prefix.
 pub const DIR: &str = "libexec/heddle";
-/// Below the prefix: the directory in which podman finds drivers. With the usual prefix, it is the
-/// first of podman's default `netavark_plugin_dirs`.
+/// The directory in which podman finds drivers, relative to the installation prefix. Under
+/// `/usr/local`, it is the first of podman's default `netavark_plugin_dirs`.
 const NETAVARK_DIR: &str = "libexec/netavark";
-/// With another prefix, this file adds [`NETAVARK_DIR`] to that list (containers.conf(5)).
+/// If the prefix is not `/usr/local`, we write this file to add [`NETAVARK_DIR`] to
+/// `netavark_plugin_dirs` (containers.conf(5)).
 const PODMAN_SETTINGS: &str = "/etc/containers/containers.conf.d/heddle.conf";
 /// Target of the driver's symlink in [`NETAVARK_DIR`]: the binary in [`DIR`].
 const NETAVARK_TARGET: &str = "../heddle/heddle-cni";

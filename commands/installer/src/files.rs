@@ -70,8 +70,8 @@ pub fn read_text(file: &Path) -> Result<String> {
     }
 }
 
-/// The SHA-256 in hex, as `sha256sum` prints it. Unlike our build of `sha2`, ring uses the
-/// processor's instructions for it.
+/// The SHA-256 in hex, as `sha256sum` prints it. We use ring for speed: unlike our build of `sha2`,
+/// it uses the CPU's SHA instructions.
 pub fn digest(bytes: &[u8]) -> String {
     hex::encode(ring::digest::digest(&SHA256, bytes))
 }

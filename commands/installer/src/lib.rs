@@ -84,7 +84,8 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
     }
     let program = Program::read(options.from.as_deref())?;
     for mut directories in runtimes::directories(options)? {
-        // Docker and podman work without their plugin directories, so those must not stop a node.
+        // A node doesn't need Docker's or podman's plugin directory, so if a directory is
+        // read-only, use the default one instead of failing.
         let is_optional = options.daemon_dir.is_some() && options.bin_dir.is_none();
         let bin = &directories.bin;
         if is_optional && prefix::is_read_only(bin) && !bin.join(program::NAME).exists() {

@@ -29,7 +29,8 @@ pub enum Notice {
     Unchanged(PathBuf, Option<PathBuf>),
     /// These files belong to other programs, and `--replace` was not given.
     Skipped(Files),
-    /// This runtime searches none of the directories with the skipped plugins.
+    /// This runtime won't find some skipped plugins, because the other programs' copies are not in
+    /// its search path.
     Lacking(&'static str),
     /// The file was modified after its installation, so it is not removed, and neither is the
     /// backup.

@@ -75,7 +75,7 @@ impl<'a> Content<'a> {
             // e.g. from a full disk.
             Self::File { .. } => self.is_program() && manifest.lists(path),
             Self::Link(target) => *target == program::NAME && manifest.lists(path),
-            // Whoever made a link to our binary, it is no other program's plugin.
+            // A link to our binary is not another program's plugin, no matter who created it.
             Self::Standard { .. } => *state == FileState::Present(program::link()),
         };
         is_ours || manifest.installed(state, path)

@@ -7,7 +7,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use super::manifest;
 
 pub const USUAL_PREFIX: &str = "/usr/local";
-/// The second is for systems with a read-only `/usr`, such as Flatcar.
+/// `/opt` is for systems with a read-only `/usr`, such as Flatcar.
 pub const PREFIXES: [&str; 2] = [USUAL_PREFIX, "/opt"];
 
 /// The prefix whose subdirectory `dir` has an installation, or else the first writable one.

@@ -41,7 +41,8 @@ pub fn leave_out(bin: &Path, files: &mut Vec<(PathBuf, Content)>, report: Report
         match found {
             Some(hidden) if !is_needed => {
                 kept.push((Action::Kept, hidden));
-                // podman has searched the usual directories before `bin`.
+                // Don't warn about podman: it searches the usual plugin directories before `bin`,
+                // so it probably finds the plugin there.
                 lacking.extend(without.into_iter().filter(|it| *it != "podman"));
                 false
             }

@@ -35,7 +35,8 @@ pub struct Join {
 
 impl Join {
     pub async fn run(self, settings: &Settings) -> Result {
-        // The shell splits a token that was pasted with a space or a line break.
+        // Rejoin the arguments, because the shell splits a token that was pasted with a space or a
+        // line break.
         let token = read_token(&self.token.join(" "))?;
         host_setup::join(&token, settings, &self.start, documents::installed).await?;
         Ok(ExitCode::SUCCESS)

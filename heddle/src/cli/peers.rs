@@ -7,7 +7,8 @@ use cli_common::output::{Format, Result, exit_code, round_trip, table, wrapped_l
 use itertools::Itertools;
 use node_api::status::{Peer, PeerState, Status};
 
-/// More rows would push the verdict of `heddle status` off a terminal of 24 lines.
+/// The maximum number of peers that `heddle status` lists. More would push its verdict off a
+/// 24-line terminal.
 pub const MAX_LISTED_PEERS: usize = 10;
 
 pub fn nodes(status: &Status, format: Format) -> Result {

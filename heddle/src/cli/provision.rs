@@ -26,8 +26,8 @@ pub fn run(mut options: Options, settings: &Settings) -> Result {
     provision::run(&options, &read_binaries(&options)?)
 }
 
-/// The value of `HEDDLE_TRUSTED_NETWORKS`, which ssh would not pass on. This machine's own
-/// configuration file has no effect.
+/// Reads `HEDDLE_TRUSTED_NETWORKS` here, because ssh would not pass the variable on to the hosts.
+/// This machine's own configuration file is ignored.
 fn networks_of_environment(settings: &Settings) -> Result<Option<Vec<IpNetwork>>> {
     let Some(variable) = SettingKey::new("trusted_networks").overriding_variable() else {
         return Ok(None);
@@ -43,7 +43,8 @@ fn networks_of_environment(settings: &Settings) -> Result<Option<Vec<IpNetwork>>
     Ok(config.trusted_networks)
 }
 
-/// The binaries in the given directories, then this machine's own, which are no older release.
+/// The binaries in the `--binaries` directories, followed by this machine's own. A downgrade leaves
+/// out the latter, since it needs an older release.
 fn read_binaries(options: &Options) -> Result<Vec<Binaries>> {
     let mut all = Vec::new();
     for directory in &options.binaries {

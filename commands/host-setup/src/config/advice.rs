@@ -3,7 +3,7 @@
 use node_api::config::{Config, EncryptionLevel, SettingKey};
 use overlay_daemon::commands::CLUSTER_KEYS;
 
-/// Whether nodes with different values do not work together.
+/// Whether all nodes need the same value of this setting to work together.
 pub fn is_needed_everywhere(key: &SettingKey) -> bool {
     CLUSTER_KEYS.contains(&key.top_level()) || key.top_level() == "trusted_networks"
 }
@@ -23,7 +23,8 @@ pub fn of(key: &SettingKey, new: &Config, is_in_cluster: bool) -> Option<&'stati
         "routing" => {
             "set the same value on all other hosts. While the values differ, traffic within a LAN can stop for 25 s, unless all hosts have uplink_source in disabled_guards"
         }
-        // An empty list is safe on a single host, because its peers follow it.
+        // An empty list cannot cut off a peer: this host then encrypts all traffic, and its peers
+        // follow suit.
         "trusted_networks" if new.encryption_level() == EncryptionLevel::Off => {
             "set the same value on all other hosts: two nodes have no path while only one of them trusts both of their addresses"
         }

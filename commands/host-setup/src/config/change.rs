@@ -48,8 +48,8 @@ pub async fn change(edits: Vec<Edit>, options: ChangeOptions, settings: &Setting
     Change { edits, options }.apply(settings).await
 }
 
-/// Runs the checks of [`change`] for the settings that do not have their values yet. Returns the
-/// resulting configuration, and those settings.
+/// A dry run of [`change`] for those `wanted` settings whose values differ in the file or in the
+/// running daemon. Returns the resulting configuration, and the settings that would change.
 pub async fn preview(
     wanted: &[Setting],
     settings: &Settings,
@@ -124,7 +124,8 @@ impl Change {
         }
         if is_of_this_node {
             for config in old.iter_mut().chain([&mut new]) {
-                // Without an uplink, the firewall follows the marker and the settings alone.
+                // This fails without an uplink. The firewall rules then depend only on the settings
+                // and the tunnel marker.
                 let _ = tunnels::anticipate(config);
             }
         }
@@ -184,7 +185,8 @@ impl Change {
 
     fn edit(&self, old: &ConfigText) -> Result<ConfigText> {
         let mut text = old.clone();
-        // A list in the file would take precedence.
+        // "preferred" means that no network is trusted, but a `trusted_networks` list in the file
+        // would override that, so remove the list.
         if self.former_encryption() == Some(EncryptionLevel::Preferred) {
             text.unset(TRUSTED_NETWORKS)?;
         }
@@ -250,7 +252,7 @@ impl Change {
         Ok("not applied: an option or an environment variable of the daemon overrides the file")
     }
 
-    /// The values come from the parsed configuration, which redacts secrets.
+    /// Prints the new values. They come from the parsed configuration, so secrets are redacted.
     fn print_values(&self, new: &Config, is_edited: bool) -> Result<()> {
         let values = Table::try_from(new)?;
         let verb = if is_edited { "saved" } else { "unchanged" };
@@ -277,7 +279,8 @@ impl Change {
         }
     }
 
-    /// These are warnings and not refusals, because scripts rely on `unset` succeeding.
+    /// Warns about the effects of removing settings. We don't refuse the removal, because scripts
+    /// rely on `unset` succeeding.
     fn print_effects(&self, old: Option<&Config>, new: &Config) {
         let removals = self.edits.iter().filter(|(_, value)| value.is_none());
         for effect in removals.filter_map(|(key, _)| effects::of_removal(key, old, new)) {
@@ -302,16 +305,18 @@ fn load(text: &ConfigText, settings: &Settings) -> Result<Config> {
         .map_err(Failure::configuration)
 }
 
-/// Whether the daemon's settings, `applied`, have the key's value in `new`, whose table is `wanted`.
+/// Whether the running daemon uses the new value of `key`. `wanted` is `new` as a table, and
+/// `applied` holds the daemon's settings.
 fn is_applied(key: &SettingKey, new: &Config, wanted: &Table, applied: &Table) -> bool {
-    // A daemon of the previous release reports "auto" in its own words.
+    // A daemon of the previous release reports "auto" as "off" or "preferred", so compare the
+    // encryption levels instead of the strings.
     let has_level = key.top_level() == ENCRYPTION
         && EncryptionLevel::in_settings(applied) == Some(new.encryption_level());
     has_level || key.find(wanted) == key.find(applied)
 }
 
-/// The subject under which the daemon warns that a setting's value doesn't work. Subjects never
-/// change once released, so this also holds for a daemon of another version.
+/// The subject of the daemon's warnings about this setting. Subjects never change once released, so
+/// they also match the warnings of a daemon of another version.
 fn warning_subject(key: &SettingKey) -> Option<About> {
     match key.to_string().as_str() {
         "cluster_cidrs" => Some(About::ADDRESSES),
@@ -333,8 +338,8 @@ async fn undo(old_text: &ConfigText, firewall_config: Option<&Config>) -> Result
     Ok(())
 }
 
-/// Whether this host's stopped daemon will start with `file`. If the unit's file defines a cluster,
-/// any other file may be meant for another host.
+/// Whether this host's daemon, which is stopped, will read `file` when it starts. If the default
+/// configuration file defines a cluster, we assume that any other file is meant for another host.
 fn is_node_file(file: &Path, config: &Config) -> bool {
     let unit_file = Path::new(UNIT_CONFIG);
     if ConfigText::read(unit_file).is_ok_and(|text| text.names_cluster()) {

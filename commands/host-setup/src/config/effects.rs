@@ -6,7 +6,7 @@ use node_api::config::{Config, EncryptionLevel, MembershipKind, SettingKey};
 pub fn of_removal(key: &SettingKey, old: Option<&Config>, new: &Config) -> Option<String> {
     let value = |config: &Config| key.find(&toml::Table::try_from(config).ok()?).cloned();
     let is_unchanged = |old: &Config| match key.top_level() {
-        // "preferred" is read as "auto".
+        // Compare the levels, because "preferred" is parsed as "auto", so the values look equal.
         "encryption" => old.encryption_level() == new.encryption_level(),
         _ => value(old) == value(new),
     };

@@ -1,5 +1,5 @@
-//! The part of `heddle config set` that concerns encryption: the former values of the setting, and
-//! changes that need WireGuard.
+//! The part of `heddle config set` that concerns encryption: the legacy values `"off"` and
+//! `"preferred"`, and changes that need WireGuard.
 
 use cli_common::output::{Failure, Result};
 use diagnosis::api;
@@ -11,7 +11,8 @@ use overlay_daemon::inspect;
 
 use crate::tunnels::{self, ENCRYPTION};
 
-/// The level that an edit selects by a former value, which is `"off"` or `"preferred"`.
+/// The encryption level that an edit selects, if it sets `encryption` to the legacy value `"off"`
+/// or `"preferred"`.
 pub fn former_value(key: &SettingKey, typed: Option<&str>) -> Option<EncryptionLevel> {
     let word = typed?.trim().trim_matches(['"', '\'']);
     [EncryptionLevel::Off, EncryptionLevel::Preferred]
@@ -19,7 +20,7 @@ pub fn former_value(key: &SettingKey, typed: Option<&str>) -> Option<EncryptionL
         .find(|level| key.top_level() == ENCRYPTION && level.word() == word)
 }
 
-/// What a former value means in the resulting configuration.
+/// Explains to the operator what a legacy value means in the resulting configuration.
 pub fn meaning(level: EncryptionLevel, new: &Config) -> String {
     let effect = match (level, new.encryption_level()) {
         (_, EncryptionLevel::Preferred) => {
@@ -33,13 +34,14 @@ pub fn meaning(level: EncryptionLevel, new: &Config) -> String {
     format!("\"{}\" means \"auto\" {effect}", level.word())
 }
 
-/// Fails if the change makes this node need WireGuard, which it cannot start. A node that is in
-/// that state already may be changed.
+/// Fails if the change makes this node need WireGuard, and the node cannot start it. If the old
+/// configuration has the same problem, the change is allowed.
 pub async fn check_change(old: &Config, new: &Config) -> Result<()> {
-    // Without a daemon, only this node's own address can be checked.
+    // Without a running daemon the peers are unknown, so only this node's own addresses are
+    // checked.
     let status = api::status(old).await.ok();
     let check = |config: &Config| -> std::result::Result<(), Problem> {
-        // The daemon reports a missing uplink.
+        // Skip the check if there is no uplink. The daemon reports that problem itself.
         let Ok(uplink) = inspect::uplink(&mut Handle::new()?, config) else {
             return Ok(());
         };

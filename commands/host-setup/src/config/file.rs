@@ -23,7 +23,8 @@ pub fn effective(settings: &Settings) -> Result<Config> {
         .map_err(Failure::configuration)
 }
 
-/// Fails in Heddle's pod, and on its node, which has the pod's state but no configuration.
+/// Fails on Kubernetes: both in Heddle's pod and on the node itself, which has the daemon's state
+/// directory but no configuration file.
 pub fn check_not_kubernetes(settings: &Settings, text: &ConfigText) -> Result<()> {
     let has_state = state_files::KUBERNETES
         .path(&Config::default().state_dir)

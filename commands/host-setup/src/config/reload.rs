@@ -21,7 +21,7 @@ use crate::systemd::{has_unit, systemctl};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the socket may refuse connections during a reload. A stopped daemon's stale socket also
-/// refuses connections.
+/// refuses them, so after this long we assume that no daemon is running.
 const RELOAD_GAP: Duration = Duration::from_secs(2);
 /// Warn if the node isn't ready again after this long.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);

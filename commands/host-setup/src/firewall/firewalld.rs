@@ -62,8 +62,9 @@ pub(super) fn open(
                 let rules = port_rules(*protocol, ports, destinations.as_deref());
                 (&port_zones, ZoneItem::RichRule, rules)
             }
-            // The trusted zone already covers these ports. `Access` needs a reload, so its commands
-            // are only printed.
+            // Ports for the cluster's own ranges are already open through the trusted zone.
+            // `Access` would need a reload of firewalld, so we only print its commands for the
+            // operator.
             Opening::Ports { .. } | Opening::Access { .. } => continue,
         };
         let restriction = match (opening, &destinations) {
@@ -155,7 +156,7 @@ fn restrict_trusted_zone(
         )?;
     }
     for zone in firewalld.find_zone(TRUSTED_ZONE)? {
-        // Rules without a source are those for an uplink in this zone.
+        // Keep rules without a source: they open the node's ports if the uplink is in this zone.
         for rule in firewalld.list(&zone, ZoneItem::RichRule)? {
             if has_own_rule(&rule) && rule.contains(" source ") && !wanted.contains(&rule) {
                 firewalld.remove(&zone, ZoneItem::RichRule, &rule)?;

@@ -11,7 +11,8 @@ use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES};
 use super::Report;
 use crate::process::output_of;
 
-/// ufw replaces an existing rule if a new one differs only in its action or comment.
+/// The actions of ufw rules. We ignore them when comparing rules, because ufw replaces an existing
+/// rule if a new one differs only in its action or comment.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
 /// If ufw is enabled, adds the missing rules and deletes our forwarding rules that are no longer
@@ -50,7 +51,7 @@ pub(super) fn lacks_rules(needed: &[Opening], vpn: Option<&[String]>) -> Result<
     Ok(!missing(&wanted_rules(needed, vpn, &added)?, &added).is_empty())
 }
 
-/// `added` is the output of `ufw show added`.
+/// The ufw rules for the `needed` openings. `added` is the output of `ufw show added`.
 fn wanted_rules(needed: &[Opening], vpn: Option<&[String]>, added: &str) -> Result<Vec<String>> {
     let has_ipv6 = is_set("/etc/default/ufw", "IPV6")?;
     let interfaces = vpn.filter(|_| !has_unrestricted_ports(added));
@@ -61,16 +62,16 @@ fn wanted_rules(needed: &[Opening], vpn: Option<&[String]>, added: &str) -> Resu
         .collect())
 }
 
-/// An existing rule for the same packets counts regardless of its action, because adding ours would
-/// replace the administrator's.
+/// The `wanted` rules that ufw lacks. An existing rule for the same packets counts as present
+/// whatever its action, because adding ours would replace the administrator's.
 fn missing<'a>(wanted: &'a [String], added: &str) -> Vec<&'a String> {
     let existing: Vec<_> = listed(added).map(|(rule, _)| packets_of(rule)).collect();
     let is_missing = |rule: &&String| !existing.contains(&packets_of(rule));
     wanted.iter().filter(is_missing).collect()
 }
 
-/// If ufw is enabled, deletes our rules that open this UDP port. [`open`] must have added rules for
-/// their other ports.
+/// If ufw is enabled, deletes our rules that open this UDP port. A rule can list several ports, so
+/// call [`open`] first to give the others a new rule.
 pub(super) fn close_udp_port(port: u16) -> Result<()> {
     if !is_enabled()? {
         return Ok(());

@@ -25,8 +25,9 @@ enum BinarySource {
     Files { heddle: PathBuf, plugins: PathBuf },
 }
 
-/// What to know before other hosts join: who reaches containers, whether traffic is encrypted, and
-/// the ports that it uses. `vpn` is the configured uplink, if that is a VPN interface.
+/// What the operator should know before other hosts join: who can reach containers, whether traffic
+/// is encrypted, and which ports must be open. `vpn` is the configured uplink, if that is a VPN
+/// interface.
 pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> String {
     let access = match config.direct_access.as_deref() {
         None | Some([]) => "hosts outside the cluster can reach only published ports".to_owned(),
@@ -53,7 +54,7 @@ pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> Strin
     );
     let public = match config.public_address {
         Some(PublicAddress::Address(ip)) => ip,
-        // A name can stand for any address.
+        // A DNS name may resolve to any address, so use a placeholder outside the private ranges.
         Some(PublicAddress::Name(_)) => Ipv4Addr::UNSPECIFIED.into(),
         _ => return text,
     };
@@ -67,7 +68,7 @@ pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> Strin
 
 fn ports_between_nodes(config: &Config, is_exposed: bool) -> String {
     let mut config = config.clone();
-    // The ports for plain traffic need not be open to an exposed node.
+    // An exposed node encrypts all traffic, so leave out the ports for unencrypted traffic.
     if is_exposed {
         config.encryption = Encryption::Required;
     }
@@ -85,7 +86,7 @@ fn ports_between_nodes(config: &Config, is_exposed: bool) -> String {
         .join(" and ")
 }
 
-/// The commands for a host with Heddle, and for one without.
+/// The join commands: one for a host that has Heddle installed, and one for a host that doesn't.
 pub fn invitation(token: &str) -> String {
     text(token, sudo(), &BinarySource::find())
 }

@@ -57,7 +57,7 @@ pub fn advice(endpoints: &[IpAddr], verbosity: Verbosity) -> Option<String> {
 
 /// The name of the cloud in which this machine runs, according to its firmware or to cloud-init.
 fn cloud() -> Option<String> {
-    // A machine without such a file gives no evidence.
+    // Treat a missing or unreadable file as empty, which matches no cloud.
     let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
     for (cloud, file, signature) in CLOUDS {
         let content = read(&Path::new(FIRMWARE).join(file));

@@ -29,7 +29,8 @@ const DOCKER_UNIT: (&str, &str) = (
 const UNIT_PROGRAM: &str = "/usr/local/bin/heddle";
 
 /// Generates the completion scripts and man pages, each with its path below the installation
-/// prefix. The caller supplies this function, because only it knows the command line.
+/// prefix. The `heddle` crate supplies this function, because it defines the command-line
+/// interface.
 pub type Documents = fn() -> io::Result<Vec<(PathBuf, Vec<u8>)>>;
 
 /// Lists the daemon's files, starting with the running binary. An existing configuration is left

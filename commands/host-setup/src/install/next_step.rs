@@ -1,4 +1,4 @@
-//! The last line of an installation, with a command that works as typed on this host.
+//! Suggests the next step after an installation, with a command that works as typed on this host.
 
 use std::env;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub const RELEASE_URL: &str = "HEDDLE_RELEASE_URL";
 /// Suggests the next step on a new host. `None` if the host is already a node, or the plugins were
 /// installed for the caller's own configuration.
 pub fn for_new_host(options: &Options, config: &Path) -> Option<String> {
-    // `heddle init` would fail for a file that cannot be read.
+    // Don't suggest `heddle init` if the file cannot be read, because it would fail.
     let is_new = ConfigText::read(config).is_ok_and(|text| !text.names_cluster());
     if options.uninstall || !is_new {
         return None;

@@ -28,8 +28,8 @@ pub fn options(documents: Documents) -> Result<Options> {
     options_for(prefix, plugins(&program)?, documents)
 }
 
-/// The options that check what a node with the `installed` binary needs to run: its units, plugins
-/// and drivers.
+/// The options for a dry run that checks the units, plugins and drivers of a node. `installed` is
+/// the path of the node's `heddle`.
 pub fn options_of_check(installed: &Path) -> Result<Options> {
     let mut options = Options {
         from: Some(plugins(&env::current_exe()?)?),
@@ -44,7 +44,8 @@ pub fn options_of_check(installed: &Path) -> Result<Options> {
     Ok(options)
 }
 
-/// The options that install `plugins`, and this program as the daemon without its configuration.
+/// The options that install `plugins`, and this binary as the daemon. The configuration file is
+/// left out.
 pub fn options_for(prefix: &Path, plugins: PathBuf, documents: Documents) -> Result<Options> {
     let prefix = installer::resolve(prefix)?;
     let mut daemon_files = daemon_files(&prefix, documents)?;
@@ -63,6 +64,6 @@ pub fn plugins_of_installed_program() -> Option<PathBuf> {
     if !is_packaged(&program) && !installer::is_installed(program.parent()?) {
         return None;
     }
-    // The installer reports missing plugins.
+    // If the plugins are missing, the installer reports that later.
     plugins(&program).ok()
 }

@@ -45,7 +45,8 @@ pub fn accept_name(host: &Introduction, admission: &mut Admission) -> Result<()>
     Ok(())
 }
 
-/// Why this host needs WireGuard in the cluster, if it does. Fails if it cannot start it.
+/// Why this host needs WireGuard in the cluster, if it does. Fails if the host needs WireGuard but
+/// cannot start it.
 pub fn check_tunnels(
     config: &Config,
     uplink: &Uplink,
@@ -59,8 +60,8 @@ pub fn check_tunnels(
     Ok(need)
 }
 
-/// Drops those of the issuer's settings that would not strengthen this host's encryption, since the
-/// issuer may be out of date.
+/// Keeps the issuer's encryption settings in `admission` only if they strengthen this host's, since
+/// the issuer's may be out of date.
 pub fn keep_encryption(own: &Config, admission: &mut Admission) {
     let is_member = admission.admitted_as == Some(AdmittedAs::Member);
     for warning in drop_weaker_settings(own, is_member, &mut admission.settings) {
@@ -68,12 +69,14 @@ pub fn keep_encryption(own: &Config, admission: &mut Admission) {
     }
 }
 
-/// Returns a warning for each dropped setting that differs from this host's.
+/// Removes the encryption settings that this host must not adopt. Returns a warning for each
+/// removed setting that differs from this host's.
 fn drop_weaker_settings(own: &Config, is_member: bool, settings: &mut Table) -> Vec<String> {
     let mut warnings = Vec::new();
     let own_level = own.encryption_level();
     let own_list = own.trusted_networks.as_deref().map(string_array);
-    // A host that is not a member yet takes the cluster's list if it has none.
+    // Adopt the issuer's `trusted_networks` only on a host that is not a member yet and has no list
+    // of its own.
     if (is_member || own_list.is_some())
         && let Some(offered) = settings.remove(TRUSTED_NETWORKS)
         && own_list.as_ref() != Some(&offered)
@@ -94,7 +97,7 @@ fn drop_weaker_settings(own: &Config, is_member: bool, settings: &mut Table) -> 
             "the token's issuer encrypts less, but this host keeps its stronger setting: fix the issuer or, if its setting is right, run {remedy}"
         ));
     }
-    // A list in the file takes precedence over "preferred".
+    // "preferred" would have no effect, because the file's `trusted_networks` takes precedence.
     let is_overridden = offered == EncryptionLevel::Preferred && own_list.is_some();
     if offered <= own_level || is_overridden {
         settings.remove(ENCRYPTION);

@@ -20,7 +20,8 @@ use crate::{firewall, service};
 const AWAITED_PEERS: usize = 2;
 
 /// Joins a host that has never been a node. `attempt` is the configuration from an earlier,
-/// unfinished `join`. Returns false if that attempt is left running.
+/// unfinished `join`. Returns false if that configuration is unchanged, and its daemon was left
+/// alone.
 pub async fn join_as_new(
     token: &Token,
     text: ConfigText,
@@ -31,7 +32,8 @@ pub async fn join_as_new(
     let is_host_name = is_host_name(&text, settings);
     let has_suffix = text.has_generated_name();
     let mut draft = Draft::new(text, settings, launcher.options)?;
-    // Admission consumes one use of the token, so first check what every cluster needs.
+    // Admission consumes one use of the token, so first check for the kernel features that every
+    // cluster needs.
     let minimal = Config {
         masquerade: false,
         ..Config::default()
@@ -56,7 +58,7 @@ pub async fn join_as_new(
     }
     let (predicted, uplink) = draft.predict(&admission.settings).map_err(unsuitable)?;
     let need = check_tunnels(&predicted, &uplink, &admission).map_err(unsuitable)?;
-    // With the unit, the daemon starts and reports this problem itself.
+    // If systemd starts the daemon, the daemon reports this problem itself.
     if let Some(problem) = uplink.small_mtu
         && !has_unit(settings)
     {
@@ -71,7 +73,8 @@ pub async fn join_as_new(
     // prefer.
     resolve_reach(&config, None).await.map_err(unsuitable)?;
     match attempt {
-        // Nothing would start the daemon again.
+        // The configuration is unchanged, so don't stop the daemon: without the unit, nothing would
+        // start it again.
         Some(attempt) if !has_unit(settings) && *attempt == config => {
             return Ok(false);
         }
@@ -79,7 +82,7 @@ pub async fn join_as_new(
         None => check_ports_free(&config).await.map_err(unsuitable)?,
     }
     let test_ports = async {
-        // The firewall comes first: a closed port would make this host count as hidden behind NAT.
+        // Open the firewall first, or a closed port would make this host appear to be behind NAT.
         launcher.open_firewall(&config).await?;
         Result::Ok(find_public_address(token, &admission, &config).await?)
     };
@@ -100,8 +103,8 @@ pub async fn join_as_new(
     Ok(true)
 }
 
-/// Whether the traffic to the issuer needs WireGuard, as far as a preview tells. Fails if this host
-/// cannot start the tunnels that it would need.
+/// Whether the traffic to the issuer needs WireGuard, judging by a preview of the admission, which
+/// doesn't use up the token. Fails if this host cannot start the tunnels that it would need.
 async fn preview_tunnels(token: &Token, mut draft: Draft) -> Result<bool> {
     let Some(preview) = preview_admission(token).await? else {
         return Ok(false);

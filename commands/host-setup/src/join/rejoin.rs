@@ -25,8 +25,8 @@ use crate::service;
 use crate::settings::Settings;
 use crate::tunnels::{self, ENCRYPTION};
 
-/// Settings that a member doesn't take from the issuer. Different electors would count as a manual
-/// change.
+/// Settings that a member doesn't take from the issuer. Changing `electors` in the file would be
+/// treated as a manual change of the electors.
 const OWN_SETTINGS: [&str; 5] = [
     "electors",
     "network",
@@ -35,8 +35,7 @@ const OWN_SETTINGS: [&str; 5] = [
     PREFER_IPV4,
 ];
 
-/// Starts the daemon. Only if the node doesn't work does this contact the issuer and adopt its
-/// settings.
+/// Starts the daemon. If the node then doesn't work, contacts the issuer and adopts its settings.
 pub async fn run(token: &Token, text: ConfigText, launcher: &Launcher<'_>) -> Result<()> {
     let settings = launcher.settings;
     let config = settings.load()?;
@@ -81,13 +80,13 @@ pub async fn run(token: &Token, text: ConfigText, launcher: &Launcher<'_>) -> Re
     first.map(drop)
 }
 
-/// Requires that no peer is missed: hosts that missed the same change still reach each other, so
-/// reaching one peer proves nothing.
+/// Whether no peer is unreachable or failed. Reaching some peers proves nothing, because nodes with
+/// the same outdated settings still reach each other.
 fn works(status: &Status) -> bool {
     missed_peers(status) == 0
 }
 
-/// Whether the node reaches at least as many peers as it misses.
+/// Whether at least as many peers are established as are unreachable or failed.
 fn reaches_most(status: &Status) -> bool {
     status.established_peers().count() >= missed_peers(status)
 }
@@ -116,7 +115,8 @@ struct Repair<'a> {
     launcher: &'a Launcher<'a>,
     config: &'a Config,
     has_gossip_key: bool,
-    /// Whether the node agrees with most peers, so that the issuer may be the outdated one.
+    /// Whether to keep this node's settings. Set if the node reaches most peers, since the issuer
+    /// may then be the one that is out of date.
     keeps_settings: bool,
 }
 
@@ -170,7 +170,7 @@ impl Repair<'_> {
             // `heddle init` sets this key only on the first node, and this host is now joining as
             // an ordinary one.
             text.unset(AUTOMATIC_ELECTORS)?;
-            // This was decided for the host when it first joined.
+            // Keep this host's `prefer_ipv4`, which was chosen when it first joined.
             values.remove(PREFER_IPV4);
             text.set(&Table::try_from(settings)?)?;
             set_public_address(&mut text, launcher.options.public_address.as_ref())?;
@@ -187,7 +187,8 @@ impl Repair<'_> {
         {
             return Err(other_cluster(settings));
         }
-        // A member whose encryption stays as it is must remain repairable without WireGuard.
+        // Skip the WireGuard check for a member whose encryption doesn't change, so that it can be
+        // repaired even if WireGuard is unavailable.
         let mut has_tunnels = false;
         if !is_member || values.contains_key(ENCRYPTION) {
             let need = tunnels::anticipate(&mut admitted)
@@ -219,8 +220,8 @@ impl Repair<'_> {
 fn has_key_of(token: &Token, config: &Config) -> bool {
     // Damaged state yields no keys; the join will replace it.
     let applied = applied_keys(config).unwrap_or_default();
-    // The keys in the file may have been replaced, but they identify the token with which this node
-    // joined.
+    // Also try the keys in the file: even after a rotation, they match the token with which this
+    // node joined.
     let keys = config.keys.iter().map(Secret::reveal);
     token.is_for_cluster_with(keys.chain(applied.iter().map(|key| key.reveal())))
 }

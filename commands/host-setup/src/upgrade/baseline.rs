@@ -1,4 +1,4 @@
-//! What a node could do before an upgrade, and must be able to do after it.
+//! A node's readiness and reachable peers before an upgrade, which it must regain afterwards.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of lost peers that the message names.
+/// The maximum number of lost peers to list in the error message.
 const LISTED_PEERS: usize = 5;
 
 /// Stored in a file from an upgrade's first change until it succeeds. Otherwise a rerun would
@@ -62,7 +62,7 @@ impl Baseline {
             .unwrap_or_default()
     }
 
-    /// What the node can do according to `status`.
+    /// The node's readiness and reachable peers according to `status`.
     pub fn of(status: &Status) -> Self {
         Self {
             ready: status.ready,
@@ -123,8 +123,8 @@ impl Baseline {
     }
 }
 
-/// Whether the daemon will reload itself to start WireGuard. Only the peers that it reaches after
-/// that count.
+/// Whether the daemon will reload itself to start WireGuard. The upgrade waits for that reload,
+/// because a peer that is reachable before it may not be afterwards.
 fn is_about_to_reload(status: &Status) -> bool {
     let mut peers = status.peers.values();
     status.ready
@@ -174,7 +174,7 @@ mod tests {
         let shortfall = baseline.shortfall(&status).unwrap();
         assert!(shortfall.starts_with("n1 has not started WireGuard"));
 
-        // No reload will come.
+        // WireGuard cannot start, so there is no reload to wait for.
         status.trust.as_mut().unwrap().obstacle = Some("no module".into());
         assert_eq!(baseline.shortfall(&status), None);
     }

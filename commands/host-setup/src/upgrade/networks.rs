@@ -15,9 +15,9 @@ use crate::draft::string_array;
 use crate::settings::Settings;
 use crate::tunnels::TRUSTED_NETWORKS;
 
-/// A new value for the setting.
+/// A new value for `trusted_networks`.
 pub struct NewNetworks {
-    /// In TOML.
+    /// The list as a TOML array.
     value: String,
 }
 
@@ -28,8 +28,9 @@ impl NewNetworks {
         }
     }
 
-    /// The list in this command's environment, unless the daemon has that variable too, or is
-    /// stopped. The checks use the list, so the new daemon must get it.
+    /// The list from `HEDDLE_TRUSTED_NETWORKS` in this command's environment. The upgrade's checks
+    /// use that list, so it must be saved for the new daemon. `None` if the daemon has the variable
+    /// too, or is stopped.
     pub async fn of_environment(config: &Config) -> Option<Self> {
         let variable = SettingKey::new(TRUSTED_NETWORKS).overriding_variable()?;
         let daemon = client::daemon_process(&config.run_dir).await?;
@@ -47,7 +48,8 @@ impl NewNetworks {
             .map_err(Failure::configuration)
     }
 
-    /// Writes the file for the next daemon. The new binaries must be installed already.
+    /// Saves the list in the configuration file. Install the new binaries first, because the
+    /// previous release rejects the key.
     pub fn store(&self, settings: &Settings) -> Result<()> {
         self.edited_text(settings)?.write_keeping_permissions()?;
         print(&format!("saved: {TRUSTED_NETWORKS} = {}", self.value))

@@ -1,5 +1,5 @@
-//! Finds the machines outside the cluster that use container ports which are not published, on a
-//! host whose `direct_access` does not say whether they may. The new daemon would refuse them.
+//! Finds *outsiders*: machines outside the cluster that connect to unpublished container ports. If
+//! `direct_access` does not say who may do that, the new daemon would refuse them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +13,8 @@ use node_api::status::Status;
 use node_host::host_addresses;
 use provision::UnlistedClients;
 
-/// `status` is that of the running daemon, which knows the peers.
+/// The outsiders that have open connections and would be locked out, if any. `status` comes from
+/// the running daemon, and supplies the peers' addresses.
 pub fn find(config: &Config, status: &Status) -> Option<UnlistedClients> {
     if !is_closing(config) {
         return None;
@@ -29,10 +30,10 @@ pub fn find(config: &Config, status: &Status) -> Option<UnlistedClients> {
         !own.contains(&addresses.destination) && enters_directly(addresses, &ranges, &nodes)
     };
     let mut clients = BTreeSet::new();
-    // A kernel that tracks no connections has none to report.
+    // If conntrack is unavailable, there are no connections to report.
     let mut handle = conntrack::Handle::new().ok()?;
     let visited = handle.visit_open(is_wanted, |connection| {
-        // A ping is no sign that anything depends on the access.
+        // Ignore protocols without ports: a ping doesn't show that anything depends on the access.
         if connection.ports.is_some() {
             clients.insert(connection.addresses.initiator);
         }

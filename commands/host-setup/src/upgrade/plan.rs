@@ -13,8 +13,8 @@ use super::baseline::Baseline;
 use crate::VERSION;
 use crate::old_release::TooOld;
 
-/// After this long, an unfinished upgrade says nothing about what an upgrade to other binaries
-/// should preserve.
+/// An unfinished upgrade's baseline is ignored after this long, unless the same binary is retrying
+/// that upgrade.
 const BASELINE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Default)]
@@ -79,14 +79,15 @@ pub struct Installation {
 #[derive(Debug)]
 pub enum DaemonStep {
     LeaveStopped,
-    /// It already runs this binary.
+    /// The daemon already runs this binary.
     LeaveRunning,
-    /// It already runs this binary, but the upgrade that started it is unfinished.
+    /// The daemon already runs this binary, but the upgrade that started it is unfinished.
     Verify(Baseline),
     Restart(Baseline),
-    /// The old daemon keeps crashing, so there is nothing to add to the saved baseline.
+    /// Restart a daemon that keeps crashing. It has no status, so only the saved baseline applies.
     Revive(Baseline),
-    /// The operator must restart it, because nothing else might start it again.
+    /// The daemon runs outside heddle.service, so the operator must restart it: if we stopped it,
+    /// it might stay down.
     AskForRestart(Baseline),
 }
 
@@ -158,8 +159,9 @@ fn daemon_step(facts: &Facts, installed: &Installed) -> DaemonStep {
         if facts.is_unit_started {
             return DaemonStep::Revive(saved.unwrap_or_default());
         }
-        // The unit restarts a failing daemon forever, so no upgrade has left it stopped. Outside
-        // the unit, a daemon that has failed to start looks like one that was stopped.
+        // systemd restarts a failing daemon forever, so a stopped unit was stopped on purpose. A
+        // daemon outside the unit may instead have failed to start after an unfinished upgrade, so
+        // ask the operator to restart it.
         let saved = saved.filter(|saved| saved.is_outside_unit);
         return saved.map_or(DaemonStep::LeaveStopped, DaemonStep::AskForRestart);
     };
@@ -176,7 +178,8 @@ fn daemon_step(facts: &Facts, installed: &Installed) -> DaemonStep {
     }
 }
 
-/// What still applies of an unfinished upgrade's baseline.
+/// An unfinished upgrade's baseline, without the peers that have left the cluster. `None` if there
+/// is no such baseline, or it has expired.
 fn saved_baseline(facts: &Facts, installed: &Installed) -> Option<Baseline> {
     let unfinished = facts.unfinished.as_ref()?;
     let daemon = facts.daemon.as_ref();

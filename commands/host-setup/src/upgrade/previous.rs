@@ -13,7 +13,8 @@ use installer::is_same_file;
 use crate::location;
 use crate::process::{have_same_content, output_of};
 
-/// Below the prefix, where programs may run. `/var` and `/tmp` are often mounted with noexec.
+/// The copies are kept under the installation prefix because they must be executable, and `/var`
+/// and `/tmp` are often mounted with noexec.
 const DIRECTORY: &str = ".heddle-previous";
 
 /// Copies of the daemon and the plugins that ran before the upgrade. They outlast an interrupted
@@ -24,7 +25,7 @@ pub struct Previous {
 }
 
 impl Previous {
-    /// `installed` is the path of `heddle`.
+    /// `installed` is the path of the installed `heddle` binary.
     pub fn of(installed: &Path) -> Self {
         let prefix = location::prefix(installed).unwrap_or(location::default_prefix());
         Self {
@@ -39,12 +40,13 @@ impl Previous {
 
     /// Saves the running `daemon` and the `plugins`.
     pub fn save(&self, daemon: &Path, plugins: &Path) -> Result<()> {
-        // An interrupted upgrade may have replaced the plugins since it saved them.
+        // Keep existing copies of this daemon: an interrupted upgrade saved them, and may have
+        // replaced the installed plugins since.
         if have_same_content(daemon, &self.heddle()) {
             return Ok(());
         }
         self.remove();
-        // `heddle` comes last, so that it marks a complete copy.
+        // Copy `heddle` last, so that its presence shows that both copies are complete.
         let saved = (DirBuilder::new().mode(0o700).create(&self.directory))
             .and_then(|()| copy(plugins, &self.directory.join("heddle-cni")))
             .and_then(|()| copy(daemon, &self.heddle()));
@@ -69,7 +71,7 @@ impl Previous {
     }
 
     pub fn remove(&self) {
-        // It usually does not exist, and a leftover only takes space.
+        // Ignore errors: the directory usually does not exist, and a leftover only wastes space.
         let _ = fs::remove_dir_all(&self.directory);
     }
 
@@ -78,8 +80,8 @@ impl Previous {
     }
 }
 
-/// The installer replaces files instead of writing to them, so a hard link is enough. It is not
-/// possible for a deleted file, or across file systems.
+/// Makes a hard link, which is enough because the installer replaces files instead of writing to
+/// them. Falls back to copying if the file is deleted or on another file system.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let path = from.canonicalize().ok();
     if path.is_some_and(|path| is_same_file(&path, from) && fs::hard_link(path, to).is_ok()) {

@@ -13,7 +13,8 @@ use super::baseline::Baseline;
 use super::previous::Previous;
 use crate::systemd::{Unit, daemon_log, systemctl};
 
-/// A new daemon must run for this long, because many faults show only with the first packets.
+/// How long a new daemon must stay up to count as working. Many faults appear only once it handles
+/// packets.
 const PROBATION: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -28,13 +29,15 @@ pub struct Restart<'a> {
 }
 
 impl Restart<'_> {
-    /// Fails with the new daemon's error, unless it keeps running and is as ready as the old one.
+    /// Restarts the daemon. Unless it stays up and is as ready as the old one, rolls back to the
+    /// previous binaries, if there are any, and fails with the new daemon's error.
     pub async fn run(&self) -> Result<()> {
         let start = SystemTime::now();
         let Err(symptom) = self.start_daemon().await else {
             return print("restarted the daemon");
         };
-        // The installation also gives journald the time to store the last messages.
+        // Reinstall the previous binaries before reading the log, which gives journald time to
+        // store the daemon's last messages.
         let installed = self.previous.exists().then(|| self.install_previous());
         for line in daemon_log(start, &["--lines=15"]).lines() {
             print_error(&format!("log: {line}"));
@@ -61,12 +64,14 @@ impl Restart<'_> {
         }))
     }
 
-    /// Restarts the service, and watches its daemon. The error completes "the daemon …".
+    /// Restarts the service, and watches its daemon. An error's text is worded to follow "the
+    /// daemon", as in "does not start".
     async fn start_daemon(&self) -> Result<()> {
         // Unlike a stop and a start, a restart keeps the DNS sockets that systemd holds.
         systemctl(&["restart", "heddle"]).map_err(|_| Failure::new("does not start"))?;
         let start = Instant::now();
-        // The count of restarts now describes this daemon. A reload keeps its process id.
+        // Reset systemd's restart counter, so that it counts only this daemon's crashes. A reload
+        // keeps the PID, so a different PID below means that the daemon has exited.
         systemctl(&["reset-failed", "heddle"])?;
         let process = Unit::find("heddle")?.process;
         loop {
@@ -121,8 +126,8 @@ impl Restart<'_> {
     }
 }
 
-/// Detaches the eBPF programs that a newer daemon has left if it was killed. A failure is only
-/// printed, because they merely keep connections on the slow path.
+/// Detaches the eBPF programs that a newer daemon left behind if it was killed. A failure is only
+/// printed, because the leftover programs merely keep connections on the slow path.
 pub async fn remove_killed_programs(config: &Config) {
     let daemon = client::daemon_process(&config.run_dir).await;
     let daemon = daemon.map(|process| process.as_raw().cast_unsigned());

@@ -27,7 +27,7 @@ pub async fn survey(config: &Config) -> Result<Facts> {
     let unit = Unit::find_when_idle("heddle").await?;
     let mut process = process::host_daemon(config).await?;
     if process.is_some() && process == unit.process && !responds(config).await {
-        // It needs a restart, like one that keeps crashing.
+        // The daemon hangs, so treat it like one that keeps crashing: both need a restart.
         process = None;
     }
     let unfinished = Baseline::load(config)?.map(|baseline| Unfinished {
@@ -43,7 +43,8 @@ pub async fn survey(config: &Config) -> Result<Facts> {
                 version: VERSION.to_owned(),
                 ..Daemon::default()
             };
-            // The check of the unfinished upgrade waits for a daemon that does not respond yet.
+            // Ignore a daemon that does not respond yet: verifying the unfinished upgrade waits for
+            // it later.
             if unfinished.is_some()
                 && let Ok(status) = settled_status(&config.run_dir).await
             {
@@ -52,7 +53,7 @@ pub async fn survey(config: &Config) -> Result<Facts> {
             Some(daemon)
         }
         Some(process) => match other_daemon(config, process, unit).await {
-            // A daemon that keeps crashing has exited while it was asked.
+            // The daemon exited during our request, so treat it as one that keeps crashing.
             Err(_) if unit.process == Some(process) && !process::binary(process).exists() => None,
             daemon => Some(daemon?),
         },
@@ -69,7 +70,7 @@ pub async fn survey(config: &Config) -> Result<Facts> {
     })
 }
 
-/// A busy or reloading daemon gets several attempts.
+/// Whether the daemon responds. Tries several times, because it may be busy or reloading.
 async fn responds(config: &Config) -> bool {
     for _ in 0..ATTEMPTS {
         if client::daemon_version(&config.run_dir).await.is_ok() {
@@ -101,12 +102,13 @@ async fn other_daemon(config: &Config, process: Pid, unit: Unit) -> Result<Daemo
         ..Daemon::default()
     };
     if is_too_old(&daemon.version) {
-        // Its peers are probably as old, so the new daemon is not expected to reach them. Its
-        // full status may be unreadable.
+        // The peers probably run the same unsupported release, so don't require the new
+        // daemon to reach them. We may also be unable to parse the old daemon's full status.
         daemon.baseline.ready = api::status(config).await.is_ok_and(|status| status.ready);
         return Ok(daemon);
     }
-    // A daemon that has just started reaches no peer yet, and would give an empty baseline.
+    // Wait for the status to settle: a daemon that has just started reaches no peer yet, and would
+    // give an empty baseline.
     let status = settled_status(&config.run_dir)
         .await
         .map_err(Failure::unavailable)?;
@@ -115,8 +117,8 @@ async fn other_daemon(config: &Config, process: Pid, unit: Unit) -> Result<Daemo
     Ok(daemon)
 }
 
-/// The status lists a member that is down until it is removed. `None` if the node is not ready,
-/// because it may then not know its cluster.
+/// The other members of the cluster, including those that are down. `None` if the node is not
+/// ready, because it may not know all members then.
 fn members(status: &Status) -> Option<BTreeSet<String>> {
     status.ready.then(|| status.peers.keys().cloned().collect())
 }

@@ -17,7 +17,7 @@ use crate::tunnels::trust;
 /// If it needs them, and could not start them.
 pub fn check(config: &Config, status: Option<&Status>) -> Result<bool> {
     let mut handle = Handle::new()?;
-    // The daemon reports a missing uplink.
+    // Skip the check if there is no uplink. The daemon reports that problem itself.
     let Ok(uplink) = inspect::uplink(&mut handle, config) else {
         return Ok(false);
     };
@@ -51,7 +51,8 @@ pub fn local_obstacle(handle: &mut Handle, config: &Config) -> Result<Option<Str
             problem.cause
         )));
     }
-    // The containers of an exposed node get the MTU of the tunnels.
+    // Check the MTU as if the node were exposed, because its containers would then get the tunnels'
+    // smaller MTU.
     let exposed = Config {
         has_automatic_tunnels: true,
         trusted_networks: Some(Vec::new()),

@@ -65,7 +65,8 @@ pub fn reasons(status: &Status) -> Vec<(&'static str, String)> {
     lines
 }
 
-/// The label and the end of a peer's line; `None` if no packets are sent to the peer.
+/// A peer's label ("encrypted" or "plain") and the reason for it; `None` if no packets are sent to
+/// the peer.
 fn reason(peer: &Peer) -> Option<(&'static str, String)> {
     let is_encrypted = peer.tunnel.is_some();
     Some(match &peer.encryption_reason {

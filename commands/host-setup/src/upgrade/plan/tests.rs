@@ -4,8 +4,8 @@ use super::*;
 
 const PREVIOUS: &str = "0.6.0";
 
-/// A host from words that each change it, in order. At first, its unit runs the previous release,
-/// which is ready and reaches the only other member, n2.
+/// Builds a host's facts by applying each word of `traits` in order. Initially, heddle.service runs
+/// the previous release, and the node is ready and reaches the only other member, n2.
 fn host(traits: &str) -> Facts {
     let mut facts = Facts {
         installed: Some(Installed {
@@ -155,7 +155,7 @@ fn repeated_upgrade_still_requires_the_lost_peers() {
         ("saved=n2 long-ago upgraded reaches=", "verify ready n2"),
         ("saved=n2 upgraded unready", "verify ready n2"),
         ("saved=n2 upgraded crashing", "check, revive ready n2"),
-        // The way back from the binaries that lost the peer.
+        // A downgrade from the binaries that lost the peer.
         (
             "saved=n2 force running=99.0.0 reaches=",
             "check, restart ready n2",
@@ -216,7 +216,8 @@ fn unsupported_release_is_upgraded_only_without_containers() {
         let planned = planned(&format!("{traits} containers"));
         assert_eq!(planned.as_ref(), Err(&refusal), "{traits}");
     }
-    // The advice to install the new package would lead into the same harm.
+    // A packaged host gets the same refusal, because installing the new package under running
+    // containers would be just as harmful.
     let packaged = planned("uninstalled package running=0.0.9 containers");
     assert_eq!(packaged, Err(refusal));
 }
