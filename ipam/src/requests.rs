@@ -56,7 +56,7 @@ pub fn parse_ipam<T: DeserializeOwned>(call: &Call) -> Result<T> {
     ipam.ok_or_else(|| Error::invalid_config("IPAM config missing 'ipam' key"))
 }
 
-/// The address in the value of `key`; `None` if the value is empty.
+/// Parses `text`, the value of `key`, as an address; `None` if it is empty.
 pub fn parse_optional(key: &str, text: &str) -> Result<Option<IpAddr>> {
     match text {
         "" => Ok(None),

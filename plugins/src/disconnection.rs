@@ -1,8 +1,9 @@
-//! Ends a running container's access to a network that it leaves while the daemon is stopped.
+//! Cuts off a running container from a network that it leaves while the daemon is stopped.
 //!
-//! As a source, each of a container's addresses has all its networks, and only the daemon can
-//! rewrite those rules. Until it does, a table drops what the remaining interfaces send to the
-//! former network. The daemon deletes that table once its own rules are current.
+//! The daemon's rules let each of a container's addresses send to all the container's networks, and
+//! only the daemon can rewrite them. Until it does, a separate nftables table drops what the
+//! remaining interfaces send to the former network. The daemon deletes that table once its own
+//! rules are current.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -25,10 +26,10 @@ use crate::shared::rules;
 
 pub const TABLE: Table = Table::new(Family::Bridge, "heddle_disconnected");
 const BASE_CHAIN: &str = "prerouting";
-/// How long to wait for a sign that the daemon runs.
+/// How long to wait for the daemon's response before treating it as stopped.
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// The destinations that a container loses with a network.
+/// The destinations that a container may not reach after it leaves a network.
 #[derive(Debug, PartialEq)]
 struct LostAccess {
     lost: Vec<IpNetwork>,
@@ -36,9 +37,9 @@ struct LostAccess {
     kept: BTreeSet<IpAddr>,
 }
 
-/// Blocks the network of the attachment that DEL removes, if its container has other attachments and
-/// the daemon does not respond. Must run before the leases are released, because their removal is
-/// what makes a daemon delete the table.
+/// Blocks the network of the attachment that DEL removes, if its container has other attachments
+/// and the daemon does not respond. Must run before the leases are released, because their removal
+/// is what makes a daemon delete the table.
 pub(crate) fn block_former_network(call: &Call) -> Result<()> {
     let Some(socket) = call.conf.raw()["networkSocket"].as_str().map(Path::new) else {
         return Ok(());
@@ -74,7 +75,7 @@ pub(crate) fn block_former_network(call: &Call) -> Result<()> {
     let access = LostAccess::new(&deleted.networks, &remaining, &members, ranges(call));
     let chain = identity::host_link_name(&call.attachment);
     let block = |nft: &mut netlink::nft::Handle, transaction: &mut Transaction| {
-        // DEL may be repeated.
+        // The chain already exists if this DEL is a repeat.
         if nft.chain(TABLE, &chain)?.is_none() {
             access.add(transaction, &chain, &ports);
         }
@@ -85,7 +86,8 @@ pub(crate) fn block_former_network(call: &Call) -> Result<()> {
         .map_err(kernel)
 }
 
-/// The cluster CIDRs, to which the daemon's conflist has routes unless the node's subnet is all.
+/// The cluster CIDRs, taken from the routes in the daemon's conflist. If the node's subnet is the
+/// whole cluster CIDR, there is no such route, so the subnet is used.
 fn ranges(call: &Call) -> Vec<IpNetwork> {
     let ipam = &call.conf.raw()["ipam"];
     let list = |key: &str| ipam[key].as_array().into_iter().flatten();
@@ -119,7 +121,8 @@ impl LostAccess {
                 .map(|family| base::with_prefix(family.unspecified(), 0))
                 .into()
         } else if left.contains(DEFAULT) && !remaining.contains(DEFAULT) {
-            // The members of the default network are not listed.
+            // `members` doesn't list the default network's members, so block the whole cluster,
+            // except for the nodes and the remaining networks.
             kept.extend(members.get(HOSTS).into_iter().flatten());
             cluster_cidrs
         } else {

@@ -62,8 +62,8 @@ impl Plugin for Firewall {
         if conf.policy.is_none() && cni::is_gained_plugin(call, RulePlugin::Firewall.name()) {
             return Ok(());
         }
-        // The addresses of other interfaces may come from a later plugin, so ADD may not have seen
-        // them.
+        // Check only this interface's addresses. Those of other interfaces may come from a later
+        // plugin, so ADD may not have seen them.
         let addresses = interface_addresses(call, previous);
         let mut nft = rules::open()?;
         check_forwarding(&mut nft, call, &conf, &addresses)?;

@@ -1,4 +1,5 @@
-//! A command's requests to the local daemon. A failure carries the command's message and exit code.
+//! Requests to the local daemon on behalf of a command. Errors are returned as a `Failure`, which
+//! holds the message and the exit code for the user.
 
 use cli_common::output::{Failure, Result};
 use hyper::Method;

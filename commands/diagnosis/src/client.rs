@@ -45,7 +45,7 @@ pub enum Error {
     /// The path contains characters that are not allowed in a URI.
     #[error("invalid request path: {0}")]
     Path(#[source] hyper::http::Error),
-    /// The request failed, and the daemon has this unsupported version.
+    /// The request failed, and the daemon's release is unsupported. Holds the daemon's version.
     #[error(
         "the daemon is too old: it runs {0}, and this command needs {OLDEST_SUPPORTED} or later"
     )]
@@ -105,7 +105,8 @@ pub async fn unexplained(run_dir: &Path, status: StatusCode) -> Error {
     too_old_or(run_dir, Error::Rejected(sentence)).await
 }
 
-/// Blames an unexpected response on the daemon's release, if that is unsupported.
+/// Returns [`Error::TooOld`] if the daemon's release is unsupported, since that explains an
+/// unexpected response. Otherwise returns `error`.
 async fn too_old_or(run_dir: &Path, error: Error) -> Error {
     match daemon_version(run_dir).await {
         Ok(version) if is_too_old(&version) => Error::TooOld(version),
@@ -113,7 +114,7 @@ async fn too_old_or(run_dir: &Path, error: Error) -> Error {
     }
 }
 
-/// The daemon's version. Unlike the whole status, it can be read from every release.
+/// The daemon's version. Parses only that field of the status, so it works with every release.
 pub async fn daemon_version(run_dir: &Path) -> Result<String, Error> {
     #[derive(Deserialize)]
     struct Versioned {
@@ -223,7 +224,8 @@ mod tests {
 
     use super::*;
 
-    /// The run directory of a daemon whose only document is a status with nothing but `version`.
+    /// Starts a fake daemon that serves only `/status`, with `version` as the only field. Returns
+    /// its run directory.
     fn daemon(version: &str) -> TempDir {
         let directory = tempfile::tempdir().unwrap();
         let listener = UnixListener::bind(directory.path().join(SOCKET)).unwrap();

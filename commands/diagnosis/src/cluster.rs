@@ -34,7 +34,8 @@ const GROUP_SIZE: usize = 64;
 const ATTEMPTS: usize = 3;
 /// How long each attempt waits for responses.
 const TIMEOUT: Duration = Duration::from_millis(300);
-/// The time limit of [`peer_versions`]. It covers all attempts for one group with a silent peer.
+/// The time limit of [`peer_versions`]: long enough for all [`ATTEMPTS`] at one group of peers, in
+/// case one of them doesn't respond.
 const VERSIONS_TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// A node in the cluster, as known to the local node.
@@ -96,8 +97,8 @@ pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// The versions of the established peers, by name. Unlike [`nodes`], this only uses the overlay,
-/// and leaves out the peers that it has not got to within [`VERSIONS_TIMEOUT`].
+/// The versions of the established peers, by name. Unlike [`nodes`], this queries only through the
+/// overlay, and omits the peers that it has not reached within [`VERSIONS_TIMEOUT`].
 ///
 /// # Errors
 /// If no socket can be created.

@@ -86,8 +86,8 @@ impl Directory {
         Ok(containers.pop().unwrap_or_default())
     }
 
-    /// Resolves `text` as the local container `client` does. Empty unless that makes a difference,
-    /// because the name is in some of the client's networks and also in others.
+    /// Resolves `text` as the local container `client` would, within the client's networks. Empty
+    /// unless the name exists in several networks, since only then does the client matter.
     pub fn addresses_for(&self, client: &str, text: &str) -> Vec<IpAddr> {
         let networks = self.networks_of(client);
         let name = self.relative_name(text);
@@ -121,7 +121,7 @@ impl Directory {
         networks.any(|known| known.eq_ignore_ascii_case(network))
     }
 
-    /// The addresses of `text` in the network in which it has `address`.
+    /// All addresses of the name `text` in one network: the one in which it resolves to `address`.
     pub fn addresses_beside(&self, text: &str, address: IpAddr) -> Option<Vec<IpAddr>> {
         let name = self.relative_name(text);
         let is_meant = |it: &&ListedName| it.address == address && has_name(it, &name);
@@ -137,7 +137,8 @@ impl Directory {
     /// # Errors
     /// Fails if `container` is ambiguous, as in [`Self::addresses`].
     pub fn records(&self, name: &str, container: &str) -> Result<Vec<&ListedName>, Ambiguous> {
-        // A stored name may also point to a lease that its Docker container does not use.
+        // Use all of a Docker container's leases: a stored name may point to a leased address that
+        // the container does not use.
         let mut addresses = self
             .docker_leases
             .iter()

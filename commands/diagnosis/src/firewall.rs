@@ -45,8 +45,9 @@ pub enum Opening {
 
 /// The packets that a node with this configuration must receive and forward.
 pub fn openings(config: &Config) -> Vec<Opening> {
-    // Hosts of other sites dial a node with a public address, and may use it as their relay. Its
-    // daemon then starts WireGuard, but cannot open the firewall.
+    // Hosts at other sites connect to a node that has a public address, and may use it as their
+    // relay. Its daemon then starts WireGuard but cannot open the firewall, so open the port in
+    // advance.
     let is_dialed = config.public_address.is_some() && config.tunnel_obstacle(true).is_none();
     exact_openings(&Config {
         has_automatic_tunnels: config.has_automatic_tunnels || is_dialed,
@@ -61,11 +62,12 @@ fn expected_openings(config: &Config, status: Option<&Status>) -> Vec<Opening> {
         && let Some(trust) = &status.trust
     {
         if status.encrypts_everything() {
-            // Nothing arrives at the ports for plain pairs.
+            // No peer sends unencrypted packets, so the VXLAN and probe ports may be closed.
             config.encryption = Encryption::Required;
         } else if trust.exposure.is_none() {
-            // Nobody has opened the firewall for tunnels that started on demand. They work through
-            // a stateful one, because both ends send keepalives.
+            // The WireGuard port is usually closed if the tunnels started on demand. They still
+            // work through a stateful firewall, because both ends send keepalives, so expect the
+            // port to be open only if a tunnel seems blocked.
             config.has_automatic_tunnels = status.peers.values().any(has_blocked_tunnel);
         }
     }
@@ -80,7 +82,7 @@ fn has_blocked_tunnel(peer: &Peer) -> bool {
         || relay.is_some_and(|relay| relay.cause == RelayCause::Blocked)
 }
 
-/// The openings for the tunnels that `config` has, without provision for later ones.
+/// Like [`openings`], but omits the WireGuard port if tunnels might only start later.
 fn exact_openings(config: &Config) -> Vec<Opening> {
     let mut openings = Vec::new();
 
@@ -151,8 +153,8 @@ fn open_ports(protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>) 
 /// The UDP ports to which other nodes and BGP routers send.
 fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
     let mut ports = Vec::from_iter(config.tunnel_port());
-    // Even an exposed node has plain pairs until their first handshake. The `vxlan_source` guard
-    // refuses all other senders.
+    // Even a node that must encrypt to all peers talks to each one unencrypted until their first
+    // handshake, so it needs these ports. The `vxlan_source` guard refuses all other senders.
     if config.encryption != Encryption::Required {
         ports.extend([config.vxlan_port, config.probe_port]);
     }

@@ -247,7 +247,7 @@ fn run_command(command: &str) -> String {
 struct Archive<'a> {
     builder: Builder<&'a mut dyn Write>,
     stamp: ArchiveStamp,
-    /// The gossip keys and the passwords, which no file may contain.
+    /// The gossip keys and passwords, which are redacted from every file in the archive.
     secrets: Vec<String>,
 }
 

@@ -1,9 +1,13 @@
 //! Tells `host-local` whose previous addresses a new endpoint should get.
 //!
 //! Since version 29, Docker names the container in its request. Older versions pass only a MAC,
-//! which identifies the container if the user has fixed it. Otherwise [`starting`](crate::starting)
-//! asks Docker's API. At boot, the API is silent, so the driver has to guess, and corrects the
-//! record once it learns the name.
+//! which identifies the container if the user has chosen it. Otherwise
+//! [`starting`](crate::starting) asks Docker's API. At boot, the API doesn't respond, so the driver
+//! has to guess, and corrects the record once it learns the name.
+//!
+//! `host-local` keeps one *record* of previous addresses for each *holder*, a key made of a
+//! container's networks and name. A *slot* holds previous addresses that an older driver stored
+//! without a name.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -21,9 +25,9 @@ const RUNTIME: &str = "docker";
 /// The records that an endpoint in one network could take over, because their addresses are free.
 #[derive(Debug, Default)]
 pub struct Vacancies {
-    /// With the names of their containers; most recently used first.
+    /// The records of known containers, each with the container's name; most recently used first.
     named: Vec<(String, Record)>,
-    /// The holder of the pool's first slot.
+    /// The holder of the pool's first free slot, which is the fallback if no named record matches.
     slot: Option<String>,
 }
 
@@ -31,7 +35,8 @@ pub struct Vacancies {
 #[derive(Debug)]
 pub enum Claim {
     Certain(String),
-    /// The first of the [`Vacancies`] among these containers; `None` stands for all containers.
+    /// The most recently used of the [`Vacancies`] that belongs to one of these containers, or to
+    /// any container if `None`.
     Among(Option<Vec<String>>),
 }
 
@@ -71,7 +76,7 @@ impl Vacancies {
         named.map(|(name, record)| (name.as_str(), record))
     }
 
-    /// The holder for `claim`; `None` for a container that needs new addresses.
+    /// The holder whose addresses satisfy `claim`; `None` if the container needs new addresses.
     pub fn grant(&self, claim: &Claim) -> Option<String> {
         let names = match claim {
             Claim::Certain(holder) => return Some(holder.clone()),

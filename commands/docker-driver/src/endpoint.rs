@@ -56,7 +56,7 @@ pub struct Details {
     pub dns: Option<Vec<IpAddr>>,
     /// Whether the addresses come from a user-defined network's pool.
     pub is_of_user: bool,
-    /// The id of that pool.
+    /// The id of the pool that the addresses come from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
     /// Whether the user has chosen the MAC. Set by CreateEndpoint.
@@ -87,7 +87,8 @@ pub struct Description {
     pub names: Vec<String>,
     /// All of the container's networks, including other drivers'.
     pub docker_networks: Vec<String>,
-    /// Whether the user has chosen a MAC. 0.6.0 has not recorded that at CreateEndpoint.
+    /// Whether the user has chosen a MAC. Needed for endpoints created by 0.6.0, which did not set
+    /// `is_mac_fixed`.
     #[serde(skip_serializing_if = "Not::not")]
     pub has_chosen_mac: bool,
     /// The Compose service, if the container has a writable volume.

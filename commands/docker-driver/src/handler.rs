@@ -202,7 +202,8 @@ impl Handler {
             networks: None,
             claim: Claim::Among(Some(Vec::new())),
         };
-        // The first request has leased both addresses.
+        // This is the endpoint's second request. The first one leased the addresses of both
+        // families, so there is nothing left to identify.
         if self.driver.find(|it| it.has_mac(mac)).is_some() {
             return Ok(identified);
         }
@@ -224,7 +225,8 @@ impl Handler {
             if !candidates.is_empty() {
                 identified.claim = Claim::Among(Some(starting::among(api, candidates).await));
             }
-        // A container with `--ip` must not use up the guess that another one needs.
+        // Without the API we have to guess, but not for a container with `--ip`: it would use up
+        // the record that another container needs.
         } else if request.address.is_none() {
             identified.claim = Claim::Among(None);
         }
@@ -238,7 +240,7 @@ impl Handler {
         }
         let read = move |driver: &Arc<Driver>| Ok(driver.pools.lock().network(pool));
         Ok(match self.driver.call(read).await? {
-            // CreateEndpoint reports a failure.
+            // Ignore a failed lookup here: CreateEndpoint repeats it and reports the error.
             Some(id) if can_ask => self.catalog.get(&id).await.ok(),
             Some(id) => self.catalog.known(&id).await,
             None => None,

@@ -119,7 +119,8 @@ pub trait Host: Debug + Send + Sync {
     /// may have changed on purpose.
     fn repair_container(&self, container: &Container) -> Result<(), Error>;
 
-    /// Restores what other programs have removed on the host.
+    /// Restores the driver's nftables table for `docker_gwbridge`, if another program has changed
+    /// it.
     fn repair_host(&self) -> Result<(), Error>;
 }
 

@@ -177,8 +177,8 @@ pub async fn create(api: &Api, cidrs: &[IpNetwork]) -> Result<(), Error> {
     api.post("/networks/create", &network).await
 }
 
-/// Creates a user-defined network, as `docker network create` would. `ports` is the value of that
-/// option.
+/// Creates a user-defined network, as `docker network create` would. `ports` is the value of the
+/// driver's `ports` option.
 pub async fn create_network(name: &str, access: Access, ports: Option<&str>) -> Result<(), Error> {
     let options = BTreeMap::from_iter(ports.map(|ports| (PORTS_OPTION, ports)));
     let network = json!({
@@ -192,7 +192,8 @@ pub async fn create_network(name: &str, access: Access, ports: Option<&str>) -> 
     Api::local().post("/networks/create", &network).await
 }
 
-/// The name of each of Docker's networks, with its cluster network if it has this driver.
+/// The name of each Docker network, with the cluster network that it maps to if it uses this
+/// driver.
 pub async fn list_networks() -> Result<Vec<(String, Option<Networks>)>, Error> {
     let describe = |network: Network| {
         let in_cluster = (network.driver == NAME).then(|| network.in_cluster());

@@ -100,7 +100,7 @@ impl Pools {
         }
     }
 
-    /// The slots of an older driver with their pool ids, in order of preference.
+    /// The slots that an older driver stored, each with its pool id, in order of preference.
     pub fn slots(&self) -> Vec<(String, Slot)> {
         let pools = self.stored.slots.iter();
         pools

@@ -14,8 +14,8 @@ const ALL_ADDRESSES: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
 
-/// Whether the host port can be bound on the mapping's address, or in both families if it has none.
-/// A port that cannot is logged.
+/// Whether the host port can be bound on the mapping's address, or in both families if the mapping
+/// has no address. Logs a warning if not.
 pub fn is_free(mapping: &PortMapping) -> bool {
     let addresses = match mapping.host_ip {
         Some(address) => vec![address],
@@ -26,7 +26,8 @@ pub fn is_free(mapping: &PortMapping) -> bool {
             SocketAddr::new(address, mapping.host_port),
             mapping.protocol,
         );
-        // No program can use a port of a family or protocol that the kernel lacks.
+        // If the kernel lacks the family or protocol, no program can be using the port, so it
+        // counts as free.
         if let Err(error) = bound
             && !is_unsupported(&error)
         {
@@ -52,7 +53,7 @@ fn bind(address: SocketAddr, protocol: Protocol) -> io::Result<()> {
         socket.set_freebind_v6(true)?;
         socket.set_only_v6(true)?;
     }
-    // The connections of a previous server may be in TIME-WAIT.
+    // A previous server's connections in TIME-WAIT must not make the port look busy.
     socket.set_reuse_address(protocol == Protocol::Tcp)?;
     socket.bind(&address.into())
 }

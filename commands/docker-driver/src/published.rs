@@ -73,9 +73,9 @@ fn in_each_family(requested: &[PortMapping]) -> impl Iterator<Item = PortMapping
     })
 }
 
-/// The IPv4 mappings that the driver makes in place of Docker: the requested fixed ports, and the
+/// The IPv4 mappings that the driver creates in place of Docker: the requested fixed ports, and the
 /// ports that Docker has chosen for IPv6. Docker publishes nothing for IPv4 if the container's
-/// gateway is in an IPv6-only network, or, with an old Docker, in an internal one.
+/// gateway is in an IPv6-only network or, with old Docker versions, in an internal network.
 fn left_for_ipv4(requested: &[PortMapping], bound: &[PortMapping]) -> Vec<PortMapping> {
     let fixed = requested
         .iter()

@@ -28,10 +28,11 @@ const DIRECTORY: &str = "/run/docker/plugins";
 pub const SOCKET: &str = "/run/docker/plugins/heddle.sock";
 const MAX_HEADER: usize = 64 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The driver exits once it has had no call for this long. Docker may have sent one that we have
-/// yet to read.
+/// When stopping, the driver waits until it has had no call for this long, because Docker may have
+/// sent a call that we have not read yet.
 const QUIET: Duration = Duration::from_millis(50);
-/// Longer than a call waits for the node, and shorter than systemd waits for the driver.
+/// How long the calls in progress get to finish. This is longer than a call may wait for the node
+/// to become ready, and shorter than systemd's stop timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(70);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,7 +41,7 @@ struct Activity {
     is_stopping: bool,
 }
 
-/// Counts a call until it is dropped.
+/// A guard that counts a call as in progress for as long as it lives.
 struct ActiveCall(watch::Sender<Activity>);
 
 impl ActiveCall {
@@ -86,8 +87,8 @@ pub fn remove_socket() -> Result<(), Error> {
         .map_err(Error::io(format!("remove {SOCKET} (this needs root)")))
 }
 
-/// Serves Docker until `stop` completes, and then finishes the calls in progress. Docker repeats a
-/// call that cannot connect, but if a call breaks off, it repeats it without its body.
+/// Serves Docker until `stop` completes, and then finishes the calls in progress. Docker retries
+/// correctly if it cannot connect, but it retries an interrupted call without the request body.
 ///
 /// We can't use `async_util::http_connections`: it closes idle connections, which Docker keeps for
 /// later calls.
@@ -100,7 +101,7 @@ pub async fn serve<T>(
     let mut stop = pin!(stop);
     let stopped = loop {
         let accepted = tokio::select! {
-            // Connections that are already waiting come first.
+            // Accept the waiting connections before stopping, so that their calls aren't cut off.
             biased;
             accepted = listener.accept() => accepted,
             stopped = &mut stop => break stopped,
@@ -179,7 +180,7 @@ async fn respond(
     };
     let mut response = Response::builder();
     if call.0.borrow().is_stopping {
-        // Docker's next call then waits for the next driver.
+        // Make Docker reconnect, so that its next call goes to the next driver process.
         response = response.header(CONNECTION, "close");
     }
     response

@@ -16,11 +16,12 @@ use super::api::Api;
 
 /// The containers that are `created`, `exited` or `restarting`. Listing takes no container's lock.
 const STOPPED: &str = "/containers/json?all=1&filters=%7B%22status%22%3A%5B%22created%22%2C%22exited%22%2C%22restarting%22%5D%7D";
-/// A request hangs if none is answered for this long, both before and after a control request.
+/// The pending probes count as hanging if none is answered for this long, both before and after a
+/// control request that shows that Docker is responsive.
 const SILENCE: Duration = Duration::from_millis(15);
 const DEADLINE: Duration = Duration::from_secs(1);
 /// This many of the most recent candidates are probed even if they are not stopped, because a
-/// running container can be connected again.
+/// running container can be reconnected to a network.
 const MAX_RUNNING: usize = 8;
 
 #[derive(Debug, Deserialize)]
@@ -30,7 +31,7 @@ struct Summary {
     names: Vec<String>,
 }
 
-/// Those of the `candidates` that Docker is starting; none if its API doesn't tell in time.
+/// The `candidates` that Docker is starting; empty if its API doesn't answer in time.
 pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
     let search = async {
         let stopped: Vec<Summary> = api.get(STOPPED).await.ok()??;
@@ -39,7 +40,8 @@ pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
         let mut pending = BTreeSet::new();
         let mut probes = JoinSet::new();
         for (position, name) in candidates.into_iter().enumerate() {
-            // `top` is the cheapest request that takes the lock, unless the container is running.
+            // For a stopped container, `top` is the cheapest request that takes the lock. A running
+            // container is inspected instead.
             let request = match (stopped.contains(name.as_str()), position) {
                 (true, _) => "top",
                 (false, ..MAX_RUNNING) => "json",
@@ -48,7 +50,7 @@ pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
             pending.insert(name.clone());
             let api = api.clone();
             probes.spawn(async move {
-                // An error is an answer too.
+                // Ignore the result: an error also shows that the container isn't locked.
                 let path = format!("/containers/{name}/{request}");
                 let _ = api.get::<IgnoredAny>(&path).await;
                 name
@@ -56,7 +58,8 @@ pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
         }
         remove_answered(&mut probes, &mut pending).await;
         if !pending.is_empty() {
-            // On a busy host, the silence may have been Docker's as a whole.
+            // On a busy host, all of Docker may be slow. Wait for a request that takes no lock,
+            // then give the probes another chance.
             api.get::<IgnoredAny>("/containers/json?limit=1")
                 .await
                 .ok()?;
@@ -71,7 +74,8 @@ pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Returns when all probes have been answered, or after [`SILENCE`].
+/// Removes the containers whose probes are answered from `pending`. Returns when none is left, or
+/// when no answer has arrived for [`SILENCE`].
 async fn remove_answered(probes: &mut JoinSet<String>, pending: &mut BTreeSet<String>) {
     while let Ok(Some(Ok(name))) = timeout(SILENCE, probes.join_next()).await {
         pending.remove(&name);

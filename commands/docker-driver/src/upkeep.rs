@@ -95,7 +95,8 @@ impl Upkeep {
         }
     }
 
-    /// Docker's API, unless it is silent, as it is while dockerd starts containers at boot.
+    /// Docker's API; `None` while it doesn't respond, such as when dockerd starts containers at
+    /// boot.
     pub async fn responding_api(&self) -> Option<&Api> {
         self.api_responds.lock().await.then_some(&self.api)
     }

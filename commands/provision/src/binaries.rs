@@ -14,7 +14,8 @@ const ARCHITECTURES: [(u16, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
 /// The magic number of a 64-bit little-endian ELF file.
 const ELF_MAGIC: &[u8] = b"\x7fELF\x02\x01";
 const ELF_MACHINE_OFFSET: usize = 18;
-/// Higher levels take longer than they save, except on very slow lines.
+/// Higher levels cost more time to compress than they save in the upload, except on very slow
+/// links.
 const COMPRESSION: Compression = Compression::new(2);
 
 /// `heddle` and `heddle-cni` for one architecture. They are read once, so that a build during the
@@ -69,7 +70,7 @@ impl Binary {
         })
     }
 
-    /// The file in gzip's format. The first upload compresses it for all.
+    /// The gzipped file. It is compressed on first use and cached for the other hosts.
     pub fn compressed(&self) -> Result<&[u8]> {
         let compress = || {
             let mut compressed = Vec::new();

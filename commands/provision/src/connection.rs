@@ -1,7 +1,7 @@
 //! The pipes of one ssh client. Threads read and write them, so that every wait has a deadline.
 //!
-//! The other end separates its output with a random *marker* and one character that tells what the
-//! marker means. All output is untrusted text.
+//! The remote shell delimits its output with a random *marker*, followed by one character that says
+//! what the marker means. All output is untrusted text.
 
 use std::io::{Read, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -18,7 +18,7 @@ use crate::terminal::report;
 const SILENCE: Duration = Duration::from_secs(1);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a host gets to clean up after its input has ended.
+/// How long the remote shell gets to clean up after we close its input.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_OUTPUT: usize = 4 << 20;
@@ -30,7 +30,7 @@ pub struct Connection {
     pub destination: Destination,
     pub marker: String,
     ssh: Child,
-    /// `None` once the connection is given up.
+    /// `None` once the connection has failed or been closed.
     input: Option<Sender<Input>>,
     chunks: Receiver<Chunk>,
     /// The output that no reader has claimed yet.
@@ -43,7 +43,7 @@ pub struct Connection {
 /// How to wait for the next marker.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait<'a> {
-    /// Completes "waiting for".
+    /// What is awaited, as it appears in messages after "waiting for".
     pub subject: &'a str,
     pub limit: Duration,
     /// A longer limit that applies once ssh has printed a message.
@@ -103,7 +103,8 @@ impl Connection {
         })
     }
 
-    /// Queues bytes, which no heartbeat interrupts. If they cannot be sent, the next read fails.
+    /// Queues bytes to be sent in one piece, with no heartbeat in between. If they cannot be sent,
+    /// the next read fails.
     pub fn send(&self, bytes: impl Into<Vec<u8>>) {
         self.queue(Input::Bytes(bytes.into()));
     }
@@ -123,8 +124,8 @@ impl Connection {
         self.input.is_some()
     }
 
-    /// Returns the text before the next marker, without the lines that were shown, and the
-    /// character that follows the marker.
+    /// Returns the text before the next marker, minus any lines already printed, and the character
+    /// that follows the marker.
     pub fn read_marker(&mut self, wait: Wait) -> Result<(String, u8)> {
         let marker = self.marker.clone();
         let find = |output: &[u8]| {
@@ -196,12 +197,14 @@ impl Connection {
         }
     }
 
-    /// Returns the number of bytes that have arrived, which is 0 after [`SILENCE`].
+    /// Waits for output, and returns the number of bytes received: 0 if none arrive within
+    /// [`SILENCE`].
     fn receive(&mut self) -> Result<usize> {
         let (buffer, bytes) = match self.chunks.recv_timeout(SILENCE) {
             Ok(Chunk::Output(bytes)) => (&mut self.output, bytes),
             Ok(Chunk::Message(bytes)) => (&mut self.messages, bytes),
-            // A jump host or a control master can keep the pipes open after ssh has exited.
+            // Check the process too: a jump host or a control master can keep the pipes open after
+            // ssh has exited.
             Err(RecvTimeoutError::Timeout) if self.is_running() => return Ok(0),
             Err(_) => return Err(self.last_words()),
         };
@@ -209,8 +212,8 @@ impl Connection {
         Ok(bytes.len())
     }
 
-    /// Prints the complete lines. The last one may be a command's error, which the caller reports,
-    /// so it waits for a pause.
+    /// Prints the complete lines of output. Holds back the last one until the output pauses,
+    /// because it may be the command's error message, which the caller reports.
     fn show_output(&mut self, is_silent: bool) {
         let lines = self.output.iter().enumerate().rev();
         let mut ends = lines.filter(|(_, byte)| **byte == b'\n');
@@ -252,7 +255,8 @@ impl Drop for Connection {
         while self.is_running() && Instant::now() < deadline {
             thread::sleep(EXIT_POLL_INTERVAL);
         }
-        // ssh has usually exited. Its exit code says nothing that the commands have not reported.
+        // ssh has usually exited by now. Ignore its exit code, since each command has reported its
+        // own.
         let _ = self.ssh.kill();
         let _ = self.ssh.wait();
     }
@@ -267,7 +271,8 @@ pub fn last_line(host: &Destination, text: &str) -> Option<Failure> {
     (!cause.is_empty()).then(|| Failure::new(cause))
 }
 
-/// Writes until the connection or ssh closes its end.
+/// Forwards `inputs` and heartbeats to ssh, until the `Connection` drops its sender or ssh closes
+/// its stdin.
 fn write(mut stdin: ChildStdin, inputs: &Receiver<Input>) {
     let mut has_heartbeat = false;
     loop {

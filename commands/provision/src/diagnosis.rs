@@ -11,7 +11,8 @@ use crate::host::Host;
 use crate::survey::SurveyedHost;
 use crate::terminal::report;
 
-/// A change leaves traces: `doctor` reports the packets that were dropped in the last ten seconds.
+/// The longest wait for problems to disappear. `doctor` reports packets dropped in the last ten
+/// seconds, so it can still fail shortly after a successful change.
 const MAX_SETTLING: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -51,8 +52,8 @@ pub fn print(fleet: &mut Fleet, patience: Duration) -> bool {
     }
 }
 
-/// Returns a host's findings. The `witness` also returns the table of all nodes, so that the
-/// operator notices one that was not listed.
+/// Returns a host's findings. One host, the witness, also returns the output of
+/// `heddle cluster status`, so that the operator notices nodes missing from the command line.
 fn examine(
     host: &mut Host,
     survey: &SurveyedHost,
@@ -78,7 +79,7 @@ fn examine(
     (findings, reply.map(|reply| reply.text))
 }
 
-/// What `doctor` does not know.
+/// Warnings from the run's own checks, which `doctor` does not cover.
 fn notes(host: &Host, survey: &SurveyedHost) -> Vec<Finding> {
     let note = |check, text: &str| Finding::new(Severity::Warning, check, text.to_owned());
     let facts = &survey.facts;

@@ -1,5 +1,6 @@
-//! How a host differs from the command line. The hidden command `heddle differences` prints this
-//! for a `heddle provision` of the same version, so it is no stable format.
+//! How a host differs from the state that the command line describes. The hidden command
+//! `heddle differences` prints this only for a `heddle provision` of the same version, so the
+//! format need not be stable.
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -28,7 +29,7 @@ pub struct Differences {
     /// The firewall that lacks Heddle's rules.
     pub closed_firewall: Option<String>,
     pub settings: Vec<ChangedSetting>,
-    /// Each as "NETWORK for RUNTIME".
+    /// The missing networks, each as "NETWORK for RUNTIME".
     pub networks: Vec<String>,
     /// The runtimes that cannot get the networks, each with the reason.
     pub skipped_runtimes: Vec<String>,
@@ -37,7 +38,7 @@ pub struct Differences {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ChangedSetting {
     pub key: String,
-    /// In TOML; `None` if it is not set.
+    /// The current value in TOML; `None` if the key is not set.
     pub old_value: Option<String>,
     /// Whether all nodes need the same value.
     pub is_shared: bool,

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::Destination;
 
-/// The number of hosts that a finding names.
+/// The maximum number of hosts listed for one finding.
 const LISTED_HOSTS: usize = 10;
 
 /// A result of `heddle doctor --json`, or one of a run's own checks.
@@ -54,8 +54,8 @@ impl Findings {
         all.filter(|(it, _)| it.severity == severity).count()
     }
 
-    /// The hosts and the text of each finding. Problems come first, in the order of `doctor`, in
-    /// which causes precede their effects.
+    /// The hosts and the text of each finding. Problems come before notes. Within each group,
+    /// `doctor`'s order is kept, because it lists causes before their effects.
     pub fn entries(&self) -> impl Iterator<Item = (String, String)> {
         let sorted = self.0.iter().sorted_by_key(|(it, _)| Reverse(it.severity));
         sorted.map(|(finding, hosts)| {

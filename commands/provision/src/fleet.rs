@@ -1,4 +1,4 @@
-//! All listed hosts, and what happens on them at the same time.
+//! The hosts on the command line, and the operations that run on all of them in parallel.
 
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
@@ -74,8 +74,8 @@ impl<'a> Fleet<'a> {
         Ok(fleet)
     }
 
-    /// Locks all hosts or none, so that two runs cannot wait for each other. A random pause lets
-    /// one of them get ahead.
+    /// Locks all hosts or none, so that two runs cannot deadlock. Retries after a random pause, so
+    /// that one of two competing runs wins.
     fn lock(&mut self) -> Result<()> {
         let (run, names) = (random_word()?, &self.options.destinations);
         let deadline = Instant::now() + LOCK_TIMEOUT;
@@ -120,7 +120,7 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// Does the work on all hosts at once. `step` completes "cannot".
+    /// Runs `work` on all hosts in parallel. A failure is reported as "cannot {step}".
     pub fn on_each<T: Send>(
         &mut self,
         step: &str,
@@ -139,8 +139,9 @@ impl<'a> Fleet<'a> {
         refreshed.map(drop)
     }
 
-    /// Finds the new hosts that reach their issuer only over IPv6 or at its public address. Their
-    /// own addresses don't tell: routers may or may not connect two private networks.
+    /// Sets `detour` for the joining hosts that reach their issuer only over IPv6 or at its public
+    /// address. This takes pings, because the addresses alone don't show whether a router connects
+    /// two private networks.
     pub fn find_detours(&mut self, steps: &[Step]) -> Result<()> {
         let issuer = steps.iter().find_map(|step| match step.action {
             Action::Join { issuer } => Some(issuer),
@@ -164,7 +165,7 @@ impl<'a> Fleet<'a> {
         Ok(())
     }
 
-    /// `step` completes "cannot".
+    /// A failure of `host`, reported as "cannot {step}".
     pub fn failure(&self, host: usize, step: &str, cause: &Failure) -> HostFailure {
         let failure = describe(&self.surveys[host].name, step, cause);
         HostFailure { host, failure }
@@ -172,7 +173,7 @@ impl<'a> Fleet<'a> {
 }
 
 impl Drop for Fleet<'_> {
-    /// Each host takes a round trip to clean up.
+    /// Closes the connections in parallel, because each one takes a round trip to clean up.
     fn drop(&mut self) {
         in_parallel(self.hosts.drain(..), drop);
     }
@@ -184,7 +185,8 @@ impl From<HostFailure> for Failure {
     }
 }
 
-/// Returns the first failure, and prints the others.
+/// Returns all values if every host succeeded. Otherwise returns the first failure, and prints the
+/// other failures.
 fn all_succeeded<T>(
     names: &[Destination],
     step: &str,
@@ -210,7 +212,7 @@ fn describe(host: &Destination, step: &str, cause: &Failure) -> Failure {
 }
 
 fn sentence(step: &str, cause: &Failure) -> String {
-    // A command such as `heddle join` may name what it cannot do itself.
+    // The error of a command such as `heddle join` may start with the same prefix; don't repeat it.
     let (prefix, cause) = (format!("cannot {step}: "), cause.to_string());
     format!("{prefix}{}", cause.strip_prefix(&prefix).unwrap_or(&cause))
 }
@@ -223,7 +225,7 @@ fn public_address(issuer: &Facts, options: &Options) -> Option<IpAddr> {
     };
     match address {
         PublicAddress::Address(ip) => Some(ip),
-        // `heddle init` and `join` report a name that does not resolve.
+        // Ignore a name that does not resolve: `heddle init` and `join` report that.
         PublicAddress::Name(name) => Some((name, 0).to_socket_addrs().ok()?.next()?.ip()),
         _ => None,
     }

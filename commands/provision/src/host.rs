@@ -18,19 +18,21 @@ use crate::upload::upload;
 use crate::{Binaries, Destination, Facts, Options, VERSION};
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Prints the path of the installed `heddle`. The unit records its prefix.
+/// Prints the path of the installed `heddle`. Tries the unit's `ExecStart` first, which covers a
+/// custom install prefix.
 const FIND_INSTALLED: &str = r#"for binary in \
     $(sed -n 's/^ExecStart=\([^ ]*\).*/\1/p' /etc/systemd/system/heddle.service 2>/dev/null) \
     /usr/bin/heddle /usr/local/bin/heddle; do [ -x "$binary" ] && echo "$binary" && break; done"#;
 const TOKEN_PREFIX: &str = "heddle1_";
-/// The limit for a command that changes nothing.
+/// The time limit for a command that changes nothing.
 const QUERY_LIMIT: Duration = Duration::from_secs(120);
-/// What a change may take besides the waits that `--wait` limits. systemd gives a service 90 s to
-/// start, and an upgrade may have to start a second daemon.
+/// The time limit for a command that changes the host, on top of the waits that `--wait` limits.
+/// systemd gives a service 90 s to start, and an upgrade may have to start a second daemon.
 const CHANGE_LIMIT: Duration = Duration::from_secs(200);
-/// The host ends a command at its limit. If not even that shows, the connection is lost.
+/// timeout(1) on the host ends a command at its time limit. If there is still no reply this much
+/// later, the connection counts as lost.
 const LOST_CONNECTION: Duration = Duration::from_secs(20);
-/// The exit code of timeout(1) at the limit.
+/// The exit code of timeout(1) when the command has timed out.
 const TIMED_OUT: u8 = 124;
 
 /// A host with an open root shell.
@@ -43,11 +45,11 @@ pub struct Host<'a> {
     login_path: String,
     /// The path of the `heddle` that runs the commands.
     heddle: String,
-    /// The path of a `heddle` that has the wanted content.
+    /// The path of the `heddle` build that the host should run: either installed or uploaded.
     wanted: String,
 }
 
-/// What a command of `heddle` does.
+/// Whether a `heddle` command only reads, or changes the host.
 #[derive(Clone, Copy)]
 enum Kind<'a> {
     Query,
@@ -110,7 +112,8 @@ impl<'a> Host<'a> {
             .nth(1)
             .unwrap_or_default()
             .to_owned();
-        // An older release may be unable to read the configuration.
+        // An older release may be unable to read the configuration, so keep the installed binary's
+        // facts if the uploaded one may be older.
         if let Some(facts) = installed.filter(|_| version != VERSION || self.options.downgrade) {
             return Ok((facts, version));
         }
@@ -122,7 +125,8 @@ impl<'a> Host<'a> {
         Ok((facts, version))
     }
 
-    /// `None` if no `heddle` is installed, or if it is too old or too damaged to print them.
+    /// The facts according to the installed `heddle`; `None` if there is none, or if it is too old
+    /// or too damaged to print them.
     fn facts_of_installed(&mut self) -> Result<Option<Facts>> {
         if self.heddle.is_empty() {
             return Ok(None);
@@ -149,7 +153,8 @@ impl<'a> Host<'a> {
         self.with_underlay(facts)
     }
 
-    /// A host that is not a member yet will use the uplink of `--underlay`.
+    /// Gathers the facts again with `--underlay` if the host is not a member yet, because that
+    /// option will select its uplink.
     fn with_underlay(&mut self, facts: Facts) -> Result<Facts> {
         match self.underlay_option() {
             Some(option) if facts.standing() != Some(MembershipState::Member) => {
@@ -173,7 +178,8 @@ impl<'a> Host<'a> {
     /// The results of the `installed` binary's `heddle doctor`.
     pub fn findings(&mut self, installed: &str) -> Result<Vec<Finding>> {
         let reply = self.query(installed, &["doctor", "--json"])?;
-        // It exits with 1 if it finds a problem.
+        // `doctor` exits with 1 if it finds a problem, so the exit code matters only if the output
+        // cannot be parsed.
         parse(&reply.text).or_else(|failure| reply.into_text(self.name()).and(Err(failure)))
     }
 
@@ -182,8 +188,9 @@ impl<'a> Host<'a> {
         self.query(installed, &["cluster", "status"])
     }
 
-    /// Returns the one of a peer's `other` addresses that answers a ping, unless its `first` does.
-    /// Finds none if this host has no `ping`, or a firewall drops them all.
+    /// Pings a peer's addresses. If `first` doesn't answer, returns the first of `other` that does.
+    /// Returns `None` if `first` answers or none does, as when this host has no `ping` or a
+    /// firewall drops the pings.
     pub fn find_detour(
         &mut self,
         first: Option<IpAddr>,
@@ -192,7 +199,8 @@ impl<'a> Host<'a> {
         if other.is_empty() {
             return Ok(None);
         }
-        // A neighbour may ignore pings. If it is not the peer after all, `heddle join` notices.
+        // Assume that an on-link address is reachable, since its host may ignore pings. If it
+        // belongs to another machine, `heddle join` notices.
         if let Some(first) = first
             && self.is_neighbour(first)?
         {
@@ -218,14 +226,15 @@ impl<'a> Host<'a> {
         Ok(reply.code == 0)
     }
 
-    /// A daemon that fails to start is left to the upgrade.
+    /// Ignores a daemon that fails to start: the upgrade that follows deals with it.
     pub fn start_daemon(&mut self) -> Result<()> {
         self.shell
             .run("timeout 60 systemctl start heddle")
             .map(drop)
     }
 
-    /// The previous release rejects `trusted_networks`, so only `heddle upgrade` can store it.
+    /// Runs `heddle upgrade`. With `sets_networks`, also passes the trusted networks: the previous
+    /// release rejects that setting, so it cannot be stored before the upgrade.
     pub fn upgrade(&mut self, sets_networks: bool) -> Result<()> {
         let mut words = self.waiting("upgrade");
         if sets_networks {
@@ -254,7 +263,7 @@ impl<'a> Host<'a> {
         self.change(&["upgrade".into(), "--force".into(), self.wait_option()])
     }
 
-    /// On a member, `heddle init` keeps the configuration and a running daemon.
+    /// Runs `heddle init` again. On a member, that keeps the configuration and a running daemon.
     pub fn repair(&mut self, opens_firewall: bool) -> Result<()> {
         let mut words = vec!["init".to_owned(), "--no-token".into(), self.wait_option()];
         if !opens_firewall {
@@ -334,7 +343,8 @@ impl<'a> Host<'a> {
     fn call(&mut self, binary: &str, words: &[String], kind: Kind) -> Result<Reply> {
         let (input, limit) = match kind {
             Kind::Query => ("", QUERY_LIMIT),
-            // An upgrade waits for the new daemon, and then for its peers or the previous daemon.
+            // An upgrade waits twice: for the new daemon, and then for its peers or, after a
+            // rollback, for the previous daemon.
             Kind::Change { input } => (input, CHANGE_LIMIT + 2 * self.options.timeout()),
         };
         let subject = format!("`heddle {}`", words[0]);

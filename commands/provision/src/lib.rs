@@ -7,7 +7,8 @@
 //! what is left to do.
 //!
 //! A *member* is a host that has been admitted to a cluster. The *issuer* is the member that
-//! creates the join tokens.
+//! creates the join tokens. The *wanted* binaries are those that the run installs. A *pair* is two
+//! nodes that exchange traffic. A host is *exposed* if it must encrypt its traffic to all peers.
 //!
 //! # Layout
 //! - `run`: the order of the steps
@@ -17,8 +18,8 @@
 //! - `tunnels`, `unlisted_clients`: checks that the plan shares with `heddle upgrade`
 //! - `host`, `upload`, `lock`: the commands that run on a host
 //! - [`facts`], [`differences`]: what those commands print
-//! - `login`, `shell`, `connection`, `ssh`, `question`: the logins, becoming root, and the deadlines
-//! - `parallel`, `terminal`: threads, and the progress
+//! - `login`, `shell`, `connection`, `ssh`, `question`: logging in, becoming root, and timeouts
+//! - `parallel`, `terminal`: threads, and progress messages
 //! - `options`, `binaries`, `destination`, `setting`, `network`: the local input
 
 mod binaries;

@@ -15,17 +15,18 @@ const FILE: &str = "/run/heddle-provision.lock";
 /// machine ID.
 pub struct Holder {
     pub run: String,
-    /// The id of its shell on the host.
+    /// The PID of the run's shell on the host.
     pub process: String,
     pub destination: String,
 }
 
-/// Returns whether `run` got the lock. Releasing it removes the uploads too.
+/// Returns whether `run` got the lock. The shell releases the lock when it exits, and removes the
+/// uploaded binaries too.
 pub fn try_lock(shell: &mut Shell, run: &str) -> Result<bool> {
     let name = quote(&shell.destination().to_string());
     let uploads = upload::DIRECTORIES.join(" ");
-    // The previous holder deletes the file, so the lock counts only if the file is still there.
-    // A shell that was killed leaves its uploads behind.
+    // A holder deletes the lock file on exit, so the lock is valid only if the path still refers to
+    // the file that we opened. Then remove any uploads that a killed shell left behind.
     let attempt = format!(
         "umask 077; command exec 9>>{FILE} || exit; umask 022
         flock -n 9 && [ {FILE} -ef /proc/$$/fd/9 ] && {{

@@ -1,4 +1,4 @@
-//! Logs in to all hosts: at the same time, except where the operator has to answer questions.
+//! Logs in to all hosts in parallel, except for those where ssh has to prompt the operator.
 
 use std::collections::HashSet;
 
@@ -11,14 +11,15 @@ use crate::shell::Shell;
 use crate::ssh::Ssh;
 use crate::terminal::report;
 
-/// A jump host's sshd drops further connections while ten are logging in (`MaxStartups`).
+/// The maximum number of parallel logins. By default, a jump host's sshd starts dropping
+/// connections when ten are unauthenticated (`MaxStartups`).
 const LOGINS: usize = 10;
 
 /// Returns the shells in the order of `names`.
 ///
-/// The first host behind each jump host goes ahead of the others. It may open a shared connection,
-/// and otherwise shows whether the jump host asks questions. Its sshd would penalise many logins
-/// that end at one.
+/// The first host behind each jump host logs in before the others. That may open a shared
+/// connection, and otherwise shows whether the jump host prompts. If it does, the others log in one
+/// at a time, because its sshd would penalise many logins that are aborted at a prompt.
 pub fn connect_all(names: &[Destination]) -> Vec<Result<Shell>> {
     let mut results = Vec::new();
     let mut proxies = HashSet::new();

@@ -1,4 +1,4 @@
-//! The argument that describes a network.
+//! The argument of `--network`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,7 +14,7 @@ const RESERVED: [&str; 5] = ["bridge", "container", "default", "host", "none"];
 pub struct WantedNetwork {
     /// As typed: unlike the cluster, the runtimes distinguish upper and lower case.
     pub name: String,
-    /// Holds exactly this network.
+    /// The parsed definition, which contains only this network.
     pub definition: Networks,
 }
 
@@ -46,7 +46,7 @@ impl WantedNetwork {
         self.definition.are_internal()
     }
 
-    /// The value of the runtimes' option `ports`.
+    /// The value for the `ports` option of the Docker or podman network.
     pub fn ports(&self) -> Option<String> {
         let ports = self.definition.ports(&self.name.to_ascii_lowercase())?;
         Some(ports.ranges().iter().join(","))
@@ -79,7 +79,8 @@ impl FromStr for WantedNetwork {
 impl fmt::Display for WantedNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let definition = self.definition.to_string();
-        // Names are ASCII, so the lower-case one has the same length.
+        // The definition starts with the name in lower case. Names are ASCII, so it has the same
+        // length as `self.name`.
         write!(f, "{}{}", self.name, &definition[self.name.len()..])
     }
 }

@@ -86,7 +86,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// Checks the settings and the networks, and turns `--set encryption=required` into `--encrypt`.
+    /// Checks the settings and networks, and turns `--set encryption=required` into `--encrypt`.
     ///
     /// # Errors
     /// If a setting cannot be applied to several hosts, or if two options contradict each other.

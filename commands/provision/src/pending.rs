@@ -7,7 +7,7 @@ use node_api::status::PendingEncryption;
 
 use crate::Facts;
 
-/// The number of pairs that the message names for each cause.
+/// The maximum number of pairs that the message lists for each cause.
 const LISTED_PAIRS: usize = 5;
 
 /// Names each pair once, grouped by the likely cause.
@@ -19,7 +19,8 @@ pub fn describe<'a>(hosts: impl Iterator<Item = &'a Facts>) -> String {
             let own = &facts.node;
             let pair = format!("{} and {}", own.min(peer), own.max(peer));
             let cause = cause(own, peer, *step);
-            // A node without WireGuard knows better than its peer why it has no key.
+            // Both nodes may report the pair. Prefer the report of the node that lacks a key,
+            // because only that node knows why.
             if *step == PendingEncryption::OwnKey || !causes.contains_key(&pair) {
                 causes.insert(pair, cause);
             }

@@ -14,7 +14,7 @@ use crate::survey::SurveyedHost;
 use crate::tunnels::{self, MissingTunnels};
 use crate::{Destination, Facts, Options, UnlistedClients, VERSION};
 
-/// The number of unlisted nodes that a refusal names.
+/// The maximum number of nodes that [`Refusal::Unlisted`] names.
 const LISTED_NODES: usize = 5;
 
 /// Hosts are identified by their position in the list.
@@ -24,7 +24,8 @@ pub struct Step {
     pub action: Action,
 }
 
-/// The summary names the first of a host's actions in this order.
+/// What a step does. The order matters: if a host has several actions, the summary shows the one
+/// that is declared first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Action {
     Create,
@@ -39,7 +40,8 @@ pub enum Action {
     Configure,
     /// Empties `trusted_networks`, so that each pair switches to WireGuard without loss.
     StartTunnels,
-    /// Follows once all pairs have switched, and restores `trusted_networks`.
+    /// Sets `encryption = "required"` once all pairs use WireGuard, and restores
+    /// `trusted_networks`.
     RequireEncryption,
     /// Applies `--trusted-network` on a member that needed no upgrade.
     Trust,
@@ -149,7 +151,8 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
         actions.extend([Action::StartTunnels, Action::RequireEncryption]);
     }
     actions.push(Action::Trust);
-    // An exposed node keeps its pairs encrypted, and so connected, until both ends have a new list.
+    // Change exposed nodes last. They keep their pairs encrypted, and therefore connected, until
+    // both ends have the new `trusted_networks`.
     let order = members
         .iter()
         .sorted_by_key(|i| tunnels::is_exposed(&hosts[**i]));
@@ -168,7 +171,8 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
     for index in others.into_iter().sorted_by_key(|i| *i != issuer) {
         let host = &hosts[index];
         host.blame(check_newcomer(&host.facts, &cidrs))?;
-        // `init` and `join` need some settings, such as a free port, and overwrite others.
+        // Configure both before and after: `init` and `join` depend on some settings, such as a
+        // free port, and overwrite others.
         steps.push(Action::Configure.on(index));
         if index == issuer {
             steps.push(Action::Create.on(index));
@@ -186,7 +190,8 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
     Ok(steps)
 }
 
-/// Fails if the run would change a setting that all nodes share, and leaves out a node.
+/// Fails if the run would change a setting that all nodes must share, but some node is missing from
+/// the command line.
 pub fn check_all_listed(hosts: &[SurveyedHost], options: &Options) -> Result<(), Refusal> {
     let mut members = hosts.iter().filter(|host| host.is_member());
     let settings = members.clone().flat_map(|it| &it.differences.settings);
@@ -289,7 +294,8 @@ fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
     }
 }
 
-/// Fails if the host needs other binaries, or a new start, and `heddle upgrade` cannot do that.
+/// Fails if the host needs different binaries or a restart, and `heddle upgrade` cannot provide
+/// that.
 fn check_replaceable(host: &SurveyedHost) -> Result<(), HostProblem> {
     let is_packaged = host.facts.package().is_some();
     if host.is_current() {
@@ -354,7 +360,7 @@ fn choose_founder(hosts: &[SurveyedHost], options: &Options) -> Result<usize, Re
     Ok(begun.unwrap_or(0))
 }
 
-/// `first` is the cluster's issuer or founder.
+/// The cluster CIDRs. `first` is the issuer, or the host that will create the cluster.
 fn cluster_ranges(
     hosts: &[SurveyedHost],
     first: &SurveyedHost,
@@ -374,8 +380,8 @@ fn cluster_ranges(
     Ok(cidrs.to_vec())
 }
 
-/// The options of `--init` cannot change an existing cluster, so they must agree with it. Only
-/// members can switch to `--encrypt`.
+/// The options of `--init` cannot change an existing cluster, so they must agree with it. The
+/// exception is `--encrypt`, which the run can apply if the host is already a member.
 fn check_options(
     cluster: &Cluster,
     hosts: &[SurveyedHost],
@@ -418,7 +424,7 @@ impl Action {
         Step { host, action: self }
     }
 
-    /// Whether the host needs this action in its present state, which earlier steps change.
+    /// Whether the host still needs this action. Earlier steps can change the answer.
     pub fn is_needed(self, host: &SurveyedHost, options: &Options) -> bool {
         let differences = &host.differences;
         match self {

@@ -1,8 +1,9 @@
 //! Notices that an ssh client needs the operator, for a password, a host key or a security key.
 //!
-//! Clients that log in at the same time must not all prompt on the terminal. So they get this
-//! binary as the program to ask with (`SSH_ASKPASS` in ssh(1)). It tells the run, and ends the
-//! client before that can send an empty answer. The run then repeats that login alone.
+//! Clients that log in at the same time must not all prompt on the terminal, so they get this
+//! binary as their `SSH_ASKPASS` program (see ssh(1)). When ssh calls it, it notifies the run and
+//! kills the client before the client can send an empty answer. The run then repeats that login on
+//! its own.
 
 use std::io::{self, PipeReader, PipeWriter, Read};
 use std::os::fd::AsRawFd;
@@ -13,7 +14,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::getppid;
 
 const ASKPASS: &str = "SSH_ASKPASS";
-/// The path of the pipe through which the run is told. A jump host's client has no other channel.
+/// The environment variable with the path of the pipe that notifies the run. The ssh client for a
+/// jump host has no other channel to the run.
 const PIPE: &str = "HEDDLE_QUESTION_PIPE";
 
 /// Catches the questions of one client.
@@ -32,7 +34,7 @@ impl Trap {
         Ok(Self { reader, writer })
     }
 
-    /// Call this after the client has failed.
+    /// Whether the client tried to prompt. Call this after the client has failed.
     pub fn has_caught_question(self) -> bool {
         let Self { mut reader, writer } = self;
         drop(writer);
@@ -40,8 +42,8 @@ impl Trap {
     }
 }
 
-/// If a client of `heddle provision` has started this process to ask a question, ends that client
-/// and returns true.
+/// If `heddle provision`'s ssh client started this process as its askpass program, kills that
+/// client and returns true.
 pub fn intercept_question() -> bool {
     let (Some(pipe), Some(program)) = (env::var_os(PIPE), env::var_os(ASKPASS)) else {
         return false;

@@ -40,7 +40,7 @@ pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
         let needed = needed_steps(&fleet, &steps);
         summary::print_plan(&fleet.surveys, options, &needed)?;
         let is_healthy = diagnosis::print(&mut fleet, Duration::ZERO);
-        // A planned step may solve the problem.
+        // Problems don't fail a dry run that has steps to do, because those steps may solve them.
         return Ok(exit_code(is_healthy || !needed.is_empty()));
     }
 
@@ -69,7 +69,8 @@ pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
     Ok(exit_code(stop.is_none() && is_healthy))
 }
 
-/// Has each host check what the run will ask of it, and find its differences.
+/// Checks on each host that its planned upgrade or downgrade can work. Except in a downgrade, also
+/// gathers the hosts' differences.
 fn check_steps(fleet: &mut Fleet, steps: &[Step]) -> Result<()> {
     if fleet.options.downgrade {
         fleet.on_each("downgrade", |index, host, survey| {
@@ -129,8 +130,8 @@ impl Run<'_> {
             _ => String::new(),
         };
         let changed = self.change(step, &token);
-        // Also after a failure, so that the summary describes the host as it is. The node name may
-        // have changed too: `join` adds a suffix to a duplicate hostname.
+        // Refresh even after a failure, so that the summary describes the host as it is. The node
+        // name may have changed too: `join` adds a suffix to a duplicate hostname.
         let refreshed = self.refresh(host);
         changed.map_err(|cause| self.fleet.failure(host, goal, &cause))?;
         self.done.push(step);
@@ -147,7 +148,8 @@ impl Run<'_> {
         }
     }
 
-    /// Fails if the daemon of an upgraded host has exited since, so that the build goes no further.
+    /// Fails if the daemon on an already upgraded host has restarted since, so that a crashing
+    /// build is not rolled out to more hosts.
     fn check_upgraded_hosts(&mut self) -> Outcome {
         let upgrades = self.done.iter().filter(|it| it.action == Action::Upgrade);
         let upgraded = upgrades.map(|step| step.host).collect_vec();
@@ -171,7 +173,8 @@ impl Run<'_> {
     ) -> Result<()> {
         let options = self.fleet.options;
         if matches!(action, Action::Configure | Action::StartTunnels) {
-            // A daemon that was down at the start has named its peers only since.
+            // Check again: a daemon that was down at the start of the run could not list its peers
+            // then.
             check_all_listed(&self.fleet.surveys, options)?;
         }
         let (host, survey) = (&mut self.fleet.hosts[index], &self.fleet.surveys[index]);
@@ -179,7 +182,8 @@ impl Run<'_> {
         match action {
             Action::Create => host.init(),
             Action::Join { .. } => host.join(token),
-            // With a running daemon, the upgrade can check the new one, and return to the old one.
+            // Start a stopped daemon first: only then can the upgrade check the new daemon, and
+            // roll back to the old one.
             Action::Upgrade if survey.facts.daemon.is_none() && !survey.facts.is_unit_started => {
                 host.start_daemon()?;
                 host.upgrade(survey.has_other_networks(options))
@@ -254,8 +258,8 @@ impl Run<'_> {
         })
     }
 
-    /// Polls the facts for as long as `obstacle` returns a host and a cause. `goal` completes
-    /// "cannot".
+    /// Polls the facts for as long as `obstacle` returns a host and a cause. A timeout is reported
+    /// as "cannot {goal}".
     fn wait_for(
         &mut self,
         subject: &str,
@@ -285,7 +289,7 @@ impl Run<'_> {
 fn defect(hosts: &[SurveyedHost], index: usize) -> Option<String> {
     const REMEDY: &str = "fix what `heddle doctor` has found";
     let host = &hosts[index];
-    // A single restart may have any cause.
+    // Tolerate a single restart, which need not be a crash loop.
     if host.facts.recent_restarts > 1 {
         return Some(CRASHES.into());
     }

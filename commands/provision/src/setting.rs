@@ -19,8 +19,9 @@ pub struct Setting {
 pub struct InvalidSetting;
 
 impl Setting {
-    /// Fails for a key that is unknown, or that one line cannot describe. The hosts check the
-    /// value. This is no part of the parsing, because clap would quote a secret in its error.
+    /// Fails for a key that is unknown, or that `--set` must not apply to all hosts. The hosts
+    /// check the value. This is separate from parsing, because clap's error would quote the
+    /// argument, which may be a secret.
     pub(crate) fn check(&self) -> Result<()> {
         let key = &self.key;
         let known = key.check_known(Path::new("--set"));

@@ -1,9 +1,10 @@
 //! A root shell at the other end of `ssh`: send one command, then wait for a marker with its exit
 //! code.
 //!
-//! A shell reads ahead, so the login proceeds in lock step, and a password is only sent once sudo
-//! asks for it. After that, the shell runs a loop that reads exactly one line for each command. The
-//! loop ends if not even a heartbeat arrives, so a workstation that has vanished leaves no shell.
+//! A shell reads ahead on its input, so during the login we wait for each reply before sending
+//! more, and send a password only once sudo asks for it. After that, the shell runs a loop that
+//! reads exactly one line for each command. The loop ends if not even a heartbeat arrives, so no
+//! shell is left behind if the workstation disappears.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -29,24 +30,25 @@ const READY: u8 = b'+';
 /// The character between a marker and an exit code.
 const EXIT: u8 = b'=';
 
-/// sshd allows a login two minutes. A server that waits for an approval says so, and Tailscale
-/// then allows half an hour.
+/// sshd allows two minutes for a login. A server that waits for an approval prints a message first,
+/// so the limit then rises to the half hour that Tailscale allows.
 const LOGIN: Wait = Wait {
     limit_after_message: Duration::from_secs(30 * 60),
     ..Wait::new("the login", Duration::from_secs(5 * 60))
 };
-/// A reminder would interrupt a prompt.
+/// For a login that may prompt. It prints no reminders, because they would interrupt the prompt.
 const LOGIN_WITH_QUESTIONS: Wait = Wait {
     limit: LOGIN.limit_after_message,
     reminds: false,
     ..LOGIN
 };
-/// PAM and the login scripts run before the shell, and sudo may ask a directory server.
+/// Generous, because PAM and the login scripts run before the shell, and sudo may query a directory
+/// server.
 const SHELL_START: Wait = Wait::new("a shell", Duration::from_secs(90));
 const REPLY: Wait = Wait::new("a reply", Duration::from_secs(90));
-/// How long a host waits for a command or a heartbeat.
+/// How long the remote shell waits for a command or a heartbeat before it exits.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A piece of a file must arrive within the host's patience.
+/// Files are sent in pieces of this size, because each piece must arrive within [`PATIENCE`].
 const PIECE_BYTES: usize = 128 << 10;
 const PIECES_IN_FLIGHT: usize = 16;
 
@@ -104,7 +106,7 @@ impl Shell {
             is_asking_for_password: false,
         };
         let (ready, password) = (shell.marker(READY), shell.marker(PASSWORD));
-        // The first marker also ends what the login scripts print.
+        // Reading up to the first marker also discards the output of the login scripts.
         shell.connection.send(format!("exec 2>&1; echo {ready}\n"));
         let mut wait = login;
         while shell.connection.read_marker(wait)?.1 == LOGGED_IN {
@@ -121,7 +123,8 @@ impl Shell {
         Ok(shell)
     }
 
-    /// Asks the operator for as long as sudo asks for a password.
+    /// Prompts the operator for sudo's password until sudo accepts it. Does nothing if sudo needs
+    /// none.
     pub fn enter_password(&mut self) -> Result<()> {
         while self.is_asking_for_password {
             let prompt = format!("{}: password for sudo: ", self.destination());
@@ -186,7 +189,8 @@ impl Shell {
         let mut count = PIECES_IN_FLIGHT;
         for expected in bytes.chunks(PIECE_BYTES) {
             for piece in unsent.by_ref().take(count) {
-                // After a failure, the shell must exit: it would run the rest as commands.
+                // If `dd` fails, the shell must exit, or it would run the remaining data as
+                // commands.
                 let size = piece.len();
                 let command = format!(
                     "timeout {seconds} dd bs={size} count=1 iflag=fullblock status=none >>{path} || exit"
@@ -228,7 +232,8 @@ fn command_of(ssh: &Ssh) -> Result<(Command, String)> {
 /// The script that runs each line of its input as a quoted command. `read` never reads ahead, and
 /// fails for a line that was cut off in transit.
 fn command_loop(ready: &str, patience: Duration) -> String {
-    // sudo's refusal quotes the command, which therefore must not contain the whole marker.
+    // Split the marker: sudo quotes the command when it refuses, and we would mistake a whole
+    // marker in that message for the shell's.
     let (start, rest) = ready.split_at(1);
     let seconds = patience.as_secs();
     format!(

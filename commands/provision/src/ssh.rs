@@ -8,8 +8,8 @@ use cli_common::output::{Failure, Result};
 use crate::Destination;
 
 /// None of these affect users, keys or host keys, so `ssh` authenticates as usual. As with `scp`,
-/// an alias's remote command and port forwardings are ignored. `ServerAliveInterval` is missing
-/// because it also limits the wait for the approval of a login.
+/// an alias's remote command and port forwardings are ignored. We don't set `ServerAliveInterval`,
+/// because it would also limit how long a login can wait for approval.
 const OPTIONS: [&str; 4] = [
     "-T",
     "-oRemoteCommand=none",
@@ -27,7 +27,7 @@ impl<'a> Ssh<'a> {
     pub fn of(destination: &'a Destination) -> Result<Self> {
         let mut ssh = command();
         ssh.args(["-G", "--", &destination.to_string(), "sh"]);
-        // The login reports an invalid configuration.
+        // Ignore the exit code: if the configuration is invalid, the login fails and reports that.
         let output = ssh.stdin(Stdio::null()).output().map_err(|error| {
             Failure::new(format!(
                 "cannot run ssh: {error}: install the OpenSSH client"
@@ -48,8 +48,8 @@ impl<'a> Ssh<'a> {
         Ok(ssh)
     }
 
-    /// Whether the client heeds `SSH_ASKPASS_REQUIRE`. OpenSSH has that since 8.4, and
-    /// `SessionType` since 8.7.
+    /// Whether the client supports `SSH_ASKPASS_REQUIRE` (OpenSSH 8.4). `ssh -G` doesn't show that,
+    /// so we look for `SessionType`, which was added in 8.7.
     pub fn can_redirect_questions(&self) -> bool {
         self.setting("sessiontype").is_some()
     }
@@ -63,7 +63,7 @@ impl<'a> Ssh<'a> {
     pub fn shell(&self, greeting: &str) -> Command {
         let mut ssh = command();
         ssh.arg(format!("-oLocalCommand=echo {greeting}"));
-        // This limit would include the whole login at a jump host.
+        // With a jump host, the timeout would also cover the whole login there, so set none.
         if self.proxy().is_none() {
             ssh.arg("-oConnectTimeout=60");
         }

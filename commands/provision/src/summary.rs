@@ -1,4 +1,4 @@
-//! The words for the steps, and the table with each host's result.
+//! The progress messages for the steps, and the table with each host's result.
 
 use cli_common::output::{Result, UNLIMITED_COLUMNS, print, table};
 use itertools::Itertools;
@@ -9,7 +9,7 @@ use crate::survey::SurveyedHost;
 use crate::terminal::report;
 use crate::{Options, Setting};
 
-/// The line at the start of an action, and the words that follow "cannot" if it fails.
+/// An action's progress message, and the words that follow "cannot" if the action fails.
 pub fn activity(action: Action) -> (&'static str, &'static str) {
     match action {
         Action::Create => ("creating the cluster", "create the cluster"),
@@ -69,7 +69,7 @@ pub fn print_plan(hosts: &[SurveyedHost], options: &Options, needed: &[Step]) ->
     })
 }
 
-/// What an action does. Each text follows "would".
+/// Describes an action's changes for a dry run, each as a phrase that follows "would".
 fn changes(action: Action, host: &SurveyedHost, options: &Options) -> Vec<String> {
     let differences = &host.differences;
     let set = |(setting, changed): (&Setting, &ChangedSetting)| {

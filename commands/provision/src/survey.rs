@@ -16,14 +16,16 @@ pub struct SurveyedHost {
     pub wanted_version: String,
     pub heddle_sha256: String,
     pub plugins_sha256: String,
-    /// For a new host in another site: the issuer's address that responds in place of its first one.
+    /// For a joining host at another site: the issuer's address that it can reach, if it cannot
+    /// reach the one that it would try first.
     pub detour: Option<IpAddr>,
     pub differences: Differences,
 }
 
 impl SurveyedHost {
-    /// Whether the wanted binaries are installed, and no daemon runs another one. Source builds
-    /// share a version number, so only a package is judged by its version.
+    /// Whether the wanted binaries are installed, and no daemon runs a different build. Packages
+    /// are compared by version, and other installations by hash, because source builds share a
+    /// version number.
     pub fn is_current(&self) -> bool {
         let facts = &self.facts;
         let Some(installed) = &facts.installed else {
@@ -40,7 +42,7 @@ impl SurveyedHost {
             && !facts.upgrade_unfinished
     }
 
-    /// Whether the run changes the host's `trusted_networks`.
+    /// Whether `--trusted-network` differs from the host's `trusted_networks`.
     pub fn has_other_networks(&self, options: &Options) -> bool {
         let wanted = &options.trusted_networks;
         wanted.is_some() && *wanted != self.facts.trusted_networks

@@ -11,6 +11,7 @@ pub fn report(host: &dyn Display, text: &str) {
     let text: String = lines
         .map(|line| format!("{host}: {}\n", escape(line.trim_end())))
         .collect();
-    // One write keeps the lines together. A closed stderr must not interrupt an upgrade.
+    // A single write keeps the lines together. Ignore errors, because a closed stderr must not
+    // interrupt an upgrade.
     let _ = io::stderr().write_all(text.as_bytes());
 }

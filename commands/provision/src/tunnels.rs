@@ -1,7 +1,8 @@
 //! Predicts which hosts will need WireGuard after a run, and refuses if one could not start it.
 //!
-//! A host's facts do not show a NAT router in front of it, nor the kernel of a node that is not
-//! listed. `heddle join` finds the former, and the check at the end of the run the latter.
+//! The prediction can miss two things: a NAT router in front of a host, which `heddle join`
+//! detects, and a kernel without WireGuard on an unlisted node, which the check at the end of the
+//! run detects.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -29,7 +30,7 @@ impl MissingTunnels {
     /// [`crate::facts::Cluster::tunnel_obstacle`].
     ///
     /// # Errors
-    /// With the first obstacle.
+    /// If the node cannot start WireGuard. The error names the first obstacle.
     pub fn check(
         cause: EncryptionCause,
         config: &Config,
@@ -76,7 +77,8 @@ pub(crate) fn check(
     issuer: &SurveyedHost,
     options: &Options,
 ) -> Result<(), Refusal> {
-    // `heddle join` may yet select the issuer's VPN as the uplink, whose address the facts lack.
+    // Skip the hosts for which `heddle join` may select the issuer's VPN as the uplink, because
+    // their facts lack the VPN address.
     let is_predictable = |host: &&SurveyedHost| {
         host.facts.cluster.is_some()
             || options.underlay.is_some()
@@ -152,13 +154,15 @@ impl<'a> PlannedNode<'a> {
         let others = nodes
             .iter()
             .filter(|other| other.host.name != self.host.name);
-        // A daemon also knows the nodes that are not listed, and the addresses that are in use.
+        // Add a daemon's peer addresses: they include unlisted nodes, and are the ones really in
+        // use.
         let daemon = facts.daemon.as_ref().or(issuer.daemon.as_ref());
         let in_use = daemon.iter().flat_map(|daemon| &daemon.peer_addresses);
         let listed = others
             .clone()
             .filter_map(|other| shared_family(&facts.addresses, &other.host.facts.addresses));
-        // A host that takes a detour to the issuer is in another site, which all nodes must reach.
+        // A host that needs a detour to the issuer is at another site. All nodes must reach that
+        // site, so count the detour address as a peer of each.
         let detours = nodes.iter().filter_map(|node| node.host.detour);
         let peers = listed.chain(in_use.copied()).chain(detours);
         let has_exposed_peer = others.clone().any(|other| !other.trust.is_trusting());

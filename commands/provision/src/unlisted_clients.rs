@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
-/// The number of clients that the message names.
+/// The maximum number of clients that the message lists.
 const LISTED: usize = 5;
 
 /// Machines outside the cluster have open connections to ports that are not published.

@@ -8,7 +8,8 @@ use crate::Binaries;
 use crate::shell::Shell;
 use crate::terminal::report;
 
-/// The first one on a writable file system is used. /tmp and /home are often mounted with noexec.
+/// The upload goes to the first of these whose parent is writable. We avoid /tmp and /home, which
+/// are often mounted with noexec.
 pub const DIRECTORIES: [&str; 2] = ["/usr/local/.heddle-upload", "/opt/.heddle-upload"];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 const MEGABYTE: usize = 1_000_000;
@@ -46,7 +47,7 @@ pub fn upload(shell: &mut Shell, binaries: &Binaries) -> Result<String> {
         let path = format!("{directory}/{name}.gz");
         shell.append(&path, bytes, &mut progress).map_err(explain)?;
     }
-    // gzip verifies the checksums.
+    // gzip verifies its checksums, so a corrupted upload fails here.
     let unpacked = shell.check(&format!(
         "gzip -d {directory}/*.gz && chmod 755 {directory}/*"
     ));

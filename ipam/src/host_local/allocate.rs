@@ -14,7 +14,7 @@ use super::store::Store;
 /// Number of addresses to try before reading the whole directory to find a free one.
 const MAX_PROBES: usize = 16;
 
-/// The addresses that the container had before, and those of all containers.
+/// The remembered addresses: this container's own, and those of all containers.
 struct Previous<'a> {
     own: &'a [IpAddr],
     all: &'a Memory,
@@ -166,9 +166,10 @@ fn allocate_requested(
     )))
 }
 
-/// Leases an address in range set number `index`: the container's previous one, or the next one
-/// that no container remembers. If there is none, reclaims the leases of pods that no longer exist
-/// and tries again. The last resort is the remembered address that has been unused for longest.
+/// Leases an address in range set number `index`: the container's previous address, or else the
+/// next free one that is not remembered for any container. If there is none, reclaims the leases of
+/// pods that no longer exist and tries again. The last resort is the remembered address that has
+/// been unused for longest.
 fn allocate_dynamic(
     store: &mut Store,
     set: &RangeSet,
@@ -178,7 +179,7 @@ fn allocate_dynamic(
 ) -> Result<IpAddr> {
     if let Some(address) = first_assignable(set, previous.own) {
         match allocate_requested(store, set, address, attachment) {
-            // Another container has it.
+            // Another container has leased the previous address, so choose a new one.
             Err(error) if error.code == Code::InvalidConfig => {}
             allocated => return allocated,
         }
@@ -194,14 +195,14 @@ fn allocate_dynamic(
         return Ok(address);
     }
     let leased = store.leased_addresses()?;
-    // Reclaiming has changed the order.
+    // Read the records again, because reclaiming may have changed their order.
     let memory = store.memory();
     let free = memory.addresses().filter(|it| !leased.contains(it));
     let oldest = first_assignable(set, &Vec::from_iter(free)).ok_or_else(|| exhausted(set))?;
     allocate_requested(store, set, oldest, attachment)
 }
 
-/// Leases the first free address after the last leased one that is not `avoided`; `None` if there
+/// Leases the next free address in round-robin order, skipping those in `avoided`; `None` if there
 /// is none.
 fn lease_next(
     store: &mut Store,

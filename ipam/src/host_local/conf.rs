@@ -157,8 +157,8 @@ pub fn names_directory(leases: &Path) -> PathBuf {
     all_networks.join(leases.file_name().unwrap_or_default())
 }
 
-/// The directory for the addresses that a network's containers had before. It avoids the default data
-/// directory, which podman's packages empty at every boot.
+/// The directory that stores the previous addresses of a network's containers. It is outside the
+/// default data directory, which podman's packages empty at every boot.
 pub fn memory_directory(leases: &Path) -> PathBuf {
     match leases.strip_prefix(DEFAULT_DATA_DIR) {
         Ok(network) => Path::new(MEMORY_DIRECTORY).join(network),

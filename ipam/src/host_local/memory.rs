@@ -1,8 +1,9 @@
 //! Remembers which addresses each container had last, so that it gets them again.
 //!
-//! A container is known by its *holder*: a word made of its runtime, its networks and its name. Ids
-//! would not do, because Compose and Quadlets recreate containers. A record is no lease: when a
-//! range has no other free address, the record that has been unused for longest gives up its own.
+//! A container is identified by its *holder*: a string made of its runtime, its networks and its
+//! name. Container ids would not work, because Compose and Quadlets recreate containers. A record
+//! is not a lease: when a range has no other free address, the address of the least recently used
+//! record goes to another container.
 //!
 //! The file is protected by the lease lock. Each line is a record,
 //! `HOLDER ADDRESS,... [MAC [fixed]]`, and the most recently used one comes last.
@@ -22,7 +23,8 @@ use super::{lease, lock};
 
 const FILE: &str = "previous";
 const FIXED: &str = "fixed";
-/// Bounds the file in ranges that never fill up. Leased addresses are never forgotten.
+/// Limits the file's size in ranges that never fill up. Records with a leased address are kept even
+/// beyond this limit.
 const MAX_RECORDS: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +57,8 @@ pub fn holder(runtime: &str, networks: &Networks, name: &str) -> String {
     )
 }
 
-/// The holder of an ADD, if it comes from Docker or podman. Only podman passes aliases.
+/// The holder for an ADD from Docker or podman; `None` for other runtimes. We recognise podman by
+/// `aliases`, which only it passes.
 pub(super) fn holder_of(call: &Call, networks: &Networks) -> Option<String> {
     let is_podman = call.conf.raw()["runtimeConfig"]["aliases"].is_object();
     let name = call.args.value("K8S_POD_NAME").filter(|_| is_podman);
@@ -79,7 +82,8 @@ impl Memory {
         self.0.iter().flat_map(|it| &it.addresses).copied()
     }
 
-    /// Makes `new` the most recent record, in place of those with its holder or its addresses.
+    /// Adds `new` as the most recent record, and removes those with the same holder or any of its
+    /// addresses.
     pub fn insert(&mut self, new: Record) {
         self.forget(&new.addresses);
         self.0.retain(|record| record.holder != new.holder);
@@ -88,14 +92,15 @@ impl Memory {
         }
     }
 
-    /// Records an ADD that has leased `leased`. The addresses that the user has `requested` stay out
-    /// of the record, so that they never pass to another container by mistake. Requests for the
-    /// holder's own addresses don't count: `podman network reload` makes them.
+    /// Records an ADD that has leased `leased`. Addresses that the user has `requested` are not
+    /// recorded, so that they never pass to another container by mistake. The exception is a
+    /// request for addresses already in the holder's record, which `podman network reload` makes.
     pub fn record_add(&mut self, holder: Option<&str>, leased: &[IpAddr], requested: &[IpAddr]) {
         let former = holder.and_then(|holder| self.get(holder)).cloned();
         let mut record = former.unwrap_or_default();
-        // A container without a name takes the place of the record that it displaces. Otherwise
-        // all such containers would get the one address that nobody remembers.
+        // If a nameless container takes a remembered address, give it a placeholder record.
+        // Otherwise that address would be the only one without a record, and every later nameless
+        // container would get it.
         let displaces = self.0.iter().any(|record| record.has_any(leased));
         let nameless = leased
             .first()
@@ -110,7 +115,7 @@ impl Memory {
         }
     }
 
-    /// Records that the addresses were in use until now.
+    /// Marks the record with the `released` addresses as the most recently used.
     pub fn record_del(&mut self, released: &[IpAddr]) {
         if let Some(position) = self.0.iter().position(|it| it.has_any(released)) {
             self.0[position..].rotate_left(1);
@@ -165,8 +170,8 @@ impl MemoryFile {
         self.change_locked(change)
     }
 
-    /// The caller holds the lock. What cannot be read is forgotten, which only costs containers
-    /// their previous addresses.
+    /// Reads the records; the caller holds the lock. An unreadable file or line is ignored, which
+    /// only costs containers their previous addresses.
     pub(super) fn read(&self) -> Memory {
         let bytes = files::read_own(&self.path).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
@@ -184,7 +189,8 @@ impl MemoryFile {
         Ok(result)
     }
 
-    /// Overwrites the file in place, because ext4 would flush a file that replaces another.
+    /// Overwrites the file in place, because replacing it by a rename would make ext4 flush it to
+    /// disk, which is slow.
     fn write(&self, memory: &Memory) -> io::Result<()> {
         let is_leased = |address: &IpAddr| lease::path(&self.leases, *address).exists();
         let mut excess = memory.0.len().saturating_sub(MAX_RECORDS);

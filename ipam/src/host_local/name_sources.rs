@@ -10,7 +10,7 @@ use serde_json::Value;
 /// The Nomad namespace whose jobs also get names without the namespace suffix, which clients
 /// outside Nomad can resolve.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// The maximum number of names per address. The daemon reports any more.
+/// The maximum number of names per address. Further names are ignored, which the daemon reports.
 pub const MAX_NAMES: usize = 16;
 /// The maximum length of a name. Leaves room for the domain within RFC 1035's limit of 253 bytes.
 const MAX_LENGTH: usize = 128;
@@ -29,7 +29,8 @@ pub fn of_call(call: &Call) -> Vec<String> {
         let namespace = arg("NOMAD_NAMESPACE");
         let of_group = arg("NOMAD_GROUP_NAME").map(|group| format!("{group}.{job}"));
         for name in of_group.into_iter().chain([job.to_owned()]) {
-            // In other namespaces, the DNS server completes the short names of its clients.
+            // Jobs in other namespaces get no short name: the DNS server appends the client's
+            // namespace when it resolves one.
             if namespace.is_none_or(|namespace| namespace == DEFAULT_NAMESPACE) {
                 names.push(name.clone());
             }
@@ -49,7 +50,7 @@ pub fn nomad_namespace(call: &Call) -> Option<String> {
     convert(call.args.value("NOMAD_NAMESPACE")?)
 }
 
-/// Parses a list with commas. Other words than addresses are skipped, as in resolv.conf.
+/// Parses a comma-separated list of addresses. Invalid entries are skipped, as in resolv.conf.
 pub fn parse_addresses(list: &str) -> Vec<IpAddr> {
     list.split(',').flat_map(str::parse).collect()
 }
@@ -73,7 +74,7 @@ pub fn normalise<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
     valid
 }
 
-/// How many of `names` are not among the `stored` result of [`normalise`].
+/// How many of `names` were dropped by [`normalise`], whose result is `stored`.
 pub fn count_ignored(names: &[String], stored: &[String]) -> usize {
     let is_ignored = |name: &&String| convert(name).is_none_or(|it| !stored.contains(&it));
     names

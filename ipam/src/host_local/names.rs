@@ -23,7 +23,8 @@ use super::lock;
 use super::name_sources::{count_ignored, normalise, parse_addresses};
 
 const NETWORKS: &str = ".networks=";
-/// The networks with their ports. 0.6.0 cannot parse these, and must still find [`NETWORKS`].
+/// The networks with their allowed ports. This is a separate word because 0.6.0 cannot parse ports,
+/// and must still be able to read [`NETWORKS`].
 const PORTS: &str = ".ports=";
 const CONTAINER: &str = ".container=";
 const IGNORED: &str = ".ignored=";
@@ -44,7 +45,7 @@ pub struct NameStore {
 pub struct LeaseDetails {
     /// The DNS names, primary name first.
     pub names: Vec<String>,
-    /// How many more names the runtime has passed, which are invalid or exceed the limit.
+    /// How many of the runtime's names were ignored because they are invalid or exceed the limit.
     pub ignored_names: usize,
     /// The networks of this attachment. The container's other attachments may be in more.
     pub networks: Networks,

@@ -225,7 +225,8 @@ impl Store {
             .unwrap_or_default()
     }
 
-    /// A failure is only a warning, because containers work without the records.
+    /// Applies `change` to the records of previous addresses. A failure is only a warning, because
+    /// containers work without the records.
     pub fn remember(&self, change: impl FnOnce(&mut Memory)) {
         if let Some(file) = &self.memory
             && let Err(error) = file.change_locked(change)
@@ -298,7 +299,8 @@ impl Store {
     pub fn reclaim(&mut self, set: &RangeSet) -> Result<usize> {
         let reclaimable = self.reclaimable(set)?;
         if !reclaimable.is_empty() {
-            // These addresses were in use until the host went down.
+            // These addresses were in use until the host went down, so mark their records as
+            // recently used.
             self.remember(|memory| {
                 reclaimable
                     .iter()

@@ -130,7 +130,8 @@ fn podman_container_gets_its_previous_address_until_the_range_is_full() {
     );
     stop("2");
     stop("1");
-    // The round robin skips them, and then takes the one that was released first.
+    // New containers skip the two remembered addresses until no other is free, and then get the one
+    // that was released first.
     let new = ["a", "b", "c", "d"].map(|name| start(name, name));
     assert_eq!(new, ["10.0.0.4", "10.0.0.5", "10.0.0.6", "10.0.0.3"]);
     stop("b");

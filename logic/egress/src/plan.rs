@@ -30,7 +30,8 @@ pub enum Placement {
     Held,
     /// It is in the LAN of the link with this index.
     OnLink(u32),
-    /// Its holder is, or may be, a node to which this one must not send plain packets.
+    /// The node that holds it is, or may be, one to which this node must not send unencrypted
+    /// packets.
     EncryptedHolder,
     /// It is in a LAN to which this node is not connected.
     OtherLan,

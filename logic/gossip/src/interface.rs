@@ -226,7 +226,8 @@ pub enum Input {
     /// The names of the peers that the overlay's probes confirm to be up. Gossip slows down while
     /// this set matches the running peers.
     SetConfirmed(BTreeSet<String>),
-    /// The underlay addresses of this node changed, or [`Node::is_trusting`], which depends on them.
+    /// This node's underlay addresses have changed, or [`Node::is_trusting`] has, which depends on
+    /// them.
     SetEndpoints {
         endpoints: Vec<IpAddr>,
         is_trusting: bool,

@@ -1,4 +1,4 @@
-//! Opens the state file of every release.
+//! Upgrades a state file written by any earlier release.
 //!
 //! | written before | lacks                        | becomes                                       |
 //! |----------------|------------------------------|-----------------------------------------------|

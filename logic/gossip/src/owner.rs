@@ -37,8 +37,8 @@ use crate::wire::{ClaimRequest, Message, Terms};
 use answers::Answers;
 use slot_order::SlotOrder;
 
-/// Backoff between requests for a promise, capped by the confirmation interval. It keeps a lost
-/// datagram from leaving a new slot without a promise for a whole interval.
+/// Backoff between requests for a promise, capped by the confirmation interval. Without these
+/// retries, one lost datagram would leave a new slot without a promise for a whole interval.
 const PROMISE_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::MAX);
 /// How many times to request the slot that this host's existing pods use. One attempt isn't enough,
 /// because a change of electors also ends an attempt.
@@ -486,8 +486,8 @@ impl Owner {
     }
 
     /// Updates `is_kept`. A claim becomes kept once a majority has promised, and stops being kept
-    /// as soon as one elector grants it without a promise, since that elector is configured to
-    /// let grants expire. Claims sent before `held_since` didn't request a promise, so their answers
+    /// as soon as one elector grants it without a promise, since that elector is configured to let
+    /// grants expire. Claims sent before `held_since` didn't request a promise, so their answers
     /// don't count.
     fn update_promise(&mut self) {
         let is_promised = self.is_kept || self.answers.promises() >= self.majority();

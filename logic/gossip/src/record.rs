@@ -17,10 +17,11 @@ pub const BUCKETS: usize = 64;
 pub const FIRST_VERSION: u32 = 1 << 28;
 /// From this version on, the lowest bit is [`Record::is_trusting`].
 const FIRST_VERSION_WITH_TRUST: u32 = 1 << 29;
-/// Skips the lowest bit, so that the version increases whichever way that bit changes.
+/// How much each new version adds. A step of 2 leaves the lowest bit to [`Record::is_trusting`], so
+/// the version increases whichever way that bit changes.
 pub const VERSION_STEP: u32 = 2;
 /// Below this version, a record's address says nothing about its [`Record::reach`]. State files may
-/// hold such records, and their signatures rule out a migration.
+/// hold such records, and we can't migrate them, because they are signed.
 const FIRST_VERSION_WITH_REACH: u32 = 3 << 26;
 
 /// A node's published data with its version. Only the node itself creates and signs new versions.
@@ -68,7 +69,8 @@ impl Record {
         self.version < FIRST_VERSION
     }
 
-    /// See [`Node::is_trusting`], which is unset in [`Record::node`].
+    /// See [`Node::is_trusting`]. A record carries this bit in its version, and leaves the field in
+    /// [`Record::node`] unset.
     pub fn is_trusting(&self) -> bool {
         self.version >= FIRST_VERSION_WITH_TRUST && self.version & 1 == 1
     }

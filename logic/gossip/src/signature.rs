@@ -101,15 +101,17 @@ impl fmt::Debug for PrivateKey {
 pub struct PublicKey(#[serde(with = "hex_or_bytes")] [u8; 32]);
 
 impl PublicKey {
-    /// Stands for the key in a record or grant that was stored without one. It identifies no node,
-    /// and verifies no signature. Such grants are handed over, so the value is part of the protocol.
+    /// The placeholder for the key in a record or grant that was stored without one. It identifies
+    /// no node, and verifies no signature. Electors send such grants to each other in a handover,
+    /// so this value is part of the protocol.
     pub const UNKNOWN: Self = Self([0; 32]);
 
     pub fn is_known(self) -> bool {
         self != Self::UNKNOWN
     }
 
-    /// Whether a node with `key` may be the one for which this key was stored.
+    /// Whether this stored key may belong to the node with `key`: the two are equal, or the stored
+    /// key is unknown.
     pub fn admits(self, key: Self) -> bool {
         self == key || !self.is_known()
     }

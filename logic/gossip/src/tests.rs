@@ -360,7 +360,7 @@ fn tombstone_with_a_future_session_is_ignored() {
     let updates = wire::Message::Updates(vec![tombstone.clone()]);
     send_as(&mut net, 6, 0, &updates);
     assert!(member_record(&net, 0, "node-2").is_some());
-    // Also if it is in the state file.
+    // The tombstone is also ignored if it comes from the state file.
     tombstone.generation = 0;
     net.disks.get_mut(&0).unwrap().known = vec![tombstone];
     net.start(0, &["k"]);

@@ -131,7 +131,8 @@ impl Index {
         if old.hash() != new.hash() {
             let mut removed = BTreeSet::from_iter(self.hashes(old.records_missing_in(new)));
             if !removed.is_empty() {
-                // A remaining record may have the same name, suffix or hash.
+                // Keep the hashes that a remaining record still needs: it may have the same name or
+                // suffix, or a colliding hash.
                 for hash in self.hashes(new.records()) {
                     removed.remove(&hash);
                 }

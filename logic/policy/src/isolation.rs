@@ -104,7 +104,7 @@ impl Isolation {
         self.compiler.rules()
     }
 
-    /// The ports of the local members' limited networks.
+    /// The allowed ports of each port-limited network that has a local member.
     pub fn port_lists(&self) -> BTreeMap<String, PortList> {
         objects::port_lists(self.local.values())
     }

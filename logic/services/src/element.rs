@@ -1,4 +1,4 @@
-//! The elements that express a route. The rules that use them are in
+//! The nftables set and map elements that implement a route. The rules that use them are in
 //! `overlay-daemon/src/services/rules.rs`.
 
 use std::collections::BTreeSet;

@@ -309,7 +309,8 @@ fn external_problem(
     if let Some(reason) = why_reserved(address, environment) {
         return Some(ServiceProblem::ReservedAddress(address, reason));
     }
-    // Any user may choose an `externalIP`, whereas only controllers assign a load balancer's.
+    // Only `externalIPs` are restricted to the allowed ranges: any user may choose one, whereas a
+    // load balancer's address is assigned by a controller.
     if kind == FrontendKind::ExternalIp && !within(&environment.external_ip_ranges, address) {
         return Some(ServiceProblem::OutsideRanges(address));
     }

@@ -193,7 +193,7 @@ impl Raw {
 }
 
 impl BridgeConf {
-    /// Whether the pod may send from other addresses than its own.
+    /// Whether the pod may send from addresses other than its own.
     pub fn allows_other_sources(&self) -> bool {
         self.source_check.is_none()
             || self.exemption.is_unchecked

@@ -1,8 +1,9 @@
-//! Keeps a pod's unicast frames from the other pods.
+//! Keeps the bridge from flooding one pod's unicast frames to the other pods.
 //!
-//! A bridge forgets the port of a silent MAC after five minutes, and then copies its frames to all
-//! ports. The source check fixes a pod's MAC, so the pod gets a static FDB entry instead, and its
-//! port receives no such copies. A pod that may use other MACs depends on them.
+//! A bridge forgets the port of a silent MAC after five minutes, and then floods the frames for
+//! that MAC to all ports. The source check ties a pod to one MAC, so the pod gets a static FDB
+//! entry instead, and unicast flooding is turned off on its port. A pod that may use other MACs
+//! still needs flooding.
 
 use cni::{Call, Result, identity};
 use netlink::{Handle, Mac, Request, link, pin_to_port};
@@ -14,13 +15,13 @@ use crate::shared::error::kernel;
 use crate::shared::host_links::HostLinks;
 use crate::shared::source_check;
 
-/// Whether a port of Heddle's own bridge can do without the copies.
+/// Whether the pod is tied to one MAC, so that its port on Heddle's own bridge needs no flooding.
 pub fn is_unneeded(conf: &BridgeConf) -> bool {
     conf.source_check.is_some() && !conf.exemption.is_unchecked && conf.exemption.macs.is_empty()
 }
 
-/// Adds the FDB entry of a new pod. Unless its sources are checked, as on a kernel without that
-/// feature, the pod gets the copies after all.
+/// Adds the static FDB entry of a new pod. If the source check is not in force, as on a kernel that
+/// lacks support for it, also turns flooding back on for the port.
 pub fn pin(host: &mut Handle, port: &str, index: u32, mac: Mac, is_checked: bool) -> Result<()> {
     let mut requests = vec![pin_to_port(mac, index)];
     if !is_checked {
@@ -29,7 +30,7 @@ pub fn pin(host: &mut Handle, port: &str, index: u32, mac: Mac, is_checked: bool
     host.execute(requests).map_err(kernel)
 }
 
-/// Turns the copies on or off for a port.
+/// Turns unicast flooding on or off for a port.
 fn request(port: &str, flood: bool) -> Request {
     let settings = link::BridgePort {
         flood: Some(flood),
@@ -38,7 +39,7 @@ fn request(port: &str, flood: bool) -> Request {
     settings.request(port)
 }
 
-/// Protects the port of a recorded ADD, if it was added without that.
+/// Pins the MAC of a recorded ADD and turns off flooding on its port, if the ADD did not do so.
 ///
 /// # Errors
 /// If the record is invalid, or the kernel refuses the change.

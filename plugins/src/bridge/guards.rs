@@ -9,7 +9,8 @@ use crate::shared::source_check::{self, PodSources, PortOptions};
 use crate::shared::undo::Undo;
 
 /// Adds the configured guards, which drop frames from the pod unless their source is in `sources`.
-/// `options` is called only if the source check is enabled. Returns whether it is in force.
+/// `options` is called only if the source check is enabled. Returns whether the source check is in
+/// force.
 pub fn add<'a>(
     nft: &mut LazyHandle,
     call: &'a Call,

@@ -1,4 +1,4 @@
-//! Tells the devices that Heddle created for all pods to share from those of the host.
+//! Distinguishes the devices that Heddle created for all pods to share from the host's own devices.
 
 use netlink::Link;
 

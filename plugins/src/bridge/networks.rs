@@ -111,7 +111,8 @@ pub fn admit(
     if !earlier.is_empty()
         && let Some(directory) = socket.parent()
     {
-        // Without these routes, the container still reaches the members from its first address.
+        // Ignore a read error: without these routes, the container still reaches the members from
+        // its first address.
         let members = network_members::read(directory).unwrap_or_default();
         for peer in networks
             .names()

@@ -82,7 +82,7 @@ pub fn create<'a>(
         let index = links::require(host, &pair.host_name)?.index;
         pinned_index = is_pinned.then_some(index);
         if conf.clsact {
-            // A kernel without this queueing discipline has no fast path either.
+            // A kernel without `clsact` cannot run the fast path anyway, so ignore that error.
             ignore_missing(host.execute(vec![tc::add_clsact_qdisc(index)]))?;
         }
     }
@@ -102,7 +102,8 @@ pub fn disable_ipv6(port: &str) {
 pub fn raise_mtu_for_ipv6(host: &mut Handle, port: &str, netns: &Netns) -> Result<()> {
     let link = links::require(host, port)?;
     veth::set_mtu(host, &link, netns, MIN_IPV6_MTU)?;
-    // The kernel enables IPv6 with its default settings as soon as a link's MTU allows it.
+    // The kernel enables IPv6 with its default settings as soon as a link's MTU allows it, so
+    // disable it on the port again.
     disable_ipv6(port);
     Ok(())
 }

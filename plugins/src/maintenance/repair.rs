@@ -103,7 +103,7 @@ fn repair_table(
     })
 }
 
-/// Keeps the unicast frames of running pods from each other, where their ADD has not done so.
+/// Turns off unicast flooding on the bridge ports of running pods whose ADD left it on.
 pub fn bridge_ports() -> Outcome {
     let mut outcome = Outcome::default();
     if let Err(error) = repair_bridge_ports(&mut outcome) {
@@ -116,7 +116,7 @@ fn repair_bridge_ports(outcome: &mut Outcome) -> Result<()> {
     let Attachments { links, records, .. } = Attachments::read()?;
     let mut host = netlink::Handle::new().map_err(kernel)?;
     for record in records.iter().filter(|it| it.kind == RulePlugin::Bridge) {
-        // The repair of the tables reports a record that cannot be read.
+        // Skip a record that cannot be read: the repair of the nftables tables reports it.
         if let Ok(Some(call)) = record.read()
             && let Err(error) = bridge::stop_flooding(&mut host, &call, &links)
         {

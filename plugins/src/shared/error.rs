@@ -85,7 +85,8 @@ pub fn ignore_existing(result: netlink::Result<()>) -> Result<()> {
     }
 }
 
-/// Leaves a cleanup to the concurrent call that is changing the table.
+/// Treats a concurrent change of the ruleset as success. For cleanups, which can be left to the
+/// call that made that change.
 pub fn ignore_concurrent_change(result: netlink::Result<()>) -> Result<()> {
     match result {
         Err(error) if !error.is_concurrent_change() => Err(kernel(error)),

@@ -9,8 +9,8 @@ use netlink::Mac;
 
 use crate::shared::ipam::Ipam;
 
-/// Has a file for each link without a permanent MAC: the first MAC that it had, and a digest of
-/// the machine's ids.
+/// A directory with one file for each link that has no permanent MAC. The file holds the first MAC
+/// seen on the link, and a digest of the machine's ids.
 const FIRST_MACS: &str = "/var/lib/cni/heddle-parents";
 
 /// Derives the MAC from the attachment. `host_mac` belongs to `link`, which leads to the LAN.
@@ -30,7 +30,8 @@ pub fn derive(call: &Call, ipam: Option<&Ipam>, link: &str, host_mac: Option<Mac
     Mac::from(identity::mac(&call.attachment, &end))
 }
 
-/// A MAC that stands for the link at every boot, even if the link gets a random one each time.
+/// A MAC that identifies the link across reboots: its permanent MAC, or else the first one that we
+/// saw on it, since the link may get a random MAC at each boot.
 fn lasting_mac(link: &str, current: Mac) -> String {
     let current = current.to_string();
     let read = |path: &Path| {
@@ -39,12 +40,13 @@ fn lasting_mac(link: &str, current: Mac) -> String {
             .trim()
             .to_owned()
     };
-    // `/sys` may show another namespace. The type 0 is `NET_ADDR_PERM`.
+    // Compare the address too, because `/sys` may show another network namespace. Type 0 is
+    // `NET_ADDR_PERM`.
     let device = Path::new("/sys/class/net").join(link);
     if read(&device.join("address")) == current && read(&device.join("addr_assign_type")) == "0" {
         return current;
     }
-    // A cloned disk must not pass the MAC on to another machine.
+    // Tie the stored MAC to this machine's ids, so that a clone of the disk doesn't reuse it.
     let ids = ["/etc/machine-id", "/sys/class/dmi/id/product_uuid"].map(|it| read(Path::new(it)));
     if ids.concat().is_empty() {
         return current;

@@ -145,7 +145,8 @@ fn may_have_tables() -> bool {
     !tables.is_ok_and(|tables| tables.is_empty())
 }
 
-/// Whether this process saved the first record since boot, and found tables that predate it.
+/// Whether this process saved the first record since boot and found that the plugins' tables
+/// already existed. Their rules are then left over from an earlier boot.
 pub fn needs_repair() -> bool {
     NEEDS_REPAIR.load(Ordering::Relaxed)
 }

@@ -46,8 +46,9 @@ impl TablePart<'_> {
             transaction.delete_table();
             return;
         }
-        // The kernel refuses to delete an object that is in use. Rules use sets and chains, and the
-        // elements of maps use chains.
+        // The kernel refuses to delete an object that is in use. Rules refer to sets and chains,
+        // and map elements refer to chains, so delete the rules first, then the sets, then the
+        // chains.
         for chain in &own {
             transaction.flush_chain(&chain.name);
         }

@@ -102,7 +102,7 @@ fn reports(nodes: &[Node]) -> BTreeMap<&str, &Summary> {
         .collect()
 }
 
-/// The problem of the nodes that did not respond, if there are any.
+/// One problem that lists all nodes that did not respond; `None` if all responded.
 fn silent_nodes(nodes: &[Node]) -> Option<PathProblem> {
     let silent = nodes.iter().filter(|node| node.summary.is_none());
     let names: Vec<&str> = silent.map(|node| node.name.as_str()).collect();
@@ -311,7 +311,8 @@ impl<'a> Checker<'a> {
         let peers = [one, other].map(|name| status.peers.get(name));
         let mut known = peers.iter().flatten();
         let is_encrypted = known.any(|peer| peer.tunnel.is_some() || peer.missing_key.is_some());
-        // An exposed node also encrypts the packets to two nodes that trust each other.
+        // If this node encrypts everything, its paths don't show whether two other nodes encrypt
+        // between themselves, so they may use either port.
         let is_unknown = config.encryption == Encryption::Auto
             && status.encrypts_everything()
             && peers.iter().all(Option::is_some);

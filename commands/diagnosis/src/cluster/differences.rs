@@ -18,7 +18,8 @@ pub struct Difference<'a> {
     pub nodes_by_value: BTreeMap<&'a str, Vec<&'a str>>,
     /// The value that all nodes should get.
     pub wanted: &'a str,
-    /// For `encryption`: the command that each node needs before it can get `"required"`.
+    /// For `encryption`: the commands to run before setting `"required"`, each with the nodes that
+    /// need it.
     preparations: BTreeMap<&'static str, Vec<&'a str>>,
 }
 
@@ -50,7 +51,8 @@ pub fn differences(nodes: &[Node]) -> Vec<Difference<'_>> {
     differences
 }
 
-/// Nodes report `"auto"` in the words of the previous release.
+/// Translates a reported value for comparison. Nodes report `encryption = "auto"` as `"off"` or
+/// `"preferred"`, the values that the previous release knows.
 fn current_value<'a>(key: &str, value: &'a str) -> &'a str {
     match (key, value) {
         ("encryption", "off" | "preferred") => "auto",
@@ -96,7 +98,7 @@ impl Difference<'_> {
     /// The commands that remove the difference, in order, each with the nodes on which to run it.
     pub fn commands(&self) -> Vec<(Vec<&str>, String)> {
         let mut commands = Vec::new();
-        // Only the operator knows which networks deserve trust.
+        // Suggest no command, because only the operator knows which networks can be trusted.
         if self.key == TRUSTED_NETWORKS {
             return commands;
         }
@@ -138,7 +140,8 @@ mod tests {
 
     use super::*;
 
-    /// The advice for nodes n1, n2, … with these values. An empty one is not reported.
+    /// The advice for nodes n1, n2, … with these values. An empty value stands for a node that
+    /// reports no settings.
     fn advice(key: &str, values: &[&str]) -> Vec<String> {
         let node = |(value, number): (&&str, u32)| Node {
             name: format!("n{number}"),

@@ -15,7 +15,7 @@ pub fn format_groups(nodes_by_value: &BTreeMap<&str, Vec<&str>>) -> String {
         .join("; ")
 }
 
-/// Formats the names as `n1, n2`, or with a count of those that are left out.
+/// Formats the names as `n1, n2`. Names beyond `LISTED_NODES` are only counted.
 pub fn some_of(names: &[&str]) -> String {
     base::short_list(names, LISTED_NODES)
 }

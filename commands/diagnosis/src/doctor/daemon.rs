@@ -78,7 +78,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     };
     let remedy = "heddle events shows when it started, and how to fix it";
-    // The `encryption` check explains a missing key.
+    // Skip the problems that a missing WireGuard key causes: the `encryption` check reports them.
     let explained: BTreeSet<String> = status
         .peers
         .iter()

@@ -1,5 +1,5 @@
-//! Checks that no unencrypted packet leaves the trusted networks: every pair that needs a tunnel has
-//! one, and the routes and rules that stop unencrypted packets are in place.
+//! Checks that no unencrypted packet leaves the trusted networks: every pair of nodes that needs a
+//! tunnel has one, and the routes and rules that stop unencrypted packets are in place.
 
 mod pairs;
 
@@ -40,7 +40,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     (config.has_tunnels() || !problems.is_empty()).then_some(problems)
 }
 
-/// With `"auto"`, only these guards keep unencrypted packets from an encrypted peer's addresses out.
+/// An error for each disabled source guard. With `encryption = "auto"`, only these guards drop
+/// unencrypted packets that claim to come from an encrypted peer.
 fn disabled_guards(config: &Config) -> impl Iterator<Item = NodeProblem> {
     [Guard::VxlanSource, Guard::UplinkSource]
         .into_iter()

@@ -29,7 +29,7 @@ pub async fn settled_status(run_dir: &Path) -> Result<Status, client::Error> {
 
 async fn poll(run_dir: &Path, deadline: Instant) -> Result<Status, client::Error> {
     let mut response = Ok(client::get(run_dir, "/status").await?);
-    // Later requests fail while the daemon reloads to start its tunnels.
+    // Keep polling after an error: requests fail while the daemon reloads to start its tunnels.
     while !response.as_ref().is_ok_and(is_settled) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         response = client::get(run_dir, "/status").await;
@@ -43,7 +43,8 @@ fn is_settled(status: &Status) -> bool {
     !is_starting && !expects_handshake(status) && status.peers.values().all(has_result)
 }
 
-/// Whether a plain pair is about to switch to WireGuard. The daemon warns if that takes too long.
+/// Whether the unencrypted path to a peer is about to switch to WireGuard. False once the daemon
+/// warns that handshakes take too long.
 fn expects_handshake(status: &Status) -> bool {
     let is_under_way = |peer: &Peer| match peer.pending_encryption {
         Some(PendingEncryption::OwnKey) => status.tunnel_obstacle().is_none(),

@@ -104,7 +104,8 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
         Severity::Error,
         "masquerading and host ports do not work",
     );
-    // The rule for the overlay source needs the same module.
+    // The daemon's SNAT rule for traffic from the host to other nodes' pods needs the same module
+    // as DNAT, so with that rule, more than host ports depend on it.
     let effect = if config.has_overlay_source() {
         "the daemon cannot connect this node"
     } else {
@@ -132,7 +133,8 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
             "NetworkPolicies cannot be enforced",
         );
     }
-    // The probe loads the module, so otherwise the `encryption` check asks only when a peer needs it.
+    // Probing loads the module, so probe only if encryption is required. Otherwise the `encryption`
+    // check reports a missing module once a peer needs WireGuard.
     if config.encryption == Encryption::Required {
         add(
             features::WIREGUARD,

@@ -108,7 +108,7 @@ fn partly_internal(network: &ListedNetwork) -> Option<NodeProblem> {
     ))
 }
 
-/// A warning if a network's ports differ between its containers.
+/// A warning if the containers of a network have different lists of allowed ports.
 fn differing_ports(network: &ListedNetwork) -> Option<NodeProblem> {
     let mut nodes = BTreeMap::<_, BTreeSet<&str>>::new();
     for container in &network.containers {

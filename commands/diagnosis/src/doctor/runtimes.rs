@@ -64,12 +64,12 @@ fn docker(context: &Context) -> Vec<NodeProblem> {
     problems
 }
 
-/// Warns of Docker's networks that are named like one of the cluster's, but have another driver.
+/// Warns about Docker networks that have the name of a cluster network but use another driver.
 fn namesakes(context: &Context, engine: &Engine) -> Vec<NodeProblem> {
     if !engine.has_driver || engine.foreign_networks.is_empty() {
         return Vec::new();
     }
-    // The check of the networks reports a daemon that doesn't answer.
+    // Ignore errors: the `networks` check reports a daemon that doesn't answer.
     let networks: Vec<ListedNetwork> = fetch(context.config, networks::PATH).unwrap_or_default();
     let is_known = |name: &&String| networks.iter().any(|it| it.name.eq_ignore_ascii_case(name));
     let warn = |name: &String| {

@@ -37,8 +37,8 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
     find(config, status, usize::MAX)
 }
 
-/// Like [`blockades`], but ignores the ports for other nodes in an address family that they do not
-/// prefer.
+/// Like [`blockades`], but checks the ports for other nodes only in the address family that the
+/// nodes prefer.
 pub fn blockades_in_use(
     config: &Config,
     status: Option<&Status>,
@@ -46,7 +46,7 @@ pub fn blockades_in_use(
     find(config, status, 1)
 }
 
-/// `families` limits the number of the uplink's addresses on which nodes are expected.
+/// Checks the ports for other nodes on the first `families` addresses of the uplink.
 fn find(
     config: &Config,
     status: Option<&Status>,
@@ -124,8 +124,8 @@ struct Arrival {
     input: String,
 }
 
-/// Builds sample arrivals for each of the uplink's address families: one on the uplink, and one for
-/// each other interface that leads to nodes of a host in a VPN.
+/// Builds sample arrivals for each of the uplink's address families: one on the uplink and, if the
+/// uplink is a VPN, one on each other interface that leads to nodes.
 fn arrivals_from_nodes(
     route: &mut Handle,
     uplink: &Uplink,

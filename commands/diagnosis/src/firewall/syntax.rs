@@ -28,7 +28,8 @@ impl Opening {
     }
 
     /// The arguments of `ufw` for each rule, as `ufw show added` prints them. ufw accepts replies
-    /// by itself. With `interfaces`, the ports for other nodes are opened only there.
+    /// by itself. If `interfaces` is given, the ports for other nodes are opened only on those
+    /// interfaces.
     pub fn ufw_rules(&self, interfaces: Option<&[String]>) -> Vec<String> {
         match (self, interfaces) {
             (Self::Ports { from: None, .. }, Some(names)) => {

@@ -13,8 +13,8 @@ use overlay_daemon::inspect::{self, Uplink, Vpn};
 
 use crate::packet_filter::interface_to;
 
-/// The VPN interfaces to which the ports for other nodes are restricted; `None` if they must be open
-/// on all interfaces. `status` supplies the addresses of the peers.
+/// The VPN interfaces to which the ports for other nodes are restricted; `None` if the ports must
+/// be open on all interfaces. `status` supplies the addresses of the peers.
 pub fn vpn_interfaces(
     route: &mut Handle,
     config: &Config,
@@ -40,8 +40,8 @@ pub fn vpn_interfaces(
     Ok(is_only_path.then_some(tunnels))
 }
 
-/// The interfaces of the uplink's VPN, starting with the uplink. Some VPNs have a tunnel for each
-/// peer: the others have an address in the VPN's ranges, or a route to a part of them.
+/// The interfaces of the uplink's VPN, starting with the uplink. Some VPNs have one interface per
+/// peer, so this includes every VPN interface with an address or a route inside the VPN's ranges.
 fn tunnels(route: &mut Handle, uplink: &Uplink, config: &Config) -> netlink::Result<Vec<String>> {
     let mut ranges = uplink.vpn_ranges.clone();
     ranges.extend(config.underlay_network());
@@ -82,7 +82,8 @@ pub(super) fn nodes_on_other_interfaces(
         .chain(peers.filter_map(|peer| peer.endpoint))
         .filter_map(|ip| Some((ip, interface_to(route, ip)?)))
         .filter(|(_, interface)| *interface != uplink.name && interface != "lo")
-        // During an outage, the default route leads to the VPN's members.
+        // While the VPN is down, its addresses match the default route. That is no real path to the
+        // nodes, so skip it.
         .filter(|(ip, interface)| !uplink.is_in_vpn(*ip) || tunnels.contains(interface))
         .unique_by(|(_, interface)| interface.clone())
         .collect())

@@ -3,8 +3,8 @@
 use node_api::config::{ChainedPlugin, Config, REDACTED};
 use serde_json::Value;
 
-/// The configuration without the options of other projects' plugins, and without credentials in
-/// URLs. Its own secrets are never serialized.
+/// The configuration without the options of third-party plugins, and without credentials in URLs.
+/// Heddle's own secrets need no redaction, because they are never serialized.
 pub fn config(config: &Config) -> Config {
     let mut config = config.clone();
     config.chained_plugins.iter_mut().for_each(plugin);
@@ -16,7 +16,7 @@ pub fn config(config: &Config) -> Config {
     config
 }
 
-/// Removes the options of other projects' plugins from every list of a conflist.
+/// Redacts the options of third-party plugins in every array of a conflist.
 pub fn conflist(mut conflist: Value) -> Value {
     let values = conflist.as_object_mut().into_iter().flatten();
     let lists = values.filter_map(|(_, value)| value.as_array_mut());
@@ -25,7 +25,8 @@ pub fn conflist(mut conflist: Value) -> Value {
     conflist
 }
 
-/// Any option of another project's plugin could be a credential.
+/// Redacts the options of a third-party plugin, since any of them could be a credential. Keeps
+/// `type`, booleans and numbers.
 fn plugin(entry: &mut ChainedPlugin) {
     let kind = entry.get("type").and_then(Value::as_str);
     if kind.is_some_and(|kind| kind.starts_with("heddle-")) {

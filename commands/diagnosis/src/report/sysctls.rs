@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 
 const ROOT: &str = "/proc/sys";
-/// Patterns for directories below `net`, each with those for its files.
+/// Pairs of globs: directories below `/proc/sys/net`, and the files to read in them, separated by
+/// spaces.
 const LISTED: [(&str, &str); 9] = [
     ("bridge", "*"),
     (
@@ -35,7 +36,7 @@ const LISTED: [(&str, &str); 9] = [
     ("netfilter", "nf_conntrack_*"),
 ];
 
-/// One line for each, as sysctl(8) prints it. This kernel may lack some.
+/// One line for each listed sysctl that this kernel has, in the format of sysctl(8).
 pub fn listing() -> String {
     let mut text = String::new();
     for (directories, files) in LISTED {
@@ -60,7 +61,7 @@ fn matches(pattern: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The dots in an interface's name become slashes.
+/// The sysctl name for a path. As in sysctl(8), dots in an interface's name become slashes.
 fn key(path: &Path) -> String {
     let parts = path.strip_prefix(ROOT).unwrap_or(path).iter();
     parts

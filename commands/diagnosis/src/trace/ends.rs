@@ -85,14 +85,16 @@ async fn resolve_end(
     })
 }
 
-/// The first address in the family of `other_end`, or else the first one.
+/// The first IPv6 address if `other_end` is an IPv6 address, and otherwise the first IPv4 address.
+/// Falls back to the first address of any family.
 fn preferred(addresses: &[IpAddr], other_end: &str) -> Option<String> {
     let wants_ipv6 = matches!(other_end.parse(), Ok(IpAddr::V6(_)));
     let of_family = addresses.iter().find(|it| it.is_ipv6() == wants_ipv6);
     of_family.or(addresses.first()).map(IpAddr::to_string)
 }
 
-/// Tells how a Docker container in other drivers' `networks` can reach `other_end`.
+/// Advice on connecting the Docker container `name` to `other_end`. `networks` are the container's
+/// current networks, which all use other drivers.
 fn foreign_remedy(
     directory: &Directory,
     name: &str,

@@ -96,8 +96,8 @@ impl Tracer<'_> {
         })))
     }
 
-    /// The route through the tunnel that replaces `ordinary` if a pod sends to an encrypted peer's
-    /// own address.
+    /// The tunnel route that a pod's packet takes instead of `ordinary` if `dst` is the host
+    /// address of an encrypted peer.
     fn route_to_encrypted_node(
         &mut self,
         dst: IpAddr,

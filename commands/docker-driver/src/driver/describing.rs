@@ -1,4 +1,4 @@
-//! The names and the ports of a running container.
+//! The names and ports of a running container.
 //!
 //! An endpoint's description holds what is only available from Docker's API, such as the names. The
 //! `portmap` plugin forwards host ports to one endpoint per container. Docker binds the ports

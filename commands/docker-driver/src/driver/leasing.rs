@@ -106,7 +106,8 @@ impl Driver {
         }
     }
 
-    /// Applies `--ip6`, which arrives after the request for IPv4 has leased both addresses.
+    /// Applies `--ip6`. Docker passes it in its second request, when the IPv4 request has already
+    /// leased an address in each family, so the IPv6 lease may have to be replaced.
     fn replace_address(&self, mut endpoint: Endpoint, wanted: IpAddr) -> Result<Endpoint, Error> {
         let is_other_family = |address: &IpAddr| address.is_ipv4() != wanted.is_ipv4();
         let mut chosen = endpoint.requested();

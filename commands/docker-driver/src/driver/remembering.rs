@@ -1,4 +1,4 @@
-//! Keeps `host-local`'s records of previous addresses in line with what Docker reveals.
+//! Updates `host-local`'s records of previous addresses as the driver learns the containers' names.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -27,7 +27,8 @@ impl Driver {
         }
     }
 
-    /// Records the endpoints of the previous driver, and migrates its slots.
+    /// Records the addresses of the endpoints that the previous driver left, and converts that
+    /// driver's slots to records.
     pub(super) fn remember_inherited(&self) {
         let mut pools = self.pools.lock();
         let endpoints: Vec<Endpoint> = self.endpoints.lock().values().cloned().collect();

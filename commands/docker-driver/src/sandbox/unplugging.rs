@@ -85,7 +85,8 @@ impl Sandbox<'_> {
             // ipvlan in l3 mode has a default route without a gateway.
             return Ok(Some(Gateway::OtherDriver));
         }
-        // An old Docker prefers the gateway of an internal network, which leads nowhere.
+        // Old Docker versions prefer an internal network's gateway, which leads nowhere, so replace
+        // such default routes.
         let dead_ends = self.foreign_default_routes()?;
         self.displace(&dead_ends)?;
         Ok(Some(Gateway::Gwbridge))

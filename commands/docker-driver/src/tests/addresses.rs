@@ -1,4 +1,4 @@
-//! A container gets the addresses that its name had last.
+//! A container gets the addresses that were last used under its name.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ const DUAL_STACK: NetworkOptions = NetworkOptions {
     has_ipv6: true,
 };
 
-/// With a driver that uses Docker's API.
+/// A fake Docker with these networks, whose driver is already connected to Docker's API.
 async fn with_networks(names: &[&str]) -> FakeDocker {
     let mut docker = FakeDocker::new();
     docker.start_upkeep().await;
@@ -23,7 +23,7 @@ async fn with_networks(names: &[&str]) -> FakeDocker {
     docker
 }
 
-/// Returns once the driver has learned the container's name.
+/// Connects a container, lets the driver learn its name, and returns its addresses.
 async fn run(docker: &mut FakeDocker, name: &str, network: &str, options: Value) -> Vec<IpAddr> {
     docker.connect(name, network, options).await;
     let upkeep = &docker.handler.as_ref().unwrap().upkeep;
@@ -42,7 +42,7 @@ async fn single_starts_are_identified_through_the_api() {
         for (name, _) in &before {
             docker.disconnect(name, network).await;
         }
-        // A new container takes none of the addresses.
+        // A new container must not take the addresses of the stopped ones.
         docker.start("new", network).await;
         for (name, addresses) in before {
             assert_eq!(docker.start(name, network).await, addresses, "{name}");

@@ -205,7 +205,8 @@ impl FakeDocker {
         self.addresses(container, network)
     }
 
-    /// `options` are those of Join, `"ip"` for `--ip`, and `"mac"` for `--mac-address`. Returns the response to Join.
+    /// `options` holds Join's options, plus `"ip"` for `--ip` and `"mac"` for `--mac-address`.
+    /// Returns the response to Join.
     pub async fn connect(&mut self, container: &str, network: &str, options: Value) -> Value {
         self.endpoint_count += 1;
         let id = format!("endpoint{}", self.endpoint_count);

@@ -104,7 +104,8 @@ impl Host for FakeHost {
         Ok(links)
     }
 
-    /// As `host-local`: the requested addresses, the previous ones, or the next ones of a round robin.
+    /// Allocates like `host-local`: the requested addresses, else the holder's previous ones, else
+    /// the next ones in round-robin order.
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error> {
         let mut state = self.work(1);
         let requested = endpoint.requested();

@@ -191,10 +191,10 @@ fn plan_upgrades_creates_and_joins_in_order() {
         // Public addresses need no option.
         ("init", "addresses=203.0.113.1 | fresh", "create h1, join h2 via h1"),
         ("init public=a.example", "fresh | detour=203.0.113.1", "create h1, join h2 via h1"),
-        // A new list reaches the exposed members last.
+        // Exposed members get the new `trusted_networks` last.
         ("trust=0.0.0.0/0", "member addresses=203.0.113.1 | member | member old | member trusts=0.0.0.0/0 | fresh",
             "upgrade h3, trust h2, trust h3, trust h1, join h5 via h1"),
-        // A daemon that keeps crashing gets the wanted binaries first, or at least a new start.
+        // A daemon that keeps crashing is upgraded first, which restarts it even if it is current.
         ("", "member old | member old crashing | member crashing", "upgrade h2, upgrade h3, upgrade h1"),
         ("", "member network=pg own=a | member stopped repair=start", "repair h2, configure h1, createnetworks h1"),
         ("init", "own=a network=pg | own=a", "configure h1, create h1, configure h1, configure h2, join h2 via h1, configure h2, createnetworks h1"),
@@ -292,11 +292,12 @@ fn hosts_that_need_wireguard_must_be_able_to_start_it() {
         ("init", "fresh | no-wireguard addresses=203.0.113.2", "h2", "this node's address 203.0.113.2", MODULE),
         ("init underlay=eth0", "no-wireguard addresses=100.64.0.1", "h1", "this node's address 100.64.0.1", MODULE),
         ("init trust=203.0.113.0/24", "no-wireguard | addresses=203.0.113.2", "h1", "this node's address 192.168.0.1", MODULE),
-        // A server that is added later, and one that is not listed.
+        // The public address belongs to a joining host, or to a peer that is not on the command
+        // line.
         ("", "member no-wireguard | addresses=203.0.113.2", "h1", "the peer's address 203.0.113.2", MODULE),
         ("", "member peer=203.0.113.9 | no-wireguard", "h2", "the peer's address 203.0.113.9", MODULE),
         ("", "member | member old no-wireguard peer=203.0.113.9", "h2", "the peer's address 203.0.113.9", MODULE),
-        // Private sites that meet over the internet.
+        // Hosts in different private networks, which reach each other over the internet.
         ("init", "no-wireguard addresses=192.168.1.2,2001:db8:1::2 | addresses=192.168.2.2,2001:db8:2::2 detour=2001:db8:1::2", "h1", "2001:db8:1::2", MODULE),
         ("init", "no-wireguard addresses=192.168.1.2,2001:db8:1::2 | addresses=2001:db8:2::2", "h1", "the peer's address 2001:db8:2::2", MODULE),
         ("init public=a.example", "fresh | no-wireguard detour=203.0.113.1", "h2", "the peer's address 203.0.113.1", MODULE),

@@ -6,14 +6,15 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// A local shell in place of ssh, after a login script. `programs` are scripts that come first in
-/// its `PATH`; unless they include `id`, the user is root.
+/// Starts a local shell in place of ssh, after running the script `login`. `programs` are scripts
+/// that come first in its `PATH`; unless they include `id`, the user appears to be root.
 #[allow(clippy::disallowed_methods, reason = "the shell is under test")]
 fn shell_with(login: &str, programs: &[(&str, &str)], patience: Duration) -> Result<Shell> {
     let directory = TempDir::new().unwrap();
     for (name, script) in [("id", "echo 0")].iter().chain(programs) {
         let path = directory.path().join(name);
-        // A file that this process has written may be busy while another thread forks.
+        // Write the script from a child process. If another thread forked while we had the file
+        // open, executing it could fail with `ETXTBSY`.
         let write = format!("printf '#!/bin/sh\\n%s\\n' {} >$0", quote(script));
         Command::new("sh")
             .args(["-c", &write])
@@ -75,7 +76,7 @@ fn file_that_cannot_be_written_is_not_executed() {
 fn shell_exits_without_contact_but_not_during_a_command() {
     let directory = TempDir::new().unwrap();
     let witness = directory.path().join("exited");
-    // Heartbeats are rarer than this.
+    // This patience is shorter than the heartbeat interval, so the idle shell gives up.
     let mut shell = shell_with(":", &[], Duration::from_secs(2)).unwrap();
     let command = format!("trap ': >{}' EXIT; sleep 2.5", witness.display());
     shell.check(&command).unwrap();

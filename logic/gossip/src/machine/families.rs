@@ -68,7 +68,8 @@ impl Machine {
         let are_all_seats_taken = addresses.len() == list.addresses.len();
         // The newcomer needs to reach a majority. If this node replaces a single elector, it is the
         // majority. If it takes one seat out of three, it must also relay to the other electors,
-        // which requires WireGuard. A trusting node starts it for a newcomer from outside.
+        // which requires WireGuard. A trusting node starts WireGuard on demand when a newcomer has
+        // no private address, so it can relay too.
         let is_outsider = newcomer.address.is_none_or(|ip| !is_private(ip));
         let can_relay = own.node.tunnel_keys.is_some() || (own.is_trusting() && is_outsider);
         let would_help = addresses.len() == 1 || can_relay;

@@ -87,7 +87,7 @@ impl Machine {
     }
 
     /// Whether another member publishes the slot as its own. This elector may be missing that grant
-    /// if its disk was restored from a backup. If grants expire, the record reserves nothing.
+    /// if its disk was restored from a backup. Always false if grants are configured to expire.
     fn is_reserved(&self, claim: &ClaimRequest, key: PublicKey) -> bool {
         let is_other_owner = |record: &Record| record.slot == Some(claim.slot) && record.key != key;
         self.settings.keeps_slots && self.roster.member_records().any(is_other_owner)

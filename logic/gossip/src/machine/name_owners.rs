@@ -139,7 +139,8 @@ impl Machine {
             return;
         };
         let to = known.address;
-        // A ping that carries a transit address only tests whether the node is running.
+        // Put the transit address in the ping, so that the node only answers, and doesn't record
+        // the address as a sighting.
         let transit_address = SocketAddr::new(known.id().address(Lane::ANY), to.port());
         let ping = self.ping(known.id(), transit_address, now);
         self.send(to, &ping);

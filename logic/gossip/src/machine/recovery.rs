@@ -116,8 +116,8 @@ impl Machine {
                 // will be newer than this grant.
                 attempt: 0,
                 key: record.key,
-                // An absent owner may be relying on the lost electors' promise. An outdated one
-                // has never had a promise.
+                // Mark the grant as kept, because an absent owner may be relying on the lost
+                // electors' promise. An outdated owner never got a promise.
                 is_kept: self.settings.keeps_slots && !record.is_outdated(),
             })
         };

@@ -42,7 +42,7 @@ impl Machine {
         if record.key != self.record().key && !is_renamed {
             self.remove(record.key, name, record.slot, now);
         }
-        // The tombstone also covers a node whose key is unknown, which no removal can name.
+        // Add a tombstone too, because a removal can't identify a node whose key is unknown.
         self.forget(name, now);
     }
 

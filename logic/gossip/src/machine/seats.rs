@@ -95,8 +95,8 @@ impl Machine {
         }
     }
 
-    /// Prepares for a new version of a peer's record: binds the seats before its key or address
-    /// changes.
+    /// Call this before storing a new version of a peer's record. If the peer's key or address
+    /// changes, binds the seats first, while the old record still identifies the holder.
     pub(super) fn follow_holder(&mut self, record: &Record) {
         let Some(known) = self.roster.known_record(&record.node.name) else {
             return;

@@ -1,8 +1,9 @@
 //! Recognizes the senders whose release is too old to gossip with.
 //!
-//! Only a session's own record shows its release. An outdated record that a peer relays, or that
-//! the state file holds, says nothing about the peer or about a later session of its node. It is
-//! stored like any other, so that the node's slot stays reserved.
+//! A sender's release shows only in the record of its current session. An outdated record that a
+//! peer relays, or that the state file holds, doesn't make that peer or a later session of the
+//! record's node outdated. Such a record is stored like any other, so that the node's slot stays
+//! reserved.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +14,8 @@ use crate::interface::Time;
 use crate::record::Record;
 use crate::wire::Message;
 
-/// How long a node stays listed after its last datagram. An outdated node considers this node down,
-/// and contacts only a few such nodes at a time.
+/// How long a node stays listed after its last datagram. Its datagrams can be far apart, because an
+/// outdated node considers this node down, and contacts only a few down nodes at a time.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]

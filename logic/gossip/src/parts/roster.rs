@@ -269,8 +269,8 @@ impl Roster {
             return (Liveness::Suspect, Duration::ZERO);
         };
         match swim.state(name_hash(name)) {
-            // A peer that still accepts an outdated node may report it as running. It must not get
-            // a seat or a new key because of that.
+            // A peer that still gossips with an outdated node may report it as running. Treat that
+            // node as down, so that it gets neither a seat nor a new key.
             Some((_, since)) if record.is_outdated() => (Liveness::Down, since),
             Some(detected) => detected,
             None => (Liveness::Down, now.monotonic),

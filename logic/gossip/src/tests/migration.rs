@@ -75,7 +75,8 @@ fn elector_keeps_its_seat_at_another_address() {
     assert!(unbound > 0);
 }
 
-/// All hosts are upgraded while they are down, from files without keys or a list of electors.
+/// All hosts are upgraded while they are down, and their state files have neither keys nor a list
+/// of electors.
 #[test]
 fn cluster_without_stored_keys_keeps_its_slots() {
     let mut net = Net::new();

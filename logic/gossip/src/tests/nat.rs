@@ -1,4 +1,4 @@
-//! The pings by which a node finds its way to a hidden one, and the size of a list.
+//! The pings that find a path to a hidden node, and the size of a list of electors in a datagram.
 
 use super::*;
 use crate::election::{Ballot, ElectorList, Holders, Proposal, Request};

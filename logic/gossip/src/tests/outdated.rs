@@ -130,7 +130,7 @@ fn warning_ends_when_the_node_is_forgotten() {
     assert!(outdated_peers(&net).is_empty());
 }
 
-/// Its peers still have its outdated record, and send that back to it.
+/// The upgraded node's peers still have its outdated record, and send that record back to it.
 #[test]
 fn upgraded_node_is_accepted_with_its_slot() {
     let mut net = cluster_with_relayed_record();

@@ -41,7 +41,7 @@ fn claim() -> ClaimRequest {
     }
 }
 
-/// One message of each kind, other than those about lists.
+/// One message of each kind, except those about lists of electors.
 fn messages() -> Vec<Message> {
     let own = record("node-1", 1, SESSION, 1);
     let challenge = Challenge {
@@ -103,7 +103,7 @@ fn messages() -> Vec<Message> {
     ]
 }
 
-/// One message of each kind about lists.
+/// One message of each kind that concerns lists of electors.
 fn list_messages() -> Vec<Message> {
     let holders = Holders {
         by_seat: [(address(1), NodeId(8))].into(),

@@ -1,4 +1,4 @@
-//! The part of [`Gossip`] for members that have missed a key rotation.
+//! The methods of [`Gossip`] that deal with members that have missed a key rotation.
 
 use std::net::SocketAddr;
 

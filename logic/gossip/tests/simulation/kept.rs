@@ -1,6 +1,7 @@
 //! Runs in which slots do not expire. Some nodes are configured with expiry at first, commands
-//! change the electors, and hosts are alone for many quarantines. Then electors are reinstalled
-//! while an owner is absent. There are fewer slots than nodes, so a lost one is taken at once.
+//! change the electors, and hosts are cut off for many quarantine periods. Then electors are
+//! reinstalled while an owner is absent. There are fewer slots than nodes, so another node takes a
+//! lost slot at once.
 
 use std::time::Duration;
 
@@ -164,7 +165,7 @@ impl Run {
         }
     }
 
-    /// Checks that no host loses a promised slot.
+    /// Advances the simulation by `time`, and checks that no host has lost a promised slot.
     fn advance(&mut self, time: Instant) {
         self.world.run(self.world.now + time, |_| false);
         for (number, host) in self.world.hosts.iter().enumerate() {

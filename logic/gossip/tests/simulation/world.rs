@@ -51,7 +51,7 @@ pub struct Host {
     /// Its address behind a router, if it has one.
     pub private: Option<IpAddr>,
     pub is_hidden: bool,
-    /// Whether it is configured to let grants expire, from its next start on.
+    /// Whether the host is configured to let grants expire. Takes effect at its next start.
     pub has_expiry: bool,
     /// When a hidden host last sent to each address. Its router passes only the answers.
     pub dialed: BTreeMap<SocketAddr, Instant>,

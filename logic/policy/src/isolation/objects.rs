@@ -4,9 +4,9 @@
 //! Policies in the `Admin` tier select on these labels. A denying policy's priority determines the
 //! reason that is reported for a refusal.
 //!
-//! As a source, an address has all its container's networks, because the container's routes may
-//! choose any of its addresses. As a destination, it has only those to which its interface is
-//! *attached*. An address is *closed* if the default network is not among these.
+//! As a source, an address is in all its container's networks, because the container's routes may
+//! choose any of its addresses. As a destination, it is only in the networks to which its interface
+//! is *attached*. An address is *closed* if its interface is not attached to the default network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -55,7 +55,8 @@ pub struct Member {
     pub attached: Vec<String>,
     /// Whether the interface is in the default network too.
     pub is_attached_to_default: bool,
-    /// The ports of those `attached` networks that are limited. Only a local member's count.
+    /// The allowed ports of each `attached` network that limits them. Ignored unless the member is
+    /// local.
     pub ports: BTreeMap<String, PortList>,
     /// Whether all its networks are internal.
     pub is_internal: bool,
@@ -189,7 +190,8 @@ pub fn policies<'a>(
     // The containers of a network reach the addresses that are attached to it.
     for network in networks {
         let ranges = lists.get(network).map(PortList::ranges);
-        // A rule with an empty list would allow everything.
+        // Add no rule if the network allows no ports: a rule with an empty port list would allow
+        // everything.
         if ranges.is_some_and(<[_]>::is_empty) {
             continue;
         }
@@ -217,8 +219,8 @@ pub fn policies<'a>(
     all
 }
 
-/// The ports of the limited networks on a node with these members. Where the members' lists differ,
-/// only the ports in all of them are allowed.
+/// The allowed ports of each port-limited network, on a node with these members. Where the members'
+/// lists differ, only the ports in all of them are allowed.
 pub fn port_lists<'a>(local: impl Iterator<Item = &'a Member>) -> BTreeMap<String, PortList> {
     let mut lists = BTreeMap::<String, PortList>::new();
     for (network, list) in local.flat_map(|member| &member.ports) {
@@ -230,7 +232,7 @@ pub fn port_lists<'a>(local: impl Iterator<Item = &'a Member>) -> BTreeMap<Strin
 
 fn protocol(range: &PortRange) -> ClusterProtocol {
     let (start, end) = (range.first.into(), range.last.into());
-    // A range must have more than one port.
+    // A range must span more than one port, so a single port is given as `number`.
     let port = DestinationPort {
         number: (start == end).then_some(start),
         range: (start != end).then_some(DestinationRange { start, end }),
@@ -291,7 +293,8 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
             "Accept",
             Peers::both_directions(pods(&[LOCAL])),
         ),
-        // Being in the default network gives no access to closed addresses, nor the reverse.
+        // Being in the default network gives no access to closed addresses, and a container outside
+        // the default network gets no access to addresses in it.
         policy(
             Priority::NoCommonNetwork,
             &format!("{NO_COMMON_NETWORK} with the destination"),
@@ -348,7 +351,8 @@ fn network_label(name: &str) -> String {
     format!("network {name}")
 }
 
-/// Extends [`network_label`], so that [`is_network_rule`] recognises both.
+/// The label of addresses that are attached to a network. It starts with [`network_label`], so that
+/// [`is_network_rule`] recognises both labels.
 fn attached_label(name: &str) -> String {
     format!("{} attached", network_label(name))
 }

@@ -1,5 +1,5 @@
-//! The objects for networks against the rule "the destination is attached to a network of the
-//! source", and against the oracle.
+//! Checks the pods and policies that isolate networks against the oracle, and against the rule "the
+//! destination is attached to one of the source's networks".
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,8 +13,9 @@ use crate::isolation::{
 };
 use crate::{Decision, Direction, Labels};
 
-/// The networks of an address are four bits. The first is the default network, and the last an
-/// internal one. The upper four bits are the networks of the container's other interfaces.
+/// An address's networks are a bit mask. The lower four bits are those of its own interface: bit 0
+/// is the default network, and bit 3 an internal one. The upper four bits are the networks of the
+/// container's other interfaces.
 const DEFAULT: u8 = 1;
 const INTERNAL: u8 = 8;
 const HOST: [u8; 4] = [10, 32, 1, 1];

@@ -104,7 +104,8 @@ const DHCPV6_CLIENT: u16 = 546;
 const BASE_RULES: usize = 3;
 
 /// Adds the shared sets and rules to the transaction, unless the table has them. A base chain with
-/// other rules, for example after `nft flush table`, may let everything pass, so it is rewritten.
+/// the wrong number of rules, for example after `nft flush table`, may let everything pass, so it
+/// is rewritten.
 pub fn ensure(nft: &mut Handle, transaction: &mut Transaction) -> netlink::Result<()> {
     if is_complete(nft)? {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Names the likely cause for the pairs that need encryption, but have no tunnel.
+//! Names the likely cause when a pair of nodes needs encryption but has no tunnel.
 
 use std::net::IpAddr;
 
@@ -12,13 +12,14 @@ use node_api::status::{Peer, PeerState, PendingEncryption, Status};
 use crate::doctor::problem::NodeProblem;
 use crate::firewall::Blockade;
 
-/// The most peers whose names and addresses one problem lists.
+/// The maximum number of peers that one problem lists by name or address.
 const MAX_LISTED: usize = 5;
 const COMPARE_LISTS: &str =
     "\"trusted_networks\" is the same on both nodes, as `heddle status --verbose` shows it";
 const COMPARE_KEYS: &str = "each node's \"wireguard_key\" in the nodes file is the public key that `heddle status` shows there";
 
-/// Which of a peer's fields says what it waits for, and the effect of that wait.
+/// One way in which a peer can wait for encryption: a getter for what it waits for, and a
+/// description of how the wait affects its traffic.
 type Wait = (fn(&Peer) -> Option<PendingEncryption>, &'static str);
 
 const WAITS: [Wait; 2] = [
@@ -38,7 +39,7 @@ pub fn problems(status: &Status, config: &Config, blockades: &[Blockade]) -> Vec
     for ((awaited_by, effect), awaited) in
         WAITS.into_iter().cartesian_product(PendingEncryption::ALL)
     {
-        // The `paths` check reports a peer that is down.
+        // Skip peers that are down: the `paths` check reports them.
         let is_affected =
             |peer: &Peer| awaited_by(peer) == Some(awaited) && peer.state != PeerState::Down;
         let peers = status.peers.iter().filter(|(_, peer)| is_affected(peer));
@@ -67,7 +68,8 @@ pub fn problems(status: &Status, config: &Config, blockades: &[Blockade]) -> Vec
     problems
 }
 
-/// What to compare if a peer with a key is unreachable in a way that differing settings explain.
+/// Advice on which settings to compare between the two nodes, if the peer has a WireGuard key but
+/// is unreachable, and a mismatch could explain that.
 pub fn possible_mismatch(peer: &Peer, config: &Config, status: &Status) -> Option<String> {
     if peer.state != PeerState::Unreachable || !peer.has_wireguard_key {
         return None;
@@ -128,7 +130,7 @@ fn without_peer_key(status: &Status, config: &Config) -> (String, String) {
             "upgrade Heddle on the peer, then run `heddle doctor` there".to_owned(),
         )
     };
-    // A peer that trusts this node sees no need for a key.
+    // If the peer's list trusts this node, the peer creates no key, so the lists may differ.
     if is_trusting(status) {
         remedy += &format!("; check that {COMPARE_LISTS}");
     }
@@ -162,11 +164,13 @@ fn trust_command(peers: &[&Peer], status: &Status, config: &Config) -> Option<St
     if peers.len() > MAX_LISTED || config.membership == MembershipKind::Kubernetes {
         return Some("add it to \"trusted_networks\" on all nodes".to_owned());
     }
-    // The setting replaces the default, so the command repeats the networks that are in force.
+    // Setting `trusted_networks` replaces the default list, so the command must include the
+    // networks that are trusted already.
     let mut networks = status.trust.as_ref()?.networks.clone();
     let endpoints = peers.iter().filter_map(|peer| peer.endpoint);
     let is_used = |own: &IpAddr| endpoints.clone().any(|ip| ip.is_ipv4() == own.is_ipv4());
-    // The first address decides whether this node is trusting.
+    // Always include this node's first address: unless that one is trusted, the node encrypts all
+    // its traffic.
     let own = status.endpoints.iter().copied();
     let own = own.clone().take(1).chain(own.filter(is_used));
     for address in own.chain(endpoints.clone()) {
@@ -187,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    /// A trusting node whose only peer has a public address.
+    /// The status of a node in a trusted network, whose only peer has a public address.
     fn with_peer(change: impl FnOnce(&mut Peer)) -> Status {
         let mut peer = Peer {
             state: PeerState::Established,

@@ -43,7 +43,8 @@ pub enum Response {
 }
 
 impl Response {
-    /// Whether the source's own firewall has refused a probe, which may or may not leave its pod.
+    /// Whether the source's own firewall refused the probe. A reset over loopback shows that only
+    /// if the probe was addressed outside the pod (`leaves_pod`).
     pub fn is_refused_in_source(&self, leaves_pod: bool) -> bool {
         match self {
             Self::Reset(Origin::Loopback) => leaves_pod,
