@@ -10,7 +10,8 @@
 // effect and the conntrack entry does not expire.
 //
 // Short TCP connections never become busy. If a client opens many to one server's port, they are
-// forwarded while they are young (young.h), along paths that an earlier one has shown.
+// forwarded from the start, while they are *young* (young.h), along the paths that were cached from
+// an earlier connection.
 //
 // The daemon can also enable a shortcut (tunnel.h) through the `permit` variable. Packets of all
 // connections then bypass the VXLAN devices, using outer headers that are cached per peer, also for
@@ -131,8 +132,8 @@ struct {
 	__type(value, __u32);
 } programs SEC(".maps");
 
-// The stub for arriving packets. It only gets past the first tail call with an internal packet, or
-// when the daemon has gone.
+// The stub for arriving packets. The code after the first tail call only runs for an internal
+// packet (a command or a circling packet, see hand_over.h), or after the daemon has exited.
 static __always_inline int receive(struct __sk_buff *skb, __u32 position, enum link_kind from)
 {
 	if (!forwards_young || !is_internal(skb)) {

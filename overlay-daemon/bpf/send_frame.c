@@ -19,7 +19,7 @@ int heddle_announce(struct __sk_buff *skb)
 	return bpf_clone_redirect(skb, link, 0);
 }
 
-// Lets the frame arrive on the link as a command for the fast path (fast_path/hand_over.h).
+// Injects the frame into the link's ingress as a fast path command (fast_path/hand_over.h).
 SEC("classifier")
 int heddle_command(struct __sk_buff *skb)
 {

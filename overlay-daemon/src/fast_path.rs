@@ -24,19 +24,19 @@
 //!
 //! A cached path can start or end at a WireGuard device, which encrypts and authenticates its
 //! packets as usual. With `encryption = "required"`, two checks keep plain packets out of the
-//! cache: a path is learned only from a packet that has passed the barriers, and the programs refuse
-//! a plain link for an address in the cluster CIDRs. With `"auto"`, the overlay clears the cache
-//! whenever a pair stops being plain. The shortcut is off.
+//! cache: a path is learned only from a packet that has passed the barriers, and the programs
+//! refuse a plain link for an address in the cluster CIDRs. With `"auto"`, the overlay clears the
+//! cache whenever a peer starts to need encryption. The shortcut is off.
 //!
 //! # Layout
 //!
 //! - `programs`: loads the programs; `links`: the thread that attaches them
 //! - `stubs`: removes what a killed daemon has left attached
-//! - `maps`, `shortcut_maps`, `layout`: the data that the daemon shares with them
+//! - `maps`, `shortcut_maps`, `layout`: the data that the daemon shares with the programs
 //! - `young`: the templates for young connections; `shared`: other features' access to both tables
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
 //! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
-//! - `queues`, `padding`, `dns_clients`: inputs to those decisions; `throttle`: limits their CPU time
+//! - `queues`, `padding`, `dns_clients`: inputs to those checks; `throttle`: limits their CPU time
 //! - `activity`: whether a connection is busy or idle
 //! - `correction`: the changes to conntrack entries
 
@@ -176,8 +176,8 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     }
 }
 
-/// Hands the young connections over, and removes the programs that would outlive the daemon on links
-/// other than the pods'.
+/// Hands the young connections over to conntrack, and detaches the tcx stubs, which would outlive
+/// the daemon. The stubs on pod links stay.
 async fn stop(config: Config, flow_table: SharedFlowTable) {
     let stopped = spawn_blocking(move || {
         flow_table.change_templates(Templates::close);

@@ -34,7 +34,8 @@ produces!(SharedLayer: SharedClient, ApiServers, service_store::ServiceStore);
 struct SharedClient(Arc<OnceCell<Client>>);
 
 /// Arranges for the journals to be flushed at exit. Deletes obsolete copies, and the Service and
-/// EndpointSlice journals if no feature needs them, because they would be stale by the time one does.
+/// EndpointSlice journals if no feature needs them, because they would be stale by the time a
+/// feature needs them again.
 pub fn start(context: &mut Context) {
     forget(&context.config, &state_files::OBSOLETE);
     if !context.config.needs_endpoints() {

@@ -14,7 +14,7 @@
 //! In addition to the terms of [`crate::names`]:
 //! - A node is *unaware* of a local member until it has acknowledged a table with that member's
 //!   networks. The *ledger* tracks this, and lists the local members in a file for the plugin.
-//! - The *peer file* tells Docker's driver and the plugin the addresses in some networks.
+//! - The *peer file* lists the addresses in some networks, for the Docker driver and the plugin.
 //! - A port of the bridge is *closed* if its interface is not in the default network.
 //! - A rule set's *known* addresses are the addresses of all members, on any node.
 

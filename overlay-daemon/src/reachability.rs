@@ -9,7 +9,7 @@
 //!   succeeds.
 //! - *Tests* are short series of datagrams that run on their own timers.
 //! - The *opinion* is a byte in each probe that carries the sender's view of the path. It is
-//!   `Missing` in the probes of commands.
+//!   `Missing` in probes that CLI commands send.
 //! - *One-way probes* get no reply; the receiver records their arrival. The *second family* is the
 //!   address family that the other probes do not use.
 //! - The *pace* is how often peers send probes, which determines when a probe counts as missing.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // Sends an arriving packet along a cached path, or marks it so that `learn` can cache one.
 
-// Sequence numbers wrap around (RFC 9293, section 3.4).
+// Raises `*highest` to `number`, allowing for wraparound (RFC 9293, section 3.4). 0 means unset.
 static __always_inline void advance(__u32 *highest, __u32 number)
 {
 	if (!*highest || (__s32)(number - *highest) > 0)
@@ -19,7 +19,8 @@ static __always_inline __u64 ethernet_word(struct packet *packet, int position)
 	return ((__u64 *)&packet->frame)[position];
 }
 
-// Describes the packet in `scratch->last`. No packet on the slow path has the ticket 0.
+// Describes the packet in `scratch->last`. Clears the ticket, so that `learn` cannot match the
+// description to a packet until `watch` issues one.
 static __always_inline void note_arrival(struct __sk_buff *skb, struct scratch *scratch, enum link_kind from)
 {
 	struct last_packet *last = &scratch->last;

@@ -2,23 +2,26 @@
 // Hands young connections over to conntrack. None of this needs the daemon: the attached stubs do
 // it, and they stay on their links when the daemon is killed.
 //
-// The work travels in *commands*. A command is a clone of any packet, with IS_INTERNAL in
-// `tc_index` and the task in its mark, that arrives once more on the same link. The stub is free to
-// overwrite it. Commands and notices share the CPU's backlog queue, so they keep their order.
-// Meanwhile, the connection's packets *circle* through that queue, counting their rounds in the
-// bits of the ticket.
+// Each step is triggered by a *command*: a clone of an arbitrary packet that we queue on the
+// ingress of the same link, with IS_INTERNAL in `tc_index` and the task in its mark. The stub is
+// free to overwrite it. Commands and notices (notices.h) share the CPU's backlog queue, so they
+// keep their order. Until the handover is complete, the connection's packets *circle*: we keep
+// requeuing them, and count their rounds in the TICKET bits. A *sweep* is a chain of commands that
+// scans all slots for connections to hand over.
 
 // A command's mark consists of this byte, a byte for the task, and the position of a client's slot.
-// Another program's filter may set the same bits in `tc_index`, but is unlikely to set this mark.
+// The first byte identifies it: another program's filter may set the same bits in `tc_index`, but
+// is unlikely to set this mark too.
 #define COMMAND_MARK 0xed000000
 
-// overlay-daemon/src/fast_path/young/sweeper.rs mirrors the two that start a sweep.
+// overlay-daemon/src/fast_path/young/sweeper.rs mirrors the values of SWEEP_OLD and SWEEP_ALL.
 enum task {
 	// Send the notices.
 	NOTIFY = 1,
 	// The notices have been handled: vacate the slots.
 	RELEASE,
-	// From this position on, hand over the connections whose youth has ended, or all of them.
+	// Sweep the slots from the command's position on. SWEEP_OLD hands over the connections that
+	// are no longer young, and SWEEP_ALL hands over every connection.
 	SWEEP_OLD,
 	SWEEP_ALL,
 };
@@ -26,13 +29,15 @@ enum task {
 #define COMMAND(task, position) (COMMAND_MARK | (task) << 16 | (position))
 // How long a connection stays young.
 #define TCP_YOUTH (SECOND / 4)
-// How long notices may take. Must exceed two ticks of the coarse clock.
+// How long notices may take to reach conntrack before they count as lost. Must exceed two ticks of
+// the coarse clock.
 #define NOTICE_TIME (SECOND / 40)
-// How long the daemon can still find a connection after its handover, in case a new rule has dropped
-// the notices (overlay-daemon/src/fast_path/young/rescue.rs). A busy node's daemon looks at the rules
-// every second.
+// How long a slot stays reserved after its handover, so that the daemon can still find the
+// connection if a new rule has dropped the notices (overlay-daemon/src/fast_path/young/rescue.rs).
+// On a busy node, the daemon checks the rules every second.
 #define RESCUE_TIME (SECOND * 3 / 2)
-// How long a due sweep waits for a packet of a young connection, or for the daemon.
+// How long a due sweep waits to be started by a young connection's packet or by the daemon. After
+// that, any packet may start it.
 #define SWEEP_PATIENCE (3 * SECOND)
 // The most slots that one command of a sweep examines. A real loop would overwhelm the verifier of
 // Linux 6.12, which also follows mispredicted iterations.
@@ -79,7 +84,7 @@ static __always_inline int circle(struct __sk_buff *skb)
 	return requeue(skb);
 }
 
-// Only the CPU that has moved the client's slot to TAKEN may call this.
+// Frees both slots. Only the CPU that has moved the client's slot to TAKEN may call this.
 static __always_inline void vacate(struct slot *client, struct slot *server, __u64 deadline)
 {
 	client->deadline = server->deadline = deadline;
@@ -100,7 +105,8 @@ static __always_inline void start_handover(struct __sk_buff *skb, struct scratch
 	} else {
 		return;
 	}
-	// Only a sweep checks whether an unusual packet can be turned into notices.
+	// A packet that `parse` rejected may be unfit for notices, and only a sweep checks that. So
+	// expire the connection, and let a sweep hand it over.
 	if (!is_ordinary(&scratch->packet))
 		client->way.expires = 0;
 	send_command(skb, is_ordinary(&scratch->packet) ? COMMAND(NOTIFY, position % SLOTS) : COMMAND(SWEEP_OLD, 0));
@@ -127,8 +133,8 @@ static __always_inline int has_ended(struct way *one, struct way *other)
 	       (one->ends & other->ends & FIN && one->acknowledged == other->sent && other->acknowledged == one->sent);
 }
 
-// Sends the notices for a connection that has ended, which leave its entry in CLOSE or TIME_WAIT.
-// The packet itself becomes the last one.
+// Sends the notices for a connection that has ended. They leave its conntrack entry in CLOSE or
+// TIME_WAIT. The command packet itself becomes the last notice.
 static __always_inline int notify_end(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server)
 {
 	__u8 last_flags = (client->way.ends | server->way.ends) & RST;
@@ -143,17 +149,20 @@ static __always_inline int notify_end(struct __sk_buff *skb, struct scratch *scr
 	return bpf_redirect(youth.bridge, BPF_F_INGRESS);
 }
 
-// Sends the notices that follow the SYN-ACK for a connection that goes on. Returns 0 on success.
+// For a connection that is still open, sends the notices that follow the SYN-ACK. Returns 0 on
+// success.
 static __always_inline int notify_open(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server)
 {
-	// The first one completes the handshake, which also protects the entry from eviction.
+	// The first notice completes the handshake, which also protects the conntrack entry from
+	// eviction.
 	if (write_notice(skb, scratch, &client->arriving, 0, client->way.sent - (client->way.ends & FIN), client->way.acknowledged) || send_notice(skb))
 		return -1;
 	if (client->way.ends & FIN && notify_progress(skb, scratch, client, FIN))
 		return -1;
 	if (notify_progress(skb, scratch, server, server->way.ends & FIN))
 		return -1;
-	// An acknowledged FIN leads to CLOSE_WAIT, which has a timeout of its own.
+	// If the client has acknowledged the server's FIN, replay that ACK too: it moves the entry
+	// to CLOSE_WAIT, which has a different timeout.
 	int is_half_closed = server->way.ends & ~client->way.ends & FIN && client->way.acknowledged == server->way.sent;
 	return is_half_closed && notify_progress(skb, scratch, client, 0);
 }
@@ -176,8 +185,8 @@ static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch
 	return continue_with(skb, COMMAND(RELEASE, server->opposite % SLOTS));
 }
 
-// Sets `scratch->cursor` to the first client's slot among the next few from `start` on, or else to
-// the last of them.
+// Sets `scratch->cursor` to the first occupied client slot among the SWEEP_STEP slots from `start`
+// on. If there is none, sets it to the last slot of that range.
 static __always_inline void find_client(struct scratch *scratch, __u32 start)
 {
 	scratch->cursor = start + SWEEP_STEP - 1;
@@ -194,7 +203,8 @@ static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch,
 {
 	if (!start) {
 		if (!fit_for_notices(skb, from)) {
-			// Let the next packet try.
+			// This packet cannot be turned into notices, so let the next one start the
+			// sweep.
 			sweeps.due = 1;
 			sweeps.is_final = 0;
 			return TC_ACT_SHOT;
@@ -235,15 +245,16 @@ static __always_inline int obey(struct __sk_buff *skb, struct scratch *scratch, 
 	}
 	if (task == RELEASE)
 		return TC_ACT_SHOT;
-	// A NOTIFY from a sweep finds the slot still OPEN.
+	// If a sweep sent this NOTIFY, the slot is still OPEN, so move it to LEAVING here.
 	client->deadline = scratch->now + NOTICE_TIME;
 	move(client, OPEN, LEAVING);
 	return client->state == LEAVING ? notify(skb, scratch, client, server, from) : TC_ACT_SHOT;
 }
 
-// A connection that has fallen silent needs its handover as well, so other packets start sweeps.
-// The links of young connections are known to have no filters that the commands could disturb. Any
-// other link is the last resort, so callers there pass SWEEP_PATIENCE as `delay`.
+// Starts a sweep if one has been due for `delay`. An idle connection has no packet to trigger its
+// handover, so other connections' packets start sweeps. We prefer the links of young connections,
+// which are known to have no filters that the commands could disturb. Callers on other links
+// therefore pass SWEEP_PATIENCE as `delay`.
 static __always_inline void start_due_sweep(struct __sk_buff *skb, struct scratch *scratch, __u64 delay)
 {
 	if (!sweeps.due || scratch->now < sweeps.due + delay)
@@ -253,7 +264,8 @@ static __always_inline void start_due_sweep(struct __sk_buff *skb, struct scratc
 }
 
 // Handles commands, circling packets and, once the daemon has gone, all packets. Returns
-// TC_ACT_UNSPEC if the packet is not, or no longer, that of a young connection.
+// TC_ACT_UNSPEC if the packet does not belong to a young connection, or that connection's handover
+// is complete.
 static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
 {
 	struct scratch *scratch = own_scratch();
@@ -264,7 +276,7 @@ static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
 		return obey(skb, scratch, from);
 	if (!is_internal(skb) && !sweeps.is_final) {
 		sweeps.is_final = 1;
-		// Two sweeps in step would send each connection's notices twice.
+		// Postpone the periodic sweep: two concurrent sweeps would send each notice twice.
 		sweeps.due = scratch->now + TCP_YOUTH;
 		send_command(skb, COMMAND(SWEEP_ALL, 0));
 	}
@@ -277,7 +289,7 @@ static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
 	if (!slot || !is_same_flow(&slot->arriving, &packet->flow))
 		return TC_ACT_UNSPEC;
 	if (slot->state == VACANT) {
-		// After one round, no notice is ahead of the packet.
+		// The packet has circled once, so no notice is still queued ahead of it.
 		slot->deadline = 0;
 		return TC_ACT_UNSPEC;
 	}

@@ -172,7 +172,8 @@ struct way {
 	// Set by the daemon: whether packets to or from this flow's source address must not use a
 	// plain link.
 	__u8 needs_encryption;
-	// Set by the daemon: the length of the longest packet that may use the path; 0 for no limit.
+	// Set by the daemon: the length of the longest packet that may use the path; 0 for no
+	// limit.
 	__u16 length_limit;
 	// Set by the daemon: the flow after NAT.
 	struct flow leaving;
@@ -254,7 +255,7 @@ struct last_packet {
 	struct arrival arrival;
 	__u32 ticket;
 	__u32 sequence;
-	// `youth.generation` before the packet passed the rules.
+	// The value of `youth.generation` before the packet went through the host's rules.
 	__u32 generation;
 	// An `enum purpose`.
 	__u16 purpose;
@@ -275,8 +276,9 @@ enum purpose {
 	TEACH_SERVER,
 };
 
-// One direction of all TCP connections between a client and a server's port that have the same NAT
-// and links. The client's port is 0 in both flows.
+// The key of a template. A *pair* stands for all TCP connections from one client to one server port
+// that have the same NAT and links. This describes one of its directions, with the client's port
+// set to 0 in both flows.
 struct pair {
 	struct flow arriving, leaving;
 	__u32 from, to;
@@ -294,7 +296,8 @@ union notice {
 	struct {
 		struct iphdr ip;
 		struct segment segment;
-		// Optional padding of the TCP options, which makes the notice as long as one for IPv6.
+		// Optional padding of the TCP options, which makes the notice as long as one for
+		// IPv6.
 		__u32 padding[5];
 	} v4;
 	struct {
@@ -324,11 +327,12 @@ struct scratch {
 	// The hash of `packet.flow`.
 	__u32 hash;
 	__u32 position;
-	// How far a sweep has come.
+	// The slot position that the current sweep has reached.
 	__u32 cursor;
 	// The `opposite` of the slot whose packet is being forwarded.
 	__u32 opposite;
-	// For a decapsulated packet: its VXLAN device, and whether the program there must see it.
+	// For a decapsulated packet: its VXLAN device, and whether the program on that device must
+	// see it.
 	__u32 device_index;
 	__u32 is_known;
 	// The remaining fields persist from one packet to the next.

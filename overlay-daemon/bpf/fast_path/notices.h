@@ -2,23 +2,25 @@
 // Brings a young connection's conntrack entry from SYN_SENT to the state that it would have if
 // conntrack had seen all packets.
 //
-// A notice is a TCP segment that stands for the missed ones. It arrives on the bridge, passes
-// conntrack, and is dropped by the rule in overlay-daemon/src/overlay/firewall/notices.rs, which
-// recognises its source MAC address of zero. Should that rule be missing, its broadcast destination
-// keeps the kernel from forwarding or delivering it.
+// A notice is a TCP segment that we craft to stand in for those that conntrack missed. It arrives
+// on the bridge, passes conntrack, and is dropped by the rule in
+// overlay-daemon/src/overlay/firewall/notices.rs, which recognises its source MAC address of zero.
+// Should that rule be missing, its broadcast destination keeps the kernel from forwarding or
+// delivering it.
 //
 // A notice is written over a clone of another packet. If that packet's checksum is left to the
 // network card, the checksum field has to lie within the notice, or the IP stack drops it
-// (`pskb_trim_rcsum_slow` in net/core/skbuff.c). That holds for an ordinary packet of the same
-// connection, and for any packet that `fit_for_notices` accepts.
+// (`pskb_trim_rcsum_slow` in net/core/skbuff.c). The field does lie there in a packet of the same
+// connection that `parse` accepts, and in any packet that `fit_for_notices` accepts.
 
 // The window scale option with the largest shift (RFC 7323, section 2.2), after a NOP. Conntrack
 // only reads it in the SYN-ACK, and ignores it unless the client has offered scaling.
 #define LARGEST_WINDOW_SCALE 0x0103030e
 #define NOTICE_HOP_LIMIT 64
 
-// Cuts or extends a packet to the length of the longest notice. The kernel refuses if that would cut
-// off the checksum field. A VLAN tag would stay, and keep the notices from conntrack.
+// Trims or extends a packet to the length of the longest notice, and returns whether that worked.
+// The kernel refuses if it would cut off the checksum field. We reject packets with a VLAN tag,
+// because the notices would inherit the tag and never reach conntrack.
 static __always_inline int fit_for_notices(struct __sk_buff *skb, enum link_kind from)
 {
 	return !skb->vlan_present && !bpf_skb_change_tail(skb, network_offset(from) + sizeof(union notice), 0);
@@ -95,14 +97,16 @@ static __always_inline int send_notice(struct __sk_buff *skb)
 	return bpf_clone_redirect(skb, youth.bridge, BPF_F_INGRESS);
 }
 
-// Sends the server's SYN-ACK. It claims that the server's data starts at `start`, because conntrack
-// rejects the acknowledgement of data that it has not seen. Returns 0 on success.
+// Sends a notice that stands in for the server's SYN-ACK. It claims that the server's data starts
+// at `start`, because conntrack rejects an acknowledgement of data that it has not seen. Returns 0
+// on success.
 static __always_inline int notify_answer(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server, __u32 start)
 {
 	return write_notice(skb, scratch, &server->arriving, SYN, start - 1, client->first) || send_notice(skb);
 }
 
-// Sends a segment with the highest numbers of one side. `fin` is FIN or 0. Returns 0 on success.
+// Sends a notice with the highest sequence and acknowledgement numbers of `slot`'s side. `fin` is
+// FIN or 0. Returns 0 on success.
 static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, __u8 fin)
 {
 	return write_notice(skb, scratch, &slot->arriving, fin, slot->way.sent - fin, slot->way.acknowledged) || send_notice(skb);

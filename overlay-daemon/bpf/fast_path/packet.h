@@ -140,7 +140,8 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 	return parse_transport(skb, start, sizeof(*ip), sizeof(*ip) + bpf_ntohs(ip->payload_len), &packet->frame.headers.v6.transport, packet);
 }
 
-// Whether `parse` has succeeded, given that it has at least found the flow.
+// Whether `parse` accepted the packet. Only valid if `parse` at least identified the flow: it sets
+// `has_flow` only when it fails.
 static __always_inline int is_ordinary(struct packet *packet)
 {
 	return !packet->has_flow;

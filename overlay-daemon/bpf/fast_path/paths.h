@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Describes what the slow path did with a watched packet, for a cached path or for the daemon.
+// Records what the slow path did with a watched packet, either in a cached path or in a report to
+// the daemon.
 
 // Whether this path carries unencrypted packets that the barriers should block. We can see such a
 // path while the barriers are missing, or if a delayed packet has the same ticket as a forged one.

@@ -2,19 +2,20 @@
 // Handles the first packets of TCP connections when they leave after the slow path: reports busy
 // pairs, records their templates, and makes new connections young.
 //
-// A template is valid for a second. A connection that finds none *teaches*: it stays on the slow
-// path, where its SYN-ACK and the client's ACK show what the host does with each direction.
+// A *template* is the cached path for one direction of a pair (`struct pair`), and is valid for a
+// second. A connection without valid templates *teaches*: it stays on the slow path, and we record
+// the paths of its SYN-ACK and of the client's ACK as the new templates.
 
-// A pair is busy once it opens this many connections within a second. What they save pays for the
-// daemon's examination, which is repeated every second.
+// A pair is busy once it opens this many connections within a second. At that rate, the CPU time
+// saved outweighs the daemon's examination of the pair, which is repeated every second.
 #define BUSY_PAIR 64
 // The time between two reports of a pair.
 #define PAIR_REPORT_PAUSE (SECOND / 8)
 // The bits of `flow.ports` that hold the source port.
 #define SOURCE_PORT 0xffff
 
-// Looks up the template for the watched packet's direction. `client_port` is the mask of that port,
-// and `link` is the one on which the packet leaves.
+// Looks up the template for the watched packet's direction. `client_port` is the mask of the
+// client's port in `flow.ports`, and `link` is the packet's output link.
 static __always_inline struct template *own_template(struct scratch *scratch, __u32 client_port, __u32 link)
 {
 	struct pair *pair = &scratch->pair;
@@ -45,7 +46,7 @@ static __always_inline int is_current(struct scratch *scratch, struct template *
 	return scratch->now < template->way.expires && template->generation == youth.generation;
 }
 
-// Whether it is time to ask for the next examination, so that it comes before this one expires.
+// Whether the daemon's verdict expires within a second, so that it is time to ask for a new one.
 static __always_inline int needs_examination(struct scratch *scratch, struct template *template)
 {
 	return scratch->now + SECOND >= template->examined_until;
@@ -63,7 +64,8 @@ static __always_inline void teach(struct __sk_buff *skb, struct scratch *scratch
 	struct way *way = &template->way;
 	if (!way->is_permitted || !is_repeatable(scratch, way, &opposite->way, to))
 		return;
-	// A length is proven only for the lifetime of the template, since the path MTU can shrink.
+	// While the template is valid, only raise its length limit. The limit starts afresh with
+	// the next template, since the path MTU can shrink.
 	__u32 longest = proven_length(&scratch->packet, way);
 	if (is_current(scratch, template)) {
 		if (longest > way->longest)
@@ -78,7 +80,7 @@ static __always_inline void teach(struct __sk_buff *skb, struct scratch *scratch
 		way->expires = scratch->now + LIFETIME;
 }
 
-// Reports the pair of the watched SYN if it is busy. Needs `scratch->pair`.
+// Reports the pair of the watched SYN if it is busy. `scratch->pair` must be set.
 static __always_inline void count_opening(struct __sk_buff *skb, struct scratch *scratch, enum link_kind to)
 {
 	scratch->hash = hash_of(&scratch->pair.arriving) + 2 * hash_of(&scratch->pair.leaving) + skb->ifindex;
@@ -97,21 +99,22 @@ static __always_inline void fill_slot(struct scratch *scratch, struct slot *slot
 	slot->deadline = 0;
 }
 
-// Whether the SYN has left as the template says. A multipath route can choose another next hop.
+// Whether the SYN went to the template's next hop. A multipath route can choose a different one.
 static __always_inline int leaves_alike(struct scratch *scratch, struct way *way, enum link_kind to)
 {
 	return to == WIREGUARD_LINK || mac_at(scratch->packet.frame.ethernet) == mac_at(way->ethernet);
 }
 
-// Whether the slot is reserved for an earlier connection. If that had the same `opposite`, it had the
-// same ports, and has ended.
+// Whether the slot is still reserved for an earlier connection (`kept_until`). An earlier
+// connection with the same `opposite` had the same ports, so it must have ended and needs no
+// reservation.
 static __always_inline int is_kept(struct scratch *scratch, struct slot *slot, __u32 opposite)
 {
 	return scratch->now < slot->kept_until && slot->opposite != opposite;
 }
 
-// Gives the watched SYN's connection its slots. It becomes young if `may_be_fast` and the templates
-// allow it. Otherwise it may teach.
+// Claims the two slots for the watched SYN's connection. The connection becomes young if
+// `may_be_fast` is set and both templates are valid. If a template is not, the connection teaches.
 static __always_inline void take_slots(struct scratch *scratch, struct template *outward, int may_be_fast)
 {
 	struct template *homeward = opposite_template(scratch);
@@ -138,7 +141,7 @@ static __always_inline void take_slots(struct scratch *scratch, struct template 
 	client->kept_until = server->kept_until = 0;
 	int has_templates = is_current(scratch, outward) && is_current(scratch, homeward);
 	client->teaches = server->teaches = !has_templates;
-	// The server's flow may still be in the flow table, as that of an earlier connection.
+	// Also stay slow if the flow table still has the server's flow from an earlier connection.
 	if (!has_templates || !may_be_fast || bpf_map_lookup_elem(&ways, &scratch->key)) {
 		vacate(client, server, 0);
 		return;
@@ -170,21 +173,22 @@ static __always_inline void open_young(struct __sk_buff *skb, struct scratch *sc
 		take_slots(scratch, outward, leaves_alike(scratch, &outward->way, to));
 }
 
-// Makes an untracked connection young as its SYN arrives. Needs `note_arrival`.
+// Makes an untracked connection young as its SYN arrives. Call `note_arrival` first.
 static __always_inline void open_untracked(struct __sk_buff *skb, struct scratch *scratch)
 {
 	struct template *outward = own_template(scratch, SOURCE_PORT, 0);
 	if (!outward)
 		return;
 	outward = own_template(scratch, SOURCE_PORT, outward->way.link);
-	// Only SYNs on the slow path can lead to the next examination.
+	// If an examination is due, leave the SYN to the slow path: only there is the pair
+	// reported.
 	if (!outward || !outward->is_untracked || needs_examination(scratch, outward) || !is_current(scratch, outward))
 		return;
 	if (is_like_recorded(skb, scratch, &outward->way, skb->ifindex))
 		take_slots(scratch, outward, 1);
 }
 
-// Handles a packet that was watched for one of the purposes of young connections.
+// Handles a leaving packet whose purpose is OPEN_YOUNG, TEACH_CLIENT or TEACH_SERVER.
 static __always_inline void learn_young(struct __sk_buff *skb, struct scratch *scratch, enum link_kind to)
 {
 	scratch->now = bpf_ktime_get_coarse_ns();

@@ -2,15 +2,17 @@
 // Forwards the packets of a TCP connection from its SYN-ACK on, while the connection is *young*.
 //
 // The SYN takes the slow path, so the host's rules decide on each connection, and conntrack chooses
-// its NAT. The later packets follow the templates of the connection's pair (templates.h).
-// Conntrack misses them, and would find the next one invalid. So when the connection ends, grows
-// old, or has a packet that the template does not cover, it is first handed over (hand_over.h).
+// its NAT. The later packets follow the templates of the connection's pair (templates.h). Conntrack
+// misses those packets, and would consider the next one that it sees invalid. So we hand the
+// connection over to conntrack (hand_over.h) when it ends, grows old, or has a packet that the
+// template does not cover.
 //
 // A connection that conntrack would not see anyway is forwarded from its SYN on.
 
-// The data that each side may send. Conntrack accepts the notices only within one unscaled window.
+// The number of bytes that each side may send while the connection is young. Conntrack only accepts
+// the notices if they lie within one unscaled TCP window.
 #define YOUNG_BYTES 60000
-// A verdict that no tc program has.
+// Returned for a packet that is not part of a young connection. Differs from all TC_ACT_* verdicts.
 #define NOT_YOUNG -2
 // The values of `unusual_flags` for a SYN and a SYN-ACK.
 #define PURE_SYN (SYN | ACK)
@@ -34,7 +36,8 @@ static __always_inline int admit_answer(struct packet *packet, struct slot *serv
 	return move(client, OPENING, OPEN);
 }
 
-// Notes a segment's numbers, unless they lie outside what the two sides can have sent.
+// Records a segment's sequence numbers and its FIN or RST. Returns 0 if the segment must not be
+// forwarded, for example because its numbers lie outside what the two sides can have sent.
 static __always_inline int note_segment(struct packet *packet, struct slot *slot, struct slot *opposite)
 {
 	struct way *way = &slot->way;
@@ -71,11 +74,11 @@ static __always_inline int admit(struct __sk_buff *skb, struct scratch *scratch,
 		return slot->is_untracked && slot->state == OPENING && !packet->data && packet->sequence + 1 == slot->first;
 	if (packet->unusual_flags == SYN_ACK)
 		return slot->is_server && admit_answer(packet, slot, opposite);
-	// The server's slot is TAKEN throughout.
+	// Only the client's slot can be OPEN, and it may be either of the two.
 	if ((slot->state != OPEN && opposite->state != OPEN) || !note_segment(packet, slot, opposite))
 		return 0;
-	// The second look at the state comes after the barrier. So a handover on another CPU either
-	// sees the new numbers, or keeps this packet from being forwarded.
+	// Check the state again, behind the memory barrier in `move`. A handover on another CPU
+	// then either sees the new sequence numbers, or keeps this packet from being forwarded.
 	return move(slot->is_server ? opposite : slot, OPEN, OPEN);
 }
 
@@ -109,18 +112,21 @@ static __always_inline int forward_young(struct __sk_buff *skb, struct scratch *
 		return TC_ACT_SHOT;
 	if (verdict != TC_ACT_REDIRECT || !slot->enters_pod)
 		return verdict;
-	// Do what the veth pair would.
+	// `bpf_redirect_peer` skips the veth pair, so reset the fields that crossing it would
+	// reset.
 	skb->mark = skb->priority = 0;
 	if (from == POD_LINK)
 		bpf_skb_change_type(skb, PACKET_HOST);
 	return bpf_redirect_peer(slot->way.link, 0);
 }
 
-// Handles a packet whose connection is not young, but has had this slot.
+// Handles a packet whose flow is still recorded in a vacant slot: its connection has been handed
+// over, or never became young.
 static __always_inline int follow_up(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, enum link_kind from)
 {
 	struct packet *packet = &scratch->packet;
-	// The notices of the previous connection with these ports would close this one's entry.
+	// Delay a new SYN while notices of the previous connection with these ports may be queued.
+	// They would close the new connection's conntrack entry.
 	if (packet->unusual_flags == PURE_SYN)
 		return scratch->now < slot->deadline ? circle(skb) : NOT_YOUNG;
 	int is_established = !packet->unusual_flags || (packet->unusual_flags == SYN_ACK && slot->is_server);
@@ -131,7 +137,7 @@ static __always_inline int follow_up(struct __sk_buff *skb, struct scratch *scra
 	return TC_ACT_UNSPEC;
 }
 
-// Handles an arriving TCP packet. Needs `scratch->hash`.
+// Handles an arriving TCP packet. `scratch->hash` must be set.
 static __always_inline int replay_young(struct __sk_buff *skb, struct scratch *scratch, enum link_kind from)
 {
 	struct packet *packet = &scratch->packet;
@@ -148,7 +154,8 @@ static __always_inline int replay_young(struct __sk_buff *skb, struct scratch *s
 		OPAQUE(opposite);
 		OPAQUE(scratch);
 		OPAQUE(skb);
-		// If this packet passes, the pair's next connections can have packets of its length.
+		// The packet is longer than the template allows. Watch it on the slow path: if it
+		// gets through, the template's limit rises for the pair's next connections.
 		if (is_ordinary(packet) && packet->length > slot->way.longest)
 			slot->teaches = 1;
 		if (!leave(skb, scratch, slot, opposite))

@@ -6,8 +6,8 @@
 
 // Written by the daemon. This is the only variable in the `.data` section.
 struct youth {
-	// Counts the changes of rules and routes. Templates and young connections of an earlier
-	// generation are void.
+	// Incremented when rules or routes change. Templates and young connections of an earlier
+	// generation are invalid.
 	__u32 generation;
 	// The interface index of the pods' bridge.
 	__u32 bridge;
@@ -20,14 +20,16 @@ struct sweeps {
 	__u64 due;
 	// Whether a connection has ever been young.
 	__u64 is_in_use;
-	// Whether a connection may be left when the current sweep ends.
+	// Whether a slot may still be occupied when the current sweep ends, so that another sweep
+	// is needed.
 	__u32 has_remainder;
 	// Whether the daemon has gone, and the sweep of all connections has been started.
 	__u32 is_final;
 } sweeps SEC(".data.sweeps");
 
-// The cached path for one direction of a pair. Only the daemon adds and deletes templates. For an
-// untracked pair, it adds a third one without `pair.to`, whose `way.link` supplies that link.
+// The cached path for one direction of a pair. Only the daemon adds and deletes templates. An
+// untracked pair is looked up before its output link is known, so the daemon adds a third template
+// for it, with `pair.to` set to 0 and the output link in `way.link`.
 struct template {
 	// Set by the daemon: when its examination of the pair expires.
 	__u64 examined_until;
@@ -51,7 +53,7 @@ struct {
 // The server's slot is only ever VACANT or TAKEN. The client's has the state of the connection.
 enum state {
 	VACANT,
-	// One CPU is writing to the slot, or it is a server's.
+	// One CPU is writing to the slot, or it is the server's slot of a young connection.
 	TAKEN,
 	// Conntrack has seen the SYN, and no packet has been forwarded.
 	OPENING,
@@ -63,8 +65,8 @@ enum state {
 
 // One direction of a young connection. A vacant slot keeps its flow until it is taken again.
 struct slot {
-	// `sent` includes a FIN, and `expires` is the end of the connection's youth. As the first
-	// field, it needs no register of its own.
+	// `way.sent` counts a FIN, and `way.expires` is when the connection stops being young. This
+	// is the first field, so that a pointer to it needs no extra register.
 	struct way way;
 	__u64 state;
 	struct flow arriving;
@@ -78,17 +80,18 @@ struct slot {
 	__u8 has_spoken;
 	__u8 is_untracked;
 	__u8 enters_pod;
-	// While LEAVING: when the notices count as lost. While VACANT: until when they may still be
-	// queued.
+	// While LEAVING: the time at which the notices count as lost. While VACANT: the time until
+	// which the notices may still be queued.
 	__u64 deadline;
 	// Whether the next packet of this flow on the slow path is to be recorded in the template.
 	__u64 teaches;
-	// For the client's slot of a connection that was still open at its handover: until when no
-	// other connection may take the slot. Otherwise 0.
+	// Reserves the slot until this time, see RESCUE_TIME. Only set in the client's slot of a
+	// connection that was still open at its handover; otherwise 0.
 	__u64 kept_until;
 };
 
-// Indexed by the hash of the arriving flow. A connection whose slots are taken stays slow.
+// Indexed by the hash of the arriving flow. A connection stays on the slow path if another one
+// occupies either of its slots.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, SLOTS);
@@ -102,8 +105,8 @@ static __always_inline struct slot *slot_at(struct scratch *scratch, __u32 posit
 	return bpf_map_lookup_elem(&slots, &scratch->position);
 }
 
-// Whether `opposite` belongs to the connection of the packet with `scratch->hash`. It need not,
-// while another CPU is filling the packet's slot.
+// Whether `opposite` belongs to the same connection as the packet with `scratch->hash`. This can be
+// false while another CPU is filling the packet's slot.
 static __always_inline int is_linked(struct scratch *scratch, struct slot *opposite)
 {
 	return opposite->opposite == scratch->hash;

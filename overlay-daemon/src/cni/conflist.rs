@@ -308,7 +308,8 @@ impl Conflist {
             routes: routed.map(|&dst| Route { dst }).collect(),
             reserved_addresses: (config.reserved_addresses > 0)
                 .then_some(config.reserved_addresses),
-            // DNS and flows both need the names beside the leases.
+            // DNS and the flow history both read the container names that are stored beside the
+            // leases.
             store_names: config.names || (config.flow_history && !config.network_policy),
         }
     }

@@ -97,7 +97,7 @@ impl State {
     }
 
     /// Queues a request and waits for its reply. Returns `None` if no task is handling these
-    /// requests, the only way that the channels can fail.
+    /// requests, which is the only reason why the channels can fail.
     pub async fn ask<T: Produced + Send, R>(
         &self,
         request: impl FnOnce(oneshot::Sender<R>) -> T,

@@ -50,7 +50,8 @@ pub fn check_ports(config: &Config) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Briefly binds WireGuard's port, for a running node that has no tunnels yet.
+/// Checks that WireGuard's port is free by binding it briefly. Meant for a running node that has no
+/// tunnels yet.
 ///
 /// # Errors
 /// If another program holds the port.

@@ -56,7 +56,8 @@ pub fn block_signal() {
 
 /// Waits for a SIGHUP after which `load` returns a changed configuration that is safe to restart
 /// with. If it isn't safe, logs the reason and keeps waiting. `load` parses the given text, or
-/// `file` if passed `None`. [`SwitchTunnels`] counts as a SIGHUP, even without a change.
+/// `file` if passed `None`. A [`SwitchTunnels`] request is handled like a SIGHUP, but also ends the
+/// wait if the configuration is unchanged.
 ///
 /// # Errors
 /// If the signal cannot be handled.
@@ -90,7 +91,8 @@ pub async fn requested(
                     info!("reloading {change} WireGuard; containers keep their connectivity");
                     return Ok(());
                 };
-                // The sender only disappears when the daemon exits.
+                // Sending only fails if the requesting task is gone, which means that the daemon
+                // exits.
                 let _ = refusal.send(problem);
             }
             Some(CheckRequest { proposal, result }) = checks.recv() => {

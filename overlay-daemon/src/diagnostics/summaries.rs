@@ -1,4 +1,5 @@
-//! Responds to other nodes with a [`Summary`] of the status, and to their key queries.
+//! Answers other nodes' requests for a [`Summary`] of the status, and their queries whether we have
+//! learned their WireGuard key.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};

@@ -144,8 +144,8 @@ impl Forwarder {
         if idle.len() >= MAX_IDLE_SOCKETS {
             return;
         }
-        // This releases the port of a socket that was never bound, so that its next connection gets
-        // a random one (`__udp_disconnect`, net/ipv4/udp.c).
+        // Disconnecting releases the port of a socket that was never explicitly bound, so the next
+        // query gets a new random port (`__udp_disconnect`, net/ipv4/udp.c).
         match rustix::net::connect_unspec(&socket) {
             Ok(()) => idle.push(socket),
             Err(error) => debug!(%error, "cannot reuse a socket for DNS queries"),

@@ -1,5 +1,5 @@
-//! The names of the hosts: `NODE.hosts` for each, and `hosts` for all of them. Plain node names
-//! would hide the LAN's, because containers search the domain first.
+//! DNS names for the nodes: `NODE.hosts` for each node, and `hosts` for all of them. Bare node
+//! names would shadow the same names on the LAN, because containers search our domain first.
 
 use std::net::IpAddr;
 
@@ -18,8 +18,8 @@ pub struct NodeNames {
 }
 
 impl NodeNames {
-    /// The underlay addresses for a name without the domain. Hosts that are down keep their names,
-    /// so that monitoring notices them.
+    /// The underlay addresses for `name`, which is relative to our domain. Hosts that are down keep
+    /// their names, so that monitoring notices them.
     pub fn addresses(&self, name: &str) -> Vec<IpAddr> {
         let wanted = match name.rsplit_once('.') {
             Some((node, LABEL)) => Some(node),

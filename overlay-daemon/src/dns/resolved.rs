@@ -81,8 +81,8 @@ impl ResolvedRegistration {
         spawn_blocking(call).await?
     }
 
-    /// Registers the server. The addresses come last, because a link without domains is a default
-    /// route.
+    /// Registers the server. The addresses are set last, because resolved would send all queries to
+    /// a link that has servers but no domains yet.
     fn register(&self, Bridge { index, .. }: Bridge, gateways: &[IpAddr]) -> io::Result<()> {
         let Some(mut resolved) = Resolved::connect()? else {
             return Ok(());
@@ -170,7 +170,7 @@ impl Bridge {
     }
 }
 
-/// A connection to the system bus, on which systemd-resolved runs.
+/// A system bus connection for calls to systemd-resolved.
 struct Resolved(Bus);
 
 impl Resolved {

@@ -69,7 +69,8 @@ impl Zone {
             if !addresses.is_empty() {
                 return address_records(query, &names.prefer_unlimited(addresses));
             }
-            // The host's resolver could take seconds to deny the name, as with LLMNR.
+            // Answer here instead of forwarding: the host's resolver could take seconds to report
+            // that the name doesn't exist, for example if it tries LLMNR.
             if viewer.is_short_name_down(&names.index, &query.name) {
                 return Lookup::Missing;
             }
@@ -97,7 +98,8 @@ impl Zone {
         if is_apex || !addresses.is_empty() {
             return address_records(query, &addresses);
         }
-        // NXDOMAIN would deny all names below this one (RFC 8020).
+        // Return an empty answer, because NXDOMAIN would also deny all names below this one (RFC
+        // 8020).
         if names.is_complete && viewer.has_descendants(&names.index, relative) {
             return Lookup::Found(Vec::new());
         }

@@ -1,5 +1,5 @@
-//! The peers that take no part in this node's egress addresses, because packets travel between a
-//! pod's node and the holder unencrypted.
+//! The peers that need encryption. They can't share egress addresses with this node, because
+//! packets travel unencrypted between a pod's node and the address's holder.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use crate::overlay::OverlayReport;
 pub(super) struct EncryptedPeers {
     names: BTreeSet<String>,
     subnets: Vec<IpNetwork>,
-    /// Whether one of them is in the uplink's LAN.
+    /// Whether one of these peers is on the uplink's LAN.
     has_neighbour: bool,
 }
 
@@ -29,7 +29,8 @@ impl EncryptedPeers {
         peers
     }
 
-    /// Whether one of them holds an address, or may do so while its holder is not known.
+    /// Whether `holder` is one of these peers. An unknown holder may be one if any of them is on
+    /// the uplink's LAN.
     pub fn may_be(&self, holder: Option<&Holder>) -> bool {
         match holder {
             Some(Holder::Node(name)) => self.names.contains(name),

@@ -202,7 +202,8 @@ impl<T: ManagedTable> EgressLoop<T> {
         }
         let services = self.services.borrow();
         let pods = self.pods.borrow();
-        // Pods are only selected after the overlay's first pass, so its peers are known.
+        // Pods are only selected after the overlay's first pass, so its report already lists the
+        // peers.
         let encrypted = EncryptedPeers::of(&self.overlay.borrow());
         let holders = self.holders.borrow();
         let place =
@@ -218,7 +219,8 @@ impl<T: ManagedTable> EgressLoop<T> {
             pods.0.as_ref()?,
             place,
         )?;
-        // The table drops the packets of remote pods that have no treatment.
+        // Leave out the encrypted peers' pods: the table drops packets from remote pods that are
+        // not in the plan.
         plan.pods.retain(|pod, _| !encrypted.has_pod(*pod));
         Some(plan)
     }

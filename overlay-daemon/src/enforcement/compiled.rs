@@ -126,7 +126,7 @@ fn change_entries(
     }
 }
 
-/// Adds or deletes each address in the set of its family, which `set` names.
+/// Adds or deletes the addresses. `set` returns the name of the set for each address family.
 pub fn change_addresses(
     transaction: &mut Transaction,
     operation: Operation,

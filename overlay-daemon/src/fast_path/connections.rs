@@ -83,14 +83,15 @@ pub trait ConnectionKernel: Conntrack {
     /// cannot be refreshed yet.
     fn refresh_rules(&mut self) -> bool;
 
-    /// The young connections whose entries [`Self::refresh_rules`] had to complete.
+    /// Returns the young connections whose conntrack entries [`Self::refresh_rules`] had to update
+    /// itself, because a new rule drops the programs' notices.
     fn take_rescued(&mut self) -> Vec<Connection>;
 
     /// Whether conntrack misses this connection's packets if they are bridged.
     fn is_untracked(&self, connection: &Connection) -> bool;
 
-    /// Looks for something that must see each packet of a connection. `entry` is `None` if it is
-    /// untracked. A valid `earlier` result saves most of the work.
+    /// Looks for something that must see each packet of a connection. `entry` is `None` if the
+    /// connection is untracked. A valid `earlier` result saves most of the work.
     fn examine_connection(
         &mut self,
         connection: &Connection,
@@ -107,7 +108,7 @@ pub trait ConnectionKernel: Conntrack {
         ends: Ends,
     ) -> Result<Option<Obstacle>, MapError>;
 
-    /// Removes the templates that have expired, and returns when the next ones will.
+    /// Removes the expired templates, and returns the time of the next expiry.
     fn remove_expired_pairs(&mut self) -> Option<Instant>;
 
     /// Looks for something that rules out the shortcut. Returns `None` if it is too early to look
@@ -258,7 +259,8 @@ impl<K: ConnectionKernel> Connections<K> {
         self.kernel.sleep(ROUND_PAUSE);
     }
 
-    /// When the next check is due, or a pair or an obstacle in the status expires.
+    /// The time of the next check, of the next pair's expiry, or at which an obstacle leaves the
+    /// status, whichever is first.
     fn next_deadline(&self) -> Option<Instant> {
         let next_check = self.checks.first().map(|(time, _)| *time);
         let expiries = self
@@ -341,18 +343,19 @@ impl<K: ConnectionKernel> Connections<K> {
             original,
             reply: original.reversed(),
         };
-        // A multicast stream has no replies, which a cached path needs.
+        // Skip multicast: a path is only cached for a flow that has replies.
         let is_bridged = sample.is_bridged && !original.destination.is_multicast();
         let is_untracked = is_bridged && self.kernel.is_untracked(&connection);
         Ok(is_untracked.then_some((connection, None)))
     }
 
-    /// Decides whether the new connections of a SYN's pair may be forwarded.
+    /// Decides whether the programs may forward new connections of this SYN's pair while they are
+    /// young.
     fn examine_pair(&mut self, syn: &Sample) -> Result<(), Error> {
         let Some((connection, entry)) = self.identify(syn)? else {
             return Ok(());
         };
-        // The entry may be that of an earlier connection in the other direction.
+        // Ignore a conntrack entry that belongs to an earlier connection in the opposite direction.
         if connection.original != syn.flow.packets() {
             return Ok(());
         }

@@ -285,7 +285,7 @@ impl Links {
         for link in self.links.values() {
             let name = &link.name;
             match (link.kind, &link.stage) {
-                // The device is down while no peer is plain.
+                // The VXLAN device is down while all peers are encrypted, so it is no obstacle.
                 (LinkKind::Vxlan, _) if !link.is_up => {}
                 (_, AttachStage::Skipped(reason)) => obstacles.push(format!("{name} {reason}")),
                 (LinkKind::Wireguard, AttachStage::Failed(cause)) => {

@@ -170,7 +170,7 @@ impl ProgramReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forwarding {
     pub transmission: Transmission,
-    /// Packets of more bytes take the slow path.
+    /// Packets longer than this many bytes take the slow path.
     pub length_limit: Option<u16>,
 }
 

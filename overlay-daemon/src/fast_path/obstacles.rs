@@ -87,7 +87,8 @@ pub enum Obstacle {
     NoHeartbeat(IpAddr),
     #[error("the sysctl {0} is set")]
     Sysctl(String),
-    /// An obstacle for a pair's young connections. Their later packets may still become fast.
+    /// An obstacle that only keeps a pair's connections from being forwarded while they are young.
+    /// They can still be offloaded once they are busy.
     #[error("for new connections, {0}")]
     OfPair(Box<Self>),
     #[error("{0}")]
@@ -110,7 +111,8 @@ pub struct ObstacleFinder {
     vxlan_port: u16,
     has_encryption: bool,
     has_flow_history: bool,
-    /// Whether ebtables-legacy and XDP, whose effect cannot be examined, are obstacles.
+    /// Whether ebtables-legacy rules and XDP programs count as obstacles. We cannot inspect what
+    /// they do.
     avoids_opaque_filters: bool,
     /// The links of the pods that were found to have no XDP program since the last poll.
     pods_without_xdp: BTreeSet<u32>,
@@ -347,7 +349,7 @@ impl ObstacleFinder {
         let verdict = OffloadVerdict {
             revision: self.revision,
             ends,
-            // After NAT, packets go to the source of the opposite direction.
+            // A direction's destination after NAT is the source of the opposite direction.
             forwarding: [
                 self.forwarding(&links[0], connection.reply.source)?,
                 self.forwarding(&links[1], connection.original.source)?,

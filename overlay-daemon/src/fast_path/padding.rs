@@ -2,7 +2,8 @@
 //!
 //! WireGuard pads a packet to a multiple of 16 bytes, up to the MTU of the packet's route
 //! (`calculate_skb_padding` in drivers/net/wireguard/send.c). A packet on the fast path has no
-//! route, so the limit is the device's MTU, and the underlay would have to fragment the result.
+//! route, so WireGuard pads it up to the device's MTU. If the route's MTU is lower, the underlay
+//! may have to fragment the result.
 
 use std::net::IpAddr;
 
@@ -22,7 +23,8 @@ pub(super) fn length_limit(
     if !TUNNELS.contains(&to.name.as_str()) {
         return Ok(None);
     }
-    // The mark selects the tunnel for a peer's own address, and has no effect on a pod's.
+    // With the mark, a peer's underlay address is routed through the tunnel. Routes to pod
+    // addresses ignore the mark.
     let route = handle.route_for_mark(destination, NODE_MARK)?;
     let Some(route_mtu) = route.and_then(|route| route.mtu) else {
         return Ok(None);

@@ -82,8 +82,8 @@ const HANDLE: TcHandle = TcHandle::new((FILTER_HANDLE >> u16::BITS) as u16, FILT
 /// The names of the two programs for one direction of a link.
 #[derive(Clone, Copy, Debug)]
 struct ProgramPair {
-    /// The stub that is attached, and calls `called`. It outlives the daemon, but the call then has
-    /// no effect.
+    /// The stub that is attached to the link, and tail-calls `called`. The stub outlives the
+    /// daemon, but the tail call then has no effect.
     caller: &'static str,
     /// The program that does the work. For leaving packets, tcx attaches it directly.
     called: &'static str,
@@ -131,7 +131,8 @@ enum IngressStub {
     Tcx { _stub: TcxStub },
 }
 
-/// A stub that the kernel keeps attached until it is told otherwise.
+/// A stub attached with tcx. The kernel keeps it attached even if the daemon is killed, so `drop`
+/// detaches it explicitly.
 #[derive(Debug)]
 struct TcxStub {
     link: u32,
@@ -141,7 +142,8 @@ struct TcxStub {
 
 impl Drop for TcxStub {
     fn drop(&mut self) {
-        // The packets of young connections would take the slow path from now on.
+        // Without the stub, young connections' packets take the slow path, so hand them over to
+        // conntrack first.
         self.flow_table.change_templates(Templates::withdraw);
         if let Err(error) = tcx::detach_ingress(self.link, self.id) {
             debug!(%error, link = self.link, "cannot detach a program of the fast path");
@@ -168,8 +170,8 @@ impl Programs {
         if let Err(problem) = stubs::detach(config, Some(&sweeper)) {
             warn!(%problem, "cannot remove the previous daemon's programs");
         }
-        // Before Linux 6.1, conntrack judges the notices differently, and not all architectures
-        // have the atomic instructions.
+        // Young connections need Linux 6.1. Before that, conntrack treats the notices differently,
+        // and not all architectures support the atomic eBPF instructions.
         let forwards_young = u16::from(kernel_is_at_least(6, 1));
         let vxlan_port = config.vxlan_port.to_be();
         // The programs take the ports as a range, which starts at `wireguard_port`.
@@ -245,7 +247,8 @@ impl Programs {
             LinkKind::Vxlan | LinkKind::Uplink => (FROM_PEER, TO_PEER),
             LinkKind::Wireguard => (FROM_WIREGUARD, TO_WIREGUARD),
         };
-        // A connection must not become young on a link that lacks the stub for arriving packets.
+        // Attach the ingress stub first: the egress program makes connections young, and their
+        // arriving packets need the stub.
         let (ingress, egress) = match hook {
             Hook::Tcx => {
                 let _stub = self.attach_tcx_stub(ingress.caller, link)?;

@@ -38,7 +38,7 @@ impl ShortcutMap {
         let until = if *config == ShortcutConfig::default() {
             0
         } else {
-            // The programs read the same clock.
+            // The programs compare this time with the same monotonic clock.
             (monotonic_time() + VALIDITY).as_nanos() as u64
         };
         let devices = config.devices.map(u32::to_ne_bytes);

@@ -1,8 +1,8 @@
 //! Removes the stubs that a daemon has attached by tcx.
 //!
 //! They stay on the uplink and the overlay's devices if the daemon is killed, because they hand its
-//! young connections over to conntrack. Without CAP_SYS_ADMIN, nothing tells them from other
-//! programs, so the daemon records their ids in `run_dir`.
+//! young connections over to conntrack. Without CAP_SYS_ADMIN, we cannot distinguish them from
+//! other programs, so the daemon records their ids in `run_dir`.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -20,14 +20,15 @@ use crate::system::tcx;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Record {
-    /// The ids start again at each boot.
+    /// Program ids restart at each boot, so a record from another boot is ignored.
     boot_id: Option<String>,
     /// The daemon's process id.
     process: u32,
     programs: Vec<u32>,
 }
 
-/// Records the ids of this daemon's stubs. This must precede their attachment.
+/// Records the ids of this daemon's stubs. Call it before attaching them, so that a crash leaves no
+/// unrecorded stub behind.
 pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
     let path = path(config);
     let record = Record {
@@ -41,9 +42,9 @@ pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
         .map_err(|error| problem(&path, &error))
 }
 
-/// Detaches the recorded stubs from all links, stops the pods' heartbeats, and returns whether there
-/// were any stubs. With a `sweeper`, they first hand over the young connections that they may still
-/// have.
+/// Detaches the recorded stubs from all links, stops the pods' heartbeats, and returns whether
+/// there were any stubs. With a `sweeper`, the stubs first hand their remaining young connections
+/// over to conntrack.
 pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Problem> {
     read(config)?.map_or(Ok(false), |record| {
         detach_recorded(config, &record, sweeper)
@@ -62,7 +63,7 @@ fn detach_recorded(
         .iter()
         .partition(|link| bridge.is_some_and(|bridge| is_pod_port(link, bridge.index)));
     if let Some(sweeper) = sweeper {
-        // Any of the ports may lack the programs.
+        // Send the command to every port, because we don't know which ones have the programs.
         for port in ports {
             sweeper.start(Sweep::All, port.index);
         }
@@ -85,8 +86,8 @@ fn detach_recorded(
 }
 
 /// Detaches the recorded stubs, unless they belong to the running daemon, whose process id is
-/// `daemon`. Releases before 0.7.0 take them for another program's, and would not use the fast path
-/// on those links.
+/// `daemon`. Releases before 0.7.0 mistake the stubs for another program's, and would not use the
+/// fast path on those links.
 ///
 /// # Errors
 /// If the record or the links cannot be read, or a program cannot be detached.

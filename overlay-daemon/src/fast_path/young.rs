@@ -1,9 +1,10 @@
 //! The daemon's part in forwarding *young* connections: TCP connections during their first quarter
 //! of a second. `bpf/fast_path/young.h` describes the rest.
 //!
-//! A *pair* is a client's address with a server's address and port, their NAT and their links. When
-//! the programs report a pair as busy, the daemon looks for obstacles, and writes its verdict to the
-//! pair's two *templates*. It normally does nothing for individual connections.
+//! A *pair* stands for all connections from one client address to one server address and port that
+//! have the same NAT and links. When the programs report a pair as busy, the daemon looks for
+//! obstacles, and writes its verdict to the pair's two *templates*, the cached paths for its two
+//! directions. It normally does nothing for individual connections.
 //!
 //! - `pairs`: which pairs have templates, and for how long
 //! - `templates`: the maps; `sweeper`: tells the programs to hand connections over to conntrack

@@ -1,6 +1,6 @@
 //! Builds the issuer's reply to a new node.
 //!
-//! `connection` holds the TCP connection's addresses as the new node reports them.
+//! In this module, `connection` holds the TCP connection's addresses as the new node reports them.
 
 use std::net::IpAddr;
 
@@ -77,7 +77,7 @@ impl Admission {
         let report = state.watch::<OverlayReport>();
         let report = report.borrow();
         let underlay = report.underlay.as_ref();
-        // Before the uplink is known, only the settings can expose this node.
+        // Until the uplink is known, only the settings decide whether this node is trusting.
         let trust = underlay.map_or_else(|| Trust::new(config, &[], &[]), |it| it.trust.clone());
         let trusted_networks = config.trusted_networks.clone();
         Ok(Self {

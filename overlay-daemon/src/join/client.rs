@@ -54,12 +54,14 @@ pub struct Introduction {
     /// Whether the host has the gossip key. If so, and the issuer doesn't know its node key, it
     /// joins as a new node.
     pub has_gossip_key: bool,
-    /// Whether the traffic to the issuer needs WireGuard. An issuer that cannot start it refuses.
+    /// Whether the traffic to the issuer needs WireGuard. If so, an issuer that cannot start
+    /// WireGuard refuses the join.
     pub needs_tunnel: bool,
 }
 
-/// Fetches the cluster's settings without the gossip keys, which costs no use of the token. `None`
-/// if the issuer offers no preview or refuses; [`request_admission`] then reports the cause.
+/// Fetches the cluster's settings without the gossip keys. This doesn't count as a use of the
+/// token. Returns `None` if the issuer offers no preview or refuses; [`request_admission`] then
+/// reports the cause.
 ///
 /// # Errors
 /// If the issuer is unreachable, or has the wrong key.
@@ -67,7 +69,8 @@ pub async fn preview_admission(token: &Token) -> Result<Option<Admission>, Probl
     let session = IssuerSession::open(token, &token.candidates().await).await?;
     let connection = session.connection;
     let issuer = SocketAddr::new(connection.dialed, token.port);
-    // Every release answers a request to dial back without admitting the host.
+    // Ask for the preview with a dial-back request, which issuers of every release answer without
+    // admitting the host.
     let nobody = Introduction::default();
     let answer = session.ask(token, &nobody, Some([0; 16])).await;
     match answer.map_err(|error| failed(token, issuer, &error))? {

@@ -1,8 +1,8 @@
 //! Detects whether a new node is behind NAT or a firewall, and whether others can still dial it, by
 //! having the issuer send a datagram to each of its ports.
 //!
-//! `Admission::translated` is set if
-//! a router has translated the source of the first connection to the issuer.
+//! `Admission::translated` is set if a router has translated the source of the first connection to
+//! the issuer.
 
 use std::io;
 use std::net::IpAddr;
@@ -157,8 +157,8 @@ async fn survey_nat(
     }
 }
 
-/// Whether a host that cannot be dialed becomes hidden. That would start WireGuard on all nodes, so
-/// in a cluster without tunnels it is left to the operator.
+/// Whether a host that cannot be dialed is made a hidden node without asking. A hidden node makes
+/// all nodes start WireGuard, so in a cluster without tunnels the operator has to decide.
 fn can_hide(config: &Config) -> bool {
     config.relayed_port().is_some() && !config.multicast
 }
@@ -253,7 +253,7 @@ async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
 pub(super) async fn send(config: &Config, to: IpAddr, nonce: &[u8; 16]) -> io::Result<()> {
     let socket = UdpSocket::bind((IpFamily::of(to).unspecified(), 0)).await?;
     let mut ports = vec![config.gossip_port, config.vxlan_port, config.wireguard_port];
-    // A host of the previous release also tests the next port.
+    // A host of the previous release also tests `wireguard_port` + 1.
     ports.extend(config.wireguard_port.checked_add(1));
     // `wireguard_port` may be 0 while it is unused.
     ports.retain(|port| *port != 0);

@@ -42,7 +42,7 @@ pub(super) struct JoinRequest {
     pub node_name: String,
     pub connection: ConnectionEnds,
     /// Asks the issuer only to send these bytes to each of the node's ports. This doesn't count as
-    /// a use of the token, and returns the settings without the gossip keys.
+    /// a use of the token. The reply has the settings without the gossip keys.
     pub dial_back: Option<[u8; 16]>,
     /// The node key of a host that still has a node's state but lacks the gossip key.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -83,11 +83,11 @@ pub struct Admission {
     pub settings: toml::Table,
     /// The setting of the same name. It is not among the [`CLUSTER_KEYS`].
     pub(super) direct_access: Option<Vec<IpNetwork>>,
-    /// The setting of the same name. It is not among the [`CLUSTER_KEYS`]. An issuer that omits
-    /// it is too old to join.
+    /// The setting of the same name. It is not among the [`CLUSTER_KEYS`]. An issuer that omits it
+    /// runs an unsupported release.
     pub(super) prefer_ipv4: bool,
     /// The setting of the same name. It is not among the [`CLUSTER_KEYS`], because the previous
-    /// release refuses it there. An empty list is expressed by `encryption` instead.
+    /// release rejects it there. An empty list is sent as a value of `encryption` instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) trusted_networks: Option<Vec<IpNetwork>>,
     /// `None` if the issuer runs the previous release.
@@ -114,7 +114,7 @@ pub struct Admission {
     pub(super) connection: Option<ConnectionEnds>,
 }
 
-/// The issuer's side of the trust rule.
+/// The issuer's inputs to the decision whether two nodes need encryption ([`node_api::trust`]).
 #[derive(Serialize, Deserialize)]
 pub(super) struct IssuerTrust {
     /// The value of `trusted_networks`, or its default on the issuer.

@@ -1,7 +1,8 @@
 //! Whether a new node needs WireGuard, and whether its issuer can run it.
 //!
-//! The new node decides, because its uplink and its options count too. It learns the issuer's side
-//! from a preview, so that a refusal does not cost a use of the token.
+//! The new node decides, because the result also depends on its own uplink and options. It gets the
+//! issuer's trust settings from a preview of the admission, so that a failed check does not use up
+//! the token.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -25,7 +26,7 @@ pub enum TunnelNeed {
 }
 
 impl Admission {
-    /// Applies the trust rule to the issuer and this host, which has these underlay addresses.
+    /// Decides whether this host needs WireGuard, and why. `endpoints` are its underlay addresses.
     ///
     /// # Errors
     /// If the two nodes would have no path, whatever their kernels support.
@@ -67,7 +68,8 @@ impl Admission {
         Some(AddressPair { own, peer })
     }
 
-    /// An issuer of the previous release encrypts all of its traffic or none.
+    /// The decision for an issuer of the previous release, which sends no trust settings: it
+    /// encrypts either all of its traffic or none.
     fn need_without_issuer_trust(
         &self,
         own_cause: Option<EncryptionCause>,
@@ -152,7 +154,8 @@ mod tests {
         Trust::new(&Config::default(), &[ip(address)], &[])
     }
 
-    /// The reply of an issuer with default settings at `first`, which was dialed at `dialed`.
+    /// The reply of an issuer that has default settings and the underlay address `first`, to a host
+    /// that dialed `dialed`.
     fn admission(first: &str, dialed: &str) -> Admission {
         let trust = default_trust(first);
         Admission {

@@ -35,7 +35,7 @@ impl Announcer {
             ],
             IpAddr::V6(v6) => vec![advertisement(mac, v6)],
         };
-        // These frames are far below the lengths that the builder rejects.
+        // The builder only fails for oversized frames, so `flatten` drops none of these.
         for frame in frames.into_iter().flatten() {
             match self.0.send(link, 0, &frame) {
                 Ok(true) => {}

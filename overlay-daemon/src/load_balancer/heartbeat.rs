@@ -33,7 +33,8 @@ struct Heartbeat<'a> {
     magic: [u8; 4],
     node: &'a str,
     claims: Vec<AddressClaim>,
-    /// [`decode`] reads this field separately, so that an unknown value does not void the claims.
+    /// [`decode`] reads this field separately, so that an unknown value does not invalidate the
+    /// whole heartbeat.
     #[serde(skip_deserializing)]
     handicap: Handicap,
 }

@@ -85,8 +85,8 @@ pub fn applied_keys(config: &Config) -> Result<Vec<Key>, Problem> {
 }
 
 /// Whether a node keeps its CIDRs no matter how long it is silent. If not, they expire after
-/// `quarantine_seconds`. Many configuration files spell out the default quarantine, so
-/// only a non-default value enables expiry.
+/// `quarantine_seconds`. Many configuration files set that key to its default value, so only a
+/// non-default value enables expiry.
 fn keeps_slots(config: &Config) -> bool {
     Duration::from_secs(config.quarantine_seconds) == Settings::QUARANTINE
 }
@@ -202,8 +202,8 @@ async fn bind(port: u16) -> Result<UdpSocket, Problem> {
     })
 }
 
-/// Builds the state machine's settings, without pod CIDRs and trust. Fails if a configured hostname
-/// does not resolve.
+/// Builds the state machine's settings. The caller fills in `pod_cidrs` and `is_trusting`. Fails if
+/// a configured hostname does not resolve.
 async fn settings(
     config: &Config,
     state: Option<&PersistentState>,

@@ -62,7 +62,7 @@ pub struct Membership {
     pub is_settled: bool,
     /// This node's CIDRs; empty until it owns one.
     pub own_cidrs: Vec<IpNetwork>,
-    /// This node's WireGuard keys as the source passes them on to the peers.
+    /// This node's WireGuard keys, as the membership source currently publishes them to the peers.
     pub own_tunnel_keys: Option<TunnelKeys>,
     /// The addresses under which the source knows this node.
     pub known_addresses: KnownAddresses,
@@ -160,7 +160,8 @@ pub enum Command {
 pub struct OwnNode {
     /// This node's underlay addresses.
     pub endpoints: watch::Sender<Vec<IpAddr>>,
-    /// See [`Node::is_trusting`]. It is set before `endpoints`.
+    /// See [`Node::is_trusting`]. Set it before `endpoints`, so that new addresses are never
+    /// published with an outdated value.
     pub is_trusting: watch::Sender<bool>,
     /// The key of its WireGuard devices; `None` if it has no tunnels.
     pub tunnel_keys: watch::Sender<Option<TunnelKeys>>,
@@ -184,7 +185,7 @@ pub struct SourceInputs {
     /// The key of this node's WireGuard devices; `None` if it has no tunnels.
     pub tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     pub endpoints: watch::Receiver<Vec<IpAddr>>,
-    /// Read it after `endpoints`, so that it is never older than they are.
+    /// Read this after `endpoints`, so that the value is never older than the addresses.
     pub is_trusting: watch::Receiver<bool>,
     /// Names of the peers that answer probes through the overlay.
     pub reachable: watch::Receiver<BTreeSet<String>>,

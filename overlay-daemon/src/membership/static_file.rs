@@ -127,8 +127,8 @@ fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membersh
     let (own, mut nodes): (Vec<_>, Vec<_>) =
         nodes.into_iter().partition(|node| &node.name == own_name);
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    // Two entries with keys use WireGuard. A peer can't encrypt for a node whose entry has no key,
-    // so there its own key doesn't mean that it is exposed.
+    // Two nodes use WireGuard if both of their entries have a key. If our entry has none, no peer
+    // can encrypt traffic to us, so treat the peers with keys as trusting rather than exposed.
     if own.iter().all(|node| node.tunnel_keys.is_none()) {
         for peer in nodes.iter_mut().filter(|peer| peer.tunnel_keys.is_some()) {
             Arc::make_mut(peer).is_trusting = true;

@@ -90,8 +90,7 @@ impl Exchange {
         }
     }
 
-    /// Forgets the groups of nodes that are silent, or whose underlay address may not get
-    /// multicast.
+    /// Forgets the groups of nodes that are silent, or whose underlay address `is_member` rejects.
     pub fn expire(&mut self, is_member: impl Fn(&IpAddr) -> bool, now: Instant) {
         self.deadlines.retain(|endpoint, deadline| {
             let is_kept = *deadline > now && is_member(endpoint);

@@ -16,7 +16,8 @@ pub(super) struct Reachable {
     pub endpoints: BTreeMap<IpAddr, IpAddr>,
     /// The names of the peers without an underlay address of the device's family.
     pub other_family: Vec<String>,
-    /// The names of the peers that need encryption, which multicast lacks.
+    /// The names of the peers that need encryption. They are left out, because multicast is not
+    /// encrypted.
     pub encrypted: Vec<String>,
     /// The underlay addresses of these peers.
     pub encrypted_endpoints: BTreeSet<IpAddr>,

@@ -72,8 +72,9 @@ impl Content {
         }
     }
 
-    /// Whether a common network allows a connection to this port; `None` if the source is in none of
-    /// the destination's networks. The lists of all members on both ends' nodes apply.
+    /// Whether a common network allows a connection to this port; `None` if the source is in none
+    /// of the destination's networks. The port must be in every port list that a member on either
+    /// end's node has for that network.
     pub fn allows_port(
         &self,
         source: IpAddr,
@@ -101,8 +102,9 @@ impl Content {
         common.map(allows).max()
     }
 
-    /// Drops an address that is limited to some ports, if the list has an unlimited one of a
-    /// container with the same networks. A client picks any address, and would hang on that one.
+    /// Removes each address that is limited to some ports if `addresses` also has an unlimited one
+    /// whose container is in the same networks. Clients pick an arbitrary address, and would hang
+    /// if they picked the limited one for another port.
     pub fn prefer_unlimited(&self, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
         let is_limited = |Member { attached, .. }: &Member| {
             attached.names().all(|name| attached.ports(name).is_some())
@@ -146,7 +148,8 @@ fn changed_members(old: &NodeTable, new: &NodeTable) -> BTreeSet<IpAddr> {
     let nothing = Table::default();
     let mut addresses = BTreeSet::new();
     for (one, other) in [(old, new), (new, old)] {
-        // With other CIDRs, any record may have become valid or invalid.
+        // If the node's CIDRs changed, any record may have become valid or invalid, so treat all as
+        // changed.
         let common = if old.cidrs == new.cidrs {
             &other.table
         } else {

@@ -51,9 +51,10 @@ pub(super) struct Leases {
     pub names: LeaseNames,
     pub members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
     pub owners: LeaseOwners,
-    /// Only for the containers that differ from the default.
+    /// The lookup settings of the containers that don't use the default ones.
     pub lookups: BTreeMap<IpAddr, Lookups>,
-    /// An address of each container with names that could not be stored, and their number.
+    /// For each container with names that could not be stored: one of its addresses, and the number
+    /// of those names.
     pub ignored_names: BTreeMap<IpAddr, usize>,
 }
 
@@ -92,8 +93,8 @@ impl From<&StoredDetails> for Leases {
 }
 
 impl Leases {
-    /// Follows `stored`, in which only the leases of the `changed` containers differ. The other
-    /// members keep their `Arc`, so that comparing them later is cheap too.
+    /// Updates `self` from `stored`, recomputing only the entries of the `changed` containers. The
+    /// other members keep their `Arc`, so that comparing them later is cheap too.
     fn update(&mut self, stored: &StoredDetails, changed: &Containers) {
         let is_changed = |details: &LeaseDetails| changed.contains(&details.container);
         let is_kept = |address: &IpAddr| stored.get(address).is_some_and(|it| !is_changed(it));
@@ -303,8 +304,8 @@ fn read_some(
     Ok(updates)
 }
 
-/// Replaces or removes the details of some addresses. Returns the former and the new containers of
-/// those that were different.
+/// Replaces or removes the details of some addresses. Returns the old and the new container of each
+/// address whose details changed.
 fn apply_updates(
     details: &mut StoredDetails,
     updates: BTreeMap<IpAddr, Option<LeaseDetails>>,

@@ -17,7 +17,8 @@ pub(super) struct ManualNames {
     /// Added names. Unless they are in `bound`, they stay until removed, even if no container has
     /// the address.
     added: BTreeSet<(String, IpAddr)>,
-    /// The added names that end with a lease, each with the id of its container.
+    /// The added names that expire when their container loses the address, each with that
+    /// container's id.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     bound: BTreeSet<(String, IpAddr, String)>,
     /// Names of running containers that are not published.
@@ -34,7 +35,7 @@ impl ManualNames {
     }
 
     /// Restores a removed name of a container, or else adds a record. With an `owner`, the record
-    /// ends when that container loses the address.
+    /// expires when that container loses the address.
     pub fn add(
         &mut self,
         name: &str,

@@ -1,5 +1,5 @@
-//! Encodes containers' networks as records in the name table. The records have valid names,
-//! because peers reject a table with any other.
+//! Encodes containers' networks as records in the name table. These records have syntactically
+//! valid names, because peers reject a table that contains an invalid one.
 //!
 //! | name of the record | meaning for its address |
 //! |---|---|
@@ -29,7 +29,8 @@ const PORTS_SUFFIX: &str = ".-ports.-name";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// The networks of the address's interface, in which its names resolve, with their ports.
+    /// The networks that the address's interface is attached to, with their port lists. The
+    /// address's names resolve in these networks.
     pub attached: Networks,
     /// The networks of all the container's interfaces. A packet's source address doesn't show which
     /// of them the sender means.
@@ -126,7 +127,7 @@ fn decode_member(records: &[NetworkRecord]) -> Member {
         let own = records.iter().filter(|record| record.network == network);
         let labels = own.filter_map(|record| record.kind.strip_suffix(PORTS_SUFFIX));
         let items: Vec<String> = labels.map(|label| label.replace('_', "/")).collect();
-        // A peer's list is only shown, so an invalid one can be ignored.
+        // This node doesn't enforce a peer's port list, so an invalid one can be ignored.
         let list = PortList::parse(items.iter().map(String::as_str)).ok();
         list.filter(|_| !items.is_empty())
     };

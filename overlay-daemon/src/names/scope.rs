@@ -185,8 +185,9 @@ impl Viewer {
     }
 }
 
-/// What a name means to a Nomad job: the job of that name in its own namespace, or else whatever has
-/// that name and is no job. Only the jobs of the default namespace have short names in the tables.
+/// Resolves a name for a Nomad job in `namespace`: to the job of that name in the same namespace,
+/// or else to the containers of that name that are not jobs. Jobs of the default namespace also
+/// have short names in the tables, so their addresses are filtered out.
 fn addresses_for_namespace(index: &Index, scoped: ScopedName, namespace: &str) -> Vec<IpAddr> {
     let jobs_in = |namespace: &str| {
         let name = &format!("{}.{namespace}", scoped.name);

@@ -188,7 +188,8 @@ impl<H: Host> EventLoop<H> {
             self.ledger.acknowledge(&self.acknowledged.borrow());
         }
         self.write_rules()?;
-        // The rules cover whatever the plugin has blocked in the daemon's absence.
+        // The plugin's table blocks disconnected containers while the daemon is stopped. Our rules
+        // cover those containers at this point, so delete it.
         Ok(self.host.delete_table(disconnection::TABLE)?)
     }
 
@@ -342,7 +343,7 @@ impl<H: Host> EventLoop<H> {
             } => {
                 let isolation = &self.compilation.isolation;
                 let mut reason = isolation.port_refusal(source, destination, port);
-                // The list may also be that of the destination's node.
+                // The port list on the destination's node may also refuse the port.
                 if matches!(reason, None | Some(NO_COMMON_NETWORK))
                     && self.directory.read().allows_port(source, destination, port) == Some(false)
                 {

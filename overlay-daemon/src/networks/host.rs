@@ -17,7 +17,7 @@ pub(super) trait Host: Clone {
 
     fn has_table(&self, table: Table) -> netlink::Result<bool>;
 
-    /// Deletes a table that the daemon does not write, if it exists.
+    /// Deletes a table that another component wrote, such as the plugin's, if it exists.
     fn delete_table(&self, table: Table) -> netlink::Result<()>;
 
     /// Opens a table. `on_drift` is called, on any thread, when another program has changed the

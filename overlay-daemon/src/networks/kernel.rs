@@ -18,7 +18,8 @@ use super::segment::{self, BridgePort, BridgePorts, Segment};
 use super::table::{self, FixedRuleInputs};
 use crate::nft::ManagedTable;
 
-/// More flows could make the transaction that replaces the bridge's table too large.
+/// The maximum number of flows per set that are copied when the bridge table is replaced. More
+/// could make the transaction too large.
 const MAX_KEPT_FLOWS: usize = 8192;
 
 /// This feature's kernel objects.
@@ -126,7 +127,8 @@ impl<H: Host> Kernel<H> {
             None => false,
         };
         if !is_patched {
-            // Without the recorded flows, a server could not go on sending to a silent client.
+            // Copy the recorded flows to the new table. Otherwise a server's packets would be
+            // refused until its client sends again.
             let mut flows = Vec::new();
             for set in segment::FLOW_SETS {
                 // A listing can repeat an element while the set changes.
@@ -144,8 +146,8 @@ impl<H: Host> Kernel<H> {
                     }
                 })?;
         }
-        // Bridged packets pass only this table, so they may have been cached again since the rules
-        // changed.
+        // Remove the refused cached paths again. Only this table filters bridged packets, so the
+        // fast path may have cached them anew before it was written.
         self.connections.remove_paths(isolation.rules());
         self.segment = Some(new);
         Ok(())

@@ -16,7 +16,7 @@ use crate::names::outputs::LocalMember;
 /// The maximum number of networks in a cluster. It can be exceeded if several nodes add networks
 /// concurrently.
 const MAX_PER_CLUSTER: usize = 4096;
-/// More than any record of a member takes in a table.
+/// An upper bound for the size in bytes of a member's record in a name table.
 const MAX_RECORD_SIZE: usize = 128;
 
 #[derive(Debug, thiserror::Error)]
@@ -66,8 +66,9 @@ pub(super) fn check(
     if new.networks.are_default() {
         return Ok(());
     }
-    // The directory only has the members that fit into this node's table, and peers can learn no
-    // more than that. Other members may also differ because they have just come or gone.
+    // The directory only has the members that fit into this node's table, and peers learn no
+    // others. Check only the new addresses: other members may differ from the directory just
+    // because they are starting or stopping.
     let is_published = |address: &IpAddr| {
         let published = directory.member(*address).map(|it| &it.attached);
         published == local.get(address).map(|it| &it.member.attached)

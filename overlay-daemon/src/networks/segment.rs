@@ -3,9 +3,9 @@
 //!
 //! The table matches on bridge ports, so a container's addresses and routes are irrelevant.
 //! Addresses that share their chains in the compiled rules form a class, and each class has sets of
-//! the ports that it may reach. Most pairs of ports may connect in both directions or in neither,
-//! and need no state. `one_way` has the rules for the others, and `port_lists` those for networks
-//! that are limited to some ports.
+//! the ports that it may reach. Most pairs of bridge ports may connect in both directions or in
+//! neither, and need no state. `one_way` has the rules for the others, and `port_lists` those for
+//! networks that are limited to some port numbers.
 
 mod one_way;
 mod port_lists;
@@ -59,7 +59,7 @@ pub(super) type BridgePorts = BTreeMap<String, BridgePort>;
 pub(super) struct BridgePort {
     /// One of the member's addresses.
     pub address: IpAddr,
-    /// The name of the class's chain, and the start of its sets' names.
+    /// The name of the class's chain, which is also the prefix of the names of its sets.
     pub class: String,
     pub local: Arc<LocalMember>,
 }
@@ -68,7 +68,8 @@ pub(super) struct BridgePort {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DefaultNetwork {
     Attached,
-    /// Its container may connect to the default network through this port, but not the reverse.
+    /// The port's container is in the default network through another interface. It may open
+    /// connections to that network through this port, but not accept any from it.
     OnOtherInterface,
     Absent,
 }
@@ -78,7 +79,7 @@ impl BridgePort {
         self.default_network() != DefaultNetwork::Attached
     }
 
-    /// Its elements in the map and in the sets that belong to no class.
+    /// This port's elements in the class map, and in the `CLOSED` and `SIBLINGS` sets.
     fn elements<'a>(&'a self, name: &'a str) -> impl Iterator<Item = PortElement<'a>> {
         let sets: &[&str] = match self.default_network() {
             DefaultNetwork::Attached => &[],
@@ -116,7 +117,7 @@ enum Initiator {
 impl Initiator {
     const ALL: [Self; 3] = [Self::Either, Self::Sender, Self::Receiver];
 
-    /// The set of the ports to which a class has this relation.
+    /// The name of the set of ports for which this is the initiator, as seen from `class`.
     fn set(self, class: &str) -> String {
         match self {
             Self::Either => class.to_owned(),
@@ -231,7 +232,8 @@ impl Segment {
             transaction.add_regular_chain(class);
             for initiator in Initiator::ALL {
                 if initiator == Initiator::Receiver {
-                    // The chain for replies refuses every request, also one to a listed port.
+                    // Check the port lists first: the chain for replies refuses every request, even
+                    // one to a listed port.
                     transaction.add_rule(class, Expr::jump(port_lists::CHAIN), None);
                 }
                 let set = initiator.set(class);
@@ -262,7 +264,7 @@ impl Segment {
         }
     }
 
-    /// The elements of all sets and of the map that `other` lacks.
+    /// The set and map elements that `self` has and `other` lacks.
     fn elements_missing_in<'a>(&'a self, other: &'a Self) -> Vec<PortElement<'a>> {
         let mut missing = Vec::new();
         for (name, port) in self.ports.iter() {
@@ -290,16 +292,16 @@ impl Segment {
     }
 }
 
-/// Refuses `frames`. A frame for the host is only forwarded if `br_netfilter` has translated its
-/// destination, as for a published port, and passes.
+/// Refuses `frames`, except those addressed to the host's MAC address. The bridge only forwards
+/// such a frame if `br_netfilter` has translated its destination, as for a published port.
 fn refuse(frames: Expr) -> Expr {
     frames
         .then(Expr::frame_is_for_other_hosts())
         .then(Expr::goto(REFUSE))
 }
 
-/// The rules for frames between ports. The classes decide between two members that may talk. A port
-/// that is no member is in the default network.
+/// The rules for frames between bridge ports. The class chains accept the frames between members
+/// that may communicate. A port without a member counts as being in the default network.
 fn forward_rules() -> Vec<Expr> {
     vec![
         Expr::input_interface_vmap(CLASSES),

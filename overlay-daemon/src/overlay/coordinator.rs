@@ -89,8 +89,8 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
     }
 }
 
-/// Reports this node's underlay addresses and trust to the membership source. The previous ones stay
-/// published while there is no uplink, and until a pass has taken the source's current
+/// Reports this node's underlay addresses and trust to the membership source. The previous ones
+/// stay published while there is no uplink, and until a pass has taken the source's current
 /// `known_addresses` into account.
 fn publish_endpoints(
     config: &Config,
@@ -105,7 +105,8 @@ fn publish_endpoints(
         && !awaits_node
         && report.known_addresses == membership.known_addresses
     {
-        // The source must never see addresses without the trust that belongs to them.
+        // Publish the trust first, so that the source never sees new addresses with an outdated
+        // value.
         publish(&own.is_trusting, underlay.trust.is_trusting());
         publish(&own.endpoints, underlay.endpoints.clone());
     }

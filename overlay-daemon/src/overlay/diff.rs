@@ -72,7 +72,8 @@ pub fn devices(desired: &Desired, observed: &Observed, stale: StaleObjects) -> V
             if !is_reusable {
                 changes.push(Change::DeleteDevice(id));
             } else if let Some(wanted) = wanted {
-                // A peer that is not known yet may be using the device.
+                // While stale objects are kept, leave the device up: a peer that we don't know yet
+                // may be using it.
                 let is_up =
                     desired.firewall.admits_vxlan() || (link.up && stale == StaleObjects::Keep);
                 changes.extend(device_settings(wanted, is_up, link, id));
@@ -252,8 +253,9 @@ fn missing_on_device(
     }
 }
 
-/// Returns the changes that delete the plain routes to the peers that must encrypt. They cannot wait
-/// for [`stale`]: such a route leaks, and a later pass would take it for a pair that is still plain.
+/// Returns the changes that delete the unencrypted routes to peers that need encryption. These
+/// cannot wait for [`stale`]: such a route leaks traffic, and a later pass would conclude from it
+/// that the pair may stay plain until its first handshake.
 pub fn forbidden_routes(
     desired: &Desired,
     observed: &Observed,

@@ -1,5 +1,6 @@
-//! Finds the interfaces through which packets for the cluster would leave it if the route to a
-//! node or to the bridge is missing. The guard in `firewall::default_route` watches them.
+//! Finds the interfaces through which packets for cluster addresses would leave the cluster if the
+//! route to a node or to the bridge were missing. The guard in `firewall::default_route` filters on
+//! these interfaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,8 +24,8 @@ pub struct Exit {
 }
 
 impl Exits {
-    /// Finds none if the guard is off. The `uplink` always counts, because it may gain a default
-    /// route while the daemon is stopped.
+    /// Reads the exits, or returns none if the guard is off. The `uplink` always counts as an exit,
+    /// because it may gain a default route while the daemon is stopped.
     pub(super) fn read(
         handle: &mut Handle,
         config: &Config,

@@ -108,7 +108,7 @@ pub struct Firewall {
     has_multicast: bool,
     /// The UDP ports that the guard [`overlay_ports`] protects.
     ports: Vec<u16>,
-    /// The one of `ports` that WireGuard uses on the underlay.
+    /// WireGuard's port on the underlay, which is also listed in `ports`.
     tunnel_port: Option<u16>,
     /// See [`Underlay::endpoints`].
     endpoints: Vec<IpAddr>,
@@ -138,10 +138,11 @@ pub struct Firewall {
     rules_id: String,
     /// The underlay addresses of the plain peers.
     peers: BTreeSet<IpAddr>,
-    /// Pod CIDRs of peers that may use a direct path although this node does not, or should not.
+    /// Pod CIDRs that are accepted on the uplink although our routes to them don't use it, or are
+    /// about to change: see [`detoured`].
     pub(super) detoured: BTreeSet<IpNetwork>,
-    /// The underlay addresses of the peers that must encrypt. They leave the table's peers even
-    /// while stale objects are kept.
+    /// The underlay addresses of the peers that must encrypt. They are removed from the table's
+    /// peer sets even while stale objects are kept.
     pub(super) refused: BTreeSet<IpAddr>,
     /// The peers' underlay addresses that pods reach through the tunnel.
     pub(super) encrypted_nodes: BTreeSet<IpAddr>,
@@ -150,13 +151,14 @@ pub struct Firewall {
 impl Firewall {
     /// Creates the table's contents, with no peers yet.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
-        // The operator or another network may route a part of the ranges through the uplink.
+        // The operator or another network may route part of the cluster CIDRs through the uplink,
+        // and packets from those addresses must not be dropped.
         let has_foreign_pods = underlay.routes.iter().any(|route| {
             let mut ranges = config.cluster_cidrs.iter();
             ranges.any(|range| contains(*range, route.dst))
         });
         let firewall = Self {
-            // With required encryption, the barrier drops these packets.
+            // Not needed with required encryption, where the barrier table drops these packets.
             is_uplink_untrusted: config.encryption == Encryption::Auto
                 && !underlay.trust.is_trusting()
                 && !has_foreign_pods,

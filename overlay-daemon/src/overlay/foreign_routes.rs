@@ -1,4 +1,4 @@
-//! Reads other programs' routes that lead away from the overlay.
+//! Reads other programs' routes through interfaces other than the bridge and the overlay's devices.
 
 use ipnetwork::IpNetwork;
 use itertools::Itertools;

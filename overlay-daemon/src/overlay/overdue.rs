@@ -1,7 +1,8 @@
-//! Tells the pairs whose tunnel is starting from those that are stuck.
+//! Distinguishes the peers whose tunnel is still starting from those that are stuck.
 //!
 //! When a trusting node meets its first peer that needs encryption, it reloads and publishes a key.
-//! Both nodes lack a path meanwhile, which is routine, and must not raise an alarm.
+//! Meanwhile the two nodes have no path to each other. That is routine, and must not raise an
+//! alarm.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,10 +17,12 @@ use tokio::time::Instant;
 use super::OverlayReport;
 use crate::core::publish;
 
-/// Covers a reload, the spread of the key, and one repeated handshake. `heddle doctor` waits longer.
+/// Long enough for a reload, for the key to reach the peer, and for one handshake retry.
+/// `heddle doctor` waits longer.
 const START_TIME: Duration = Duration::from_secs(10);
 
-/// The peers that have waited for the same thing for longer than [`START_TIME`], by name.
+/// The peers whose encryption has been pending for the same reason for longer than [`START_TIME`],
+/// by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OverduePeers(pub BTreeMap<Arc<str>, PendingEncryption>);
 
@@ -49,7 +52,7 @@ pub(super) async fn run(
 }
 
 fn deadlines(report: &OverlayReport, previous: &Deadlines, now: Instant) -> Deadlines {
-    // A private cluster does not pay for the scan.
+    // Skip the scan of all peers if none needs encryption.
     if !report.has_untrusted_peers {
         return Deadlines::new();
     }

@@ -306,7 +306,7 @@ impl Desired {
             if ways.uplink_gateway(cidr).is_some() {
                 self.firewall.detoured.insert(cidr);
             } else if let Some(vtep) = ways.vtep {
-                // The entry keeps the VXLAN device in existence.
+                // Keep the FDB entry, so that the VXLAN device is not deleted as unused.
                 let fdb = &mut self.devices[vtep.device].fdb;
                 fdb.insert(peer.vtep_mac.into(), vtep.address);
             }

@@ -44,8 +44,8 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     }));
 }
 
-/// One warning for each thing that plain pairs have long been waiting for. The text names no peers,
-/// or every step of a rolling upgrade would cause new events on every node.
+/// One warning for each reason why a pair is still unencrypted and overdue. The text names no
+/// peers, because every step of a rolling upgrade would otherwise cause new events on every node.
 fn unencrypted_pairs(report: &OverlayReport, overdue: &OverduePeers) -> Vec<Warning> {
     let is_awaited = |awaited: &PendingEncryption| {
         let names = overdue.0.iter().filter(|(_, found)| *found == awaited);
@@ -102,7 +102,7 @@ pub(super) fn fill(state: &State, status: &mut Status) {
     status.peers = peers
         .map(|(name, paths)| {
             let liveness = membership.states.get(&**name).copied().unwrap_or_default();
-            // A missing key is only a problem once it is unlikely to come.
+            // Don't report a missing key while it is still likely to arrive.
             let is_starting =
                 paths.missing_key.is_some() && obstacle.is_none() && !overdue.0.contains_key(name);
             let problem = paths.problem.as_ref().filter(|_| !is_starting);

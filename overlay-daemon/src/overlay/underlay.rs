@@ -60,8 +60,8 @@ pub struct ProbeFindings {
     pub filtered: BTreeSet<IpAddr>,
     /// Addresses that do not respond, while the other address of the same peer does.
     pub unreachable: BTreeSet<IpAddr>,
-    /// IPv6 addresses that the previous daemon used in place of IPv4, until the probes know their
-    /// peers.
+    /// The peers' IPv6 addresses that the previous daemon used in place of IPv4. Each stays here
+    /// until the probes know its peer.
     pub inherited_fallbacks: BTreeSet<IpAddr>,
     /// Addresses of NAT routers, which don't forward packets with pod addresses. Supplied by the
     /// membership source.

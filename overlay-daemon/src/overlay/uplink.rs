@@ -62,8 +62,9 @@ pub(super) fn select(
     };
     addresses.extend(handle.addresses(Some(link.index))?);
     if let Some(chosen) = chosen {
-        // The interface's address of the other family may be the public one that the operator
-        // wants to avoid. But routers need an IPv6 next hop, which never takes precedence.
+        // Ignore the interface's other addresses: the one of the other family may be the public
+        // address that the operator wants to avoid. With native routing or BGP, keep its IPv6
+        // addresses: routers need an IPv6 next hop, and IPv4 still takes precedence.
         let needs_ipv6 = config.is_routed() && chosen.network.is_ipv4();
         addresses.retain(|address| needs_ipv6 && address.network.is_ipv6());
         addresses.push(chosen);
@@ -272,8 +273,8 @@ fn endpoints(addresses: &[Address], known: &[IpAddr], current: &[IpAddr]) -> Vec
     IpFamily::ALL.into_iter().filter_map(best).collect()
 }
 
-/// The signs that an address is not permanent, the strongest first. False sorts first. Floating
-/// addresses are usually secondary, or are a /32 or /128.
+/// The signs that an address is not permanent, strongest first, as a sort key in which the best
+/// address is the smallest. Floating addresses are usually secondary, or are a /32 or /128.
 fn drawbacks(address: &Address) -> [bool; 3] {
     [
         address.deprecated,

@@ -2,7 +2,8 @@
 //! packets.
 //!
 //! [`node_api::trust`] decides which peers need encryption; the others are *plain*. The *barriers*
-//! are the routes and the nftables table that drop the unencrypted packets of the former.
+//! are the routes and the nftables table that drop unencrypted packets to and from the peers that
+//! need encryption.
 
 pub(super) mod counters;
 pub mod demand;
@@ -99,8 +100,9 @@ pub(super) fn routes() -> Router<State> {
     Router::new().route("/rotate-key", post(rotate_key))
 }
 
-/// Starts a key rotation, and responds with 202. With the query `wait`, responds at its end: with
-/// 200 and the new public key, or with 409 and the cause. 501 means that this node can't rotate.
+/// Starts a key rotation, and responds with 202. With the query `wait`, responds when the rotation
+/// has ended: with 200 and the new public key, or with 409 and the cause of the failure. 501 means
+/// that this node can't rotate its key.
 async fn rotate_key(
     extract::State(state): extract::State<State>,
     uri: Uri,

@@ -56,7 +56,8 @@ struct Wakeup {
     has_drift: bool,
     /// Whether another program has changed something on which [`Host::adapt_to_host`] depends.
     has_host_changed: bool,
-    /// Whether another program has changed a route that covers addresses of the cluster.
+    /// Whether another program has changed a route that overlaps the cluster CIDRs, so that the
+    /// exits must be read again.
     may_have_new_exits: bool,
 }
 

@@ -62,7 +62,7 @@ pub(super) struct ObjectStore {
     pub peers: Objects<str>,
     /// Keyed by pod UID.
     pub workloads: Objects<::flows::Workload>,
-    /// `None` until they are listed.
+    /// `None` until the Nodes have been listed.
     pub labeled_nodes: Option<LabeledNodes>,
 }
 

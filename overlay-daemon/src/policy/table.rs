@@ -33,7 +33,7 @@ fn unselected_set(family: IpFamily) -> &'static str {
     family.choose("unselected4", "unselected6")
 }
 
-/// The set of the pairs of a local pod's address and itself, for hairpin traffic.
+/// The set of `address . address` pairs for each local pod, which matches hairpin traffic.
 fn own_set(family: IpFamily) -> &'static str {
     family.choose("own4", "own6")
 }

@@ -1,11 +1,12 @@
 //! Passes the probes' findings from one daemon to the next, so that a restart changes no path.
 //!
-//! Without the *fallbacks*, each daemon would start on IPv4 until its probes fail. A pair with
-//! private IPv4 addresses in two sites would then leave its tunnel, and send plain packets to the
-//! default route. Without the *filtered* paths, it would send traffic on a direct path that loses
-//! it.
+//! Without the *fallbacks*, each daemon would start on IPv4 until its probes fail. Two nodes in
+//! different sites that both have private IPv4 addresses would then leave their tunnel, and send
+//! plain packets to the default route. Without the *filtered* paths, the daemon would send traffic
+//! on a direct path that drops it.
 //!
-//! The previous daemon may not have stored its findings, so the kernel's state counts too.
+//! The previous daemon may not have stored its findings, so we also derive them from the kernel's
+//! FDB entries and nexthops.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -51,7 +52,7 @@ impl StoredFindings {
     }
 
     pub fn inherited_fallbacks(&self) -> BTreeSet<IpAddr> {
-        // The second device is for IPv6 on a dual-stack node.
+        // On a dual-stack node, the second VXLAN device carries IPv6, so its peers are fallbacks.
         self.fallbacks.with(vxlan_peers(DEVICES[1]))
     }
 

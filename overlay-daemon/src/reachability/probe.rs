@@ -59,7 +59,8 @@ const KINDS: [Kind; 4] = [
 /// Kept small because a probe can be 64 KiB. A short queue is enough, since the task reads
 /// promptly.
 const MAX_QUEUED_DATAGRAMS: usize = 32;
-/// Payload size in bytes of a direct path test. A command's probe counts as large above this size.
+/// Payload size in bytes of a direct path test. A probe from a CLI command counts as large if it
+/// exceeds this size.
 const SMALL_PAYLOAD: u32 = 64;
 const MAX_QUEUED_REQUESTS: usize = 8;
 
@@ -203,7 +204,7 @@ impl Prober {
                 });
                 let size = u64::from(headers(from.ip())) + bytes.len() as u64;
                 let reply = match Opinion::of(&bytes) {
-                    // Commands expect their whole request in the reply.
+                    // CLI commands expect their whole request echoed in the reply.
                     Opinion::Missing => probe::reply(&bytes),
                     // Don't answer a test that is too large for this node's pods, so that the
                     // sender lowers its MTU. ICMP isn't enough, because br_netfilter reassembles

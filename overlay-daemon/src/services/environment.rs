@@ -14,7 +14,7 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The maximum number of addresses that serve NodePorts. Each address needs its own set elements
 /// for every NodePort.
 const MAX_NODE_PORT_ADDRESSES: usize = 64;
-/// The number of further addresses that the warning names.
+/// The maximum number of omitted addresses that the warning lists.
 const LISTED_ADDRESSES: usize = 5;
 
 /// Sets the fields that are derived from the Nodes.

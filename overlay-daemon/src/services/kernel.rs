@@ -95,7 +95,9 @@ impl ServiceKernel for NetlinkKernel {
     }
 
     fn delete_handshakes(&mut self, is_stale: impl Fn(&Addresses) -> bool) -> netlink::Result<()> {
-        // A connection that predates its Service must not be taken for a handshake.
+        // A young connection on the fast path looks like an unanswered handshake in conntrack.
+        // Update those entries first, so that a connection that predates its Service is not
+        // deleted.
         self.paths.hand_over_young();
         let handshakes = self.conntrack.unanswered(is_stale)?;
         self.conntrack.delete_entries(handshakes)

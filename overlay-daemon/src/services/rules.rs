@@ -64,7 +64,7 @@ const CHAINS: [(&str, Option<Hook>); 17] = [
     (SPECIAL_MASQUERADE, None),
     (LOCAL_POD, None),
     (NEW_SOURCE, None),
-    // The overlay's chain for marked connections runs between these two.
+    // The overlay's `fixed_source` chain for marked connections runs between these two.
     (TRANSLATED, Some(Hook::EARLY_SNAT_POSTROUTING.shifted(-2))),
     (MARKED, Some(Hook::EARLY_SNAT_POSTROUTING)),
     (INPUT, Some(Hook::FIRST_SNAT_INPUT)),
@@ -126,8 +126,8 @@ impl Layout {
 
     /// Replaces a previous layout's rules with this layout's.
     pub fn rewrite(&self, transaction: &mut Transaction) {
-        // The previous release has fewer chains, and another priority for this one, which the kernel
-        // cannot change in place.
+        // The previous release has fewer chains, and gives this one a different priority. The
+        // kernel cannot change a priority in place, so delete the chain first.
         transaction.delete_chain(TRANSLATED);
         for (name, hook) in CHAINS {
             transaction.add_chain(&Chain { name, hook });
@@ -267,8 +267,8 @@ impl Layout {
     }
 
     /// The rules that masquerade. A connection to another node's pod is only marked, so that the
-    /// overlay can give it a source that outlasts a change of the path. It is masqueraded if the
-    /// overlay does not.
+    /// overlay can give it a fixed source that survives a change of the path. If the overlay
+    /// doesn't, the `MARKED` chain masquerades it.
     fn new_source_rules(&self) -> Rules {
         let mut rules = Rules::new();
         for cidr in &self.cluster_cidrs {

@@ -45,7 +45,7 @@ impl FrameSender {
         Ok(Self { loaded, kind })
     }
 
-    /// Sends a frame with a packet mark. Returns false if the link did not take it.
+    /// Sends a frame with a packet mark. Returns false if the link did not accept it.
     pub fn send(&self, link: u32, mark: u32, frame: &[u8]) -> Result<bool, ProgramError> {
         let program = self.loaded.program(self.kind.program());
         let program: &SchedClassifier = program

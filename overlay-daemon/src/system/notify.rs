@@ -1,7 +1,7 @@
 //! Sends sd_notify(3) messages to systemd. Does nothing unless `NOTIFY_SOCKET` is set.
 //!
-//! The `sd-notify` crate cannot replace this module: it takes an abstract socket's name for a path,
-//! and sends without a timeout.
+//! The `sd-notify` crate cannot replace this module: it treats an abstract socket's name as a file
+//! path, and sends without a timeout.
 
 use std::env;
 use std::ffi::OsStr;

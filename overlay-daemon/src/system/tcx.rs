@@ -80,8 +80,8 @@ pub(crate) fn attach_ingress(link: u32, program: BorrowedFd<'_>) -> nix::Result<
 
 /// Detaches the ingress program with this id, and returns whether the link had it.
 ///
-/// Opening a program by its id requires CAP_SYS_ADMIN, so we name its place in the chain instead.
-/// The revision makes the kernel refuse if the chain has changed meanwhile.
+/// Opening a program by its id requires CAP_SYS_ADMIN, so we identify it by its position in the
+/// chain instead. The revision makes the kernel refuse if the chain has changed meanwhile.
 pub(crate) fn detach_ingress(link: u32, id: u32) -> nix::Result<bool> {
     const BPF_PROG_DETACH: libc::c_long = 9;
     const BPF_F_BEFORE: u32 = 1 << 3;
@@ -126,7 +126,8 @@ fn query(link: u32, hook: TcxHook) -> nix::Result<Chain> {
         ..Query::default()
     };
     let size = size_of::<Query>();
-    // SAFETY: the kernel writes only to `query`, and at most `count` ids to its only pointer.
+    // SAFETY: the kernel writes only to `query` and, through `program_ids`, at most `count` ids to
+    // `ids`.
     let status = unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_QUERY, &raw mut query, size) };
     Errno::result(status)?;
     ids.truncate(query.count as usize);

@@ -223,7 +223,8 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
     refuse!(vxlan_port, SHARED, uses_vxlan);
     refuse!(wireguard_port, SHARED, uses(PeerPath::Wireguard));
 
-    // Unlike a change of `trusted_networks`, "required" ends a plain path at once.
+    // Switching to "required" blocks unencrypted paths at once, which would cut off the peers that
+    // still use one. A change of `trusted_networks` waits for their handshakes instead.
     let mut paths = usage.peers.iter().map(|peer| peer.path);
     let has_plain_peers = paths.any(|path| !matches!(path, PeerPath::Wireguard | PeerPath::None));
     let is_required = *encryption == Encryption::Required;

@@ -1,5 +1,6 @@
-//! Finds the further obstacles for a pair's young connections, whose handshake and end bypass the
-//! slow path too, and whose conntrack entries lag behind.
+//! Finds the additional obstacles for a pair's young connections. These need stricter checks,
+//! because their handshake and teardown also bypass the slow path, and their conntrack entries are
+//! updated late.
 
 use std::fs;
 use std::net::IpAddr;
@@ -18,13 +19,14 @@ use crate::system::tcx::TcxHook;
 /// Lists the netlink sockets of this network namespace.
 const NETLINK_SOCKETS: &str = "/proc/self/net/netlink";
 
-/// The finding that a pair has no obstacle.
+/// The result of examining a pair that has no obstacle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PairVerdict {
     pub offload: OffloadVerdict,
     /// Whether the connections have no conntrack entries.
     pub is_untracked: bool,
-    /// Whether the client's and the server's packets may skip the host's end of a pod's link.
+    /// For the client's and the server's packets: whether they may be redirected straight into the
+    /// destination pod, skipping the host's end of its veth pair.
     pub enters_pod: [bool; 2],
     /// The index of the bridge, on which the notices arrive.
     pub bridge: u32,
@@ -56,8 +58,8 @@ impl ObstacleFinder {
             }
             self.check_bridge_accepts(connection)?;
         }
-        // An untracked connection that outlives its youth gets notices too, in case br_netfilter
-        // has been loaded meanwhile.
+        // Check the notices for untracked pairs too: their connections also get notices when they
+        // stop being young, in case br_netfilter has been loaded meanwhile.
         if earlier != Some(offload) {
             self.check_notices(connection)?;
         }
@@ -69,15 +71,17 @@ impl ObstacleFinder {
         })
     }
 
-    /// Whether the current rules let the notices of all these connections' pairs reach conntrack.
+    /// Whether the current rules let notices reach conntrack for the pair of each of these
+    /// connections.
     pub fn notices_pass(&mut self, connections: &[Connection]) -> bool {
         let mut connections = connections.iter();
         self.from_nftables.is_none()
             && connections.all(|connection| self.check_notices(connection).is_ok())
     }
 
-    /// Fails if another program would see the commands and circling packets on this link. Returns
-    /// whether packets may skip the link's egress, and enter its pod directly.
+    /// Fails if another program would see the commands and requeued packets of a handover
+    /// (`bpf/fast_path/hand_over.h`) on this link. Returns whether packets may skip the link's
+    /// egress, and enter its pod directly.
     fn examine_end(&mut self, end: End) -> Result<bool, Obstacle> {
         let link = self.interface(end)?;
         if self.has_other_filters(&link, Direction::Ingress)? {
@@ -89,7 +93,7 @@ impl ObstacleFinder {
         if count_programs(&link, TcxHook::Ingress)? > 0 {
             return Err(Obstacle::Program(link.name));
         }
-        // Before Linux 6.7, the pod's interface would not count these packets.
+        // Before Linux 6.7, the pod's interface statistics would miss directly redirected packets.
         Ok(kernel_is_at_least(6, 7)
             && !self.qdiscs.have_queue_on(link.index)
             && !self.has_other_filters(&link, Direction::Egress)?
@@ -107,8 +111,9 @@ impl ObstacleFinder {
             .any(|filter| filter.handle() != FILTER_HANDLE))
     }
 
-    /// Fails if packets may pass conntrack on their way up to this link, as on a bridge with
-    /// br_netfilter. Conntrack would then see one direction, and ignore the notices.
+    /// Fails if incoming packets may pass conntrack on a lower device before they reach this link,
+    /// as on a bridge with br_netfilter. Conntrack would then see only one direction of a young
+    /// connection, and ignore the notices.
     fn check_lower_links(&mut self, index: u32, address: IpAddr) -> Result<(), Obstacle> {
         let Some(link) = self.route.link_by_index(index)? else {
             return Ok(());
@@ -139,7 +144,7 @@ impl ObstacleFinder {
         Ok(())
     }
 
-    /// Fails if a rule could keep a notice from conntrack.
+    /// Fails if a rule could keep a notice from reaching conntrack.
     fn check_notices(&mut self, connection: &Connection) -> Result<(), Obstacle> {
         for (packets, is_reply) in [(connection.original, false), (connection.reply, true)] {
             let flow = PacketFlow {
@@ -160,15 +165,16 @@ impl ObstacleFinder {
     }
 }
 
-/// Fails if the delay of a young connection's entry would matter.
+/// Fails if it would do harm that a young connection's conntrack entry is updated late: a program
+/// listens for conntrack events, or the table is nearly full.
 fn check_conntrack() -> Result<(), Obstacle> {
     let sockets = fs::read_to_string(NETLINK_SOCKETS)
         .map_err(|error| Obstacle::Unreadable(format!("cannot read {NETLINK_SOCKETS}: {error}")))?;
     if has_event_listener(&sockets) {
         return Err(Obstacle::EventListener);
     }
-    // A full table evicts entries that have seen no reply (`early_drop` in
-    // net/netfilter/nf_conntrack_core.c).
+    // A full table evicts entries that have seen no reply, which includes those of young
+    // connections (`early_drop` in net/netfilter/nf_conntrack_core.c).
     let read = |name: &str| -> netlink::Result<u64> {
         let value = sysctl::get(&format!("net/netfilter/nf_conntrack_{name}"))?;
         Ok(value.parse().unwrap_or(0))

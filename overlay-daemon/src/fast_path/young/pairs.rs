@@ -1,4 +1,4 @@
-//! Remembers the pairs that have templates, and when these have to be removed.
+//! Tracks which pairs have templates, and when those templates have to be removed.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,12 +9,12 @@ use netlink::conntrack::Connection;
 use crate::fast_path::maps::Ends;
 use crate::fast_path::obstacles::PairVerdict;
 
-/// How long a verdict is valid. The programs ask for the next one when a second is left.
+/// How long a verdict is valid. The programs ask for a new verdict a second before it expires.
 pub(super) const VALIDITY: Duration = Duration::from_secs(2);
-/// After this further time, the pair's last connection has grown old (`TCP_YOUTH` in
-/// `bpf/fast_path/hand_over.h`).
+/// How long templates are kept after their verdict has expired. By then, the pair's last connection
+/// has stopped being young (`TCP_YOUTH` in `bpf/fast_path/hand_over.h`).
 const AFTERMATH: Duration = Duration::from_millis(300);
-/// A third of the `max_entries` of the map `templates`.
+/// A third of the `max_entries` of the map `templates`, because a pair has up to three templates.
 const MAX_PAIRS: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

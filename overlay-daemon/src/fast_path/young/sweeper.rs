@@ -1,7 +1,7 @@
 //! Tells the programs to hand young connections over to conntrack.
 //!
-//! On a node with traffic, the programs start these sweeps themselves. The daemon does it for a node
-//! that has fallen silent, and when it cannot wait.
+//! On a node with traffic, the programs start these sweeps themselves. The daemon starts one if
+//! traffic has stopped, or if the handover must happen at once.
 
 use aya::EbpfError;
 use tracing::debug;
@@ -15,8 +15,8 @@ const FRAME_LENGTH: usize = 60;
 const ETHER_TYPE: u16 = 0x88b5;
 const ETHER_TYPE_OFFSET: usize = 12;
 
-/// The values of `enum task` in `bpf/fast_path/hand_over.h`. The next release sends them to this
-/// one's programs, so they must not change.
+/// The values of `enum task` in `bpf/fast_path/hand_over.h`. They must not change, because after an
+/// upgrade the new daemon sends them to the old daemon's stubs.
 #[derive(Clone, Copy, Debug)]
 pub enum Sweep {
     /// Hand over the connections whose youth has ended.
@@ -32,9 +32,9 @@ impl Sweeper {
         FrameSender::load(FrameKind::Command).map(Self)
     }
 
-    /// Sends the command to the programs on a pod's link, and returns whether the link took it. A
-    /// sweep covers the connections of all links. If the link has no programs, the bridge drops the
-    /// frame for its source address.
+    /// Sends the command to the programs on a pod's link, and returns whether the link accepted it.
+    /// A sweep covers the connections of all links. If the link has no programs, the bridge drops
+    /// the frame because its source MAC address is zero.
     pub fn start(&self, sweep: Sweep, pod_link: u32) -> bool {
         let mut frame = [0; FRAME_LENGTH];
         frame[ETHER_TYPE_OFFSET..][..size_of::<u16>()].copy_from_slice(&ETHER_TYPE.to_be_bytes());

@@ -47,8 +47,9 @@ impl Templates {
         })
     }
 
-    /// Replaces a pair's templates with ones that have no paths yet. Without a verdict, they only
-    /// keep the programs from reporting the pair again at once.
+    /// Replaces a pair's templates with new ones that have no cached paths yet. If `verdict` is
+    /// `None`, the templates permit nothing, and only keep the programs from reporting the pair
+    /// again at once.
     pub fn write(&mut self, pair: Pair, verdict: Option<PairVerdict>) -> Result<(), MapError> {
         if self.is_closed {
             return Ok(());
@@ -59,7 +60,7 @@ impl Templates {
             self.write_youth()?;
         }
         self.examined.insert(pair, verdict, Instant::now());
-        // The programs read the same clock.
+        // The programs compare this time with the same monotonic clock.
         let until = (monotonic_time() + VALIDITY).as_nanos() as u64;
         let flows = Flow::of(&pair.connection);
         // The programs look for the client's template first, so it is written last.
@@ -88,8 +89,8 @@ impl Templates {
         Ok(())
     }
 
-    /// Removes the templates of the pairs that are no longer busy, and hands over what is left of
-    /// their connections. Returns whether there were any such pairs.
+    /// Removes the templates of the pairs that are no longer busy, and hands their remaining
+    /// connections over to conntrack. Returns whether there were any such pairs.
     pub fn remove_expired(&mut self, now: Instant) -> bool {
         let expired = self.examined.take_expired(now);
         for pair in &expired {
@@ -99,8 +100,8 @@ impl Templates {
         !expired.is_empty()
     }
 
-    /// Voids the recorded paths, and hands all young connections over. Tracked pairs keep their
-    /// verdicts, because each of their SYNs passes the rules.
+    /// Invalidates the cached paths, and hands all young connections over to conntrack. Tracked
+    /// pairs keep their verdicts, because each of their SYNs still goes through the host's rules.
     pub fn void(&mut self) {
         let is_untracked = |pair: &&Pair| {
             let verdict = self.examined.verdict(pair);
@@ -124,7 +125,7 @@ impl Templates {
         self.void();
     }
 
-    /// Like [`Self::withdraw`], but for good.
+    /// Like [`Self::withdraw`], but also ignores all later writes.
     pub fn close(&mut self) {
         self.is_closed = true;
         self.withdraw();

@@ -17,8 +17,8 @@ use crate::membership::sites::{Transit, TransitNode, from_other_site};
 use crate::membership::source::Membership;
 use crate::peers::send_from;
 
-/// Maps a gossip destination to the address to send to. Returns `None` if it needs a tunnel and this
-/// node has none. `lanes` lists the peers that answer through a relay.
+/// Maps a gossip destination to the address to send to. Returns `None` if it needs a tunnel and
+/// this node has none. `lanes` lists the peers that answer through a relay.
 pub(super) fn destination(
     to: SocketAddr,
     gossip: &Gossip,
@@ -77,7 +77,8 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
     let has_ipv6 = own.node.endpoints.iter().any(IpAddr::is_ipv6);
     match member.reach {
         Reach::Hidden => Vec::new(),
-        // A peer that is not trusting may not know this exception, and then expects only IPv6.
+        // Nodes on one LAN may use both families even if they gossip over IPv6. Both must be
+        // trusting: any other peer may run a release without this rule, and expect only IPv6.
         Reach::Local
             if own.is_trusting()
                 && member.node.is_trusting
@@ -98,8 +99,8 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
     }
 }
 
-/// Whether two dual-stack nodes are evidently in one LAN, although they may have joined another
-/// site over IPv6. Records have no prefix lengths, so this assumes the usual ones.
+/// Whether two dual-stack nodes appear to be on the same LAN, even if they joined through another
+/// site over IPv6. Gossip records have no prefix lengths, so this assumes /24 and /64.
 fn share_lan(own: &[IpAddr], peer: &[IpAddr]) -> bool {
     let are_neighbours = |(a, b): (&IpAddr, &IpAddr)| {
         a != b && with_prefix(*a, IpFamily::of(*a).choose(24, 64)).contains(*b)

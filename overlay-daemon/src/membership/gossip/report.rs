@@ -89,7 +89,8 @@ pub(super) fn membership(
         now,
         &mut membership,
     );
-    // Only a node that can use relays has `relayed_port`. This step needs the peers, so it is last.
+    // `relayed_port` is only set on a node that can use relays. This step comes last because it
+    // reads the peers in `membership`.
     membership.transit = config
         .relayed_port()
         .map(|_| Arc::new(nat::transit(gossip, &electors, &membership)));

@@ -1,10 +1,11 @@
 //! The value of [`WIREGUARD_KEYS`](super::api::WIREGUARD_KEYS): `KEY` for an exposed node, and
-//! `KEY,KEY` with the same key twice for a trusting one. While the node prepares to replace its key,
-//! the forms are `KEY,NEXT` and, with a space, `KEY, NEXT`.
+//! `KEY,KEY` with the same key twice for a trusting one. While the node prepares to replace its
+//! key, the value is `KEY,NEXT` if it is exposed, and `KEY, NEXT` (with a space) if it is trusting.
 //!
-//! The trust only matters for a node with a key, and peers must learn both at once. A daemon that
-//! doesn't know about trust reads both forms as one key, and replaces its own with the first form.
-//! So it never leaves a stale bit behind, as it would with a separate annotation.
+//! The trust bit shares this annotation because it only matters for a node with a key, and peers
+//! must learn both at once. An older daemon reads `KEY,KEY` as one key, and rewrites its own
+//! annotation as `KEY`. So a downgrade never leaves a stale trust bit behind, as it would with a
+//! separate annotation.
 
 use node_api::TunnelKeys;
 use node_api::tunnel_keys::{decode_key, encode_key};
@@ -18,7 +19,8 @@ pub(super) fn encode(keys: &TunnelKeys, is_trusting: bool) -> String {
     }
 }
 
-/// Returns `None` if the value is invalid. Also reads the forms of a node with two devices.
+/// Returns `None` if the value is invalid. Also accepts `KEY,KEY,second`, which the previous
+/// release writes while it uses its second WireGuard device.
 pub(super) fn decode_keys(value: &str) -> Option<TunnelKeys> {
     let parts: Vec<&str> = value.split(',').collect();
     let keys = match parts[..] {

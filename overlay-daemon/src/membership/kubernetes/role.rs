@@ -154,7 +154,8 @@ impl Observer<'_> {
         }
     }
 
-    /// Errors are not reported as node problems, because custom manifests may lack the permission.
+    /// Periodically looks for another network's DaemonSet on this node. Errors are not reported as
+    /// node problems, because custom manifests may not grant the permission to list DaemonSets.
     async fn follow_daemon_sets(&self) -> Infallible {
         let own = &self.inputs.own;
         let mut backoff = Backoff::default();

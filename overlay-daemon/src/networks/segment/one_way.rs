@@ -1,5 +1,6 @@
-//! The rules for two ports of which only one may open connections. That happens when a container
-//! with several interfaces connects from its address on a network that the server is not on.
+//! The rules for two bridge ports of which only one may open connections to the other. That happens
+//! when a container with several interfaces connects from its address on a network that the server
+//! is not on.
 //!
 //! Connection tracking in the `bridge` family would slow down every frame on every bridge of the
 //! host. TCP and ICMP show their direction in each packet, and a set remembers the flows of UDP and
@@ -17,10 +18,11 @@ pub const REQUESTS: &str = "requests";
 pub const REPLIES: &str = "replies";
 /// The sets of the flows, for IPv4 and IPv6.
 pub const FLOW_SETS: [&str; 2] = ["flows4", "flows6"];
-/// As long as conntrack remembers a UDP stream in most distributions. Requests need the same
-/// timeout, because `nft` cannot reload an element that expires later than its own timeout.
+/// The flow timeout, which matches conntrack's for UDP streams in most distributions. Requests use
+/// the same timeout as replies, because `nft` cannot reload an element that expires later than its
+/// own timeout.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// As in the usual conntrack table. Replies to further flows are refused.
+/// The typical size of the conntrack table. Once a set is full, replies to new flows are refused.
 const MAX_FLOWS: u32 = 262_144;
 
 /// Adds both chains and their sets. `refuse` completes a rule that refuses some frames.
@@ -39,8 +41,8 @@ pub fn add(transaction: &mut Transaction, refuse: fn(Expr) -> Expr) {
         for protocol in [Protocol::Udp, Protocol::Sctp] {
             let packets = || Expr::transport(protocol.number());
             requests.push(packets().then(request.record(set, &[], TIMEOUT)));
-            // A later fragment has no ports, so it matches neither rule. It is useless without the
-            // first one.
+            // A non-first fragment has no ports, so it matches neither rule and is accepted. That
+            // is harmless, because it is useless without the first fragment.
             replies.push(refuse(packets().then(reply.not_in_set(set))));
             let is_known = packets().then(reply.in_set(set));
             replies.push(is_known.then(reply.record(set, &[], TIMEOUT)));

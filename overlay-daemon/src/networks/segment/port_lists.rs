@@ -1,5 +1,6 @@
-//! The rules for networks that are limited to some ports. Only frames that no unlimited network
-//! allows get here. A frame that no list allows either returns, and is refused by the caller.
+//! The rules for networks that are limited to a list of port numbers. Frames only get here if no
+//! network without such a list allows them. If no list allows a frame either, it returns to the
+//! calling chain, which refuses it.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use netlink::nft::{Expr, IpFamily, Op, Transaction, Type};
 use super::one_way::{REPLIES, REQUESTS};
 
 pub const CHAIN: &str = "port-lists";
-/// Accepts the frames without ports that belong to an allowed flow, for all we can tell.
+/// The chain that accepts frames without port numbers that may belong to an allowed flow: ICMP
+/// "unreachable" errors and non-first UDP fragments.
 const PORTLESS: &str = "portless";
 
 /// The lists, by network.
@@ -29,7 +31,8 @@ pub fn add_chains(transaction: &mut Transaction) {
     transaction.add_regular_chain(CHAIN);
     let unreachable = IpFamily::ALL.map(Expr::frame_with_unreachable);
     let mut rules = Vec::from(unreachable.map(|frames| frames.then(Expr::accept())));
-    // Later fragments have a protocol, but no ports. They are useless without the first one.
+    // Only non-first fragments get past the port match. Accepting them is harmless, because they
+    // are useless without the first fragment.
     let udp = Protocol::Udp.number();
     rules.push(source_ports(udp, 0, u16::MAX).then(Expr::return_from_chain()));
     rules.push(Expr::transport(udp).then(Expr::accept()));
@@ -45,7 +48,7 @@ pub fn update(transaction: &mut Transaction, old: &Lists, new: &Lists) {
         transaction.add_set(&clients(network), Type::InterfaceName);
         transaction.add_set(&servers(network), Type::InterfaceName);
     }
-    // A request may come from a listed port, so all requests are matched before any reply.
+    // A request's source port may happen to be listed too, so match all requests before any reply.
     let (mut requests, mut others) = (Vec::new(), Vec::new());
     for (network, list) in new {
         let between = |from: String, to: String| {
@@ -74,7 +77,8 @@ pub fn update(transaction: &mut Transaction, old: &Lists, new: &Lists) {
     }
 }
 
-/// Deletes the sets of former networks. Call it after [`update`].
+/// Deletes the sets of the networks that are not in `new`. Call it after [`update`], which removes
+/// the rules that refer to them.
 pub fn delete_sets(transaction: &mut Transaction, old: &Lists, new: &Lists) {
     for network in old.keys().filter(|it| !new.contains_key(*it)) {
         transaction.delete_set(&clients(network));

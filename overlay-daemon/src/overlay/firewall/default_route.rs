@@ -1,5 +1,5 @@
-//! The `default_route` guard. If no route leads to a pod's node or bridge, the pod's packets must not
-//! follow the default route out of the cluster.
+//! The `default_route` guard. If the route to a pod's node or bridge is missing, packets for that
+//! pod must not follow the default route out of the cluster.
 //!
 //! We filter in the forward hook, because the alternatives do harm. An unreachable route for the
 //! cluster CIDR would cut the host off from a site that overlaps it, a routing rule would slow down
@@ -33,14 +33,16 @@ impl Firewall {
                 let routed = Expr::destination(destination, Op::Equal).then(through_exit());
                 rules.add(LEAVING, routed, Expr::return_from_chain());
             }
-            // With br_netfilter, this hook also sees frames between the bridge's guests. They have
-            // no gateway, so their next hop is their destination.
+            // With br_netfilter, this hook also sees frames that are only bridged between the
+            // exit's ports. Let them pass: they have no gateway, so their next hop is in the
+            // cluster CIDRs.
             for &range in self.cluster_cidrs.iter().filter(|_| exit.is_bridge) {
                 let bridged = through_exit().then(Expr::next_hop_in(range));
                 rules.add(LEAVING, bridged, Expr::return_from_chain());
             }
         }
-        // Other packets are none of our business: the host may be a router to an overlapping site.
+        // Only drop the cluster's own traffic, because the host may be a router to a site whose
+        // addresses overlap the cluster CIDRs.
         let mut of_cluster = vec![
             Expr::input_interface(&self.bridge, Op::Equal),
             Expr::input_interface_prefix(DEVICE, Op::Equal),
@@ -51,7 +53,8 @@ impl Firewall {
         let from_pods = |range: &IpNetwork| Expr::source(*range, Op::Equal);
         of_cluster.extend(self.cluster_cidrs.iter().map(from_pods));
         for packets in of_cluster {
-            // Peers probe a new node before it has its addresses, which is no cause for a report.
+            // Drop probes without reporting them: it is normal for peers to probe a new node before
+            // it has its addresses.
             let probes = packets
                 .clone()
                 .then(Expr::udp_destination_port(self.probe_port));
@@ -61,8 +64,9 @@ impl Firewall {
     }
 
     /// Adds rules that return from the NAT `chain` for connections that leave the cluster, so that
-    /// the host reaches an overlapping site from its own address. `vpn_only` wants to drop them
-    /// instead, and recognises them by their translated source.
+    /// the host reaches an overlapping site from its own address. Adds none if traffic is confined
+    /// to a VPN: `vpn_only` then drops these connections, and recognises them by their translated
+    /// source.
     pub(super) fn skip_leaving(&self, rules: &mut FirewallRules, chain: &'static str) {
         if self.confinement.is_some() {
             return;
@@ -72,14 +76,16 @@ impl Firewall {
         }
     }
 
-    /// Matches packets for the cluster that leave through an exit, except on a direct path.
+    /// Matches packets for cluster addresses that leave through an exit, unless their next hop is a
+    /// peer, as on a direct path.
     fn leaving(&self) -> Vec<Expr> {
         let mut packets = Vec::new();
         for &range in &self.cluster_cidrs {
             let family = IpFamily::of(range.ip());
             let peers = family.choose(PEERS_V4, PEERS_V6);
             for name in self.exits.0.keys() {
-                // The last match checks the family, which makes the prefilter exact.
+                // `may_go_to` doesn't check the address family. The next hop match does, so the
+                // rule as a whole is exact.
                 let to_stranger = Expr::may_go_to(range)
                     .then(Expr::output_interface(name, Op::Equal))
                     .then(Expr::next_hop_missing_in_set(family, peers));

@@ -23,8 +23,9 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 3] = [
 ];
 
 impl Firewall {
-    /// Without cluster CIDRs, only the nodes' own CIDRs tell their pods from outsiders. That matters
-    /// on direct paths, unless the pods' packets are masqueraded there.
+    /// Also admits the pod CIDRs of `nodes` if there are no cluster CIDRs, since nothing else then
+    /// distinguishes their pods from outsiders on a direct path. That is unnecessary if the pods'
+    /// packets are masqueraded there.
     pub fn admitting_pods_of(
         mut self,
         nodes: impl Iterator<Item = impl Deref<Target = Node>>,
@@ -49,7 +50,8 @@ impl Firewall {
             Expr::ct_status_dnat(),
             // The source check decides which addresses a pod may use.
             Expr::input_interface(&self.bridge, Op::Equal),
-            // On a direct path, a peer without an overlay source sends from its underlay address.
+            // On a direct path, a peer sends from its underlay address unless
+            // `Config::has_overlay_source` is true there.
             Expr::source_in_set(IpFamily::Ipv4, PEERS_V4),
             Expr::source_in_set(IpFamily::Ipv6, PEERS_V6),
         ];

@@ -3,7 +3,8 @@
 //!
 //! The kernel ends a masqueraded connection when its output interface changes (`nf_nat_oif_changed`
 //! in net/netfilter/nf_nat_core.c). These rules choose the address that masquerading would, but as
-//! a constant. Both addresses are valid in the tunnel too.
+//! a constant. That is the VTEP's address or the underlay address, and both are valid in the tunnel
+//! too.
 
 use base::Protocol;
 use netlink::nft::{Expr, Hook, IpFamily, Op};
@@ -30,7 +31,8 @@ impl Firewall {
         rules.add(FORWARDED, marked, Expr::goto(FIXED_SOURCE));
 
         let to_uplink = || Expr::output_interface(&self.uplink, Op::Equal);
-        // kube-proxy would have removed its mark, which the outer VXLAN packet inherits.
+        // Clear the mark, as kube-proxy's own rule would have. Otherwise the outer VXLAN packet
+        // would inherit it.
         let unmark = || Expr::replace_mark_bits(MASQUERADE_MARK, 0);
         let translate = |address| unmark().then(Expr::snat_randomly_to(address));
         for own in &self.pod_cidrs {
@@ -40,8 +42,9 @@ impl Firewall {
                 rules.add(FIXED_SOURCE, into_overlay, translate(own.network()));
             }
         }
-        // The underlay address gets no replies if the direct path falls back to VXLAN. A UDP flow
-        // would never notice, so it stays masqueraded, and gets a new source on each path.
+        // On direct paths, only TCP gets a fixed source. Replies to the underlay address stop if
+        // the path falls back to VXLAN, and a UDP flow would never notice. So UDP stays
+        // masqueraded, and gets a new source on each path.
         let tcp = || Expr::destination_ports(Protocol::Tcp.number(), 0, u16::MAX);
         for &range in &self.cluster_cidrs {
             let mut endpoints = self.endpoints.iter();

@@ -29,9 +29,10 @@ impl Firewall {
         self.add_masquerading(rules);
     }
 
-    /// Gives the connections that enter the tunnel a source in this node's pod CIDRs, which every
-    /// peer accepts. Other forwarded connections stay as they are, and the peer refuses them: with
-    /// this node's address, they would pass the peer's guards.
+    /// Gives this node's own, DNATed and admitted connections a source in its pod CIDRs when they
+    /// enter the tunnel, because every peer accepts such a source. Other forwarded connections keep
+    /// their source, so that the peer refuses them: with this node's address, they would pass the
+    /// peer's guards.
     fn add_tunnel_sources(&self, rules: &mut FirewallRules) {
         // Nodes use transit addresses to reach each other through relays. The source address of
         // such a packet identifies the node.
@@ -87,7 +88,8 @@ impl Firewall {
         }
         // Translate packets that local processes send from the uplink's address to other nodes'
         // pods. They arrive through VXLAN, so a strict reverse path filter on the peer would drop
-        // them. Unlike masquerading, a constant address outlasts a move to the tunnel.
+        // them. Unlike masquerading, SNAT to a constant address keeps connections alive when the
+        // peer moves to the tunnel.
         for own in &self.pod_cidrs {
             let ranges = self.cluster_cidrs.iter();
             for &range in ranges.filter(|range| range.contains(own.ip())) {

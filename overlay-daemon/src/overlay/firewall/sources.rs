@@ -1,9 +1,9 @@
 //! The `vxlan_source` and `uplink_source` guards, and the rules that exempt VXLAN packets from
 //! connection tracking.
 //!
-//! VXLAN packets are only accepted from plain peers, and only on the interface that leads to the peer.
-//! Packets with a pod's source address are only accepted on the uplink if the route to that pod
-//! uses the uplink. The number of rules doesn't grow with the number of peers or pods.
+//! VXLAN packets are only accepted from plain peers, and only on the interface that leads to the
+//! peer. Packets with a pod's source address are only accepted on the uplink if the route to that
+//! pod uses the uplink. The number of rules doesn't grow with the number of peers or pods.
 //!
 //! `destination_is_remote(Op::NotEqual)` matches packets that this host may receive, including
 //! broadcasts and multicasts. The VXLAN port is *replaced* while another process holds it: the
@@ -39,8 +39,9 @@ impl Firewall {
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
         if self.tunnel_port.is_some() {
-            // IPv6 keeps sending from an address that the host has lost. After a move, the packets
-            // for a plain peer would reach the new network until the next pass.
+            // IPv6 keeps sending from an address that the host has lost. Drop such VXLAN packets:
+            // after a move to another network, they would leak there unencrypted until the next
+            // pass.
             let from_former_address = Expr::of_family(IpFamily::Ipv6)
                 .then(self.vxlan())
                 .then(Expr::source_is_local(Op::NotEqual));
@@ -125,7 +126,8 @@ impl Firewall {
             let forged = Expr::source(*cidr, Op::Equal).then(Expr::return_route_missing());
             rules.add(FROM_UPLINK, forged, Expr::jump(FORGED));
             if self.is_uplink_untrusted {
-                // The default route lets an address that belongs to no node pass the check above.
+                // A pod address that belongs to no node passes the check above, because the default
+                // route uses the uplink. So treat all pod-to-pod packets as suspect.
                 let inside =
                     Expr::source(*cidr, Op::Equal).then(Expr::destination(*cidr, Op::Equal));
                 rules.add(FROM_UPLINK, inside, Expr::jump(FORGED));

@@ -1,5 +1,5 @@
-//! Marks the pods' packets for an encrypted peer's own address, which
-//! [`node_routes`](crate::overlay::wireguard::node_routes) then sends through the tunnel.
+//! Marks the packets that pods send to an encrypted peer's underlay address, so that
+//! [`node_routes`](crate::overlay::wireguard::node_routes) sends them through the tunnel.
 //!
 //! A route alone would also divert the packets that must stay outside the tunnel: WireGuard's own,
 //! the replies to a peer that has connected to a published port, and connections that were
@@ -16,7 +16,7 @@ use super::direct_access::FORWARD;
 use super::rules::FirewallRules;
 use super::sources::SOURCE_CHECK;
 
-/// The addresses in [`Firewall::encrypted_nodes`].
+/// The names of the sets that hold [`Firewall::encrypted_nodes`], for IPv4 and IPv6.
 pub(super) const SETS: [&str; 2] = ["encrypted4", "encrypted6"];
 
 const STEER: &str = "steer";
@@ -63,13 +63,14 @@ impl Firewall {
                 .fold(Expr::ct_status_snat(), Expr::then);
             rules.add(TO_NODES, masqueraded, Expr::accept());
 
-            // With the mark, a strict reverse path filter, such as firewalld's, finds the tunnel.
+            // Mark packets from these addresses too, so that a strict reverse path filter, such as
+            // firewalld's, finds the return route through the tunnel.
             let from_node = Expr::source_in_set(family, set_name(family))
                 .then(Expr::input_interface_prefix(TUNNEL, Op::Equal));
             rules.add(FROM_NODES, from_node, mark());
 
-            // Unlike a reject route, this also holds after another program has deleted the routing
-            // rule.
+            // Drop marked packets that are about to leave outside the tunnel. Unlike a reject
+            // route, this still works after another program has deleted the routing rule.
             let astray = Expr::output_interface_prefix(TUNNEL, Op::NotEqual)
                 .then(Expr::input_interface(&self.bridge, Op::Equal))
                 .then(Expr::destination_in_set(family, set_name(family)));

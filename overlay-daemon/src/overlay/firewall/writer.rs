@@ -97,7 +97,8 @@ impl<T: ManagedTable> TableWriter<T> {
     }
 
     /// Adds the encrypted nodes that the table already has, as long as stale objects are kept.
-    /// Otherwise pods would send unencrypted packets to the nodes that a new daemon has yet to learn.
+    /// Otherwise pods would send unencrypted packets to the nodes that a restarted daemon doesn't
+    /// know yet.
     fn with_kept_nodes<'a>(
         &mut self,
         desired: &'a Firewall,

@@ -1,4 +1,4 @@
-//! Plans the routes on which pods reach an encrypted peer's own addresses.
+//! Plans the routes through which pods reach an encrypted peer's underlay addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +13,8 @@ use crate::overlay::underlay::Underlay;
 use crate::overlay::wireguard::state::TunnelPeer;
 use crate::overlay::wireguard::tunnel_device::TunnelDevice;
 
-/// The peer's underlay addresses that are known to mean the peer from this node's place.
+/// The peer's underlay addresses that are known to lead to the peer, and not to another host, when
+/// used from this node.
 pub(super) fn of(peer: &Node, tunnel: &TunnelPeer, underlay: &Underlay) -> BTreeSet<IpAddr> {
     let tunnels = underlay.tunnels.as_deref();
     let is_hidden = tunnels
@@ -22,13 +23,15 @@ pub(super) fn of(peer: &Node, tunnel: &TunnelPeer, underlay: &Underlay) -> BTree
     let findings = &underlay.findings;
     let is_own = |ip: &IpAddr| {
         if findings.translated.contains(ip) {
-            // The router may forward its other ports to other hosts.
+            // This is a NAT router's address, whose other ports may lead to other hosts.
             false
         } else if is_hidden {
-            // A neighbour in this node's LAN may have the same address.
+            // A host on our own LAN may have the same address as a hidden peer, so only use the
+            // address that the tunnel dials directly.
             tunnel.device == TunnelDevice::Direct && tunnel.dialed() == Some(*ip)
         } else {
-            // The same holds if two sites reach each other only in the other family.
+            // An unreachable private address may also belong to a host on our LAN, if the two sites
+            // are only connected in the other address family.
             !(is_private(*ip) && findings.unreachable.contains(ip))
         }
     };

@@ -1,5 +1,6 @@
-//! Applies the trust rule and a pair's handover to one peer: which of its addresses may exchange
-//! plain packets with this node, and whether this node sends through the tunnel.
+//! Decides for one peer, from [`node_api::trust`] and any handover in progress, which of its
+//! addresses may exchange plain packets with this node, and whether this node sends through the
+//! tunnel.
 
 use std::net::IpAddr;
 
@@ -26,7 +27,8 @@ impl Protection {
     pub fn new(peer: &Node, vtep: Option<Vtep>, underlay: &Underlay, config: &Config) -> Self {
         let addresses = vtep.map(|vtep| underlay.addresses_for(vtep));
         let cause = underlay.trust.encryption_cause(peer, addresses);
-        // A step may date from before a change of the addresses or of the rule's result.
+        // Ignore a handover step that is outdated, because the addresses or the need for encryption
+        // have changed since.
         let applies = |step: &Handover| match step {
             _ if config.encryption == Encryption::Required => false,
             Handover::AwaitsHandshake(plain) => cause.is_some() && addresses == Some(*plain),
@@ -34,7 +36,8 @@ impl Protection {
             Handover::KeepsTunnel => cause.is_none(),
         };
         let handover = underlay.handovers.get(&peer.name).copied().filter(applies);
-        // In a trusted LAN, packets to the peer's global IPv6 address don't leave the LAN either.
+        // A trusted peer's on-link addresses are plain too, even a global IPv6 address, because
+        // packets to them don't leave the LAN.
         let is_plain = |ip: &IpAddr| match cause {
             None => underlay.trust.covers(*ip) || underlay.is_on_link(*ip),
             Some(_) => handover.is_some(),
@@ -54,7 +57,7 @@ impl Protection {
         }
     }
 
-    /// Whether this node sends the peer's packets through WireGuard or not at all.
+    /// Whether packets to the peer must go through WireGuard. Without a tunnel, they are not sent.
     pub fn sends_encrypted(&self) -> bool {
         match self.handover {
             Some(Handover::AwaitsHandshake(_)) => false,

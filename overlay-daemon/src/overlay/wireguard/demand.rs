@@ -1,8 +1,8 @@
 //! Starts WireGuard when this node needs it, and stops it when it no longer does.
 //!
-//! Several features depend on whether there are tunnels, and a node without them pays nothing for
-//! encryption. So the decision holds for the life of the process: to change it, the daemon saves or
-//! deletes a marker, and reloads itself.
+//! Several features are set up differently with tunnels, so that a node without them pays nothing
+//! for encryption. The decision therefore holds for the life of the process. To change it, the
+//! daemon creates or deletes a marker file, and reloads itself.
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -33,8 +33,8 @@ pub(super) const NO_WIREGUARD: &str = "this kernel has no WireGuard";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MissingTunnels(pub Option<String>);
 
-/// Asks the daemon to reload itself. It replies only if the configuration file has an edit that a
-/// reload would refuse.
+/// Asks the daemon to reload itself in order to start or stop WireGuard. The daemon only replies if
+/// it refuses, because the configuration file has an edit that cannot be reloaded.
 #[derive(Debug)]
 pub struct SwitchTunnels(pub oneshot::Sender<Problem>);
 
@@ -49,7 +49,8 @@ pub fn decide(config: &mut Config) {
     }
 }
 
-/// With other sources than gossip, the uplink is not known yet: the node's entry selects it.
+/// Whether this node is already known to be exposed at startup. Always false with sources other
+/// than gossip, where the uplink is only selected once the node's own entry has been read.
 fn starts_exposed(config: &Config) -> bool {
     if config.membership != MembershipKind::Gossip || config.tunnel_obstacle(false).is_some() {
         return false;
@@ -61,7 +62,8 @@ fn starts_exposed(config: &Config) -> bool {
     underlay.is_some_and(|underlay| !underlay.trust.is_trusting())
 }
 
-/// Whether the kernel is known to support WireGuard. Asking loads the module.
+/// Whether the kernel is known to support WireGuard. The check loads the kernel module as a side
+/// effect.
 pub fn has_wireguard() -> bool {
     let supported = Handle::new().and_then(|mut handle| handle.supports_link_kind("wireguard"));
     supported.unwrap_or_else(|error| {
@@ -135,7 +137,8 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     }
 }
 
-/// Prepares the next daemon to run with tunnels if this one has none, and the reverse.
+/// Updates the marker file, so that the next daemon runs with tunnels if this one has none, and
+/// vice versa.
 fn switch(config: &Config, is_trusting: bool) -> Result<(), String> {
     if config.has_tunnels() {
         return write_marker(config, false);
@@ -157,7 +160,8 @@ enum Need {
 
 impl Need {
     fn of(report: &OverlayReport, membership: &Membership) -> Self {
-        // The uplink is only certain once the source's addresses have selected it.
+        // The uplink may still change until a pass has selected it with the membership source's
+        // current addresses.
         let is_selected =
             membership.is_known && report.known_addresses == membership.known_addresses;
         let Some(underlay) = report.underlay.as_ref().filter(|_| is_selected) else {

@@ -27,7 +27,7 @@ const KIND: &str = "wireguard";
 /// NAT routers and stateful firewalls may forget a flow after 30 s. Only a packet from the inside
 /// reopens it, so both ends of a pair send keepalives.
 pub(super) const KEEPALIVE_SECONDS: u16 = 20;
-/// The devices on which the previous release rotates its keys.
+/// The extra devices that the previous release uses for key rotation. We only delete them.
 const SPARE_DEVICES: [&str; 2] = ["wg.heddle2", "wg.heddle4"];
 
 /// The private key of this node's WireGuard devices.
@@ -411,13 +411,14 @@ fn changes(
     changes
 }
 
-/// Where the device has reached a peer so far. That stays valid when either node replaces its key,
-/// and is the only way to start the next handshake with a hidden peer.
+/// The endpoint at which the device last reached a peer. It stays valid when either node replaces
+/// its key, and is the only address for starting the next handshake with a hidden peer.
 fn last_endpoint(observed: &DeviceConfig, peer: &TunnelPeer) -> Option<SocketAddr> {
     if let Some(found) = observed.peers.get(&peer.key) {
         return found.endpoint;
     }
-    // Transit addresses derive from the node's signing key, which does not change.
+    // The peer has a new key. Find its old entry by its transit address, which derives from the
+    // node's signing key and so does not change.
     let transit_ip = peer.transit_ips.first()?;
     let mut peers = observed.peers.values();
     peers

@@ -34,7 +34,7 @@ pub(in crate::overlay) struct Encryptor {
     tunnels: Option<Tunnels>,
     /// The table of [`fail_closed`], if the node needs it.
     table: Option<KernelTable>,
-    /// Whether the kernel may have barrier routes. Nodes without any skip their dump.
+    /// Whether the kernel may have barrier routes. If not, passes skip the route dump.
     may_have_routes: bool,
     /// Whether the devices that only an earlier daemon needed may still exist.
     may_have_leftovers: bool,

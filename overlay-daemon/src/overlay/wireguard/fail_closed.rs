@@ -42,8 +42,8 @@ const RECEIVED: &str = "received";
 const TRANSIT: &str = "transit";
 const LOOPBACK: &str = "lo";
 
-/// Writes the barriers for the peers that the last daemon knew, and removes those that the
-/// configuration does not need. Returns whether anything changed.
+/// Writes the barriers for the peers that the previous daemon knew, and removes the barriers that
+/// the configuration does not need. Returns whether anything changed.
 pub fn apply_at_start(config: &Config) -> netlink::Result<bool> {
     let subnets = UntrustedPeers::load(config).subnets;
     let has_changed_routes = apply_routes(&mut Handle::new()?, config, &subnets)?;
@@ -111,7 +111,7 @@ pub fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::R
 }
 
 fn fill(transaction: &mut Transaction, config: &Config) {
-    // A base chain costs time even if it is empty.
+    // Only add this chain if it gets rules, because even an empty base chain slows every packet.
     if config.encryption == Encryption::Required {
         transaction.add_base_chain(POSTROUTING, Hook::LAST_POSTROUTING);
     }
@@ -160,8 +160,8 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     if config.masquerade {
         // Replies to hosts that have a route to the pods are not masqueraded.
         rules.push((SENT, accept(Expr::ct_direction_reply())));
-        // Nor are an encrypted peer's pods on their way to a port that this host publishes for
-        // another program's container.
+        // Packets from an encrypted peer's pods are not masqueraded either when they go to a port
+        // that this host publishes for another program's container.
         let published =
             Expr::ct_status_dnat().then(Expr::input_interface_prefix(TUNNEL, Op::Equal));
         rules.push((SENT, accept(published)));

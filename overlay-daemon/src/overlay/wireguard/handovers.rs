@@ -10,8 +10,9 @@
 //!       └──────────── OVERLAP ───────── KeepsTunnel ◀───────── trusted ────────┘
 //! ```
 //!
-//! The kernel's routes show which pairs are plain, so a new peer or one that has moved never starts
-//! there. Waiting has no deadline, which would only schedule an outage.
+//! The kernel's routes show which pairs are plain, so a peer that is new or has changed its address
+//! never starts as plain. The wait for the handshake has no deadline, because a deadline would only
+//! turn a working plain path into an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,20 +25,23 @@ use node_api::trust::AddressPair;
 use node_host::state_file::{self, IfDamaged};
 use serde::{Deserialize, Serialize};
 
-/// How long both paths stay open after this node has switched, or before it does. It covers
-/// [`POLL_INTERVAL`] on the peer, and the spread of a changed record.
+/// How long both paths stay open: after this node has switched to the tunnel, or before it leaves
+/// it. Long enough for the peer's [`POLL_INTERVAL`], and for a changed node record to reach it.
 const OVERLAP: Duration = Duration::from_secs(5);
 /// The longest time between two checks for a handshake that a pair is waiting for.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The step of a pair that is changing its path.
+/// The current step of a pair that is moving to or from WireGuard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handover {
-    /// The pair needs encryption, but stays plain while it has these addresses.
+    /// The pair needs encryption, but stays plain until its first handshake, as long as it keeps
+    /// these addresses.
     AwaitsHandshake(AddressPair),
-    /// This node encrypts, but the peer may not have noticed the handshake yet.
+    /// This node encrypts, but still accepts plain packets, because the peer may not have noticed
+    /// the handshake yet.
     AdmitsPlain,
-    /// The pair is trusted, but the peer may not admit plain packets yet.
+    /// The pair is trusted, but this node still uses the tunnel, because the peer may not accept
+    /// plain packets yet.
     KeepsTunnel,
 }
 
@@ -64,11 +68,11 @@ pub enum KernelRoute {
     Other,
 }
 
-/// What must survive a reboot, which deletes the routes.
+/// The state that is saved to disk, because a reboot deletes the routes that would reveal it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UntrustedPeers {
-    /// The subnets that no unencrypted packet may take the default route to. One stays listed while
-    /// its node is absent.
+    /// The peers' subnets whose packets must not follow the default route unencrypted. A subnet
+    /// stays listed while its node is absent.
     pub subnets: BTreeSet<IpNetwork>,
     /// The pairs that await their first handshake, by peer name.
     pub plain_pairs: BTreeMap<String, AddressPair>,
@@ -114,8 +118,8 @@ impl HandoverTracker {
         waiting.collect()
     }
 
-    /// Advances the given pairs, and returns whether a step changed. A pair that is not given keeps
-    /// waiting for its handshake, because its node may only be switched off.
+    /// Advances the given pairs, and returns whether a step changed. A pair that is missing from
+    /// `pairs` keeps waiting for its handshake, because its node may only be switched off.
     pub fn update<'a>(
         &mut self,
         pairs: impl Iterator<Item = (&'a str, PairState)>,
@@ -167,7 +171,7 @@ fn next_step(step: Option<Handover>, pair: PairState) -> Option<Handover> {
     let waiting = Handover::AwaitsHandshake(pair.addresses?);
     let is_plain = match pair.route {
         KernelRoute::Plain => true,
-        // The record of a daemon that was killed may be behind the kernel.
+        // Trust the kernel over a stored step, which may be outdated if the daemon was killed.
         KernelRoute::Tunnel => false,
         KernelRoute::Other => step == Some(waiting),
     };

@@ -14,7 +14,7 @@ use crate::membership::Membership;
 use crate::peers::{Channel, Datagram};
 
 const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// Further replies are dropped, and their peers are asked again.
+/// Replies beyond this limit are dropped, and those peers are asked again.
 const MAX_QUEUED_REPLIES: usize = 1024;
 
 /// A peer that has a key and a subnet.
@@ -43,7 +43,8 @@ pub(super) fn respondents(
 }
 
 /// Repeats the query until all `peers` have confirmed `key`, or `limit` has passed. Returns the
-/// peers that have confirmed it, and the others. Any response of a daemon that is too old counts.
+/// peers that have confirmed it, and the others. If a peer's daemon is too old to know the query,
+/// any response counts as a confirmation.
 pub(super) async fn ask(
     channel: &Channel,
     peers: Vec<Respondent>,
@@ -66,7 +67,8 @@ pub(super) async fn ask(
 }
 
 struct Survey {
-    /// By the id of the query. It is random, so late replies to another survey match none.
+    /// The peers that have not confirmed yet, by query id. The ids are random, so late replies to
+    /// an earlier survey match none.
     pending: BTreeMap<u64, Respondent>,
     confirmed: Vec<Respondent>,
 }

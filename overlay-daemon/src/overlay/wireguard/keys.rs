@@ -46,7 +46,8 @@ pub fn load_key(config: &Config) -> Result<OwnKey, Problem> {
         text.lines().map(decode_key).collect()
     };
     let key = match stored.as_deref() {
-        // A rotation of the previous release adds a line for a key that is not yet in use.
+        // The previous release adds a second line during a rotation. That key is not yet in use, so
+        // ignore it.
         Some([key] | [key, _]) => OwnKey(PrivateKey(*key)),
         _ => {
             // `set_aside` does nothing for a missing or empty file, as at the first start.
@@ -108,7 +109,8 @@ pub(super) fn publish(state: &State, key: &OwnKey) {
         .send_replace(Some(TunnelKeys::new(key.public())));
 }
 
-/// A new key that is on disk, but not yet the stored one. Dropping it deletes its file.
+/// A new key in a temporary file, which has not yet replaced the stored key. Dropping this value
+/// deletes the file.
 pub(super) struct StagedKey {
     pub key: OwnKey,
     path: PathBuf,
@@ -124,12 +126,13 @@ impl StagedKey {
         Ok(Self { key, path })
     }
 
-    /// Replaces the stored key. This needs no free space.
+    /// Replaces the stored key. This is a rename, so it works even on a full disk.
     pub async fn commit(self, config: &Config) -> Result<(), Problem> {
         let directory = config.state_dir.clone();
         let renamed = spawn_blocking(move || {
             fs::rename(&self.path, FILE.path(&directory))?;
-            // The new key is in force either way: a power failure could only bring the old one back.
+            // Only log a failed flush: the new key is in place, and at worst a power failure brings
+            // the old one back.
             if let Err(error) = File::open(&directory).and_then(|file| file.sync_all()) {
                 debug!(%error, "cannot flush the directory of the WireGuard key");
             }
@@ -144,7 +147,7 @@ impl StagedKey {
 
 impl Drop for StagedKey {
     fn drop(&mut self) {
-        // A file that stays is never read, and the next rotation overwrites it.
+        // Ignore errors: a leftover file is never read, and the next rotation overwrites it.
         let _ = fs::remove_file(&self.path);
     }
 }

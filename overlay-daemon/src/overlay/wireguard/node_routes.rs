@@ -1,8 +1,9 @@
-//! The routing rules that send pods' packets for an encrypted peer's own address through the
+//! The routing rules that send pods' packets for an encrypted peer's underlay address through the
 //! tunnel. The firewall marks these packets, and the plan has a route to each address in
 //! [`NODE_TABLE`].
 //!
-//! That table has no other routes, so packets that another program gives the same mark pass it.
+//! That table has no other routes, so if another program uses the same mark, its packets fall
+//! through to the next rule.
 
 use base::IpFamily;
 use itertools::Itertools;
@@ -21,8 +22,9 @@ pub fn write_rules(handle: &mut Handle, config: &Config) -> netlink::Result<usiz
     let families = IpFamily::ALL
         .into_iter()
         .filter(|family| *family == IpFamily::Ipv4 || has_ipv6);
-    // Reverse path filters and `ip route get` look up routes as the host does. The whole mark must
-    // match there, so that the host's own packets keep their route.
+    // Reverse path filters and `ip route get` look up routes with `lo` as the input interface, like
+    // the host's own packets. That rule requires the whole mark to match, so that the host's
+    // packets keep their route.
     let inputs = [(config.bridge.as_str(), NODE_MARK), ("lo", u32::MAX)];
     let wanted = families
         .cartesian_product(inputs)

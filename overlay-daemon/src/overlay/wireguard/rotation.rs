@@ -5,9 +5,10 @@
 //!
 //! 1. The new key is written to a temporary file.
 //! 2. The node publishes it as its *next* key, which peers don't use, and asks them whether it has
-//!    arrived. That tests the whole way: the membership source, and each peer's daemon.
-//! 3. The node publishes it as its key. The devices switch when the source reports it, which is
-//!    when the peers learn it too. Gossip with hidden peers needs the old tunnels until then.
+//!    arrived. That tests both the membership source and each peer's daemon.
+//! 3. The node publishes the new key as its current one. The devices switch when the membership
+//!    source reports it, which is when the peers learn it too. They can't switch earlier, because
+//!    gossip with hidden peers needs the old tunnels.
 //! 4. When all peers of step 2 answer again, the new key replaces the stored one.
 //!
 //! After a failure at any step, the node returns to the stored key, and so does a restarted daemon.
@@ -34,20 +35,23 @@ use crate::membership::{Membership, OwnNode};
 use crate::overlay::OverlayReport;
 use crate::peers::Channel;
 
-/// Longer than gossip needs after a start to know all nodes.
+/// How long the membership source may take to publish the next key. This exceeds the time that
+/// gossip needs after a start to learn all nodes.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(12);
-/// Within 10 s, WireGuard answers a packet with a keepalive, even if the peer's daemon is down
-/// (`KEEPALIVE_TIMEOUT`, drivers/net/wireguard/messages.h).
+/// How long peers may take to confirm the next key. WireGuard answers a packet with a keepalive
+/// within 10 s (`KEEPALIVE_TIMEOUT`, drivers/net/wireguard/messages.h), so this also reveals a
+/// connected peer whose daemon is down.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(12);
-/// The devices switch after this time even without a report, since only that may have been lost.
+/// The devices switch after this time even if the membership source has not reported the new key,
+/// because the key may have been published and only the report lost.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the reconciler may take to give the devices the key.
 const PASS_TIMEOUT: Duration = Duration::from_secs(5);
-/// A hidden peer that misses the record gets it from an elector within 10 s, and WireGuard repeats
-/// a lost handshake after 5 s.
+/// How long peers may take to answer after the switch. A hidden peer that misses our new record
+/// gets it from an elector within 10 s, and WireGuard repeats a lost handshake after 5 s.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The key's age is first checked when the peers are known. The interval then doubles, which also
-/// spaces out the attempts after a refusal.
+/// The delays between checks of the key's age. The first one leaves time to learn the peers. The
+/// delay then doubles, which also spaces out the attempts after a failed rotation.
 const AGE_CHECKS: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(3600));
 /// The number of peers that an error names.
 const MAX_NAMES: usize = 5;
@@ -174,7 +178,8 @@ async fn publish(state: &State, keys: TunnelKeys, limit: Duration) -> bool {
     matches!(timeout(limit, reported).await, Ok(Ok(_)))
 }
 
-/// Explains the failure with what the source has reported.
+/// Builds the error for a key that was not published, from the membership source's first problem or
+/// error.
 fn unpublished(membership: &Membership) -> RotationError {
     let problems = membership.problems.iter().map(ToString::to_string);
     let errors = membership
@@ -188,8 +193,8 @@ fn unpublished(membership: &Membership) -> RotationError {
     )
 }
 
-/// The peers that have learned `key`. Fails if another one is connected. A peer from which no
-/// packet arrives is off, and learns the key when it returns.
+/// Returns the peers that have learned `key`. Fails if a peer is connected but has not learned it.
+/// A peer from which no packet arrives is assumed to be down, and learns the key when it returns.
 async fn informed_peers(
     config: &Config,
     state: &State,
@@ -220,7 +225,8 @@ async fn read_counters() -> Result<TunnelCounters, RotationError> {
     }
 }
 
-/// Gives the devices the key. Until they have it, an answer could still come through an old tunnel.
+/// Gives the devices the key, and waits until they have it. Before that, a peer's answer could
+/// still come through an old tunnel, and would prove nothing.
 async fn apply(state: &State, key: &OwnKey) -> Result<(), RotationError> {
     let mut reports = state.watch::<OverlayReport>();
     let public = key.public();

@@ -92,8 +92,8 @@ fn concerns_host(event: Event, links: OverlayLinks) -> bool {
     }
 }
 
-/// Whether another program has changed a route for the cluster's addresses. A router changes other
-/// routes all the time.
+/// Whether another program has changed a route that overlaps the cluster CIDRs. Other routes are
+/// ignored, because on a router they change all the time.
 fn concerns_exits(event: Event, cluster_cidrs: &[IpNetwork]) -> bool {
     let Event::Route {
         protocol,

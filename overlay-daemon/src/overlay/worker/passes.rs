@@ -238,7 +238,8 @@ impl KernelHost {
         delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
     }
 
-    /// Returns true if the query fails, so that a resync reports the error.
+    /// Whether the kernel's exits differ from those of the last pass. Returns true if the query
+    /// fails, so that a resync reports the error.
     fn have_exits_changed(&mut self) -> bool {
         self.reporter
             .draft
@@ -429,7 +430,8 @@ impl KernelHost {
         self.plan = Some(plan);
     }
 
-    /// Plans for the input, advances the handovers, and blocks the subnets of newly untrusted peers.
+    /// Plans for the input, advances the handovers, and blocks the subnets of newly untrusted
+    /// peers.
     fn update_plan(
         &mut self,
         input: &ReconcilerInput,
@@ -510,7 +512,8 @@ impl KernelHost {
         }
         let changes = diff::devices(desired, observed, self.stale);
         if !changes.is_empty() {
-            // A VXLAN device accepts packets from anybody, so the guards come first.
+            // A VXLAN device accepts packets from anybody, so write the guards before changing the
+            // devices.
             if !standby::yields_to_rival(&mut self.route, desired, &self.config) {
                 let count = self.table.write(&desired.firewall, self.stale)?;
                 self.reporter.count_writes(NFTABLES, count);
@@ -540,7 +543,8 @@ impl KernelHost {
                 self.own_cidrs
                     .write(&mut self.route, &input.own.pod_cidrs, &self.config)?;
             self.reporter.count_writes("route", count);
-            // The table drops the packets that it marks while these rules are missing.
+            // Write the routing rules before the table: without them, the table drops the packets
+            // that it marks for the tunnel.
             let count = node_routes::write_rules(&mut self.route, &self.config)?;
             self.reporter.count_writes("route", count);
         }
@@ -556,7 +560,8 @@ impl KernelHost {
                 .write_peers(firewall, &affected.endpoints, self.stale)?,
             None => self.table.write(firewall, self.stale)?,
         };
-        // A cached path must not keep admitting or sending plain packets that the table refuses.
+        // Flush the fast path's cache, so that it doesn't keep forwarding plain packets that the
+        // table refuses.
         if count > 0 && self.config.has_tunnels() {
             self.cache.flush();
         }
@@ -564,7 +569,8 @@ impl KernelHost {
         Ok(())
     }
 
-    /// Writes the WireGuard devices, if the node has tunnels, and records their indices in `observed`.
+    /// Writes the WireGuard devices, if the node has tunnels, and records their indices in
+    /// `observed`.
     fn write_tunnels(
         &mut self,
         input: &ReconcilerInput,

@@ -84,7 +84,7 @@ impl Untrusted {
         self.tracker.update(pairs, Instant::now())
     }
 
-    /// Saves what a reboot needs. Returns whether the subnets have changed.
+    /// Saves the state that must survive a reboot. Returns whether the subnets have changed.
     pub fn remember(&mut self, pass: Pass) -> bool {
         let ranges = &pass.config.cluster_cidrs;
         let is_absent = |subnet: &&IpNetwork| {
@@ -96,8 +96,9 @@ impl Untrusted {
         let present = pass.desired.untrusted_subnets.values().flatten();
         let mut subnets: BTreeSet<_> = absent.chain(present).copied().collect();
         if pass.config.has_tunnels() {
-            // A move to a public address deletes the routes to the plain peers, and the new default
-            // route is there before the next pass.
+            // Block the plain peers' subnets too. If this host moves to a public address, the
+            // kernel deletes the routes to them, and their packets would take the new default route
+            // until the next pass.
             subnets.extend(pass.desired.peers.values().flat_map(|peer| peer.cidrs()));
         }
         let current = UntrustedPeers {
@@ -143,7 +144,8 @@ impl Pass<'_> {
         let mut destinations = device.fdb.get(&peer.vtep_mac.into()).into_iter().flatten();
         let has_vxlan =
             has_same_address(vtep.device) && destinations.any(|entry| entry.dst == vtep.address);
-        // The first VXLAN device exists on every path, and shows this node's former address.
+        // The first VXLAN device exists even if all paths are direct, and its local address shows
+        // whether this node's address has changed.
         let has_direct =
             has_same_address(0) && (underlay.is_on_link(vtep.address) || !underlay.uses_vxlan);
         let leads_to_peer = |gateway| {

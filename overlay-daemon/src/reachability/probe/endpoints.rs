@@ -3,8 +3,8 @@
 //!
 //! - A test starts when a probe is lost, or the peer reports a change.
 //! - An address becomes unreachable if only the other one responds.
-//! - It is then tested with each probe of the peer, until it replies. Peers that have no path on
-//!   their other address get no probes, and take turns instead.
+//! - It is then tested with each probe of the peer, until it replies. Peers that have no path
+//!   through their other address get no probes, so they are tested in rotation instead.
 //!
 //! When a node's own addresses change, it tests each peer and flags the change in the test
 //! datagrams. Both nodes then agree on an address family again within about a second.

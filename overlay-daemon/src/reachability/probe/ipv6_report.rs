@@ -1,7 +1,8 @@
 //! The byte in a probe that says whether its sender is receiving our IPv6 probes.
 //!
-//! Dual-stack nodes probe each other over IPv4, and test IPv6 with [one-way probes](super::one_way).
-//! Only their receiver notices a loss, so it tells the sender.
+//! Dual-stack nodes probe each other over IPv4, and test IPv6 with [one-way
+//! probes](super::one_way). Only the receiver of those probes notices a loss, so it reports the
+//! loss in this byte.
 
 use super::opinion::POSITION as OPINION_POSITION;
 
@@ -10,8 +11,8 @@ const POSITION: usize = OPINION_POSITION + 1;
 /// The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ipv6Report {
-    /// The sender sends no IPv6 probes, or has no result yet. Its silence is no sign of a broken
-    /// path.
+    /// The sender sends no IPv6 probes, or has no result yet. So missing IPv6 probes from it don't
+    /// indicate a broken path.
     Absent = 0,
     /// The sender sends IPv6 probes, and receives them.
     NoLoss = 1,

@@ -127,8 +127,8 @@ impl OneWayProbes {
     /// Records an ordinary or one-way probe. Unknown senders are ignored.
     pub(super) fn record(&mut self, from: IpAddr, datagram: &[u8], now: Instant) {
         let now = self.seconds(now);
-        // A daemon measures the MTU itself and reports the result in its opinion. A command's probe
-        // shows only that its own size arrives.
+        // A daemon measures the MTU itself and reports the result in its opinion. A CLI command's
+        // probe only proves that packets of its size arrive.
         let carries_large = match Opinion::of(datagram) {
             Opinion::Missing => datagram.len() > SMALL_PAYLOAD as usize,
             Opinion::Works | Opinion::Doubtful => true,

@@ -14,7 +14,7 @@ pub(super) const SMALLEST: u32 = 0;
 /// What the sender of a probe thinks of the path. The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opinion {
-    /// The sender is a command, which expects the whole request echoed back.
+    /// The sender is a CLI command, which expects the whole request echoed back.
     Missing = 0,
     /// The datagram belongs to a test, and says nothing about the path.
     Test = 1,

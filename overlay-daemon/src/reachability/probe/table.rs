@@ -63,7 +63,7 @@ pub struct ProbeTable {
     pub loss_ratios: LossRatios,
     /// The UDP port of VXLAN, for messages.
     pub vxlan_port: u16,
-    /// The UDP port of WireGuard, for messages.
+    /// WireGuard's UDP port, which is only used in messages to the operator.
     pub wireguard_port: u16,
     /// See [`Pace::has_gossip`].
     pub(super) has_gossip: bool,
@@ -76,7 +76,7 @@ pub struct ProbeTable {
     /// The previous daemon's filtered paths whose peers are not probed yet.
     pub inherited_filtered: BTreeSet<IpAddr>,
     endpoint_tests: EndpointTests,
-    /// How often a peer without a path has been tested.
+    /// Counts the tests of peers without a path, to select those peers in rotation.
     pathless_tests: usize,
     mtu_tests: MtuTests,
     pub(super) direct_paths: DirectPaths,
@@ -207,7 +207,7 @@ impl ProbeTable {
         fallbacks
     }
 
-    /// The name, the endpoint in use and the other endpoint of each such peer.
+    /// The name, the endpoint in use and the other endpoint of each peer with an unreachable one.
     fn peers_with_unreachable_endpoint(&self) -> Vec<(Arc<str>, IpAddr, IpAddr)> {
         let unreachable = self.unreachable_endpoints();
         if unreachable.is_empty() {
@@ -580,8 +580,8 @@ impl ProbeTable {
         }
     }
 
-    /// Tests the addresses of the next peer that has an unreachable one and no path, for example
-    /// because its other address needs WireGuard and a kernel lacks it.
+    /// Tests the addresses of the next peer that has an unreachable address and no path. That
+    /// happens, for example, if its other address needs WireGuard and one of the kernels lacks it.
     pub(super) fn test_pathless_peer(&mut self, now: Instant) {
         let mut pathless = self.peers_with_unreachable_endpoint();
         pathless.retain(|(name, ..)| !self.peers.contains_key(name));
