@@ -12,7 +12,7 @@ use crate::{Node, Result, Space};
 #[derive(Clone, Debug)]
 pub struct Fabric {
     space: Space,
-    /// From this switch on, the IPv4 subnets are 192.168.`n`.0/24 instead.
+    /// This switch and all later ones use 192.168.`n`.0/24 instead of 192.0.`n`.0/24.
     first_private_switch: Option<u8>,
     is_ipv4_only: bool,
 }
@@ -41,7 +41,7 @@ impl Fabric {
         Fabric::private_from(0)
     }
 
-    /// The same with private addresses on this switch and all later ones.
+    /// Like [`Fabric::new`], with private addresses on `switch` and all later switches.
     pub fn private_from(switch: u8) -> Result<Fabric> {
         Ok(Fabric {
             first_private_switch: Some(switch),

@@ -106,8 +106,8 @@ fn built(variable: &str, name: &str) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// The directory such as `target/debug` below which cargo has put the running executable. How far
-/// below depends on cargo's version, but the lock file is always at the top.
+/// The profile directory, such as `target/debug`, that contains the running executable. The
+/// executable's depth in it depends on cargo's version, so we search upwards for cargo's lock file.
 pub(crate) fn profile_directory() -> Result<PathBuf> {
     let executable = env::current_exe().context("cannot find the running executable")?;
     let mut directories = executable.ancestors();

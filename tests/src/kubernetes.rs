@@ -78,7 +78,7 @@ impl Cluster {
         nodes: &[(&str, u8, u8)],
         prepare: impl Fn(&mut Worker) -> Result,
     ) -> Result<Cluster> {
-        // Heddle has no part in this step, so a second attempt hides none of its faults.
+        // Heddle is not involved in starting Kubernetes, so a retry cannot hide a bug in Heddle.
         Self::start_once(nodes, &prepare).or_else(|error| {
             println!("Kubernetes did not start, and gets a second attempt: {error:#}");
             Self::start_once(nodes, &prepare)

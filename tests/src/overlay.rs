@@ -62,9 +62,9 @@ pub struct Placed {
 
 impl Member {
     /// A node with host number `host` on switch `switch`. Its `heddle.toml` has the node's name,
-    /// [`CLUSTER`] and `config`. The daemon is not started. It trusts all addresses, unless `config`
-    /// has `trusted_networks` or `"preferred"`. On Kubernetes, `network_policy` is false unless
-    /// `config` mentions it, because most cases create no Pod objects for their pods.
+    /// [`CLUSTER`] and `config`. The daemon is not started. The node trusts all addresses, unless
+    /// `config` contains `trusted_networks` or `"preferred"`. On Kubernetes, `network_policy` is
+    /// false unless `config` mentions it, because most cases create no Pod objects for their pods.
     pub fn new(fabric: &Fabric, name: &str, switch: u8, host: u8, config: &str) -> Result<Member> {
         let node = Node::new(name)?;
         node.space().set_trust(Trust::for_config(config));

@@ -1,4 +1,4 @@
-//! The programs of a release, by its commit.
+//! Finds the binaries of a release, which is identified by its commit.
 mod programs;
 
 use std::env;

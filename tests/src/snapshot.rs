@@ -28,7 +28,8 @@ impl Snapshot {
     pub fn with_files(space: &Space, roots: &[&str]) -> Result<Snapshot> {
         let mut lines = kernel::lines(space)?;
         lines.extend(files(space, roots)?);
-        // These records are meant to outlive the containers.
+        // Ignore the remembered parent MACs and container addresses: they are meant to outlive the
+        // containers.
         let is_record = |line: &String| {
             ["/heddle-parents/", "/heddle-addresses/"]
                 .iter()

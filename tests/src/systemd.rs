@@ -67,8 +67,8 @@ impl Machine {
         Machine::with_trust(variable, Trust::default(), fabric, name, (switch, host))
     }
 
-    /// The same with this trust for its services and logins. `port` is the switch and the host
-    /// number.
+    /// Like [`Machine::with_system`], with the [`Trust`] that its services and login sessions get.
+    /// `port` is the switch and the host number.
     pub fn with_trust(
         variable: &str,
         trust: Trust,
@@ -133,7 +133,7 @@ impl Machine {
         })
     }
 
-    /// Reboots it with this trust for its services and logins.
+    /// Reboots the machine, so that its services and login sessions get the new [`Trust`].
     pub fn set_trust(&mut self, trust: Trust) -> Result {
         self.trust = trust;
         self.power_off()?;

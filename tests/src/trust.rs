@@ -1,6 +1,6 @@
 //! The setting `trusted_networks` in the lab. Most fabrics have public addresses, and many kernels
-//! lack WireGuard, so programs get a variable by which they trust all addresses. The previous
-//! release ignores the variable, but would reject the key in its file.
+//! lack WireGuard, so an environment variable makes the programs trust all addresses. We use a
+//! variable because the previous release ignores it, but would reject the key in `heddle.toml`.
 
 pub const VARIABLE: &str = "HEDDLE_TRUSTED_NETWORKS";
 /// The value of [`VARIABLE`] in the lab.
@@ -17,7 +17,8 @@ pub enum Trust {
 }
 
 impl Trust {
-    /// The trust for a node with these settings, which the variable must not override.
+    /// `AsConfigured` if `config` determines the trusted networks itself, so that [`VARIABLE`] does
+    /// not override it.
     pub(crate) fn for_config(config: &str) -> Trust {
         match config.contains("trusted_networks") || config.contains("\"preferred\"") {
             true => Trust::AsConfigured,

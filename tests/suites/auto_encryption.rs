@@ -1,5 +1,6 @@
-//! `encryption = "auto"` with Heddle's default trust: plain packets pass only between private
-//! addresses, and between the nodes of the previous release until their first handshake.
+//! `encryption = "auto"` with the default `trusted_networks`: plain (unencrypted) packets pass only
+//! between private addresses, and between nodes set up by the previous release until their first
+//! WireGuard handshake.
 mod forgery;
 mod mixed;
 mod plain;

@@ -1,6 +1,6 @@
-//! The promises of `RELEASING.md`: what the previous release offered keeps working, and what any
-//! release stored opens. Most cases compare today's programs with the recordings in
-//! `tests/fixtures/releases`; the others run the programs of the previous release.
+//! The promises of `RELEASING.md`: what the previous release offered keeps working, and the files
+//! that any release stored can still be read. Most cases compare today's programs with the
+//! recordings in `tests/fixtures/releases`; the others run the programs of the previous release.
 
 mod configurations;
 mod docker_networks;

@@ -1,5 +1,5 @@
-//! Nothing leaks or answers wrongly without a setting, and a setup that relied on a default of the
-//! previous release works again after the changelog's step.
+//! The default settings leak nothing and give no wrong answers. A setup that relied on a default of
+//! the previous release works again after following the changelog's upgrade instructions.
 
 mod files;
 mod isolation;
@@ -44,7 +44,7 @@ fn start_previous(cluster: &mut Cluster) -> Result {
     crate::host::start(cluster)
 }
 
-/// Restarts a daemon with today's programs, after a shell script has edited its file.
+/// Restarts a daemon with today's programs, after applying the sed script `edit` to `heddle.toml`.
 fn upgrade(member: &mut Member, edit: &str) -> Result {
     member.stop(false)?;
     Programs::current()?.install(member)?;

@@ -1,5 +1,5 @@
-//! Encryption as it is shipped for Kubernetes: the chart with its default values, a real API server,
-//! and two nodes with public addresses.
+//! Encryption as it is shipped for Kubernetes: the chart with its default values, a real API
+//! server, and two nodes with public addresses.
 use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::encryption::expect_encrypted;
 
 /// The names of the nodes, and their host numbers on switch 1.
 const NODES: [(&str, u8); 2] = [("n1", 11), ("n2", 12)];
-/// Each query starts a program, which competes with the daemons for an emulated processor.
+/// The pause between status queries. Each one starts a process, which competes with the daemons for
+/// an emulated CPU.
 const STATUS_PAUSE: Duration = Duration::from_secs(1);
 const BLOCK_API_SERVER: &str =
     "nft 'add table inet lab; add chain inet lab in { type filter hook input priority 0; }

@@ -73,7 +73,7 @@ fn short_connections_are_young_and_outlive_the_daemons() -> Result {
         for member in &cluster.members {
             client.wait_until_young(member, 2, &[7; 1200])?;
         }
-        // This one is handed over by its own long packet.
+        // The long packet makes the fast path hand this connection over to conntrack.
         client
             .open_young(&cluster.members[1])?
             .round_trip(&[7; 4000])?;

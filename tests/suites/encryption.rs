@@ -20,7 +20,7 @@ use lab::{Case, Need, Result, cases, wait};
 
 const KEY_FILE: &str = "/var/lib/heddle/wireguard.key";
 
-/// The settings through which a cluster passes to turn on encryption.
+/// To turn on encryption, a cluster goes from this setting to [`EXPOSED`] and then [`REQUIRED`].
 pub const TRUSTING: &str = r#"trusted_networks = ["0.0.0.0/0", "::/0"]"#;
 pub const EXPOSED: &str = "trusted_networks = []";
 pub const REQUIRED: &str = r#"encryption = "required""#;

@@ -165,7 +165,7 @@ fn missing_values_are_accepted() -> Result {
     expect_equal(&objects, &rendered("")?)
 }
 
-/// An image that the user chose stays.
+/// An old default image from `--reuse-values` is replaced, but an image that the user chose stays.
 fn reused_default_image_is_migrated() -> Result {
     const IMAGE: &str = "localhost/heddle:0.3.0";
     let reused = rendered(&format!("--set enabled=null,image={IMAGE}"))?;
@@ -375,7 +375,8 @@ fn values_for_services_reach_the_daemon_and_the_controller() -> Result {
     Ok(())
 }
 
-/// Former values stay as they are, because daemons of the previous release cannot read "auto".
+/// "off" and "preferred" are passed on unchanged, because daemons of the previous release cannot
+/// read "auto".
 fn encryption_values_reach_the_daemon() -> Result {
     for (options, expected) in [
         ("--set config.encryption=null", None),

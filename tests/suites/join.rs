@@ -243,7 +243,8 @@ fn cluster_from_files_admits_nodes_with_its_settings() -> Result {
     n1.wait_ready(1).map(drop)
 }
 
-/// The result and the next step, before and after the daemon has started.
+/// `init` and `join` print the result and then the next step, both before and after the daemon has
+/// started.
 fn output_is_in_order_and_fits_80_columns() -> Result {
     let mut cluster = unconfigured()?;
     let [n1, n2, _] = &mut cluster.members[..] else {

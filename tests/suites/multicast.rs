@@ -118,7 +118,7 @@ fn only_groups_from_peers_enter(cluster: &Cluster, remote: &Placed, pod: &Placed
     Ok(())
 }
 
-/// n3 trusts all addresses, so it would accept the packets.
+/// n3 itself trusts all addresses, so it would accept the packets if n1 sent them.
 fn peer_that_needs_encryption_is_left_out() -> Result {
     let mut cluster = Cluster::with(|_, switch| {
         let trust = if switch == 1 {

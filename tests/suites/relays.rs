@@ -64,7 +64,7 @@ fn networks_are_isolated_through_a_relay() -> Result {
     all["shop-web"].wait_for_answer("db", &[all["shop-db"].ipv4()])
 }
 
-/// An internet whose hosts trust only the default networks.
+/// A simulated internet whose hosts use Heddle's default `trusted_networks`.
 fn untrusted_internet() -> Result<Internet> {
     Ok(Internet {
         trust: Trust::AsConfigured,
@@ -187,7 +187,8 @@ fn lose_tunnels(member: &Member) -> Result {
     .map(drop)
 }
 
-/// The last address of the direct WireGuard device that starts with a text.
+/// The address on `wg.heddle` that begins with `start`; the last in sort order if there are
+/// several.
 fn address_on_tunnel(space: &Space, start: &str) -> Result<IpAddr> {
     let found = addresses(space, "wg.heddle")?
         .into_iter()

@@ -1,4 +1,4 @@
-//! Lists in messages.
+//! Shortens long lists for use in messages.
 
 use std::fmt::Display;
 

@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use crate::Protocol;
 
-/// Each item costs a container's packets a comparison, and its node a replicated record.
+/// Lists are kept short, because each item adds a comparison for a container's packets, and a
+/// record that its node has to replicate.
 const MAX_ITEMS: usize = 32;
 const MAX_QUOTED: usize = 40;
 
@@ -23,7 +24,7 @@ pub struct PortList(Vec<PortRange>);
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum InvalidPorts {
-    /// The item, shortened if it is very long.
+    /// An invalid item, shortened if it is very long.
     Item(String),
     TooMany(usize),
 }

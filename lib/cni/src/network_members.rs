@@ -1,6 +1,6 @@
-//! The file in which the daemon lists the members of some networks. Docker's driver routes a
-//! container's peers by it, and the `bridge` plugin ends a container's access by it while the daemon
-//! is stopped.
+//! The file in which the daemon lists the members of some networks. The Docker driver uses it to
+//! add routes to a container's peers. The `bridge` plugin uses it to block a container's access to
+//! a network that the container leaves while the daemon is stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,7 +12,7 @@ use crate::files::{self, Durability, Limit};
 /// The name of the file in `run_dir`.
 pub const FILE: &str = "network-members.json";
 
-/// The entry with the nodes' own addresses. No network can have this name.
+/// The key of the entry that lists the nodes' own addresses. No network can have this name.
 pub const HOSTS: &str = "-hosts";
 
 /// The member addresses, across all nodes, of each network that a local multi-interface container

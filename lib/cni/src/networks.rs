@@ -25,7 +25,7 @@ pub const NAME_SERVERS: Ipv4Network =
 /// A network name must fit in one DNS label.
 const MAX_NAME: usize = 63;
 const INTERNAL: &str = "internal";
-/// The option of Docker's and podman's networks that lists their ports.
+/// The Docker and podman network option that limits a network to the listed ports.
 pub const PORTS_OPTION: &str = "ports";
 
 /// What a network gives access to, besides its containers.
@@ -46,7 +46,7 @@ pub struct Networks(BTreeMap<String, Network>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Network {
     access: Access,
-    /// `None` if its containers reach each other on all ports, and with all protocols.
+    /// The allowed ports. `None` if the network's containers may use all ports and protocols.
     ports: Option<PortList>,
 }
 
@@ -140,7 +140,7 @@ impl Networks {
         self.0.get(name)?.ports.as_ref()
     }
 
-    /// Parses one item of a list.
+    /// Parses one item of the comma-separated list, such as `pg:5432:53/udp`.
     fn parse_item(item: &str) -> Result<Self, InvalidNetworks> {
         let mut words = item.trim().split(':');
         let name = words.next().unwrap_or_default();
@@ -201,8 +201,8 @@ impl Default for Networks {
     }
 }
 
-/// Collects networks without ports, whose names are already validated. A network that appears more
-/// than once is internal if any occurrence is.
+/// Collects networks that have no port limit and whose names are already validated. A network that
+/// appears more than once is internal if any occurrence is.
 impl<'a> FromIterator<(&'a str, Access)> for Networks {
     fn from_iter<I: IntoIterator<Item = (&'a str, Access)>>(networks: I) -> Self {
         let mut all = BTreeMap::new();

@@ -1,8 +1,9 @@
 //! A blocking client for the D-Bus system bus (D-Bus specification 0.43, "Message Protocol" and
 //! "Authentication Protocol").
 //!
-//! zbus encodes and decodes the messages. The socket is ours, because a connection of zbus needs an
-//! asynchronous runtime, and would wait forever for a bus that hangs during authentication.
+//! zbus encodes and decodes the messages. We handle the socket ourselves, because a zbus connection
+//! needs an asynchronous runtime, and would wait forever for a bus that hangs during
+//! authentication.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -190,7 +191,8 @@ mod tests {
 
     use super::*;
 
-    /// The reply to a call, from a bus that sends a signal and then what `answer` builds.
+    /// Makes a call on a fake bus, which first sends a signal and then the message that `answer`
+    /// builds.
     fn reply(answer: impl Fn(&Message) -> zbus::Result<Message>) -> Reply {
         let (own, mut other) = UnixStream::pair().unwrap();
         let call = Message::method_call("/x", "Do").build(&()).unwrap();

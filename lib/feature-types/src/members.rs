@@ -33,15 +33,16 @@ pub struct Node {
     /// Public keys of the WireGuard devices; `None` if the node does not encrypt.
     #[serde(default)]
     pub tunnel_keys: Option<TunnelKeys>,
-    /// Whether the node accepts unencrypted traffic from its trusted networks. The signed form of a
-    /// gossip record cannot gain a field, so each membership source carries this bit itself.
+    /// Whether the node accepts unencrypted traffic from its trusted networks. Not serialized,
+    /// because the signed format of a gossip record cannot gain a field. Each membership source
+    /// transmits the flag separately.
     #[serde(skip)]
     pub is_trusting: bool,
 }
 
-/// A node's public WireGuard key, in the form that signed records have. Peers use only the first
-/// key. The second one differs while the node prepares to replace its key, and `uses_second` is only
-/// set by daemons that have a second device.
+/// A node's public WireGuard key, in the format of signed gossip records. Peers use only the first
+/// key. The second one differs from it while the node prepares to replace its key. `uses_second` is
+/// only set by daemons that have a second WireGuard device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TunnelKeys {
     pub keys: [[u8; 32]; 2],

@@ -148,7 +148,7 @@ fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
 /// evaluate the lookup, but `Step::Set` records the set because its elements may have counters.
 fn ipset(info: &[u8]) -> Option<Vec<Step>> {
     let index = u16_at(info, 0)?;
-    // A set can hold ports.
+    // A set can match on ports, so the result can differ from one connection to the next.
     let mut steps = depends_on(Field::PerConnection);
     steps.push(Step::Set(SetId::Ipset(index)));
     Some(steps)

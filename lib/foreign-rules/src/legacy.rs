@@ -87,8 +87,8 @@ impl LegacyTable {
         Ok(tables.pop())
     }
 
-    /// Whether a table exists, without reading it. False if the list of tables is unreadable: such
-    /// a process could not use the table either.
+    /// Whether a table exists, without reading it. False if the list of tables is unreadable,
+    /// because this process could then not use the table either.
     pub fn exists(family: IpFamily, name: &str) -> bool {
         let [ipv4, ipv6] = &LAYOUTS;
         let names = family.choose(ipv4, ipv6).table_names();
@@ -264,7 +264,7 @@ impl Layout {
                 table: table.to_owned(),
                 name: name.to_owned(),
                 hook,
-                // `NF_IP_PRI_RAW`. All other tables follow connection tracking.
+                // `NF_IP_PRI_RAW`. All other tables run after connection tracking.
                 priority: if table == "raw" { -300 } else { 0 },
                 // The policy is set below, from the last entry of the chain.
                 drops: false,

@@ -25,7 +25,8 @@ const POSTROUTING: u32 = 4;
 const INET_INGRESS: u32 = 5;
 const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
-/// The priority of the chain that drops the fast path's notices: right after `NF_IP_PRI_CONNTRACK`.
+/// The priority of the chain that drops [`Role::Notice`] packets: right after
+/// `NF_IP_PRI_CONNTRACK`.
 pub const NOTICE_PRIORITY: i32 = -199;
 /// `XT_CONNTRACK_STATE_SNAT` and `XT_CONNTRACK_STATE_DNAT`; `XT_CONNTRACK_STATE_UNTRACKED`.
 const IPTABLES_NAT: u32 = 0b11 << 6;
@@ -68,18 +69,19 @@ pub enum Role {
     Tunnel,
     /// The bridge forwards the packets, and neither the IP hooks nor conntrack see them.
     Bridged,
-    /// The packets are the fast path's notices to conntrack. They arrive on the bridge itself, and
-    /// are dropped right after conntrack. No rule may refuse them before.
+    /// The packets are *notices*: TCP segments that the fast path generates to update conntrack.
+    /// They arrive on the bridge itself and are dropped right after conntrack, so no earlier rule
+    /// may refuse them.
     Notice,
 }
 
 /// Which packets a flow consists of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Those of one connection, without SYN, FIN or RST.
+    /// The packets of one connection, except those with SYN, FIN or RST.
     Connection,
-    /// Those of all TCP connections between the client's address and the server's port. The
-    /// client's SYN is included only with [`Role::Bridged`].
+    /// The packets of all TCP connections from one client address to one server address and port.
+    /// The client's SYN is included only with [`Role::Bridged`].
     Pair,
 }
 
@@ -316,7 +318,7 @@ impl<'a> PacketFlow<'a> {
         // translation.
         let mut bytes = partly_known(ALWAYS_SET, !known_bits);
         if self.scope == Scope::Pair {
-            // The entry becomes assured in the course of the handshake.
+            // `IPS_ASSURED` gets set during the handshake, so it varies between the packets.
             const IPS_ASSURED: u32 = 1 << 2;
             for (byte, assured) in bytes.iter_mut().zip(IPS_ASSURED.to_ne_bytes()) {
                 *byte = byte.with_varying(assured);
@@ -327,8 +329,9 @@ impl<'a> PacketFlow<'a> {
 }
 
 impl View<'_> {
-    /// Whether a refusal of the packets is an obstacle. For real packets it is none, because the
-    /// fast path only repeats what has passed.
+    /// Whether a rule that refuses these packets rules out the fast path. That is only so for
+    /// notices: the fast path forwards real packets only after the firewall has accepted similar
+    /// ones.
     pub(super) fn must_pass(&self) -> bool {
         self.flow.role == Role::Notice
     }
@@ -364,7 +367,8 @@ impl Packets for View<'_> {
             {
                 self.load(&Field::Constant)
             }
-            // These packets have no conntrack entry, or not yet.
+            // Bridged packets have no conntrack entry, and a notice has none until it reaches
+            // conntrack.
             Field::State | Field::IptablesState | Field::Direction | Field::Status
                 if matches!(role, Role::Bridged | Role::Notice) =>
             {

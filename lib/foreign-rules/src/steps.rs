@@ -99,8 +99,8 @@ pub(crate) enum Field {
     Origin,
     /// One byte: 1 if the destination is an address of the host.
     IsLocal,
-    /// Anything that is the same for all packets of a direction, but can differ between two
-    /// connections of a client to the same server's port, such as `ct mark`.
+    /// Anything that is the same for all packets in one direction of a connection, but can differ
+    /// between two connections from one client to the same server port, such as `ct mark`.
     PerConnection,
     /// Anything else that is the same for all packets of a direction.
     Constant,

@@ -51,13 +51,14 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Value>, Error> {
         Err(error) => error,
     };
     parse_yaml(&text).map_err(|error| match error {
-        // YAML stops at the second of several JSON values, before the real mistake.
+        // The YAML parser fails at the second of several JSON values, so report the JSON error if
+        // it is further down: that is the real mistake.
         Error::Syntax(error) if error.line < json_error.line() => Error::Json(json_error),
         error => error,
     })
 }
 
-/// Parses the YAML documents that are not empty. A single JSON object is also YAML.
+/// Parses YAML documents, and skips the empty ones. A single JSON object is also valid YAML.
 pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, Error> {
     limits::check_tag_directives(text)?;
     let mut reader = yaml::Reader::new(text);

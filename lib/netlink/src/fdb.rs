@@ -1,5 +1,5 @@
-//! Forwarding databases (FDBs). A VXLAN device's maps each MAC to a peer's underlay address, and a
-//! bridge's to a port.
+//! Forwarding databases (FDBs). A VXLAN device's FDB maps each MAC to a peer's underlay address,
+//! and a bridge's FDB maps it to a port.
 
 use std::net::IpAddr;
 
@@ -67,8 +67,8 @@ impl FdbEntry {
     }
 }
 
-/// Makes a bridge send the frames for `mac` to its port with this index, however long that port is
-/// silent. Equivalent to `bridge fdb replace MAC dev PORT master static`.
+/// Makes a bridge send the frames for `mac` to the port with index `port`. The entry never ages
+/// out. Equivalent to `bridge fdb replace MAC dev PORT master static`.
 pub fn pin_to_port(mac: Mac, port: u32) -> Request {
     let mut message = NeighbourMessage::default();
     message.header.family = AddressFamily::Bridge;

@@ -200,7 +200,8 @@ impl Handle {
     }
 
     /// Makes the link's IPv6 routes, except the default route, use its `own` address as the source.
-    /// After [`Self::prefer_ipv4`], the kernel would choose any virtual address that is added later.
+    /// [`Self::prefer_ipv4`] deprecates that address, so the kernel would otherwise prefer any
+    /// address that is added later, such as a virtual IP.
     pub fn pin_ipv6_source(&mut self, index: u32, own: &[IpAddr]) -> Result<()> {
         let routes = self.routes(RouteFilter::link(index))?;
         self.execute(address::pinned_routes(routes, own))

@@ -57,7 +57,7 @@ pub enum Event {
         /// The route's link, if the change affects no other link. `None` for a replacement, a
         /// default route, or a route that doesn't have exactly one link.
         only_link: Option<u32>,
-        /// `None` unless it is a unicast route.
+        /// The route's destination; `None` unless it is a unicast route.
         destination: Option<IpNetwork>,
     },
     /// A nexthop with this protocol number.

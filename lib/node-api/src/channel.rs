@@ -45,7 +45,8 @@ pub enum Kind {
     LaneProbe,
     /// The reply to a [`Kind::LaneProbe`], with the same format and length.
     LaneReply,
-    /// The id of a [`key_query`] and a byte that tells whether the key is known follow.
+    /// The reply to a [`key_query`]. The query's id follows, and then a byte that is 1 if the key
+    /// is known.
     KeyReply,
 }
 

@@ -44,7 +44,8 @@ const EGRESS_TABLES: u32 = 17_600;
 
 /// The packet mark bit for pods' packets to an encrypted peer's own address.
 pub const NODE_MARK: u32 = 0x1000;
-/// The routing table for the packets with [`NODE_MARK`]. No egress address has the slot 0.
+/// The routing table for the packets with [`NODE_MARK`]. It is the table of egress slot 0, which no
+/// egress address uses.
 pub const NODE_TABLE: u32 = EGRESS_TABLES;
 /// kube-proxy's packet mark bit for a connection that needs source NAT.
 pub const MASQUERADE_MARK: u32 = 0x4000;

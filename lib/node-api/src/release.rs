@@ -1,12 +1,13 @@
-//! The oldest release that this one supports: as a peer, as the daemon beside a command, and as
-//! the start of an upgrade.
+//! The oldest release that this one supports: as a peer, as the local daemon that a command talks
+//! to, and as the release to upgrade from.
 
 use semver::Version;
 
 /// The oldest supported release. It displays as `0.6.0`.
 pub const OLDEST_SUPPORTED: Version = Version::new(0, 6, 0);
 
-/// Whether `version` precedes [`OLDEST_SUPPORTED`], as that release's own pre-releases do.
+/// Whether `version` is older than [`OLDEST_SUPPORTED`]. Pre-releases of that version count as
+/// older.
 ///
 /// Every release reports a semantic version. Any other text comes from a custom build of unknown
 /// age, which does not count as too old.

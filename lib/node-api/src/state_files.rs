@@ -18,7 +18,7 @@ const fn file(name: &'static str) -> StateFile {
     StateFile { name }
 }
 
-/// Files that have no use any more. The daemon deletes them at startup on Kubernetes, and
+/// Files that only earlier releases use. The daemon deletes them at startup on Kubernetes, and
 /// `heddle cleanup` does so everywhere.
 pub const OBSOLETE: [StateFile; 3] = [
     file("policy.json"),
@@ -46,10 +46,11 @@ catalog! {
     TOKENS = file("tokens.json");
     /// With relays: the path to each peer that has needed one, so that a restart changes none.
     PATHS = file("paths.json");
-    /// The IPv6 addresses of the peers that IPv4 does not reach, so that a restart changes no path.
+    /// The IPv6 addresses of the peers that are unreachable over IPv4, stored so that these peers
+    /// keep their paths across a restart.
     FALLBACKS = file("fallbacks.json");
-    /// The addresses of the peers whose direct paths lose the pods' packets, so that a restart
-    /// changes no path.
+    /// The addresses of the peers whose direct paths drop pod traffic, stored so that these peers
+    /// keep their paths across a restart.
     FILTERED_PATHS = file("filtered-paths.json");
     /// With etcd: the CIDRs of this node.
     ETCD = file("etcd.json");

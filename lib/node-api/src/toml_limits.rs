@@ -1,8 +1,8 @@
 //! Limits that bound the memory needed to parse a TOML file. `docs/reference/files.md` lists them.
 //!
 //! The `toml` crate builds the whole document before any field is checked, and has no limits. It
-//! needs about 50 bytes per token, 200 per value and 1,000 per table, and in a dotted key, two
-//! bytes are enough for a table.
+//! needs about 50 bytes per token, 200 per value and 1,000 per table. Limiting the file size is not
+//! enough, because two bytes of a dotted key (`a.`) create a table.
 
 use std::io::{self, ErrorKind};
 
@@ -12,7 +12,7 @@ use toml_parser::lexer::TokenKind;
 pub struct TomlLimits {
     pub tables: usize,
     pub values: usize,
-    /// Includes whitespace.
+    /// Whitespace also counts as tokens.
     pub tokens: usize,
 }
 

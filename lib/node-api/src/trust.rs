@@ -1,7 +1,8 @@
 //! Decides whether the traffic between two nodes may be unencrypted, or *plain*.
 //!
-//! A node is *trusting* if its own place in the network allows plain traffic at all, and *exposed*
-//! otherwise. Each node publishes that one bit, so that both ends of a pair reach the same result.
+//! A node is *trusting* if its settings and its own address allow plain traffic at all, and
+//! *exposed* otherwise. Each node publishes whether it is trusting, so that both ends of a pair
+//! reach the same result.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::Node;
 use crate::config::{Config, Encryption, PublicAddress, Routing};
 
-/// RFC 1918 and RFC 4193. 100.64.0.0/10 is missing, because a provider shares it among its
-/// customers.
+/// The private ranges of RFC 1918 and RFC 4193. 100.64.0.0/10 is left out, because a provider
+/// shares it among its customers.
 const PRIVATE_RANGES: [(IpAddr, u8); 4] = [
     (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 0)), 8),
     (IpAddr::V4(Ipv4Addr::new(172, 16, 0, 0)), 12),
@@ -67,7 +68,7 @@ impl Trust {
         Self { networks, exposure }
     }
 
-    /// A trusting node that covers all addresses.
+    /// The trust of a node that may send plain packets to any address.
     pub fn everywhere() -> Self {
         Self {
             networks: ALL_ADDRESSES.map(network).into(),
@@ -90,14 +91,16 @@ impl Trust {
         peer: &Node,
         addresses: Option<AddressPair>,
     ) -> Option<EncryptionCause> {
-        // A peer without a key cannot encrypt, and may predate the bit.
+        // A peer without a key does not count as exposed: it cannot encrypt, and its release may be
+        // too old to publish `is_trusting`.
         let is_exposed = !peer.is_trusting && peer.tunnel_keys.is_some();
         self.exposure
             .or_else(|| self.path_cause(addresses?))
             .or(is_exposed.then_some(EncryptionCause::PeerIsExposed))
     }
 
-    /// Why a node with these `endpoints` needs tunnels, as far as the addresses of its `peers` tell.
+    /// Why a node with these `endpoints` needs WireGuard, judging only by its own exposure and the
+    /// addresses of its `peers`.
     pub fn cause_among(
         &self,
         endpoints: &[IpAddr],
@@ -120,7 +123,7 @@ impl Trust {
     }
 }
 
-/// Why a node with this configuration is exposed whatever its addresses are, if it is.
+/// The setting, if any, that makes a node exposed regardless of its addresses.
 pub fn configured_exposure(config: &Config) -> Option<EncryptionCause> {
     if config.encryption == Encryption::Required {
         Some(EncryptionCause::Required)
@@ -138,12 +141,14 @@ fn default_networks(
     first_address: Option<IpAddr>,
     vpn_ranges: &[IpNetwork],
 ) -> Vec<IpNetwork> {
-    // The operator has arranged for the routers to carry the pods' addresses.
+    // Native routing means that the operator has set up the routers to carry pod traffic, so trust
+    // all addresses.
     if config.routing == Routing::Native {
         return Trust::everywhere().networks;
     }
     let mut networks = Vec::from(PRIVATE_RANGES.map(network));
-    // Such a VPN does not lead to the private ranges, so packets for them would leave it.
+    // A VPN with non-private addresses does not route the private ranges. Packets for them would
+    // travel outside the VPN, so don't trust them.
     if !vpn_ranges.is_empty() && first_address.is_some_and(|ip| !is_in(&networks, ip)) {
         networks.clear();
     }

@@ -10,7 +10,8 @@ use node_api::names::PROTOCOL;
 
 /// `RT_TABLE_LOCAL`: the host's own addresses.
 pub const LOCAL_TABLE: u32 = 255;
-/// The priority of our rules for marked packets, unless another program's rule would precede them.
+/// The default priority of our rules for marked packets. We use a lower number if another program's
+/// rule would otherwise come first.
 const PRIORITY: u32 = 176;
 
 /// A rule that precedes the main table, and the route in its table that captures the packets.

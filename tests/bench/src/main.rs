@@ -4,8 +4,8 @@
 //! `BENCH=pod,chain` selects sections, `BENCH=quick` the most important ones with fewer rounds. A
 //! complete run stores its results in `docs/develop/benchmarks`, and so do selected sections with
 //! `KEEP=1`. `BENCH=pages` measures nothing, and writes the pages from the stored results. With
-//! `PEER=release`, the only peer of `pod`, `packet` and `encryption` is the release in the
-//! directory `HEDDLE_BEFORE`.
+//! `PEER=release`, the sections `pod`, `packet` and `encryption` compare Heddle only with the
+//! release in the directory `HEDDLE_BEFORE`.
 //!
 //! # Layout
 //!

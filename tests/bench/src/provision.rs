@@ -1,4 +1,5 @@
-//! `heddle provision` with nothing to do, for ten hosts and for one, over lines with a delay.
+//! Measures a `heddle provision` run that has nothing to change, for ten hosts and for one, over
+//! links with added latency.
 mod lines;
 
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use crate::row::{Findings, Row};
 use crate::times::{MEDIAN, Times};
 
 const HOSTS: u8 = 10;
-/// In each direction.
+/// The added latency in each direction.
 const DELAY: Duration = Duration::from_millis(50);
 const ROUNDS: u8 = 9;
 const DESCRIPTION: &str =

@@ -1,6 +1,6 @@
-//! A pod of Heddle's DaemonSet without kubelet and containerd, which are too slow for an emulated
-//! machine. runc starts its containers with their arguments, variables, capabilities and mounts, but
-//! without the runtime's seccomp profile.
+//! Runs a pod of Heddle's DaemonSet without kubelet and containerd, which are too slow for an
+//! emulated machine. runc starts the containers with their arguments, variables, capabilities and
+//! mounts, but without the runtime's seccomp profile.
 use std::fs;
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::{API_SERVER_IP, ControlPlane};
 use crate::cgroups::Cgroups;
 use crate::{Command, Daemon, Node, Processes, Result, find};
 
-/// Has the image, a bundle for each container, and the volumes that kubelet would create.
+/// Holds the image, a bundle for each container, and the volumes that kubelet would create.
 const POD_DIR: &str = "/run/pod";
 
 /// What kubelet would read from the API server.
@@ -23,7 +23,7 @@ pub struct PodTemplate {
 }
 
 impl PodTemplate {
-    /// Reads the installed objects, and requests a token of the service account.
+    /// Reads the installed DaemonSet and ConfigMap, and requests a service account token.
     pub fn read(control_plane: &ControlPlane) -> Result<PodTemplate> {
         let kubectl = control_plane.kubectl();
         let objects = kubectl.list("-n heddle daemonset/heddle configmap/heddle")?;
@@ -92,7 +92,7 @@ impl PodTemplate {
             "KUBERNETES_SERVICE_PORT=6443".to_owned(),
         ];
         for variable in items(&container["env"]) {
-            // The only reference is to the node's name.
+            // The only variable that uses `valueFrom` is the node's name.
             let value = variable["value"].as_str().unwrap_or(node);
             env.push(format!("{}={value}", text(&variable["name"])));
         }
@@ -124,7 +124,8 @@ impl PodTemplate {
             json!({"type": "tmpfs", "source": "tmpfs", "destination": "/dev"}),
             json!({"type": "sysfs", "source": "sysfs", "destination": "/sys", "options": ["ro"]}),
         ];
-        // Only the shipped programs are linked statically.
+        // Test builds are linked dynamically, unlike the shipped ones, so they need the host's
+        // libraries.
         for libraries in ["/lib", "/lib64"] {
             if Path::new(libraries).exists() {
                 mounts.push(bind(libraries, libraries, true));

@@ -13,7 +13,7 @@ use crate::{Fabric, Result, Trust};
 #[derive(Debug)]
 pub struct Internet {
     pub fabric: Fabric,
-    /// That of the hosts that are added afterwards.
+    /// Applies to the hosts that are added after it is set.
     pub trust: Trust,
 }
 

@@ -1,4 +1,4 @@
-//! The two programs of a version.
+//! The `heddle` and `heddle-cni` binaries of one version.
 use std::fs;
 use std::path::PathBuf;
 

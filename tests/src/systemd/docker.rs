@@ -2,15 +2,16 @@
 use super::Machine;
 use crate::{Fabric, Result};
 
-/// The root directory of the containers.
+/// A script that creates the containers' root directory.
 pub const IMAGE: &str = "mkdir -p /root/image/bin /root/image/www; cp /bin/busybox /root/image/bin; ln -s busybox /root/image/bin/sh";
-/// A machine's files are on an overlay, and it has no cgroup controllers.
+/// A script that starts Docker and imports the image. It selects the vfs and cgroupfs drivers,
+/// because a machine's files are on an overlayfs, and it has no cgroup controllers.
 pub const DOCKER: &str = r#"
 echo '{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}' >/etc/docker/daemon.json
 systemctl enable --now docker
 tar -C /root/image -c . | docker import - busybox"#;
-/// No registry is reachable, so the image `busybox` is made here. sudo complains if it cannot
-/// resolve the host's name.
+/// Prepares the machine and the `busybox` image, which is built locally because no registry is
+/// reachable. The entry in /etc/hosts keeps sudo from complaining about the hostname.
 const PREPARATION: &str = r#"
 systemctl enable --now dbus.socket systemd-resolved
 ln -s busybox /root/image/bin/wget

@@ -8,20 +8,22 @@ use super::{Machine, TIMEOUT};
 use crate::releases::Programs;
 use crate::{Fabric, Need, Output, Result, Trust, inspect, wait};
 
-/// The variable with the directory of the system, which `tests/fresh.sh ssh` creates.
+/// The environment variable that names the machines' root directory, which `tests/fresh.sh ssh`
+/// creates.
 const SYSTEM: &str = "HEDDLE_SSH";
 pub const NEEDS: [Need; 2] = [Need::Variable(SYSTEM), Need::Link("vxlan")];
-/// A run uploads and installs unoptimised binaries on several hosts.
+/// Generous, because `heddle provision` uploads and installs unoptimised binaries on several hosts.
 const RUN_LIMIT: Duration = Duration::from_secs(400);
 
-/// All machines have the same host key, which was created with the system.
+/// Sets up the user `ops` on the laptop, and prints the user's public key. All machines share one
+/// SSH host key, so a single `known_hosts` line covers them.
 const LAPTOP: &str = r#"
 useradd --create-home ops
 cp -r /root/dist /home/ops
 runuser -u ops -- sh -ec 'cd; mkdir .ssh; ssh-keygen -q -t ed25519 -N "" -f .ssh/id_ed25519
     echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" >.ssh/known_hosts'
 cat /home/ops/.ssh/id_ed25519.pub"#;
-/// The same key opens the accounts root and ops.
+/// Sets up sshd on a host, so that the operator's key can log in as both root and ops.
 const SERVER: &str = "
 useradd --create-home --shell /bin/bash ops
 echo 'ops ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ops
@@ -54,7 +56,8 @@ impl Site {
         Site::on(Fabric::new()?, hosts)
     }
 
-    /// On a private fabric, the machines keep their addresses when they reboot.
+    /// Builds the site on `fabric`. If the fabric has private addresses, the machines keep their
+    /// addresses when they reboot.
     pub fn on(fabric: Fabric, hosts: u8) -> Result<Site> {
         for lan in 1..=hosts {
             fabric.switch(lan)?;
@@ -84,7 +87,7 @@ impl Site {
         make_private(&host, number, 11)?;
         host.write("/etc/ssh/operator", self.public_key.as_str())?;
         host.sh(SERVER)?;
-        // An earlier machine at this address had another MAC.
+        // Flush the neighbour caches, because an earlier machine at this address had another MAC.
         self.laptop.sh("ip neighbour flush all")?;
         inspect::sh(self.fabric.space(), "ip neighbour flush all")?;
         Ok(host)
@@ -103,7 +106,7 @@ impl Site {
         self.run(TERMINAL, &[&[command], keys].concat())
     }
 
-    /// Turns the laptop's binaries into another build, for which a trailing byte is enough.
+    /// Appends a byte to the laptop's `heddle`, so that it counts as a different build.
     pub fn rebuild(&self) -> Result {
         self.laptop.sh("echo >>/home/ops/dist/heddle").map(drop)
     }
@@ -112,7 +115,8 @@ impl Site {
         self.run(&format!("dist/heddle provision {arguments}"), &[])
     }
 
-    /// Expects success, and these results in the order of the destinations.
+    /// Runs `heddle provision`, and expects it to succeed with these results, one per host in
+    /// order.
     pub fn expect(&self, arguments: &str, expected: &[&str]) -> Result {
         let output = self.provision(arguments)?;
         let is_right = output.status.success() && results(&output) == expected;
@@ -133,7 +137,7 @@ impl Site {
         Ok(errors[0].to_owned())
     }
 
-    /// For each host, what would show a reinstallation, a restart or a new token.
+    /// A snapshot of each host that changes after a reinstallation, a restart or a new token.
     pub fn states(&self) -> Result<Vec<String>> {
         let script = "systemctl show -p InvocationID heddle heddle-docker
             find /etc/heddle /etc/systemd/system /opt/cni /usr/local ! -type d -printf '%p %i %T@\\n' || true
@@ -185,18 +189,18 @@ impl Site {
     }
 }
 
-/// The second column of the summary.
+/// Each host's result: the second column of the summary that `heddle provision` prints.
 pub fn results(output: &Output) -> Vec<&str> {
     let rows = output
         .stdout
         .lines()
         .filter_map(|line| line.split_once("  "))
-        // On a terminal, the progress is in the same stream.
+        // On a terminal, progress lines are mixed into stdout, so skip them.
         .filter(|(host, _)| !host.contains(": ") && !host.ends_with(':'));
     rows.map(|(_, result)| result.trim()).collect()
 }
 
-/// The fabric's own addresses are public.
+/// Gives a machine a private IPv4 address in place of the fabric's, which is public by default.
 fn make_private(machine: &Machine, lan: u8, host: u8) -> Result {
     let script = format!(
         "ip -4 address flush dev eth0

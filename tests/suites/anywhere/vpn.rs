@@ -202,7 +202,7 @@ pub fn small_mtu_and_missing_underlay_are_reported() -> Result {
         "{joined:?}"
     );
     sh(home.node.space(), "ip link set wg0 mtu 1330")?;
-    // A configuration without `underlay`.
+    // Remove `underlay`, so that the daemon has to find the VPN's interface itself.
     sh(
         home.node.space(),
         "sed -i /^underlay/d /etc/heddle/heddle.toml",

@@ -1,4 +1,4 @@
-//! Plain packets that a stranger sends in the name of another node's pod.
+//! Unencrypted packets that an outsider forges with the source address of another node's pod.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
@@ -10,18 +10,18 @@ use lab::probe::Tap;
 use lab::{Fabric, Result, Space, inspect};
 
 pub const FORGED: &[u8] = b"a forged datagram";
-/// Routed directly and inside VXLAN, in both families.
+/// The number of kinds of forged packet: routed directly and inside VXLAN, each for IPv4 and IPv6.
 pub const KINDS: usize = 4;
 const STRANGER: [u8; 6] = [2, 0, 0, 0, 0, 66];
 const VXLAN_HEADER: &[u8] = b"\x08\0\0\0\0\0\x01\0";
 const VXLAN_PORT: u16 = 8472;
 const SOURCE_PORT: u16 = 50_000;
 const HOP_LIMIT: u8 = 63;
-/// The kernel usually delivers a frame before `send` returns.
+/// Can be short, because the kernel usually delivers a frame before `send` returns.
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Puts each of the [`KINDS`] on the cable of `to`'s node, with the addresses of `from` and its
-/// node. Returns how many reach the pod.
+/// Injects one packet of each of the [`KINDS`] into the uplink of `to`'s node, with the source
+/// addresses of `from` and its node. Returns how many reach the pod `to`.
 pub fn count_admitted(fabric: &Fabric, from: &Placed, to: &Placed) -> Result<usize> {
     let (sender, receiver) = (from.pod.node().space(), to.pod.node().space());
     let socket = to.pod.run(|| UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)))?;

@@ -40,7 +40,7 @@ pub fn only_the_lan_is_plain_whatever_fails() -> Result {
         ("a reboot", World::reboot),
     ];
     for (what, fault) in faults {
-        // The first has plain and encrypted peers, the second only encrypted ones.
+        // lan1 has both plain and encrypted peers, while the server has only encrypted ones.
         let disturb = |world: &mut World| {
             fault(world, LAN1)?;
             fault(world, SERVER)?;
@@ -57,13 +57,14 @@ struct World {
     /// In the order of [`NAMES`].
     hosts: Vec<Machine>,
     pods: Vec<Placed>,
-    /// The subnets of the LAN and of its two hosts' pods, until one host leaves it.
+    /// The subnets in which plain packets are allowed: the LAN and its two hosts' pod subnets.
+    /// Empty once lan2 has left the LAN.
     lan_subnets: Vec<IpNetwork>,
     _site: Site,
 }
 
 impl World {
-    /// The LAN gains the other hosts while its pods talk to each other.
+    /// Builds the cluster. The server joins while the pods in the LAN are exchanging traffic.
     fn new() -> Result<Self> {
         let fabric = Fabric::private_from(LAN_SWITCH)?;
         (1..=LAN_SWITCH).try_for_each(|number| fabric.switch(number))?;
@@ -119,7 +120,7 @@ impl World {
         self.hosts[host].member()
     }
 
-    /// From each pod and each host to all pods.
+    /// Datagrams from each pod and each host to all pods.
     fn chatter(&self) -> Result<Chatter> {
         let pods = self.pods.iter().map(|placed| &placed.pod);
         let senders = pods.flat_map(|pod| [pod.space(), pod.node().space()]);
@@ -172,7 +173,8 @@ impl World {
         Ok(())
     }
 
-    /// The forgeries claim to come from the other end of the pair of lan1 and the server.
+    /// `host` is lan1 or the server, and must drop forged packets that claim to come from the
+    /// other.
     fn expect_no_forgery(&self, host: usize) -> Result {
         let peer = if host == SERVER { LAN1 } else { SERVER };
         let admitted = count_admitted(&self.fabric, &self.pods[peer], &self.pods[host])?;
@@ -180,7 +182,8 @@ impl World {
         Ok(())
     }
 
-    /// The device and the rules disappear while no daemon repairs them.
+    /// Kills the daemon, deletes the WireGuard device and the rules while nothing can repair them,
+    /// and starts the daemon again.
     fn kill(&mut self, host: usize) -> Result {
         let chatter = self.chatter()?;
         self.hosts[host].stop(true)?;
@@ -193,7 +196,8 @@ impl World {
         self.hosts[host].member_mut()?.start()
     }
 
-    /// The host sends to all pods from the end of `heddle-early.service` on.
+    /// Reboots the host, which sends to the other hosts' pods as soon as the command of
+    /// `heddle-early.service` has run, before the daemon starts.
     fn reboot(&mut self, host: usize) -> Result {
         self.hosts[host].power_off()?;
         self.hosts[host].boot()?;
@@ -229,7 +233,7 @@ impl World {
         Ok(())
     }
 
-    /// The control for the captures.
+    /// A control experiment: without the unreachable routes, the capture must show plain packets.
     fn expect_leak_without_the_reject_routes(&mut self) -> Result {
         self.hosts[LAN1].stop(true)?;
         self.hosts[LAN1].sh("ip link delete wg.heddle

@@ -1,4 +1,5 @@
-//! Clusters in which no pair can shake hands. These cases need no WireGuard in the kernel.
+//! Clusters in which no WireGuard handshake can succeed. These cases need no WireGuard in the
+//! kernel.
 use std::net::UdpSocket;
 use std::path::Path;
 
@@ -63,7 +64,8 @@ pub fn untrusted_peers_without_keys_have_no_path() -> Result {
     let pods = cluster.pods()?;
     expect_isolation(&cluster.fabric, &pods, capture)?;
     wait_for_paths(&cluster.members[1], &[("n3", "vxlan")])?;
-    // The control. A packet that is routed directly must come from a neighbour.
+    // As a control, n2 accepts forgeries from n3, but only those inside VXLAN: a directly routed
+    // packet must come from a neighbour.
     let admitted = count_admitted(&cluster.fabric, &pods[2], &pods[1])?;
     ensure!(admitted == KINDS / 2, "n2 admits {admitted} from n3");
     Ok(())
@@ -76,7 +78,7 @@ pub fn previous_pairs_outlast_a_reboot_but_not_a_move() -> Result {
     let pods = hosts.iter().map(|host| host.member()?.add_pod("pod"));
     let mut pods = pods.collect::<Result<Vec<_>>>()?;
     let n1 = &mut hosts[0];
-    // The upgrade, and a restart.
+    // The first round is the upgrade, and the second a restart after a kill.
     for is_killed in [false, true] {
         n1.stop(is_killed)?;
         Programs::current()?.install(n1.member()?)?;
@@ -133,7 +135,8 @@ fn expect_pending_pairs(n1: &Machine, pods: &[Placed]) -> Result {
     wait::until(wait::TIMEOUT, "echo of all pods", || ping_all(pods))
 }
 
-/// The first pod's node neither sends nor admits plain packets. `capture` is on its uplink.
+/// Checks that the first pod's node neither sends nor accepts plain packets. `capture` must be
+/// running on its uplink.
 fn expect_isolation(fabric: &Fabric, pods: &[Placed], capture: Capture) -> Result {
     let (own, others) = (&pods[0], &pods[1..]);
     let addresses: Vec<_> = others.iter().flat_map(|pod| &pod.addresses).collect();

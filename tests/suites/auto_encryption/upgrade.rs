@@ -14,7 +14,8 @@ use crate::encryption::changes::Traffic;
 use crate::encryption::wait_for_path;
 use lab::releases::Programs;
 
-/// As with ufw, only replies reach the port. The counter shows that the rule is on the path.
+/// A stateful firewall like ufw, which lets only replies reach the WireGuard port. The counter
+/// proves that the rule sees packets.
 const FIREWALL: &str = "nft -f - <<END
 table inet firewall {
     chain input {
@@ -72,7 +73,7 @@ fn previous_cluster() -> Result<(Cluster, Vec<Placed>)> {
     Ok((cluster, pods))
 }
 
-/// Host by host, under traffic.
+/// Upgrades the hosts one by one under traffic, and expects no loss.
 fn upgrade(cluster: &mut Cluster, pods: &[Placed]) -> Result {
     let current = Programs::current()?;
     let traffic = Traffic::start(pods, 2)?;
@@ -102,7 +103,9 @@ fn wait_until_closed(cluster: &Cluster, pods: &[Placed]) -> Result {
     })
 }
 
-/// n3 goes back without the documented step, so it has no key. n1 restarts without its handshakes.
+/// Checks that an encrypted pair never falls back to plain packets. n3 is downgraded without first
+/// setting `encryption = "preferred"`, so it has no key. n1 then restarts without its WireGuard
+/// device, which erases its handshakes.
 fn expect_no_return(cluster: &mut Cluster, pods: &[Placed]) -> Result {
     let n1 = pods[0].pod.node().space();
     let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;

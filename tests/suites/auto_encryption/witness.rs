@@ -1,4 +1,4 @@
-//! Provokes plain packets, and finds them in a capture.
+//! Generates traffic that could leak, and finds unencrypted packets in a capture.
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::thread;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Chatter {
         })
     }
 
-    /// Sends each datagram once. A node without a path refuses it.
+    /// Sends each datagram once. Errors are ignored, because sending fails if there is no path.
     pub fn send(&self) {
         for socket in &self.sockets {
             for address in &self.addresses {

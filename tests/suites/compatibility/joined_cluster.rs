@@ -1,5 +1,5 @@
-//! A cluster that `heddle init` and `heddle join` of the previous release have made is upgraded
-//! node by node.
+//! Upgrades a cluster node by node, after creating it with the previous release's `heddle init` and
+//! `heddle join`.
 
 use std::net::TcpStream;
 use std::time::Duration;

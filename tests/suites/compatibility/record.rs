@@ -45,7 +45,7 @@ pub fn interface_and_state() -> Result {
     Ok(())
 }
 
-/// The key.
+/// Records the WireGuard private key.
 pub fn wireguard_files() -> Result {
     let (programs, release) = programs_and_release()?;
     let fabric = Fabric::new()?;
@@ -58,7 +58,8 @@ pub fn wireguard_files() -> Result {
     Ok(())
 }
 
-/// `upgrade` cannot restart a daemon that runs outside the unit, so it leaves its file behind.
+/// Records `upgrade.json`. `heddle upgrade` leaves that file behind here, because it cannot restart
+/// a daemon that runs outside the systemd unit.
 pub fn unfinished_upgrade() -> Result {
     let (programs, release) = programs_and_release()?;
     let mut testbed = Testbed::new("gossip", &programs)?;
@@ -85,7 +86,7 @@ pub fn api_servers() -> Result {
     record_state_file(&release, member, "api-servers.json")
 }
 
-/// Waits for one file of the state directory, and puts it at the top of the recording.
+/// Waits for a file in the state directory, and stores it in the recording's top directory.
 fn record_state_file(release: &Release, member: &Member, name: &str) -> Result {
     let path = format!("/var/lib/heddle/{name}");
     let content = wait::until(TIMEOUT, name, || read_text(member, &path));

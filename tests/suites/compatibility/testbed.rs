@@ -111,7 +111,8 @@ impl Testbed {
         let testbed = Self::new(setup, &Programs::current()?)?;
         release.restore(folder, &testbed.first.node)?;
         if setup == "services" {
-            // The changelog's step for a cluster that has relied on the former default.
+            // Set `external_ip_ranges`, as the changelog requires of a cluster that uses
+            // `externalIPs`.
             let script = format!(
                 "cd /etc/heddle; grep -q ^external_ip_ranges heddle.toml || \
                  sed -i '1i external_ip_ranges = [\"{CONTESTED_ADDRESS}/32\"]' heddle.toml"
@@ -125,8 +126,9 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// The daemon ignores obsolete copies of the API server's objects. The previous release's
-    /// journals have the same objects, so they stand in for the server's answers.
+    /// The daemon ignores the obsolete files in which older releases cached the API server's
+    /// objects. Copy in the previous release's journals, which hold the same objects, to stand in
+    /// for the server's answers.
     fn supply_journals(&self) -> Result {
         let recorded = Release::previous().path(self.setup).join("var/lib/heddle");
         let script = format!(
@@ -226,7 +228,7 @@ impl Testbed {
             ];
             let endpoints = format!("192.0.1.1{number},fd00:1::1{number}");
             let (name, mut node) = node(&format!("n{number}"), &endpoints, &cidrs[0]);
-            // As if the node had run before.
+            // Add the annotation that the node's daemon would have written on an earlier run.
             let mac = Mac::from(vtep_mac(&name)).to_string();
             node["metadata"]["annotations"]["heddle.dev/vtep-mac"] = mac.into();
             node["metadata"]["labels"]["name"] = name.as_str().into();

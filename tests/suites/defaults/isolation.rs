@@ -1,4 +1,4 @@
-//! The corners of the isolation between networks. Only the first node has `br_netfilter`.
+//! Corner cases of the isolation between networks. Only the first node has `br_netfilter`.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::thread;
@@ -14,7 +14,7 @@ use crate::host::{single_node, single_node_with_names};
 use crate::networks::cluster;
 use crate::networks::containers::{Containers, SILENCE};
 
-/// For containers that the previous release has started, and for new ones.
+/// Covers both containers that the previous release has started and new ones.
 pub fn idle_containers_are_not_overheard() -> Result {
     let mut cluster = single_node("source_exemptions = [{macs = true}]")?;
     start_previous(&mut cluster)?;
@@ -42,7 +42,7 @@ pub fn idle_containers_are_not_overheard() -> Result {
             .filter(|pod| pod.addresses != receiver.addresses);
         let captures = others.map(|pod| Capture::start(pod.pod.space(), Some("eth0")));
         let captures = captures.collect::<Result<Vec<_>>>()?;
-        // As after five minutes of silence.
+        // Flush the bridge's learned MACs, as five minutes without traffic would.
         sh(node, "ip link set cbr0 type bridge fdb_flush")?;
         sender.send_to(b"password", (address, 514))?;
         socket.recv(&mut [0; 8])?;
@@ -56,7 +56,8 @@ pub fn idle_containers_are_not_overheard() -> Result {
     Ok(())
 }
 
-/// `app` connects from its first interface, in `back`, and gets its replies there.
+/// `app` opens connections from its first interface, which is in `back`, and must still receive the
+/// replies there.
 pub fn address_is_closed_to_the_other_networks_of_its_container() -> Result {
     let cluster = cluster("")?;
     for (member, front) in [(0, "front"), (1, "front"), (1, "heddle")] {

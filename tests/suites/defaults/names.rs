@@ -1,4 +1,4 @@
-//! A name never leads to a stranger.
+//! A DNS name never resolves to an unrelated container.
 
 use lab::Result;
 
@@ -10,13 +10,14 @@ pub fn short_names_stay_in_their_nomad_namespace() -> Result {
     let mut cluster = single_node_with_names()?;
     start_previous(&mut cluster)?;
     let (member, mut all) = (&mut cluster.members[0], Containers::default());
-    // A job of the previous release, which has used the short names of another namespace.
+    // A job started under the previous release, where it could use other namespaces' short names.
     let args = ";K8S_POD_NAME=*;NOMAD_JOB_ID=report;NOMAD_NAMESPACE=tools";
     all.connect_with(member, "tools-report", "heddle", args, "{}")?;
     upgrade(member, "")?;
     for namespace in ["default", "prod", "staging"] {
         for job in ["app", "db"] {
-            // The last value of a repeated argument counts, and this one is no DNS name.
+            // Override `K8S_POD_NAME` with an invalid DNS name, so that only the job gives the
+            // container a name. The last value of a repeated argument wins.
             let args = format!(";K8S_POD_NAME=*;NOMAD_JOB_ID={job};NOMAD_NAMESPACE={namespace}");
             all.connect_with(member, &format!("{namespace}-{job}"), "heddle", &args, "{}")?;
         }
@@ -41,7 +42,8 @@ pub fn short_names_stay_in_their_nomad_namespace() -> Result {
     Ok(())
 }
 
-/// A name for an address stays, and so does one that the previous release has stored.
+/// A name that was added for an IP address outlives the container, and so does a name that the
+/// previous release has stored.
 pub fn name_for_a_container_ends_with_it() -> Result {
     let mut cluster = single_node_with_names()?;
     start_previous(&mut cluster)?;

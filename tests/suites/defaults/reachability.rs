@@ -56,7 +56,8 @@ pub fn outsiders_are_announced_refused_and_admitted_again() -> Result {
     Ok(())
 }
 
-/// Through the upgrade, a restart, and the loss of the kernel's state as in a reboot.
+/// The peer stays on VXLAN through the upgrade, a restart, and the loss of the kernel's state as in
+/// a reboot.
 pub fn filtered_direct_path_is_not_tried_again() -> Result {
     let mut cluster = Cluster::new("membership = \"static\"")?;
     cluster.members.truncate(2);

@@ -1,5 +1,5 @@
-//! A missing setting is never less safe than what `heddle init` or the manifests write. The chart
-//! renders the manifests' settings.
+//! Omitting a setting is never less safe than the value that `heddle init` or the manifests write.
+//! This also covers the Helm chart, which renders the same settings as the manifests.
 
 use std::fs;
 use std::path::Path;
@@ -66,7 +66,8 @@ pub fn no_written_key_is_safer_than_its_absence() -> Result {
     Ok(())
 }
 
-/// The configuration with the networks that are in fact admitted; `None` if it is invalid.
+/// The effective configuration, with `direct_access` set to the networks that are actually
+/// admitted; `None` if the file is invalid.
 fn effect(file: &Table) -> Option<Config> {
     let path = Path::new("heddle.toml");
     let config = Config::parse(&file.to_string(), path, Table::new(), Vec::new).ok()?;

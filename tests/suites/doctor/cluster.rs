@@ -115,7 +115,7 @@ pub fn node_that_is_too_old_is_reported_with_the_way_out() -> Result {
         "losses": { "ipv4": none, "ipv6": none, "untested": 0, "left_out": 0 },
     });
     let _daemon = cluster.members[2].node.run(|| impersonate(&report))?;
-    // A silent peer must not hide the old one.
+    // Stop n2: a peer that does not answer must not keep the outdated n3 from being reported.
     cluster.members[1].stop(true)?;
 
     let n1 = &cluster.members[0];

@@ -22,14 +22,15 @@ fn wait_for_finding(member: &Member, text: &str) -> Result<Value> {
     })
 }
 
-/// The pairs stay plain whether or not the kernel has WireGuard.
+/// The peers have no keys, so the traffic stays unencrypted whether or not the kernel has
+/// WireGuard.
 pub fn pending_encryption_fails_until_the_remedy_is_run() -> Result {
     let mut cluster = Cluster::fixed(r#"trusted_networks = ["192.0.0.0/16"]"#)?;
     let n3 = &mut cluster.members[2];
     let findings = n3.heddle("doctor --json").output()?.stdout;
     ensure!(!findings.contains("\"encryption\""), "{findings}");
 
-    // `config set` would refuse this on a kernel without WireGuard.
+    // Edit the file directly, because `config set` refuses this on a kernel without WireGuard.
     n3.stop(false)?;
     let distrust = "sed -i s/192.0.0.0/10.0.0.0/ /etc/heddle/heddle.toml";
     sh(n3.node.space(), distrust)?;

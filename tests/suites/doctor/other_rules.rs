@@ -18,7 +18,7 @@ fn finding<'a>(findings: &'a [Value], check: &str) -> Result<&'a Value> {
         .with_context(|| format!("{findings:#?}"))
 }
 
-/// The network of the pod lacks the plugin `firewall`.
+/// At first, the pod's conflist lacks the `firewall` plugin.
 pub fn forward_policy_is_found_without_a_daemon() -> Result {
     let node = Node::new("n1")?;
     Plugins::heddle(&node)?;

@@ -71,7 +71,8 @@ pub fn faults_leak_nothing() -> Result {
     load.during(|| forger.during(disturb))
 }
 
-/// From trusted networks to "required" and back. The connections are offloaded before each change.
+/// Changes from trusting all networks to `"required"` and back. The connections are offloaded
+/// before each change.
 pub fn changes_of_encryption_leak_nothing() -> Result {
     let (cluster, pods) = start_pair(TRUSTING)?;
     route_pods_in_the_underlay(&cluster, &pods)?;
@@ -84,7 +85,8 @@ pub fn changes_of_encryption_leak_nothing() -> Result {
         set_encryption(n1, TRUSTING, EXPOSED)?;
         load.wait_until_fast(&cluster).context("encrypted")?;
 
-        // "auto" permits these routes, so a plain path is cached if the uplink has programs.
+        // Add routes that bypass the tunnel. "auto" permits them, so the fast path caches an
+        // unencrypted path if its programs are attached to the uplink.
         for index in 0..2 {
             bypass_tunnel(&cluster, &pods, index, "add")?;
         }
@@ -112,7 +114,7 @@ pub fn changes_of_encryption_leak_nothing() -> Result {
     })
 }
 
-/// n3 stops trusting while n1 has cached paths through VXLAN. A connection that is never
+/// n3 stops trusting its peers while n1 has cached paths through VXLAN. A connection that is never
 /// offloaded shows when the route changes.
 fn expect_cached_paths_to_follow_the_peer(cluster: &Cluster, pods: &[Placed]) -> Result {
     /// The guard for this port keeps its connections on the slow path.

@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(1);
 /// The interval for the other pairs of pods, so that an emulated processor suffices.
 const LONG_INTERVAL: Duration = Duration::from_millis(50);
 
-/// From trusted networks to none to "required", node by node, and back.
+/// Changes each node from [`TRUSTING`] to [`EXPOSED`] to [`REQUIRED`], and back.
 pub fn encryption_is_enabled_without_loss() -> Result {
     let cluster = cluster_with(TRUSTING)?;
     let pods = cluster.pods()?;

@@ -20,7 +20,8 @@ const TRUSTING: &str = r#"trusted_networks = ["0.0.0.0/0", "::/0"]"#;
 const EXPOSED: &str = "trusted_networks = []";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// n1 masquerades these destinations, and n2 does not. Both have firewalld's reverse path filter.
+/// n1 masquerades traffic to the nodes' addresses, and n2 does not. Both have firewalld's reverse
+/// path filter.
 pub fn pods_reach_nodes_through_the_tunnel() -> Result {
     let mut cluster = start(|name| match name {
         "n2" => format!("{EXPOSED}\nmasquerade_exclude = [\"192.0.1.0/24\", \"fd00:1::/64\"]"),
@@ -91,8 +92,9 @@ pub fn connections_survive_the_end_of_vxlan() -> Result {
     expect_survival(2, "n2")
 }
 
-/// Opens connections through n1 to a pod on the plain peer `target`, and moves that pair into the
-/// tunnel and back. The node `exposed` makes n1 run tunnels from the start.
+/// Opens connections through n1 to a pod on the unencrypted peer `target`, and checks that they
+/// survive when that pair switches to WireGuard and back. The node named `exposed` trusts no
+/// network, so n1 runs WireGuard from the start.
 fn expect_survival(target: usize, exposed: &str) -> Result {
     let cluster = start(|name| if name == exposed { EXPOSED } else { TRUSTING }.to_owned())?;
     let pods = cluster.pods()?;
@@ -133,7 +135,8 @@ fn expect_survival(target: usize, exposed: &str) -> Result {
     Ok(())
 }
 
-/// Waits until `member` uses the expected path to `peer`, and admits plain packets only on that.
+/// Waits until `member` uses the expected path to `peer`, and accepts plain packets from it only if
+/// that path is unencrypted.
 fn wait_for_handover(member: &Member, peer: &Member, is_encrypted: bool) -> Result {
     let name = peer.node.name();
     wait::until(TIMEOUT, "the end of the handover", || {

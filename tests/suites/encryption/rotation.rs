@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// WireGuard repeats a lost handshake after this time, so a shorter gap means that none was lost.
 const MAX_GAP: Duration = Duration::from_secs(5);
 
-/// One node alone, and then all at the same time.
+/// Rotates the key of one node, and then the keys of all nodes at the same time.
 pub fn keys_are_replaced_with_a_short_gap() -> Result {
     let cluster = cluster("required")?;
     let pods = cluster.pods()?;
@@ -62,7 +62,7 @@ pub fn key_stays_unless_all_connected_peers_can_learn_it() -> Result {
     expect_refusal(&cluster.members[0], "does not reach the daemon of n2,")?;
     ping_all(&pods)?;
 
-    // A node that is off is no obstacle, and learns the key later.
+    // An unreachable node does not block the rotation, and learns the new key later.
     cluster.fabric.plugged(&cluster.members[1].node, false)?;
     rotate(&cluster.members[0])?;
     sh(cluster.members[1].node.space(), "nft delete table inet lab")?;
@@ -112,7 +112,7 @@ pub fn daemon_is_killed_during_a_rotation() -> Result {
     expect_encrypted(capture, "interrupted rotations")
 }
 
-/// n2 has the previous release, which cannot tell whether it has learned a key.
+/// n2 runs the previous release, which cannot report whether it has learned a new key.
 pub fn keys_are_replaced_beside_the_previous_release() -> Result {
     let config = gossip_config(&["192.0.1.11"], "encryption = \"required\"");
     let mut cluster = Cluster::new(&config)?;
@@ -132,7 +132,7 @@ pub fn keys_are_replaced_beside_the_previous_release() -> Result {
     expect_repair(&pods, "the return to the old key")
 }
 
-/// Runs the command, which must print the node's new key.
+/// Runs `heddle rotate-key`, which must print the node's new key.
 pub fn rotate(member: &Member) -> Result {
     let before = public_key(member)?;
     let output = member.heddle("rotate-key").ok()?;

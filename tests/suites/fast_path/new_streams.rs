@@ -1,4 +1,5 @@
-//! Many short TCP connections of one pair, and the path that they take.
+//! Many short TCP connections from one client to one server port (a *pair*), and whether they take
+//! the fast path.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -55,16 +56,16 @@ impl<'a> NewStreams<'a> {
         Ok(Streams(ends))
     }
 
-    /// Opens [`ROUND_TRIPS`] connections on one thread, which keeps the pair busy also on a loaded
-    /// machine.
+    /// Opens [`ROUND_TRIPS`] connections from a single thread, which is fast enough for the pair to
+    /// count as busy even on a loaded machine.
     pub fn burst(&self, bytes: &[u8]) -> Result {
         let connection = |_| self.open()?.round_trip(bytes);
         self.client
             .run(|| (0..ROUND_TRIPS).try_for_each(connection))
     }
 
-    /// Opens connections until the bridge carries fewer than `limit` frames for each, in both
-    /// directions together. On the slow path, it carries at least seven.
+    /// Opens connections until the bridge carries fewer than `limit` frames per connection,
+    /// counting both directions. A connection on the slow path needs at least seven.
     pub fn wait_until_young(&self, member: &Member, limit: u64, bytes: &[u8]) -> Result {
         wait::until(wait::TIMEOUT, "young connections", || {
             let frames = self.frames(&member.node, bytes)?;

@@ -1,8 +1,8 @@
 //! Plays random TCP connections in a cluster without the fast path and in one with it, and compares
 //! what clients and servers observe.
 //!
-//! A seed draws a `plan`: pairs of a client and a server, and steps. In a step, each `pair` plays a
-//! `script` on its own thread, which holds both ends of each `connection`. Bursts of short
+//! Each seed generates a `plan`: client-server pairs, and a list of steps. In a step, each `pair`
+//! plays a `script` on its own thread, which holds both ends of each `connection`. Bursts of short
 //! connections keep the pairs eligible for the fast path. Between and during the steps, events
 //! change the `rules` of the `testbed` or stop its daemons.
 //!
@@ -30,7 +30,8 @@ pub const NEEDS: [Need; 2] = [Need::BridgeNetfilter, Need::Program("conntrack")]
 
 const FEW_SEEDS: u64 = 5;
 const MANY_SEEDS: u64 = 200;
-/// An additional wait of this length is a stall. A lost SYN costs one second.
+/// An action counts as stalled if it waits this much longer with the fast path than without. A lost
+/// SYN costs one second, so it is detected.
 const STALL: Duration = Duration::from_millis(800);
 /// The number of a pair's earlier observations that a failure prints.
 const SHOWN_OBSERVATIONS: usize = 30;
@@ -73,7 +74,8 @@ fn compare_seeds(count: u64) -> Result {
     let slow_packets: u64 = comparisons.iter().map(|seed| seed.slow_packets).sum();
     let fast_packets: u64 = comparisons.iter().map(|seed| seed.fast_packets).sum();
     println!("netfilter saw {fast_packets} of {slow_packets} packets of warm bursts");
-    // On a loaded machine, the pairs of a few seeds may all stay below the rate that makes them busy.
+    // On a loaded machine, a seed's pairs may connect too slowly to become eligible for the fast
+    // path, so only check the share in a run with many seeds.
     ensure!(
         count < MANY_SEEDS || fast_packets < slow_packets / 2,
         "too few connections were young"
@@ -127,7 +129,8 @@ fn first_difference(slow: &[Observation], fast: &[Observation]) -> Option<String
     ))
 }
 
-/// Load can only lengthen `elapsed` and shorten `waited`, so it cannot cause a stall.
+/// Whether the outcomes are equal and the fast path did not stall. Machine load can only lengthen
+/// `elapsed` and shorten `waited`, so it cannot cause a false stall.
 fn agree(slow: &Observation, fast: &Observation) -> bool {
     slow.outcome == fast.outcome && fast.waited < slow.elapsed + STALL
 }

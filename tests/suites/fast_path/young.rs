@@ -1,5 +1,6 @@
-//! Young connections: when they bypass the slow path, and what conntrack learns of them.
-//! `short_connections` compares their behaviour with the slow path's.
+//! Young connections (TCP connections in their first quarter of a second): when they bypass the
+//! slow path, and what conntrack learns of them. `short_connections` compares their behaviour with
+//! the slow path's.
 
 use std::ffi::CString;
 use std::net::Shutdown;
@@ -39,10 +40,11 @@ fn wait_for_state(node: &Node, streams: &Streams, state: &str) -> Result {
     })
 }
 
-/// The long messages exceed what the handshake has shown to fit the path.
+/// The 1200-byte messages are longer than any packet of the handshake, so the handshake has not
+/// shown that they fit the path.
 pub fn only_the_syn_takes_the_slow_path() -> Result {
     let (cluster, pods) = start_cluster()?;
-    // The second node is on a direct route, whose uplink needs tcx.
+    // The second node is reached by a direct route, where the fast path needs tcx on the uplink.
     let servers: &[usize] = if has_tcx()? { &[1, 2] } else { &[2] };
     for &server in servers {
         for family in 0..2 {
@@ -73,7 +75,7 @@ pub fn entries_follow_idle_and_closed_connections() -> Result {
     idle.transfer(SERVER, &[7; 4000], 100)
 }
 
-/// Without its entry, the Service's connection would lose its translation.
+/// The connection goes through a Service, so it would lose its NAT without a conntrack entry.
 pub fn young_connections_outlive_the_daemon() -> Result {
     let (mut cluster, pods) = start_cluster()?;
     let member = &mut cluster.members[0];
@@ -108,8 +110,9 @@ fn wait_for_no_heartbeat(node: &Node) -> Result {
     })
 }
 
-/// The node has no uplink, and its pods have neither IPv6 nor a reason to send ARP requests. The
-/// connection carries no data before the kill, so no delayed acknowledgement follows.
+/// Nothing else may trigger the handover to conntrack, so the node's uplink is down, and its pods
+/// have neither IPv6 nor a reason to send ARP requests. The connection carries no data before the
+/// kill, so no delayed ACK follows.
 pub fn young_connections_outlive_the_daemon_on_a_silent_node() -> Result {
     let (mut cluster, pods) = start_cluster()?;
     for peer in &mut cluster.members[1..] {
@@ -130,7 +133,8 @@ pub fn young_connections_outlive_the_daemon_on_a_silent_node() -> Result {
             "sysctl -qw net.ipv6.conf.eth0.disable_ipv6=1 net.ipv4.neigh.eth0.delay_first_probe_time=3600",
         )?;
     }
-    // The node would otherwise probe the server, to which it has just sent packets.
+    // Make the server's neighbour entry permanent. The node has just sent packets to the server,
+    // and would otherwise probe it with ARP.
     client.burst(&[7])?;
     let server = near.addresses[0];
     sh(
@@ -158,7 +162,8 @@ pub fn young_connections_outlive_the_daemon_on_a_silent_node() -> Result {
     wait_for_no_heartbeat(&member.node)
 }
 
-/// The first rule drops only the notices. The second one drops everything until it is deleted.
+/// The first rule drops only the notices, the segments with which the fast path updates conntrack.
+/// The second rule drops everything from the bridge until it is deleted.
 pub fn young_connections_survive_a_new_rule_that_drops_their_notices() -> Result {
     let (cluster, pods) = start_cluster()?;
     let member = &cluster.members[0];
@@ -222,7 +227,7 @@ pub fn stubs_remain_only_after_a_kill() -> Result {
         member.stop(kill)?;
         wait_for_stubs(member, remaining)?;
         member.start()?;
-        // The daemon replaces the stubs before it publishes this.
+        // The daemon replaces the stubs before it reports the number of links in its status.
         wait_for_links(member, 0)?;
     }
     wait_for_stubs(member, 1)?;
@@ -316,7 +321,7 @@ pub fn flow_history_keeps_new_connections_slow() -> Result {
     NewStreams::new(&pods[0], &pods[2], 0)?.wait_until_slow(&cluster.members[0], "flow_history")
 }
 
-/// The bridge's own counters miss frames between its ports, so a rule of the bridge counts them.
+/// The bridge's own counters miss frames between its ports, so an nftables rule counts them.
 pub fn untracked_connections_bypass_the_bridge() -> Result {
     let (cluster, pods) = start_cluster()?;
     let member = &cluster.members[0];
@@ -364,8 +369,10 @@ pub fn half_closed_connections_reach_close_wait() -> Result {
     Ok(())
 }
 
-/// The frames are the first that the stubs see after the kill, unless another one is faster. A
-/// notice cannot be made of the tagged one, and the IPv6 segment has its checksum further back.
+/// After a kill, the first frame that the stubs see starts the handover to conntrack, whose notices
+/// are written over clones of a frame. This test tries two awkward frames, though another one may
+/// arrive first: a VLAN-tagged frame, which cannot become a notice, and an IPv6 segment, whose
+/// checksum is at a higher offset.
 pub fn any_frame_can_start_the_last_sweep() -> Result {
     let (mut cluster, pods) = start_cluster()?;
     let member = &mut cluster.members[0];
@@ -389,7 +396,8 @@ pub fn any_frame_can_start_the_last_sweep() -> Result {
     Ok(())
 }
 
-/// `flowid` sets the bits of `tc_index` that mark the programs' own packets.
+/// `flowid` sets the `tc_index` bits with which the eBPF programs mark their internal packets
+/// (*commands*). The pod's packets must not be mistaken for those.
 pub fn classes_of_a_pods_filters_are_not_commands() -> Result {
     let (_cluster, pods) = start_cluster()?;
     let client = NewStreams::new(&pods[0], &pods[2], 0)?;
@@ -401,7 +409,7 @@ pub fn classes_of_a_pods_filters_are_not_commands() -> Result {
     client.burst(&[7])
 }
 
-/// With br_netfilter, conntrack sees a packet on the bridge's port, before the programs.
+/// With br_netfilter, conntrack sees a packet on the bridge's port before the eBPF programs do.
 pub fn bridged_uplink_keeps_new_connections_slow() -> Result {
     let (mut cluster, pods) = start_cluster()?;
     let member = &mut cluster.members[0];

@@ -8,7 +8,7 @@ use lab::{Need, Result, Trust};
 
 use super::{config, expect_refusal, join, token, unconfigured};
 
-/// Where the kernel has WireGuard, multicast takes the place of the missing module.
+/// If the kernel has WireGuard, the test uses `--multicast` to keep the host from encrypting.
 pub fn host_that_cannot_encrypt_is_refused_before_it_uses_the_token() -> Result {
     let (option, obstacle) = match Need::Link("wireguard").missing() {
         Some(_) => ("", "modprobe -a wireguard"),
@@ -28,7 +28,7 @@ pub fn host_that_cannot_encrypt_is_refused_before_it_uses_the_token() -> Result 
     let narrow = "config set trusted_networks 10.0.0.0/8";
     expect_refusal(n1, narrow, obstacle)?;
 
-    // n3 is in another network.
+    // n3 is outside the trusted network.
     let token = token(n1, "--uses 1")?;
     expect_refusal(n3, &join(&token, "n3"), obstacle)?;
     let one_sided = join(&token, "n3") + " --trusted-network 192.0.0.0/16";
@@ -54,7 +54,7 @@ pub fn former_values_say_what_they_mean() -> Result {
     ensure!(output.contains("still encrypted outside"), "{output}");
     let output = set("encryption preferred")?;
     ensure!(output.contains("all traffic between nodes"), "{output}");
-    // The previous release can read this.
+    // The file keeps "preferred" and loses `trusted_networks`, so the previous release can read it.
     let file = config(&host)?;
     ensure!(
         file.contains("\nencryption = \"preferred\"\n") && !file.contains("\ntrusted_networks"),

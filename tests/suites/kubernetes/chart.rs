@@ -14,7 +14,7 @@ const HELM_3: &str = "helm";
 const HELM_4: &str = "helm4";
 pub const NEEDS: [Need; 2] = [Need::Program(HELM_3), Need::Program(HELM_4)];
 
-/// Has the links `helm` and `conf`. Scripts run in it.
+/// The scripts' working directory. It contains the symlinks `helm` and `conf`.
 const DIRECTORY: &str = "/run/checkout";
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(120);
 const STATE: &str = "kubectl get namespace heddle -o 'jsonpath={.status.phase} '
@@ -28,7 +28,8 @@ struct Shell {
 }
 
 impl Shell {
-    /// Without controllers no rollout ends, so `rollout status` only looks up its object.
+    /// Prepares a script. Without controllers no rollout ever finishes, so `rollout status` is
+    /// replaced by `get`.
     fn command(&self, script: &str) -> Command {
         let script = script.replace("rollout status", "get");
         let script = format!("cd {DIRECTORY}\nPATH={DIRECTORY}:$PATH\n{script}");
@@ -61,13 +62,14 @@ fn with_shell(helm: &'static str, body: impl Fn(&Shell) -> Result) -> Result {
     body(&shell).with_context(|| format!("with Helm {version}"))
 }
 
-/// Each version gets a new cluster.
+/// Runs `body` with Helm 3 and with Helm 4, each on a new cluster.
 fn with_each_helm(body: impl Fn(&Shell) -> Result) -> Result {
     with_shell(HELM_3, &body)?;
     with_shell(HELM_4, &body)
 }
 
-/// After the script, a new cluster has the namespace and this version's image.
+/// Runs the script on a new cluster, and expects Heddle's namespace and a DaemonSet with this
+/// version's image.
 fn expect_installation(script: &str) -> Result {
     with_each_helm(|shell| {
         shell.run(script)?;

@@ -123,7 +123,7 @@ const PERMITTED_CHANGES: [Change; 2] = [
     ),
 ];
 
-/// The token of the service account, as a pod on n1 has it, and the credentials of kubelet.
+/// Tries both the service account token that Heddle's pod on n1 has, and n1's kubelet credentials.
 pub fn stolen_token_changes_no_other_node() -> Result {
     const SOCKET: &str = "/run/stolen-token.sock";
     fixture::with(|cluster| {

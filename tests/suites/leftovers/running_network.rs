@@ -102,7 +102,7 @@ pub fn podman_network_does_not_prevent_the_taint() -> Result {
     expect_condition(&server, "True", "no subnet")
 }
 
-/// The daemon starts before flannel does. The table is left from an earlier start.
+/// The daemon starts before flannel does, and finds its own nftables table from an earlier start.
 pub fn other_network_keeps_its_vxlan_port_after_a_boot() -> Result {
     let file = "/etc/cni/net.d/10-flannel.conflist";
     let conflist = json!({"name": "cbr0", "plugins": [{"type": "flannel"}]});

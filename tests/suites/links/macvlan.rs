@@ -202,7 +202,7 @@ pub fn mac_address_follows_the_precedence_of_its_sources() -> Result {
         let result = testbed.plugins.add(&macvlan(json!({})), &pod)?.result()?;
         seen.push(result["interfaces"][0]["mac"].clone());
         testbed.plugins.del(&macvlan(json!({})), &pod)?.done()?;
-        // As after a boot that gives the parent another random MAC.
+        // Simulate a reboot that gives the parent link another random MAC.
         let parent = macvlan(json!({}))["master"].clone();
         let change = format!("ip link set {parent} address 02:00:00:00:00:99");
         sh(testbed.node.space(), &change)?;

@@ -129,7 +129,7 @@ pub fn join_repairs_an_unfinished_attempt_without_lowering_encryption() -> Resul
         output.stderr.contains("config set --force encryption"),
         "{output:?}"
     );
-    // Without WireGuard, the command has refused to go on.
+    // The setting must be unchanged, even if `join` has failed because the kernel lacks WireGuard.
     sh(
         second.node.space(),
         &format!("grep '^encryption.*required' {FILE}"),

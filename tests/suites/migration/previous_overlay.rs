@@ -20,7 +20,8 @@ pub fn old_routes_take_precedence_until_they_are_deleted() -> Result {
     switch_nodes(&start_beside_overlay(CONFIG)?, "vxlan.heddle")
 }
 
-/// The same between nodes that Heddle must encrypt, such as those with public addresses.
+/// The same migration between nodes whose traffic Heddle must encrypt, such as those with public
+/// addresses.
 pub fn switched_nodes_encrypt_and_reach_the_others() -> Result {
     let cluster = start_beside_overlay(&format!("{CONFIG}\ntrusted_networks = []"))?;
     let mut script = "sed -i".to_owned();

@@ -9,7 +9,8 @@ use lab::probe::dns::{Client, Server};
 use super::{cluster_with_podman, free_addresses};
 use crate::dns::testbed::wait_for_answer;
 
-/// The option is not on the command line of the podman that starts the container.
+/// The container is created and started by separate commands, so `--dns` is not on the command line
+/// of the podman process that starts it.
 pub fn chosen_server_answers_for_other_names() -> Result {
     const ANSWER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 80);
     let (cluster, podman) = cluster_with_podman()?;

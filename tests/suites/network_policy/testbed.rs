@@ -49,7 +49,7 @@ pub fn send_all_errors(space: &Space) -> Result {
     sh(space, script).map(drop)
 }
 
-/// Waits until the rules of the members contain all changes of `objects`.
+/// Waits until each member's rules reflect all changes to `objects`.
 pub fn wait_until_applied(objects: &FakeObjects, members: &[Member]) -> Result {
     for member in members {
         wait::until(TIMEOUT, "rules for the last change", || {

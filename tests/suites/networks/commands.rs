@@ -274,7 +274,8 @@ pub fn hosts_have_names_and_ignored_names_are_reported() -> Result {
     cluster.members[0].wait_for("a warning", is_reported)?;
 
     cluster.members[2].stop(true)?;
-    // The lab has no other name server, so a forwarded query would end in SERVFAIL.
+    // NXDomain shows that the query was not forwarded: the lab has no other name server, so
+    // forwarding would end in SERVFAIL.
     monitor.expect_failure("db", "NXDomain")?;
     let client = lab::probe::dns::Client::new(monitor.space(), monitor.gateways()[0])?;
     for (name, expected) in [

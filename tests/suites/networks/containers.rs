@@ -1,5 +1,5 @@
-//! Containers with their networks, and the comparison of all pairs with the rule "the
-//! destination address is attached to a network of the source container".
+//! Containers and their networks. Checks every pair against the rule that a container reaches an
+//! address only if that address is attached to one of the container's networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};
@@ -25,7 +25,8 @@ pub struct Party {
     pub space: Space,
     pub addresses: Vec<IpAddr>,
     pub networks: BTreeSet<String>,
-    /// The networks of each address's interface, if they are not all of `networks`.
+    /// The networks that each address is attached to. An address without an entry is attached to
+    /// all of `networks`.
     attached: BTreeMap<IpAddr, String>,
 }
 
@@ -53,7 +54,8 @@ impl Party {
         })
     }
 
-    /// Assigns the addresses to their networks by the JSON of `.NetworkSettings.Networks`.
+    /// Records each address's network. `interfaces` is the JSON of `.NetworkSettings.Networks` from
+    /// the runtime's `inspect` command.
     pub fn inspected(mut self, interfaces: &str) -> Result<Party> {
         let interfaces: BTreeMap<String, Value> = serde_json::from_str(interfaces)?;
         for network in &self.networks {

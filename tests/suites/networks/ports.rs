@@ -1,5 +1,5 @@
-//! Networks that are limited to some ports. Real connections are compared with the rule "a common
-//! network allows the port on both hosts".
+//! Networks that are limited to some ports. Real connections are checked against the rule that
+//! client and server must share a network that allows the port on both their hosts.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -27,7 +27,7 @@ const LISTS: [(&str, &[u16], &[u16]); 5] = [
     (":53-5432:1-65535/udp", &[53, 5432], &PORTS),
 ];
 
-/// The client's number, the server's address, and whether the protocol is TCP.
+/// One connection to try: the client's index, the server's address, and whether it uses TCP.
 type Cell = (usize, SocketAddr, bool);
 
 struct Placement {
@@ -55,7 +55,8 @@ fn compare(cluster: &Cluster, seed: u64, is_third_old: bool) -> Result {
         seed.hash(&mut hasher);
         hasher.finish() as usize % count
     };
-    // By host and network. The default network has no list, and neither has an old host.
+    // The port lists, indexed by host and network. The default network has no list, and neither do
+    // the networks of a host that runs the previous release.
     let mut lists = [[LISTS[0]; 3]; 3];
     for of_host in &mut lists[..if is_third_old { 2 } else { 3 }] {
         of_host[1..].fill_with(|| LISTS[choose(LISTS.len())]);
@@ -66,7 +67,8 @@ fn compare(cluster: &Cluster, seed: u64, is_third_old: bool) -> Result {
         let (name, host) = (format!("s{seed}c{number}"), number % 3);
         let mut networks = vec![1 + choose(2), choose(3)];
         networks.dedup();
-        // An old host opens each address to all networks of its container.
+        // The previous release opens each address to all networks of its container, so containers
+        // on that host get only one network.
         networks.truncate(if is_third_old && host == 2 { 1 } else { 2 });
         for network in &networks {
             all.connect(&cluster.members[host], &name, &value(host, *network))?;
@@ -100,7 +102,8 @@ fn compare(cluster: &Cluster, seed: u64, is_third_old: bool) -> Result {
         }
     }
     ensure!(!expected.is_empty() && expected.len() < cells.len());
-    // No attempt may leak. Allowed ones are repeated, because this many can overflow a queue.
+    // A forbidden connection must never arrive. Allowed ones are retried, because so many attempts
+    // at once can overflow a queue.
     let mut missing = expected.clone();
     wait::until(wait::TIMEOUT, "the allowed connections", || {
         let (arrived, answered) = attempt(&all, &placements, &cells)?;
@@ -150,7 +153,7 @@ fn attempt(
                 let kind = if is_tcp { Type::STREAM } else { Type::DGRAM };
                 let socket = Socket::new(Domain::for_address(to), kind, None)?;
                 socket.set_nonblocking(true)?;
-                // TCP reports that the connection is in progress.
+                // A non-blocking TCP connect fails with EINPROGRESS, so ignore errors.
                 if socket.connect(&to.into()).is_ok() && !is_tcp {
                     socket.send(&[client as u8])?;
                 }
@@ -179,7 +182,7 @@ fn attempt(
     Ok((&arrived | &answered, answered))
 }
 
-/// Within a host without `br_netfilter`, and between hosts.
+/// Tests a client on the server's host, which lacks `br_netfilter`, and a client on another host.
 pub fn allowed_ports_work_and_others_are_explained() -> Result {
     const LIST: &str = "pg:5432:53/udp";
     let cluster = cluster("")?;
@@ -194,7 +197,7 @@ pub fn allowed_ports_work_and_others_are_explained() -> Result {
     let _tcp = TcpEcho::start(all["db"].space(), (any, 5432).into())?;
     let _udp = UdpEcho::start(all["db"].space(), (any, 53).into())?;
     for (client, address) in itertools::iproduct!(["near", "far"], all["db"].addresses()) {
-        // Long enough for the fast path, and for fragments.
+        // Send enough data for TCP to reach the fast path, and for UDP to be fragmented.
         exchange(all[client].space(), (address, 5432).into(), &[7; 1 << 20])?;
         exchange_datagram(all[client].space(), (address, 53).into(), &[7; 4000])?;
     }
@@ -218,7 +221,7 @@ pub fn allowed_ports_work_and_others_are_explained() -> Result {
     Ok(())
 }
 
-/// The bridge's table remembers the flow, and a new daemon takes that over.
+/// The bridge's nftables table remembers the UDP flow, and a restarted daemon must keep that entry.
 pub fn stream_to_a_silent_client_survives_a_restart() -> Result {
     let mut cluster = cluster("")?;
     let member = &mut cluster.members[1];
@@ -235,7 +238,7 @@ pub fn stream_to_a_silent_client_survives_a_restart() -> Result {
     let (_, subscriber) = server.recv_from(&mut [0; 16])?;
     member.stop(false)?;
     member.start()?;
-    // An admission waits until the tables are written.
+    // Adding a container waits until the new daemon has written its tables.
     member.wait_ready(2)?;
     all.connect(member, "later", "feed:53/udp")?;
     server.send_to(b"news", subscriber)?;

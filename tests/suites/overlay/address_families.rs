@@ -26,8 +26,8 @@ pub fn published_addresses_follow_a_lost_family() -> Result {
     lose_and_get_ipv4(&cluster, 2, (2, 13))
 }
 
-/// n1 stops trusting the IPv6 addresses. The file has no keys, so the pair stays plain while it
-/// waits for a handshake, and has no path after that.
+/// n1 stops trusting n3's IPv6 address. The nodes file has no WireGuard keys, so the pair stays
+/// unencrypted while it awaits a handshake, and has no path once n1 forgets that pending state.
 pub fn pair_that_only_ipv6_connects_restarts_on_ipv6() -> Result {
     const REBOOT: &str = "ip link delete vxlan.heddle; ip link delete vxlan.heddle2";
     let mut cluster = Cluster::fixed("")?;

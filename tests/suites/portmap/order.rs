@@ -117,8 +117,8 @@ pub fn only_ports_of_the_drivers_precede_other_rules() -> Result {
     let next = Publisher::start(&chain, "next", "", docker.port)?;
     assert_eq!(next.wins(&chain)?, [false, false]);
 
-    // The last DEL also deletes a chain with our prefix that it doesn't know, and needs no set
-    // for IPVS.
+    // The last DEL must also delete an unknown chain that has our prefix, and must succeed even if
+    // an IPVS set is missing.
     sh(
         chain.node.space(),
         "nft 'add chain inet heddle_cni portmap-x; add rule inet heddle_cni portmap-x jump hostports'

@@ -111,8 +111,8 @@ fn octets(address: &IpAddr) -> Vec<u8> {
     }
 }
 
-/// The first host has the forwarded ports, and two more are behind the same router. It is trusting,
-/// so it only starts WireGuard for its peers.
+/// The router forwards its ports to the first host, and two more hosts are behind the same router.
+/// The first host is trusting, so it starts WireGuard only because its peers need it.
 pub fn neighbours_use_their_local_addresses() -> Result {
     let internet = untrusted_internet()?;
     let (mut first, site) = internet.home("first", 10, Nat::Forwarded)?;

@@ -5,7 +5,7 @@ use lab::Result;
 use node_api::config::{Condition, Config, EXCLUSIONS, RENAMED_KEYS, RENAMED_ROUTINGS, ValueTest};
 use serde_json::{Value, json};
 
-/// The keys whose defaults the chart's checks of ports and ranges need.
+/// The keys whose default values the chart needs in order to check ports and ranges.
 const WITH_DEFAULT: [&str; 6] = [
     "node_prefix_v4",
     "node_prefix_v6",
@@ -46,7 +46,7 @@ pub fn yaml() -> Result<String> {
     Ok(yaml)
 }
 
-/// Each way to meet all the conditions on Kubernetes.
+/// Every combination of tests that satisfies all the conditions on Kubernetes.
 fn combinations(conditions: &[Condition]) -> Vec<Tests> {
     let Some((first, rest)) = conditions.split_first() else {
         return vec![Tests::new()];
@@ -72,7 +72,8 @@ fn alternatives(condition: &Condition) -> Vec<Tests> {
     }
 }
 
-/// Replaces each quoted key by `config.KEY`. The template renames those that have their own value.
+/// Replaces each quoted key by `config.KEY`. The chart's template renames the keys that have a
+/// dedicated Helm value.
 fn with_helm_names(remedy: &str, config: &Value) -> String {
     let quoted = remedy.split('"').skip(1).step_by(2);
     let is_key = |word: &&str| {

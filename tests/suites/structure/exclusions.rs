@@ -63,7 +63,7 @@ fn each_rejected_combination_is_in_the_table() -> Result {
                 let lines: String = [source, first, second].map(line).concat();
                 let text = format!("{BASE}{lines}");
                 let mut unchecked: Config = toml::from_str(&text)?;
-                // This default depends on the membership.
+                // Plain deserialization misses this default, which depends on the membership.
                 if !lines.contains("network_policy") {
                     unchecked.network_policy = lines.contains("\"kubernetes\"");
                 }

@@ -45,7 +45,7 @@ pub fn choices() -> Result<Vec<(String, String)>> {
     for field in members(&source, "pub struct Config {\n")? {
         let declaration = field.declaration.trim_start_matches("pub ");
         let (key, rust_type) = declaration.split_once(": ").context("Config")?;
-        // Some fields are derived, and no keys.
+        // Skip the derived fields, which are not settings.
         if keys.get(key).is_none() {
             continue;
         }

@@ -13,7 +13,8 @@ pub struct Object {
     pub content: Value,
 }
 
-/// Without `heddle.yaml` and the link `admission-policy.yaml`, which repeat `base`.
+/// The objects in all manifests, except `heddle.yaml` and the symlink `admission-policy.yaml`,
+/// which duplicate `base`.
 pub fn objects() -> Result<Vec<Object>> {
     const DIRECTORY: &str = "conf/kubernetes";
     let mut objects = Vec::new();

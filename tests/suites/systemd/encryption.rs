@@ -51,7 +51,7 @@ pub fn public_hosts_encrypt_without_a_flag() -> Result {
     hosts[1].sh("heddle doctor").map(drop)
 }
 
-/// The steps of the guide, in a running cluster on private addresses.
+/// Follows the encryption guide in a running cluster with private addresses.
 pub fn config_set_enables_encryption_behind_ufw() -> Result {
     let fabric = Fabric::lan()?;
     let (hosts, [first, second]) = start_pair(&fabric)?;
@@ -70,7 +70,7 @@ pub fn config_set_enables_encryption_behind_ufw() -> Result {
         .map(drop)
 }
 
-/// Two hosts with the default trust and a router between them, and a pod on each.
+/// Two hosts with the default `trusted_networks` and a router between them, and a pod on each.
 fn start_pair(fabric: &Fabric) -> Result<([Host; 2], [Pod; 2])> {
     let host = |number: u8| {
         fabric.switch(number)?;

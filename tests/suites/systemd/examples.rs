@@ -40,7 +40,7 @@ enum Layout {
     Routed,
 }
 
-/// The cluster of the tutorial, with `host1` at 192.0.1.11. The machine `laptop` is no member.
+/// The tutorial's cluster, with `host1` at 192.0.1.11. The machine `laptop` is not a member.
 struct Site {
     host1: Host,
     host2: Host,

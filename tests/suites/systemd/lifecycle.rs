@@ -133,7 +133,7 @@ pub fn unfinished_upgrade_requires_a_peer_until_it_is_forgotten() -> Result {
     expect_upgraded(host)
 }
 
-/// The unsupported release is an imitation: a script in place of the installed binary.
+/// A script in place of the installed binary imitates the unsupported release.
 pub fn unsupported_release_is_upgraded_only_without_containers() -> Result {
     let fabric = fabric()?;
     let host = machine(&fabric, PREVIOUS, 1)?;
@@ -231,7 +231,7 @@ pub fn daemon_outside_the_unit_is_neither_started_nor_stopped() -> Result {
     let fabric = fabric()?;
     let host = machine(&fabric, PREVIOUS, 1)?;
     host.sh("/root/old/heddle init; systemctl stop heddle")?;
-    // An earlier upgrade has failed.
+    // Simulate the file that a failed upgrade leaves behind.
     host.write(BASELINE, r#"{"ready":true,"peers":[]}"#)?;
     let output = host.sh(UPGRADE)?;
     ensure!(output.contains("was not started"), "{output}");

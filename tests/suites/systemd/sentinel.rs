@@ -25,13 +25,15 @@ fn one_master_remains_after_a_reboot() -> Result {
     site.expect("--init host1 host2 host3", &["created", "joined", "joined"])?;
     let mut master = String::new();
     for (number, host) in site.hosts.iter().enumerate() {
-        // Before version 29, Docker tells who asks for an address at boot only by a fixed MAC.
+        // Fix the MACs: at boot, Docker before version 29 gives the driver no other way to
+        // recognise which container is asking for an address.
         let run = |name: &str, last: u8, arguments: &str| {
             host.sh(&format!(
                 "{RUN} --name {name} --mac-address 02:00:00:00:0{number}:0{last} busybox {arguments}"
             ))
         };
-        // Its address would go to one of the others if they got new ones.
+        // This container is removed below. If the others got new addresses after the reboot, one of
+        // them would take its freed address, and the test would notice.
         run("gone", 0, "busybox sleep 600")?;
         let role = match number {
             0 => String::new(),

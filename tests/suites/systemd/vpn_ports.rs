@@ -21,7 +21,7 @@ struct Firewall {
     enable: &'static str,
     /// Prints the stored rules.
     settings: &'static str,
-    /// Adds one of our rules for all interfaces.
+    /// Adds one of Heddle's rules in the form that opens the port on all interfaces.
     old_rule: &'static str,
     /// Gives the tunnels `wg1` and `office` their own zones.
     separate_tunnels: &'static str,
@@ -103,7 +103,7 @@ fn opens_only_the_vpn(firewall: &Firewall) -> Result {
     first.sh("heddle config set --force public_address 192.0.1.11")?;
     wait::until(TIMEOUT, "the public port", || connect(stranger, PUBLIC))?;
 
-    // Ports that are already open to all remain so.
+    // Ports that are already open on all interfaces stay open.
     second.sh(firewall.old_rule)?;
     second.sh("heddle init")?;
     let rules = second.sh(firewall.settings)?;

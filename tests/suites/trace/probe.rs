@@ -105,8 +105,7 @@ pub fn probe_tolerates_loss_and_reports_untested_ports() -> Result {
     })
 }
 
-/// Both the daemon beside the command and the destination's daemon are of the previous release,
-/// and record flows.
+/// Both the local daemon and the destination's daemon run the previous release, and record flows.
 pub fn previous_release_gets_the_probe_and_records_no_flow() -> Result {
     let mut site = Site::new()?;
     let to = site.addresses(Target::Far(PROBED))[0].to_string();
@@ -128,7 +127,7 @@ pub fn previous_release_gets_the_probe_and_records_no_flow() -> Result {
     wait_for_result(&site, &to, "answers")?;
     expect_no_flow(&site, PROBED)?;
 
-    // The previous release's command tests its port on a node of this release too.
+    // The previous release's `heddle trace` also runs its port test against a node of this release.
     let server = site.bed.add_pod(1, "current", "server")?;
     let _echo = TcpEcho::start(server.pod.space(), at("::", OPEN))?;
     let words = format!("trace node {}:{OPEN}", server.addresses[0]);

@@ -1,4 +1,4 @@
-//! Empties a directory of Heddle's files, and keeps what others have put there.
+//! Removes Heddle's files from a directory, and keeps what others have put there.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -26,7 +26,8 @@ pub fn remove_own(directory: &Path, is_own: impl Fn(&str) -> bool) -> io::Result
     }
     match fs::remove_dir(directory) {
         Ok(()) => Ok(true),
-        // It has other files, or is a mount point or a link that the administrator has made.
+        // Keep a directory that still has other files, or that the administrator has made a mount
+        // point or a symlink.
         Err(error)
             if matches!(
                 error.kind(),
@@ -39,7 +40,7 @@ pub fn remove_own(directory: &Path, is_own: impl Fn(&str) -> bool) -> io::Result
     }
 }
 
-/// Whether `host-local` writes a file of this name among the leases of a network.
+/// Whether `host-local` writes a file of this name in a network's lease directory.
 pub fn belongs_to_leases(name: &str) -> bool {
     name.parse::<net::IpAddr>().is_ok() || name == "lock" || name.starts_with("last_reserved_ip.")
 }

@@ -1,5 +1,5 @@
-//! Finds the servers of `podman run --dns`. podman leaves them out of the container's resolv.conf
-//! once a driver names a server, and netavark does not pass them to drivers.
+//! Finds the name servers given with `podman run --dns`. podman leaves them out of the container's
+//! resolv.conf if a driver returns a name server, and netavark does not pass them to drivers.
 //!
 //! `podman inspect` would wait for the lock that the calling podman holds, so the container's
 //! configuration is read from the database that podman has open.
@@ -15,7 +15,7 @@ use serde::Deserialize;
 use super::sqlite;
 use crate::{Error, Result};
 
-/// The `CNI_ARGS` key with the servers, separated by commas.
+/// The `CNI_ARGS` key whose value is the `--dns` servers, separated by commas.
 pub const CHOSEN_SERVERS: &str = "HEDDLE_CHOSEN_SERVERS";
 const DATABASE: &str = "db.sql";
 
@@ -30,7 +30,7 @@ struct ContainerConfig {
 /// The servers that the user has chosen for a container.
 ///
 /// # Errors
-/// Code 7 if podman's command line has the option, but its database cannot be read.
+/// Code 7 if podman's command line has `--dns`, but its database cannot be read.
 pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
     let Some(podman) = podman_process() else {
         return Ok(Vec::new());
@@ -39,7 +39,8 @@ pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
         return Ok(config.servers);
     }
     let command_line = fs::read(podman.join("cmdline")).unwrap_or_default();
-    // The container's own arguments may have such an option too, but hardly with an address.
+    // The container's own command may also have a `--dns` option, so only count one whose value is
+    // an IP address.
     let command_line = String::from_utf8_lossy(&command_line).replace("--dns=", "--dns\0");
     let mut values = command_line.split("\0--dns\0").skip(1);
     if values.any(|rest| {
@@ -67,7 +68,8 @@ fn read_config(podman: &Path, id: &str) -> io::Result<Option<ContainerConfig>> {
     let Some(database) = descriptors.map(|entry| entry.path()).find(is_database) else {
         return Ok(None);
     };
-    // The rows of several tables begin with the id, and end with a JSON object.
+    // Several tables have a row that begins with the id and ends with a JSON object, so take the
+    // one that parses as this container's configuration.
     let parse = |row: &Vec<u8>| {
         let start = row.iter().position(|byte| *byte == b'{')?;
         let config: ContainerConfig = serde_json::from_slice(&row[start..]).ok()?;

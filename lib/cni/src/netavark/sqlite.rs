@@ -1,5 +1,5 @@
-//! Reads rows from a SQLite database (sqlite.org/fileformat2.html). The library would add a third
-//! to the size of the plugins, for one lookup.
+//! Reads rows from a SQLite database (sqlite.org/fileformat2.html). We parse the file ourselves,
+//! because linking SQLite for one lookup would make the plugins a third larger.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,11 +8,11 @@ use std::path::Path;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
-/// The bytes on which readers hold a lock, so that no commit is in progress.
+/// The start of the byte range that SQLite's readers lock to keep writers from committing.
 const SHARED_LOCK_START: libc::off_t = 0x4000_0002;
 const SHARED_LOCK_LENGTH: libc::off_t = 510;
 const PAGE_SIZE_OFFSET: usize = 16;
-/// The first byte of a page with the rows of a table, and the length of its header.
+/// The page type, stored in a page's first byte, of a page that holds a table's rows.
 const TABLE_LEAF: u8 = 13;
 const LEAF_HEADER: usize = 8;
 /// The smallest page that the format allows.
@@ -47,8 +47,9 @@ fn find_rows(database: &[u8], key: &[u8]) -> Vec<Vec<u8>> {
     rows
 }
 
-/// A cell has the record's length, the row id, the start of the record, and the number of the page
-/// on which the record continues. A record's header begins with its own length.
+/// Returns the values of the row in `cell`, if they begin with `key`. A cell holds the record's
+/// length, the row id, the start of the record, and the number of the overflow page on which the
+/// record continues. A record's header begins with its own length.
 fn read_row(pages: &[&[u8]], cell: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     let (length, rest) = varint(cell)?;
     let (_, rest) = varint(rest)?;
@@ -60,7 +61,7 @@ fn read_row(pages: &[&[u8]], cell: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     }
     let mut row = values.to_vec();
     let mut next = number(rest, local, 4);
-    // A damaged chain could be a loop.
+    // Limit the iterations, because a damaged chain of overflow pages could form a loop.
     for _ in pages {
         if header + row.len() >= length {
             row.truncate(length - header);
@@ -74,7 +75,7 @@ fn read_row(pages: &[&[u8]], cell: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-/// How much of a record is in its cell.
+/// How many bytes of a record are stored in its cell rather than on overflow pages.
 fn local_length(length: usize, page_size: usize) -> usize {
     let (most, least) = (page_size - 35, (page_size - 12) * 32 / 255 - 23);
     if length <= most {
@@ -94,7 +95,7 @@ fn number(bytes: &[u8], offset: usize, length: usize) -> Option<usize> {
     Some(digits.fold(0, |number, byte| number << 8 | usize::from(*byte)))
 }
 
-/// A number with seven bits in each byte, and the bytes after it.
+/// Decodes a variable-length integer with seven bits per byte. Also returns the bytes after it.
 fn varint(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let last = bytes.iter().take(8).position(|byte| byte & 0x80 == 0)?;
     let (digits, rest) = bytes.split_at(last + 1);

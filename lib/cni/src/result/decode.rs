@@ -141,7 +141,7 @@ impl WireIp {
     }
 }
 
-/// A value for which Go's zero value, such as the empty string, means absent.
+/// Deserializes an optional value, treating Go's zero value, such as the empty string, as absent.
 pub fn non_zero<'de, D, T>(deserializer: D) -> std::result::Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,

@@ -6,7 +6,7 @@ use super::libyaml::SyntaxError;
 use super::limits::Limit;
 use super::node::Mismatch;
 
-/// No error quotes a value, because it can be a secret.
+/// The messages never quote a value from the file, because it could be a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot read the file: {0}")]

@@ -1,5 +1,5 @@
-//! Parses a sequence of JSON values. serde_json has no limits, so a first pass measures the values
-//! without storing them.
+//! Parses a sequence of JSON values. serde_json does not limit their size, so a first pass checks
+//! them against our limits without storing them.
 
 use std::fmt;
 
@@ -8,7 +8,8 @@ use serde_json::{Deserializer, Value};
 
 use super::limits::{Limit, Size};
 
-/// Measures the text up to its end or its first syntax error, which [`parse`] reports.
+/// Checks the text against the limits. Stops at the first syntax error, and leaves it to [`parse`]
+/// to report.
 pub fn check_limits(text: &str) -> Result<(), Limit> {
     let mut meter = Meter::default();
     let mut values = Deserializer::from_str(text);
@@ -16,7 +17,7 @@ pub fn check_limits(text: &str) -> Result<(), Limit> {
     meter.exceeded.map_or(Ok(()), Err)
 }
 
-/// Checks the syntax first, so that no tree is built for a text that is then read as YAML.
+/// Checks the syntax in a first pass, to avoid building a tree for text that turns out to be YAML.
 pub fn parse(text: &str) -> serde_json::Result<Vec<Value>> {
     for skipped in Deserializer::from_str(text).into_iter::<IgnoredAny>() {
         skipped?;
@@ -28,7 +29,8 @@ pub fn parse(text: &str) -> serde_json::Result<Vec<Value>> {
 struct Meter {
     size: Size,
     depth: usize,
-    /// serde's errors can only carry a message, so the cause is kept here.
+    /// The limit that was exceeded. It is kept here because serde's errors can only carry a
+    /// message.
     exceeded: Option<Limit>,
 }
 

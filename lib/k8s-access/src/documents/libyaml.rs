@@ -10,7 +10,7 @@ use std::slice;
 
 use libyaml_rs as sys;
 
-/// The messages are fixed strings, so they never quote the file.
+/// An error from libyaml. Its messages are fixed strings, so they never quote the file.
 #[derive(Debug, thiserror::Error)]
 #[error("line {line}: {problem}")]
 pub struct SyntaxError {
@@ -56,7 +56,8 @@ impl<'text> Parser<'text> {
         Self { raw, text }
     }
 
-    /// The next event of a node. Each node at the top level is the root of a document.
+    /// The next event that belongs to a YAML node; stream and document markers are skipped. Each
+    /// node at the top level is the root of a document.
     pub fn next_event(&mut self) -> Result<Event, SyntaxError> {
         loop {
             let mut raw = MaybeUninit::uninit();
@@ -91,7 +92,7 @@ impl<'text> Parser<'text> {
         if self.text.as_bytes().get(parser.problem_mark.index as usize) == Some(&b'\t') {
             problem.push_str(": use spaces instead of tabs");
         }
-        // For a forbidden character, the parser only knows the offset.
+        // For a forbidden character, the parser only reports a byte offset, so count the lines.
         let line = if parser.error == sys::YAML_READER_ERROR {
             let before = self.text.bytes().take(parser.problem_offset as usize);
             1 + before.filter(|byte| *byte == b'\n').count()

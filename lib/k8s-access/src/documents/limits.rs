@@ -3,9 +3,10 @@
 
 /// Enough for all objects of a large chart, with their CustomResourceDefinitions.
 pub const MAX_BYTES: usize = 16 << 20;
-/// Includes keys, lists and mappings.
+/// Keys, lists and mappings also count as values.
 pub const MAX_VALUES: usize = 750_000;
-/// A mapping in a `serde_json::Value` takes over 600 bytes, even if it has only one key.
+/// Lists and mappings have a lower limit, because a mapping in a `serde_json::Value` takes over 600
+/// bytes even if it has only one key.
 pub const MAX_COLLECTIONS: usize = 150_000;
 pub const MAX_DEPTH: usize = 100;
 /// Counts each anchor, and each value that an alias repeats.
@@ -88,7 +89,7 @@ impl Size {
         }
     }
 
-    /// What was added after the size was `start`.
+    /// The growth since the earlier size `start`.
     pub fn since(self, start: Self) -> Self {
         Self {
             values: self.values - start.values,

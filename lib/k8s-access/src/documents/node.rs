@@ -1,7 +1,7 @@
 //! A YAML document as a tree, and its conversion to Rust types.
 //!
-//! The type that is asked for decides how a scalar is read, so `name: 2027` can fill a string. A
-//! field that is `null` counts as absent, as in Go.
+//! The target type decides how a scalar is read, so `name: 2027` can fill a string. A field that is
+//! `null` counts as absent, as in Go.
 
 use std::fmt::Display;
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::scalar;
 
-/// A clone shares the content, so an alias takes no memory until it is converted.
+/// A YAML node. Clones share the content, so an alias takes no memory until it is converted.
 #[derive(Clone)]
 pub struct Node {
     pub content: Content,
@@ -32,7 +32,7 @@ pub enum Content {
 #[derive(Debug, thiserror::Error)]
 #[error("{}{problem}", place.as_deref().unwrap_or_default())]
 pub struct Mismatch {
-    /// The line and the key, as the start of the message.
+    /// The line and the key, formatted as a prefix for the message.
     place: Option<String>,
     problem: String,
 }
@@ -77,7 +77,7 @@ impl Node {
     }
 }
 
-/// A node, and the key under which it or its list appears.
+/// A node and its key. A list item has the key of its list.
 #[derive(Clone, Copy)]
 struct Field<'a> {
     key: Option<&'a str>,
@@ -105,7 +105,7 @@ impl<'a> Field<'a> {
         self.locate(de::Error::custom(format!("must be {expected}")))
     }
 
-    /// Adds this field's place to an error, unless it comes from a field below.
+    /// Adds this field's line and key to an error, unless a nested field has already added its own.
     fn locate(self, mut error: Mismatch) -> Mismatch {
         let line = self.node.line;
         error.place.get_or_insert_with(|| match self.key {

@@ -19,8 +19,9 @@ const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
 pub struct Reader<'text> {
     parser: Parser<'text>,
     anchors: HashMap<String, (Node, Size)>,
-    /// The size of all documents so far, and the part of it that is due to aliases.
+    /// The size of all documents so far.
     total: Size,
+    /// The part of `total` that is due to aliases.
     aliased: Size,
 }
 
@@ -39,7 +40,8 @@ impl<'text> Reader<'text> {
         self.next_node(0)
     }
 
-    /// Reads a node inside `depth` lists and mappings. Returns `None` at the end of its parent.
+    /// Reads the next node, which is nested in `depth` lists and mappings. Returns `None` at the
+    /// end of the enclosing list, mapping or text.
     fn next_node(&mut self, depth: usize) -> Result<Option<Node>, Error> {
         let event = self.parser.next_event()?;
         let line = event.line;
@@ -99,7 +101,7 @@ impl<'text> Reader<'text> {
         Ok(Content::List(items.into()))
     }
 
-    /// The last value of a key wins, even if it comes from a merge key.
+    /// If a key is repeated, the last value wins, even if it comes from a merge key (`<<`).
     fn mapping(&mut self, depth: usize) -> Result<Content, Error> {
         self.total.add(Size::COLLECTION, depth)?;
         let mut entries = BTreeMap::new();

@@ -37,8 +37,8 @@ impl Kubeconfig {
         self.context().is_some()
     }
 
-    /// The settings of the current context. Reads the certificate authorities, but not the files of
-    /// the user.
+    /// The settings of the current context. Reads the certificate authorities, but not the user's
+    /// credential files.
     ///
     /// # Errors
     /// If the context leads to no server, or its certificate authorities cannot be read.

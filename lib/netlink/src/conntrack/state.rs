@@ -74,7 +74,7 @@ pub struct TcpChange {
     pub cleared_flags: u8,
     /// The seconds until the entry expires.
     pub timeout: Option<u32>,
-    /// Whether to set the status that the end of the handshake would set.
+    /// Whether to set the status bits that a completed handshake would set.
     pub completes_handshake: bool,
 }
 
@@ -136,7 +136,8 @@ impl TcpChange {
             attributes.extend(encode_attribute(CTA_TIMEOUT, seconds.to_be_bytes().into()));
         }
         if self.completes_handshake {
-            // The kernel refuses a status without IPS_CONFIRMED, and keeps the bits for NAT.
+            // The kernel refuses a status without IPS_CONFIRMED. It preserves the NAT bits, so we
+            // need not repeat them.
             let status = IPS_CONFIRMED | IPS_SEEN_REPLY | IPS_ASSURED;
             attributes.extend(encode_attribute(CTA_STATUS, status.to_be_bytes().into()));
         }

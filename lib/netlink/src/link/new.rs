@@ -1,4 +1,4 @@
-//! Creates the kinds of links that have few settings of their own.
+//! Creates the link kinds that have only a few kind-specific settings.
 
 use std::os::fd::{AsFd, AsRawFd};
 

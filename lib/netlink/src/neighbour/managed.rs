@@ -21,8 +21,8 @@ pub struct ManagedNeighbour {
 }
 
 impl ManagedNeighbour {
-    /// Adds the entry, or makes an existing one managed, which keeps its MAC but ends its
-    /// permanence. Equivalent to `ip neighbour replace IP dev NAME managed protocol P`.
+    /// Adds the entry, or makes an existing one managed. An existing entry keeps its MAC, but stops
+    /// being permanent. Equivalent to `ip neighbour replace IP dev NAME managed protocol P`.
     pub fn replace(&self) -> Request {
         let mut message = message(self.dev, self.ip, NeighbourState::None);
         message.attributes.extend([

@@ -21,7 +21,7 @@ fn received(monitor: &mut Monitor) -> Vec<Event> {
     while readable(monitor, 200) {
         monitor.drain(|event| events.push(event)).unwrap();
     }
-    // `route_event` stands for any destination.
+    // Clear the destinations, so that `route_event` matches a route to any destination.
     for event in &mut events {
         if let Event::Route { destination, .. } = event {
             *destination = None;

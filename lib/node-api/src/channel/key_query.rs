@@ -1,7 +1,9 @@
-//! Key queries: a node that replaces its WireGuard key asks its peers whether they have learned it.
+//! Key queries: a node that replaces its WireGuard key asks its peers whether they have learned the
+//! new key.
 //!
 //! A key query is a [summary query](super::summary) whose padding starts with the public key. A
-//! daemon that is too old for key queries therefore sends its summary, which shows that it runs.
+//! daemon that is too old for key queries therefore replies with its summary, which at least shows
+//! that it is running.
 
 use super::{HEADER_LENGTH, Kind, summary};
 
@@ -10,7 +12,7 @@ use super::{HEADER_LENGTH, Kind, summary};
 pub enum Answer {
     Known,
     Unknown,
-    /// The daemon is too old to tell.
+    /// The peer's daemon is too old to support key queries.
     Unsupported,
 }
 

@@ -50,7 +50,7 @@ pub struct PathReply {
     /// Whether Heddle has a route back to the source. True for sources outside the peers' pod
     /// CIDRs.
     pub has_return_route: bool,
-    /// Always true. Otherwise `heddle trace` of 0.6.0 would skip its port test.
+    /// Always true, because 0.6.0's `heddle trace` skips its port test if this is false.
     pub ignores_port_probes: bool,
 }
 

@@ -42,7 +42,8 @@ fn parse(text: &str) -> Value {
         Some('"') => text.parse().ok(),
         Some('[') => text.parse().ok().or_else(|| parse_list(text)),
         Some('{') => text.parse().ok().or_else(|| parse_table(text)),
-        // TOML would also read a name such as 1e3 or 2030-01-01 as something other than text.
+        // Accept only integers and booleans: TOML would read a name such as 1e3 or 2030-01-01 as a
+        // float or a date.
         _ => match text.parse() {
             Ok(number) => Some(Value::Integer(number)),
             Err(_) => text.parse().ok().map(Value::Boolean),

@@ -48,13 +48,14 @@ pub(super) fn check_size(text: &str, file: &Path) -> Result<(), Problem> {
 
 pub(super) fn parse_toml(text: &str, file: &Path) -> Result<Table, Problem> {
     let document = Deserializer::parse(text).map_err(|error| syntax_error(&error, text, file))?;
-    // Only a number can fail here. The message would quote it, and it may be a secret.
+    // Only an oversized number can fail here. The crate's message would quote it, and it may be a
+    // secret, so use our own message.
     Table::deserialize(document)
         .map_err(|error| not_toml("the number is too large", &error, text, file))
 }
 
 pub(super) fn syntax_error(error: &Error, text: &str, file: &Path) -> Problem {
-    // An editor may not show the character that the parser stopped at.
+    // Name a non-ASCII character by its code point, because an editor may not show it.
     let rest = error.span().and_then(|span| text.get(span.start..));
     let message = match rest.and_then(|rest| rest.chars().next()) {
         Some(found) if !found.is_ascii() => {
@@ -126,18 +127,19 @@ pub(super) fn value_error(
         Some(Step::Index(_)) => format!("\"{key}\" cannot contain {value}"),
         _ => format!("\"{key}\" cannot be {value}"),
     };
-    // For a number, the message would only name a Rust type.
+    // For a numeric setting, serde's message would only name a Rust type, so state the range.
     if let Some(maximum) = schema::maximum(path) {
         let remedy = format!("write a whole number from 0 to {maximum}, without quotes");
         return Problem::new(subject, printable(&cause)).with_remedy(remedy);
     }
-    // The message quotes a scalar, but not the content of a table or a list.
+    // serde's message quotes a scalar value, so omit it for a secret. It does not quote the content
+    // of a table or a list.
     let cause = if is_secret {
         cause
     } else {
         format!("{cause}: {}", error.message())
     };
-    // If a table lacks a key, its header would be a useless example.
+    // Give no example for a table that lacks a key: the example would only be the table's header.
     let is_incomplete = value.is_object() && !schema::keys_of(path).is_empty();
     let example = example(&key).filter(|_| !is_incomplete);
     Problem {
@@ -221,7 +223,7 @@ fn example(dotted: &str) -> Option<String> {
         "password" | "etcd_password" => return Some(format!("{key} = \"SECRET\"")),
         _ => {}
     }
-    // The example shows most keys as comments, and the keys of a table below its header.
+    // The example file has most keys commented out, and lists a table's keys below its header.
     let mut lines = EXAMPLE.lines().map(|line| line.trim_start_matches('#'));
     if let Some((table, _)) = dotted.split_once('.') {
         lines.find(|line| *line == format!("[{table}]"))?;

@@ -26,13 +26,13 @@ pub(super) fn merge(
         .iter()
         .map(|it| (it.key.clone(), it.value.clone()));
     let overrides = settings.chain(flags).collect::<Table>().to_string();
-    // Unlike a `Table`, a `DeTable` knows the position of each value.
+    // Merge `DeTable`s, because they keep each value's position for error messages.
     let mut merged = DeTable::parse(text).map_err(|error| syntax_error(&error, text, file))?;
     let overrides = DeTable::parse(&overrides)
         .map_err(|error| Problem::new("the environment", error.message()))?;
     overlay(merged.get_mut(), overrides.into_inner());
 
-    // If this fails, so does the next step, which reports the error.
+    // Ignore an error here: deserializing the configuration below also fails, and reports it.
     let written = Value::deserialize(Deserializer::from(merged.clone())).unwrap_or_default();
     if let Some(current) = encryption_overrides(&written) {
         let current = DeTable::parse(current)

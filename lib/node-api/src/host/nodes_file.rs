@@ -7,7 +7,7 @@ use cni::files::{self, Limit};
 
 use crate::toml_limits::TomlLimits;
 
-/// A dual-stack node with both keys has 1 table, 10 values and 47 tokens.
+/// For scale: a dual-stack node's entry with both keys has 1 table, 10 values and 47 tokens.
 const LIMITS: TomlLimits = TomlLimits {
     tables: 40_000,
     values: 300_000,

@@ -7,7 +7,7 @@ pub use cni::admission::PATH;
 use serde::{Deserialize, Serialize};
 
 /// `GET` with `/SOURCE/DESTINATION` returns why the node refuses such a connection, or `null`. The
-/// query is the port, as in `?53/udp`.
+/// query string gives the port, as in `?53/udp`.
 pub const REFUSAL_PATH: &str = "/networks/refusal";
 
 /// A network that a container uses.

@@ -11,7 +11,7 @@ struct Host {
     has_key: bool,
 }
 
-/// `endpoints` are its addresses, of which the pair uses the last one.
+/// `endpoints` are the host's addresses. Traffic to the other host uses the last one.
 fn host(endpoints: &[&str], settings: &str, vpn_ranges: &[&str]) -> Host {
     let config: Config = toml::from_str(settings).unwrap();
     let endpoints: Vec<IpAddr> = endpoints.iter().map(|ip| ip.parse().unwrap()).collect();
@@ -159,7 +159,7 @@ fn only_pairs_inside_trusted_networks_are_plain() {
             without_key(at("203.0.113.2")),
             ENCRYPTED,
         ),
-        // The second node admits nothing, so the pair has no path.
+        // The second node refuses the first one's plain packets, so the pair has no path.
         (
             "only one list covers the other",
             lan(),
@@ -239,7 +239,8 @@ proptest! {
         prop_assert_eq!(sends_plain(&a, &b), sends_plain(&b, &a));
     }
 
-    /// A disagreement needs two trusting nodes, and its packets stay inside the sender's list.
+    /// Two nodes with different lists may disagree, but a node only sends plain packets if both
+    /// nodes are trusting and its own list covers both addresses.
     #[test]
     fn different_lists_send_nothing_plain_to_an_exposed_node_or_an_untrusted_address(
         a in lists().prop_flat_map(hosts),

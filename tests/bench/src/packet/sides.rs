@@ -21,8 +21,8 @@ use crate::row::Row;
 
 /// Fits every backend of both products.
 const POD_MTU: u16 = 1420;
-/// Further addresses on the second node's uplink. They are not its underlay addresses, so they stand
-/// for a host outside the cluster.
+/// Extra addresses on the second node's uplink. They are not its underlay addresses, so they stand
+/// in for a host outside the cluster.
 const OUTSIDE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 1, 99));
 const OUTSIDE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, 0x99));
 
@@ -67,7 +67,8 @@ impl Settings {
 pub enum Destination {
     SameNode,
     OtherNode,
-    /// At an extra address of the other node, so the connection is masqueraded and bypasses the tunnel.
+    /// At an extra address of the other node, so the connection is masqueraded and bypasses the
+    /// tunnel.
     Outside,
 }
 
@@ -159,7 +160,7 @@ impl Side {
                 &format!("ip link set eth0 mtu {POD_MTU}"),
             )?;
         }
-        // A deprecated address is never chosen as a source.
+        // `preferred_lft 0` deprecates the IPv6 address, so that it is not chosen as a source.
         let outside = format!(
             "ip address add {OUTSIDE_V4}/24 dev eth0; ip address add {OUTSIDE_V6}/64 dev eth0 nodad preferred_lft 0"
         );
@@ -224,7 +225,8 @@ pub struct Contest {
 }
 
 impl Contest {
-    /// One contest with flannel, or with `PEER=release` one with that release for each of `settings`.
+    /// Normally a single contest against flannel. With `PEER=release`, one contest against that
+    /// release for each of `settings`.
     pub fn requested(backend: Backend, settings: &[Settings]) -> Result<Vec<Self>> {
         if !release::is_only_peer() {
             return Ok(vec![Self::with_flannel(backend, settings)?]);

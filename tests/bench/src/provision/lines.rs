@@ -14,16 +14,16 @@ use tun_rs::{DeviceBuilder, Layer, SyncDevice};
 
 const MAX_FRAME: usize = 2048;
 
-/// The lines are cut when this is dropped.
+/// The delayed links between hosts and switches. They stop passing frames when this is dropped.
 pub struct DelayedLines {
     is_stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<Result>>,
 }
 
 impl DelayedLines {
-    /// The nth of the `ports` belongs to switch n.
+    /// Inserts a delay between each port and its switch. `ports[0]` belongs to switch 1, and so on.
     pub fn insert(fabric: &Space, ports: &[String], delay: Duration) -> Result<Self> {
-        // The two ends of a line are neighbours.
+        // The two tap devices of each link are adjacent in this list.
         let mut taps = Vec::new();
         for (port, n) in ports.iter().zip(1..) {
             for name in [format!("near{n}"), format!("far{n}")] {
@@ -65,7 +65,7 @@ fn relay(taps: &[SyncDevice], delay: Duration, is_stopped: &AtomicBool) -> Resul
                 queue.pop_front();
                 continue;
             }
-            // poll(2) counts whole milliseconds.
+            // Round up, because poll(2) takes whole milliseconds.
             Some((due, ..)) => *due + Duration::from_millis(1) - Instant::now(),
             None => delay,
         };

@@ -19,8 +19,8 @@ const SYN_RETRANSMISSION: Duration = Duration::from_secs(1);
 /// The content of each stream, repeated. Its length is a multiple of the pattern's period.
 static CONTENT: LazyLock<Vec<u8>> = LazyLock::new(|| pattern(251 * 256));
 
-/// Measures a wait by the pauses that it has requested, not by the clock. The kernel delivers and
-/// retransmits packets while a thread waits for a processor, so load never lengthens this measure.
+/// Measures a wait as the sum of the requested sleeps, not by the clock. The kernel delivers and
+/// retransmits packets while a thread waits for a CPU, so machine load never increases this sum.
 pub struct Patience {
     pub waited: Duration,
     limit: Duration,
@@ -90,8 +90,8 @@ impl Endpoint {
         })
     }
 
-    /// Sends a RST, except in repair mode. Closing would not suffice: a child process that another
-    /// thread is starting holds a copy of each descriptor.
+    /// Aborts the connection with a RST, or silently in repair mode. Closing the socket would not
+    /// suffice: a child process that another thread is starting holds a copy of each descriptor.
     fn disconnect(&self) -> io::Result<()> {
         let unspecified = SockaddrIn::from(sockaddr_in {
             sin_family: AF_UNSPEC as u16,
@@ -150,7 +150,7 @@ struct Stream {
 }
 
 pub struct Connection {
-    /// Indexed by [`Side`]. An end is absent after `Reset` and `Vanish`.
+    /// Indexed by [`Side`]. An end is `None` after its `Reset` or `Vanish` operation.
     pub ends: [Option<Endpoint>; 2],
     /// Indexed by the sender.
     streams: [Stream; 2],
@@ -166,8 +166,9 @@ impl Connection {
         }
     }
 
-    /// Wrong bytes are `InvalidData`, and an early EOF is `UnexpectedEof`. `Write` and `Shutdown`
-    /// leave a reset to the next read, so that the time of its arrival does not matter.
+    /// Fails with `InvalidData` for wrong bytes, and with `UnexpectedEof` for an early EOF. `Write`
+    /// and `Shutdown` leave it to the next read to report a reset, so that the result does not
+    /// depend on when the RST arrives.
     pub fn perform(&mut self, operation: Operation, patience: &mut Patience) -> io::Result<()> {
         match operation {
             Operation::Write(side, bytes) => {
@@ -210,7 +211,8 @@ impl Connection {
                     .iter()
                     .flatten()
                     .try_for_each(Endpoint::stop_loss)?;
-                // If load has prolonged the loss, the sender has backed off by as much.
+                // Machine load can prolong the loss, and the sender backs off by as much, so wait
+                // that long again for the retransmission.
                 sleep(self.loss_start.elapsed());
             }
             Operation::Pause(time) => sleep(time),
@@ -276,7 +278,8 @@ impl Connection {
     }
 }
 
-/// The first bytes of a stream between two offsets.
+/// The stream's bytes from offset `start` to `end`, or fewer if [`CONTENT`] wraps around in
+/// between.
 fn content(start: usize, end: usize) -> &'static [u8] {
     let rest = &CONTENT[start % CONTENT.len()..];
     &rest[..rest.len().min(end - start)]

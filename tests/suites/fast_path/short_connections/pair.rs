@@ -18,17 +18,18 @@ use super::plan::{Host, Pair};
 use super::script::{Action, Course, Opening, Route, Slot};
 use super::testbed::Hosts;
 
-/// Between the first and the second retransmission of a SYN.
+/// Long enough for the first retransmission of a SYN, but not for the second.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// A pair is eligible for the fast path from 64 connections per second.
+/// The connections in one burst. A pair needs 64 per second to be eligible for the fast path.
 const BURST_LENGTH: usize = 48;
 const BURST_GAP: Duration = Duration::from_millis(3);
 const KEEP_WARM_INTERVAL: Duration = Duration::from_millis(15);
 const FIRST_BURST_PORT: u16 = 33_000;
-/// The number of these connections depends on timing, so they have their own ports.
+/// The number of keep-warm connections depends on timing, so they have their own port range.
 const FIRST_KEEP_WARM_PORT: u16 = 50_000;
 
-/// Does not contain the client's port, which NAT chooses randomly after a collision.
+/// The result of an action. It omits the client's port, which NAT chooses randomly after a
+/// collision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
@@ -46,7 +47,8 @@ pub enum Outcome {
 pub struct Observation {
     step: usize,
     action: Action,
-    /// With the number of its consecutive occurrences, which exceeds 1 only in a burst.
+    /// Each outcome with the number of times that it occurred in a row, which exceeds 1 only in a
+    /// burst.
     pub outcome: Vec<(usize, Outcome)>,
     /// A lower bound of the time for which the network has delayed the action.
     pub waited: Duration,
@@ -64,12 +66,12 @@ impl fmt::Display for Observation {
     }
 }
 
-/// Its methods move the calling thread between network namespaces.
+/// Plays the scripts of one pair. Its methods move the calling thread between network namespaces.
 pub struct Player<'a> {
     pair: &'a Pair,
     hosts: &'a Hosts,
     listeners: Vec<(Host, Socket)>,
-    /// With the hosts of both ends.
+    /// Each slot's current connection, with the hosts of its two ends.
     connections: BTreeMap<Slot, ([Host; 2], Connection)>,
     /// The sockets of a slot's earlier connections, which may be half-open.
     leftovers: Vec<(Slot, Host, Endpoint)>,
@@ -123,8 +125,8 @@ impl<'a> Player<'a> {
         Ok(())
     }
 
-    /// Keeps the pair eligible with connections that are not compared. The last ones start after
-    /// the deadline.
+    /// Keeps the pair eligible for the fast path until `deadline`, with connections whose outcomes
+    /// are not compared. The last round starts after the deadline.
     pub fn keep_warm(&mut self, deadline: Instant) -> Result {
         loop {
             let is_last_round = Instant::now() >= deadline;
@@ -160,7 +162,7 @@ impl<'a> Player<'a> {
         Ok(vec![(1, outcome.or_else(classify)?)])
     }
 
-    /// Ends at the first failure.
+    /// Makes [`BURST_LENGTH`] short connections, but stops at the first failure.
     fn burst(&mut self, route: Route, patience: &mut Patience) -> Result<Vec<(usize, Outcome)>> {
         let mut outcomes = Vec::new();
         for _ in 0..BURST_LENGTH {
@@ -242,7 +244,7 @@ impl<'a> Player<'a> {
         opening: Opening,
         patience: &mut Patience,
     ) -> io::Result<Endpoint> {
-        // A connection that was given up may have reached a listener.
+        // Drain the listeners, because an abandoned connection attempt may have reached one.
         while self.accept().is_ok() {}
         let client = Endpoint(self.bind(self.pair.source(route), port)?);
         client.connect(self.pair.destination(route), opening, patience)?;
@@ -274,7 +276,8 @@ impl<'a> Player<'a> {
     }
 
     fn bind(&self, host: Host, port: u16) -> io::Result<Socket> {
-        // `Space::run` would start a thread for each connection.
+        // Enter the namespace directly, because `Space::run` would start a thread for each
+        // connection.
         setns(self.hosts[&host].net(), CloneFlags::CLONE_NEWNET)?;
         let address = SocketAddr::new(host.address(self.pair.family), port);
         let socket = Socket::new(
@@ -290,7 +293,7 @@ impl<'a> Player<'a> {
     }
 }
 
-/// Fails for an error that the network does not cause.
+/// Converts a socket error to an outcome. Fails if the network cannot have caused the error.
 fn classify(error: io::Error) -> Result<Outcome> {
     Ok(match error.kind() {
         ErrorKind::UnexpectedEof => Outcome::EarlyEof,

@@ -1,4 +1,4 @@
-//! What a seed draws: the pairs, their scripts, and the events.
+//! The random plan that a seed generates: the pairs, their scripts, and the events.
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -14,8 +14,8 @@ const FIRST_PORT: u16 = 10_000;
 const PORTS_PER_PAIR: u16 = 10;
 /// Seeds that differ by this number have the same ports.
 const PORT_RANGES: u64 = 200;
-/// The slots whose connections are open during the events. The last two also outlast the first
-/// step after them.
+/// The slots whose connections stay open across the events. Slots 0 and 1 continue in the first of
+/// the last two steps, and slots 2 and 3 in the second.
 const HELD_SLOTS: [Slot; 4] = [0, 1, 2, 3];
 /// Every fiftieth seed leaves killed daemons down for this time.
 const LONG_OUTAGE: Duration = Duration::from_secs(35);
@@ -24,11 +24,11 @@ const LONG_OUTAGE: Duration = Duration::from_secs(35);
 pub enum Mode {
     /// Nodes bridge the traffic between their pods.
     Static,
-    /// Nodes route it, and enforce NetworkPolicies.
+    /// Nodes route the traffic between their pods, and enforce NetworkPolicies.
     Kubernetes,
 }
 
-/// The pods are named by their path from `Local`.
+/// A pod or an outside host. The pods are named after the path that leads to them from `Local`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Host {
     Local,
@@ -41,7 +41,7 @@ pub enum Host {
 impl Host {
     pub const PODS: [Self; 4] = [Self::Local, Self::Neighbour, Self::Direct, Self::Far];
 
-    /// The position of the node through which the host's connections enter the cluster.
+    /// The index of the node through which the host's connections enter the cluster.
     pub fn node(self) -> usize {
         match self {
             Self::Local | Self::Neighbour | Self::Outside => 0,
@@ -128,7 +128,8 @@ impl Pair {
         bursts.collect::<Vec<_>>().repeat(count)
     }
 
-    /// Slot 0 keeps the direction of the first route. Only that slot has a listener on the client.
+    /// Picks a route for a slot. Slot 0 keeps the direction of the pair's first route. No other
+    /// slot can use [`Route::Reverse`], because the client listens only on slot 0's port.
     fn draw_route(&self, random: &mut Random, slot: Slot) -> Option<Route> {
         if slot == 0 && self.routes[0] == Route::Reverse {
             return Some(Route::Reverse);
@@ -137,8 +138,9 @@ impl Pair {
         random.choose(routes.filter(|route| *route != Route::Reverse))
     }
 
-    /// Connections in both directions on the same ports. They must come first: after any end but two
-    /// FINs, conntrack takes a SYN in the other direction for invalid, also without the fast path.
+    /// Connections in both directions on the same ports. They must come first: unless the previous
+    /// connection ended with two FINs, conntrack treats a SYN in the other direction as invalid,
+    /// even without the fast path.
     fn draw_turns(&self, random: &mut Random) -> Vec<Action> {
         let mut script = Vec::new();
         for route in random.shuffled(self.routes.clone()) {
@@ -173,8 +175,9 @@ impl Pair {
         script
     }
 
-    /// The retransmission distorts the round-trip time, on which the recovery from any further loss
-    /// or from a reused port would depend.
+    /// A short connection that loses its SYN or SYN-ACK. It has its own slot and no other loss,
+    /// because the retransmission distorts the round-trip time, which determines how fast TCP
+    /// recovers from a further loss or a reused port.
     fn draw_lossy_handshake(&self, random: &mut Random) -> Vec<Action> {
         let slot = HELD_SLOTS.len() as Slot;
         let Some(route) = self.draw_route(random, slot) else {
@@ -197,12 +200,12 @@ pub enum Outage {
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Adds rules on the nodes at these positions.
+    /// Adds each rule on the node with the given index.
     Firewall(Vec<(usize, Rule)>),
     /// Isolates all pods in one direction, except for these ports.
     Policy(&'static str, Vec<u16>),
     MoveEndpoints,
-    /// Only ICMP errors reveal the MTU of the last hop to this host.
+    /// Lowers the MTU of the last hop to this host, which senders only learn from ICMP errors.
     SmallMtu(Host),
     Daemons(Outage, Vec<usize>),
     /// Resumes or starts the daemons that are down, and waits until they are ready.
@@ -213,11 +216,12 @@ pub enum Event {
 #[derive(Default)]
 pub struct Step {
     pub before: Vec<Event>,
-    /// These run beside the scripts, so they must not change any outcome.
+    /// Events that run concurrently with the scripts, so they must not change any outcome.
     pub during: Vec<Event>,
-    /// One for each pair.
+    /// One script for each pair.
     pub scripts: Vec<Vec<Action>>,
-    /// The step consists of bursts of pairs that are already eligible.
+    /// Whether the step counts towards `burst_packets`. Such a step consists of bursts by pairs
+    /// that are already eligible for the fast path.
     pub is_counted: bool,
 }
 
@@ -250,7 +254,7 @@ impl Plan {
         plan
     }
 
-    /// The warm-up, and connections under constant rules.
+    /// Adds the warm-up steps, and then connections during which the rules do not change.
     fn draw_quiet_steps(&mut self, random: &mut Random) {
         let mut setup = Vec::new();
         if self.mode == Mode::Kubernetes && random.one_in(2) {
@@ -261,7 +265,7 @@ impl Plan {
             setup.push(Event::SmallMtu(host));
         }
         if random.one_in(4) {
-            // The warm-up reaches the limit.
+            // The limit is low enough for the warm-up to reach it.
             let pair = random.choose(&self.pairs).unwrap();
             let limit = Rule::LimitNew(pair.port, 50 + random.below(60));
             setup.push(Event::Firewall(vec![(pair.client.node(), limit)]));
@@ -282,7 +286,8 @@ impl Plan {
         }
     }
 
-    /// Opens connections, which are young and idle at the first event, and continues them.
+    /// Adds steps that open connections, and then continue them after events. The connections are
+    /// young and idle when the first event occurs.
     fn draw_eventful_steps(&mut self, random: &mut Random) {
         self.add_step(|pair| pair.bursts(2));
         let mut continuations = Vec::new();
@@ -343,7 +348,7 @@ impl Plan {
             1 | 2 if self.mode == Mode::Kubernetes => {
                 let mut ports = self.used_ports();
                 ports.retain(|_| !random.one_in(3));
-                // An empty list would allow all ports.
+                // Add an unused port, because an empty list would allow all ports.
                 ports.push(1);
                 Event::Policy(draw_direction(random), ports)
             }
@@ -351,7 +356,7 @@ impl Plan {
         }
     }
 
-    /// One rule for each of half of the pairs.
+    /// One firewall rule for every second pair.
     fn draw_firewall(&self, random: &mut Random) -> Event {
         let rules = self.pairs.iter().step_by(2).map(|pair| {
             let node = [pair.client, pair.server][random.below(2)].node();

@@ -14,7 +14,7 @@ pub enum Rule {
     DropRequests(u16),
     DropReplies(u16),
     BlockNew(u16, Verdict),
-    /// Refuses all connections after this number.
+    /// Allows this many connections, and refuses all later ones.
     LimitNew(u16, usize),
 }
 
@@ -55,7 +55,7 @@ pub fn firewall(open_ports: Option<&[u16]>) -> String {
         ),
         None => "accept".to_owned(),
     };
-    // br_netfilter also shows neighbour discovery to the chain.
+    // br_netfilter also passes neighbour discovery through this chain, so accept it.
     format!(
         "table inet admin; delete table inet admin
         table inet admin {{ chain forward {{
@@ -93,7 +93,7 @@ pub fn services(pairs: &[Pair], node: usize, endpoint: fn(&Pair) -> Host) -> Str
 
 /// Drops the packets with [`LOST_DSCP`] in a table of `family`, also inside VXLAN.
 pub fn loss(family: &str) -> String {
-    // In bits from the UDP header: the inner EtherType, and the DSCP of IPv4 and of IPv6.
+    // The offsets count bits from the UDP header, and select the inner EtherType and DSCP.
     format!(
         "table {family} loss {{ chain in {{
             type filter hook prerouting priority -300

@@ -1,4 +1,4 @@
-//! What a pair does in a step, and the random course of a connection.
+//! The actions that a pair performs in a step, and the random operations on each connection.
 use std::time::Duration;
 
 use lab::Random;
@@ -51,9 +51,9 @@ impl Side {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Loss {
-    /// Only the sender's node sees the packets.
+    /// The fabric drops the packets, so only the sender's node sees them.
     InFabric,
-    /// Both nodes see the packets.
+    /// The receiving socket drops the packets, so both nodes see them.
     AtReceiver,
 }
 
@@ -82,7 +82,7 @@ use Operation::*;
 
 /// The operations of a connection after its handshake.
 pub struct Course {
-    /// Needs no timer, so the connection is still young afterwards.
+    /// The first operations. They wait for no timer, so the connection is still young afterwards.
     pub beginning: Vec<Operation>,
     pub rest: Vec<Operation>,
 }

@@ -16,12 +16,14 @@ use super::{in_parallel, rules};
 use crate::fast_path::traffic::{DROP_INVALID, wait_for_links};
 use crate::network_policy::testbed::{policy, send_all_errors, wait_until_applied};
 
-/// The manual's limit for a change of the firewall or the routes to reach the fast path.
+/// How long a change of the firewall or the routes may take to reach the fast path, according to
+/// the manual.
 const CHANGE_DELAY: Duration = Duration::from_secs(2);
-/// Without these, a connection would depend on the timing of earlier ones.
+/// Without these sysctls, a connection's behaviour would depend on the timing of earlier ones.
 const HOST_SETTINGS: &str =
     "sysctl -qw net.ipv4.tcp_invalid_ratelimit=0 net.ipv4.tcp_no_metrics_save=1";
-/// The default of ten seconds could expire within a seed.
+/// Keeps the conntrack entries of closed connections for a whole seed. With the default of ten
+/// seconds, they could expire partway through.
 const NODE_SETTINGS: &str = "sysctl -qw net.netfilter.nf_conntrack_tcp_timeout_close=120";
 const FORGET_MTUS: &str = "ip -4 route flush cache; ip -6 route flush cache";
 
@@ -35,7 +37,7 @@ pub enum Path {
 
 /// The result of playing a plan.
 pub struct Record {
-    /// One for each pair.
+    /// One log for each pair.
     pub logs: Vec<Vec<Observation>>,
     /// The packets after the SYN that the nodes' forward chains saw in the counted steps.
     pub burst_packets: u64,
@@ -94,7 +96,8 @@ impl Testbed {
         for (number, step) in plan.steps.iter().enumerate() {
             nodes.apply(&step.before, plan)?;
             let is_delayed = |event| matches!(event, &Event::Firewall(_) | &Event::MoveEndpoints);
-            // Before the first step, no node knows the pairs.
+            // Before the first step, no node has cached a verdict for the pairs, so there is no
+            // need to wait.
             if number > 0 && step.before.iter().any(is_delayed) {
                 let deadline = Instant::now() + CHANGE_DELAY;
                 in_parallel(&mut players, |player| player.keep_warm(deadline))?;
@@ -252,7 +255,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Undoes what the next plan does not replace.
+    /// Undoes the changes that the next plan would not overwrite.
     fn reset(&mut self) -> Result {
         if !self.outages.is_empty() {
             self.recover()?;
@@ -261,7 +264,8 @@ impl Nodes {
             self.change_small_mtu_routes("delete", host)?;
         }
         if let Some((objects, _)) = &self.api {
-            // A restarted daemon would never learn the version of a deletion.
+            // Make the policy select no pod instead of deleting it: a restarted daemon would never
+            // learn the deletion's resource version, which `wait_until_applied` waits for.
             let selects_no_pod = json!({"podSelector": {"matchLabels": {"app": "none"}}});
             objects.set("networkpolicies", policy("ports", &selects_no_pod));
             wait_until_applied(objects, &self.cluster.members)?;
@@ -279,7 +283,7 @@ impl Nodes {
         Ok(counts.iter().sum())
     }
 
-    /// `commands` gets the position of the node.
+    /// Runs nft commands on all nodes. `commands` is called with each node's index.
     fn nft_everywhere(&self, commands: impl Fn(usize) -> String + Sync) -> Result {
         let members = self.cluster.members.iter().enumerate();
         in_parallel(members, |(node, member)| {

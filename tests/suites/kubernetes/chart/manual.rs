@@ -1,4 +1,4 @@
-//! The manual's Helm and kubectl commands, as far as an API server shows their effect.
+//! Runs the manual's Helm and kubectl commands, and checks the effects that an API server can show.
 use std::fs;
 
 use anyhow::{Context, ensure};
@@ -8,7 +8,7 @@ use super::{HELM_3, HELM_4, Shell, with_each_helm, with_shell};
 
 const OPERATE: &str = "docs/operate/kubernetes.md";
 const CONFIGURE: &str = "Change the configuration";
-/// The value in the general commands that set and undo a value.
+/// The example option in the manual's generic commands for setting and undoing a value.
 const SET_EXAMPLE: &str = "--set config.routing=vxlan";
 const UNDO_EXAMPLE: &str = "config.routing=null";
 /// The editor with which `kubectl edit` turns NetworkPolicies off.
@@ -91,7 +91,8 @@ pub fn values_are_set_and_undone() -> Result {
     })
 }
 
-/// The second half is the manual's reason for undoing with another flag.
+/// The second half shows why the manual uses a different flag for undoing: with `--reuse-values`,
+/// setting the value to null has no effect.
 pub fn undoing_keeps_other_values_and_needs_its_own_flag() -> Result {
     with_each_helm(|shell| {
         install(shell)?;
@@ -123,7 +124,7 @@ pub fn upgrade_replaces_a_configmap_that_was_edited_by_hand() -> Result {
             // The failed upgrade has already restarted the daemons, with the edited file.
             expect_state(shell, "heddle.dev/config")?;
             expect_state(shell, POLICIES_OFF)?;
-            // kubectl refuses two restarts within a second.
+            // Wait, because kubectl refuses two restarts within a second.
             shell.run("sleep 1")?;
             shell.run(&block(OPERATE, CONFIGURE, "--force-conflicts")?)?;
         } else {
@@ -343,7 +344,7 @@ fn install(shell: &Shell) -> Result {
         .map(drop)
 }
 
-/// Runs the manual's general command with other options.
+/// Runs the manual's generic `helm upgrade` command with `options` in place of [`SET_EXAMPLE`].
 fn set(shell: &Shell, options: &str) -> Result {
     let command = block(OPERATE, CONFIGURE, SET_EXAMPLE)?;
     shell.run(&command.replace(SET_EXAMPLE, options)).map(drop)
@@ -369,7 +370,7 @@ fn follow(shell: &Shell, guide: &str, heading: &str) -> Result {
         .map(drop)
 }
 
-/// The blocks of a guide's section, without those that need a node.
+/// The command blocks in a guide's section, except those that need a node.
 fn cluster_wide_commands(guide: &str, heading: &str) -> Result<Vec<String>> {
     let mut blocks = guide::commands(guide, heading)?;
     blocks.retain(|block| !block.starts_with("node=NODE"));

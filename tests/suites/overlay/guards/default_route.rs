@@ -11,7 +11,7 @@ use lab::{Result, Space, wait};
 use super::ports::exchange;
 use super::{TIMEOUT, bind, expect_reported, expect_traced};
 
-/// For pings that must get no answer.
+/// The timeout for pings that must get no answer.
 const PATIENCE: Duration = Duration::from_millis(200);
 const GUARD: &str = "default_route";
 const PORT: u16 = 514;
@@ -102,7 +102,8 @@ pub fn host_reaches_an_overlapping_site_and_pods_need_a_route() -> Result {
     wait_for_exit(&member, "vpn")
 }
 
-/// The guests use addresses in the cluster CIDR, as the pods of virtual nodes do.
+/// The guests use addresses in the cluster CIDR, as pods do if their nodes are virtual machines on
+/// this host.
 pub fn guests_of_a_bridged_uplink_are_not_guarded() -> Result {
     let cluster = Cluster::fixed("")?;
     let member = &cluster.members[0];

@@ -138,7 +138,8 @@ pub fn floating_address_follows_a_working_proxy() -> Result {
         };
         expect_replicas(site, FLOATING, &["host1", "host2"])?;
 
-        // A daemon that starts on the holder keeps the host's own address as its endpoint.
+        // A daemon that starts while its host holds the floating address must still use the host's
+        // own address as its endpoint.
         host_named(site, first).sh("systemctl restart heddle")?;
         for host in [&site.host1, &site.host2] {
             host.wait_ready(1)?;

@@ -1,4 +1,5 @@
-//! `--set`, `--network` and `--encrypt`, and the repairs of each run.
+//! `heddle provision` with `--set`, `--network` and `--encrypt`, and the repairs that each run
+//! makes.
 use anyhow::ensure;
 use lab::systemd::Machine;
 use lab::systemd::site::{Site, results};
@@ -128,8 +129,8 @@ pub fn differing_networks_and_partial_changes_are_refused() -> Result {
         assert!(refusal.contains(cause), "{arguments}: {refusal}");
     }
 
-    // A firewall that the administrator has opened gets no rules, and neither does one that the
-    // command line excludes.
+    // `provision` adds no firewall rules if the administrator has already allowed the traffic, or
+    // with `--no-firewall`.
     first.sh(
         "ufw allow ssh; ufw allow from 192.168.2.11; ufw allow from 10.32.0.0/12
         ufw default allow routed; ufw --force enable",
@@ -140,7 +141,8 @@ pub fn differing_networks_and_partial_changes_are_refused() -> Result {
     assert!(output.stderr.contains("ufw allow "), "{output:#?}");
     first.sh("! ufw show added | grep heddle")?;
 
-    // A dry run does not wake Docker, and a run without Docker fails.
+    // A dry run must not start Docker through its socket unit, and a real run fails if Docker is
+    // down.
     second.sh("systemctl stop docker")?;
     site.provision("--dry-run --no-firewall --network shop host2")?;
     second.sh("! systemctl is-active docker && systemctl stop docker.socket")?;
@@ -158,7 +160,7 @@ pub fn hosts_with_a_read_only_usr_work() -> Result {
     second.sh(
         "systemctl disable --now docker.socket docker; rm /usr/sbin/dockerd /usr/bin/containerd",
     )?;
-    // conda-forge's podman has its own /etc.
+    // conda-forge's podman reads its own etc directory, so link the drop-ins there.
     first.sh("ln -s /etc/containers/containers.conf.d /opt/podman5/etc/containers")?;
     first.sh("mount --bind /usr /usr; mount -o remount,bind,ro /usr")?;
     let output = site.provision("--init --network shop host1 host2")?;

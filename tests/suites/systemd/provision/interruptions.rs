@@ -74,7 +74,8 @@ pub fn locks_end_with_the_workstation_and_never_block_each_other() -> Result {
         ensure!(output.status.success(), "{output:#?}");
     }
 
-    // A stopped process, like a laptop that sleeps, closes no connection.
+    // A stopped process keeps its connections open, like a sleeping laptop. The hosts must still
+    // release its locks.
     site.rebuild()?;
     let frozen = ": >progress
         setsid dist/heddle provision --dry-run host1 host2 >/dev/null 2>progress &

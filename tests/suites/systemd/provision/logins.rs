@@ -1,4 +1,4 @@
-//! What ssh asks, and aliases without a shell.
+//! ssh's password and passphrase prompts, and host aliases that give no shell.
 use anyhow::ensure;
 use lab::Result;
 use lab::systemd::site::{Site, results};
@@ -28,7 +28,7 @@ pub fn passwords_are_asked_for_one_at_a_time() -> Result {
         host.sh("! journalctl --unit ssh | grep 'Failed password'")?;
     }
 
-    // A passphrase that the agent then holds is asked for once.
+    // The passphrase is asked for only once, because the agent then holds the key.
     let with_agent =
         "printf 'AddKeysToAgent yes\\n' >.ssh/config; ssh-keygen -qp -N secret -f .ssh/id_ed25519
         ssh-agent dist/heddle provision --init --dry-run host1 host2 host3";

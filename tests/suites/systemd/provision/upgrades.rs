@@ -21,8 +21,8 @@ ExecStartPre=+/usr/sbin/nft 'table inet cut { chain in { type filter hook input 
 ";
 const DROP_IN: &str = "/etc/systemd/system/heddle.service.d/cut.conf";
 
-/// Drop-ins for heddle.service with which a build whose last bytes are "bad" fails: at its start,
-/// and soon after it.
+/// Drop-ins for heddle.service that make a binary fail if its last bytes are "bad", each with the
+/// expected error. The first fails the start, and the second kills the daemon soon after it.
 const CRASHES: [(&str, &str); 2] = [
     (
         "[Service]
@@ -87,7 +87,7 @@ pub fn crashing_build_is_rolled_back_or_replaced() -> Result {
         .sh("cd /home/ops; cp -r dist bad; echo bad >>bad/heddle")?;
     let installed = "sha256sum /usr/local/bin/heddle /opt/cni/bin/heddle-cni /etc/heddle/heddle.toml \
         /etc/systemd/system/heddle*.service /proc/$(systemctl show --value -p MainPID heddle)/exe | cut -c -64";
-    // The first round returns to the previous release, which rejects `trusted_networks`.
+    // The first round rolls back to the previous release, which rejects `trusted_networks`.
     for (drop_in, cause) in CRASHES {
         first.write(DROP_IN, drop_in)?;
         let (before, others) = (first.sh(installed)?, site.states()?.split_off(1));
@@ -226,7 +226,8 @@ pub fn host_without_peers_stops_each_run() -> Result {
     site.expect(HOSTS, &["upgraded"; 3])
 }
 
-/// The nodes forward multicast, so they cannot start tunnels on any kernel.
+/// The nodes forward multicast, which cannot be encrypted, so they cannot start WireGuard even if
+/// the kernel has it.
 pub fn public_hosts_need_tunnels_or_trusted_networks() -> Result {
     let mut site = Site::new(2)?;
     site.make_public()?;
@@ -259,7 +260,8 @@ pub fn public_hosts_need_tunnels_or_trusted_networks() -> Result {
     expect_local_obstacles(first)
 }
 
-/// The facts have the obstacles that `heddle upgrade` reports on a kernel with WireGuard.
+/// Checks that `heddle facts` lists the obstacles to WireGuard that `heddle upgrade` would report
+/// on a kernel that has it.
 fn expect_local_obstacles(host: &Machine) -> Result {
     let obstacle = || -> Result<String> {
         let facts: Value = serde_json::from_str(&host.sh("heddle facts --json")?)?;

@@ -107,7 +107,7 @@ impl Concatenation {
         }
     }
 
-    /// A key for a table of the family `bridge`, where the frame's type tells the address family.
+    /// A key for a `bridge` table, where the frame's EtherType determines the address family.
     pub fn in_frame(family: IpFamily, parts: &[KeyPart]) -> Self {
         Self {
             is_in_frame: true,

@@ -96,7 +96,8 @@ impl Expr {
     }
 }
 
-/// Ends the rule for a packet of the other family, or without a route.
+/// Loads the next hop of the packet's route. The rule does not match if the packet is of the other
+/// address family or has no route.
 fn load_next_hop(family: IpFamily) -> Step {
     const NFTA_RT_DREG: u16 = 1;
     const NFTA_RT_KEY: u16 = 2;
