@@ -176,7 +176,7 @@ impl fmt::Display for Runtime {
     }
 }
 
-/// Whether systemd starts dockerd at boot, or at the first request.
+/// Whether systemd will start dockerd, either at boot or through socket activation.
 fn is_docker_expected() -> Result<bool> {
     let service = Unit::find("docker")?;
     let is_enabled = installer::has_systemd() && !service.is_disabled && !service.is_masked;

@@ -26,8 +26,8 @@ const FIND_INSTALLED: &str = r#"for binary in \
 const TOKEN_PREFIX: &str = "heddle1_";
 /// The time limit for a command that changes nothing.
 const QUERY_LIMIT: Duration = Duration::from_secs(120);
-/// The time limit for a command that changes the host, on top of the waits that `--wait` limits.
-/// systemd gives a service 90 s to start, and an upgrade may have to start a second daemon.
+/// The time limit for a command that changes the host, excluding the time allowed by `--wait`.
+/// systemd gives a service 90 s to start, and an upgrade that rolls back starts the daemon twice.
 const CHANGE_LIMIT: Duration = Duration::from_secs(200);
 /// timeout(1) on the host ends a command at its time limit. If there is still no reply this much
 /// later, the connection counts as lost.
@@ -60,7 +60,7 @@ enum Kind<'a> {
 }
 
 impl<'a> Host<'a> {
-    /// Selects the first binaries that suit the host.
+    /// Selects the first entry of `available` that is built for the host's architecture.
     pub fn new(mut shell: Shell, available: &'a [Binaries], options: &'a Options) -> Result<Self> {
         let reply = shell.check(&format!(
             "echo \"$PATH\"; export PATH=\"{PATH}:$PATH\"; cd /; uname -sm; {FIND_INSTALLED}; :"

@@ -1,8 +1,9 @@
-//! Predicts which hosts will need WireGuard after a run, and refuses if one could not start it.
+//! Predicts which hosts will need WireGuard after a run, and refuses the run if WireGuard cannot
+//! start on one of them.
 //!
-//! The prediction can miss two things: a NAT router in front of a host, which `heddle join`
-//! detects, and a kernel without WireGuard on an unlisted node, which the check at the end of the
-//! run detects.
+//! The prediction skips hosts that may join through the issuer's VPN. It also misses a NAT router
+//! in front of a host, which `heddle join` detects, and a kernel without WireGuard on a node that
+//! is not on the command line, which the check at the end of the run detects.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -148,7 +149,7 @@ impl<'a> PlannedNode<'a> {
         }
     }
 
-    /// Why this node needs tunnels, if it does. `nodes` includes it.
+    /// Why this node needs tunnels, if it does. `nodes` includes `self`.
     fn encryption_cause(&self, nodes: &[Self], issuer: &Facts) -> Option<EncryptionCause> {
         let facts = &self.host.facts;
         let others = nodes

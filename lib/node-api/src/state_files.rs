@@ -49,8 +49,8 @@ catalog! {
     /// The IPv6 addresses of the peers that are unreachable over IPv4, stored so that these peers
     /// keep their paths across a restart.
     FALLBACKS = file("fallbacks.json");
-    /// The addresses of the peers whose direct paths drop pod traffic, stored so that these peers
-    /// keep their paths across a restart.
+    /// The addresses of the peers whose direct paths drop pod traffic, stored so that the daemon
+    /// still avoids those paths after a restart.
     FILTERED_PATHS = file("filtered-paths.json");
     /// With etcd: the CIDRs of this node.
     ETCD = file("etcd.json");

@@ -102,8 +102,8 @@ impl ManualFile {
         Ok(())
     }
 
-    /// Forgets the changes for containers that are gone, and writes the file if there were any. The
-    /// change applies even if the write fails.
+    /// Forgets the operator's changes for containers that are gone. They stay forgotten even if the
+    /// file cannot be written; a later call retries the write.
     pub async fn expire(&mut self, leases: &Leases) {
         let Some(content) = &mut self.content else {
             return;

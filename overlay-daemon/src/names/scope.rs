@@ -186,8 +186,9 @@ impl Viewer {
 }
 
 /// Resolves a name for a Nomad job in `namespace`: to the job of that name in the same namespace,
-/// or else to the containers of that name that are not jobs. Jobs of the default namespace also
-/// have short names in the tables, so their addresses are filtered out.
+/// or else to the containers of that name that are not jobs. Jobs in the default namespace are also
+/// listed under their bare name, like those containers, so the fallback has to exclude their
+/// addresses.
 fn addresses_for_namespace(index: &Index, scoped: ScopedName, namespace: &str) -> Vec<IpAddr> {
     let jobs_in = |namespace: &str| {
         let name = &format!("{}.{namespace}", scoped.name);

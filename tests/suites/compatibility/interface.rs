@@ -1,5 +1,5 @@
-//! What a version offers, as one line for each item. Today's lines must include those of the
-//! previous release.
+//! Checks that this build keeps the previous release's public interface. Each item, such as a
+//! command, setting or metric, is one line of text, and no line of that release may be missing.
 
 pub mod fields;
 pub mod offers;

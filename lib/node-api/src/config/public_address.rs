@@ -18,7 +18,8 @@ use crate::trust::Trust;
 use crate::view::is_host;
 use crate::{Problem, overlap};
 
-/// The distance from `wireguard_port` to the port for relayed packets. Peers rely on it.
+/// The offset of the port for relayed packets from `wireguard_port`. Peers compute the port with
+/// it, so it must not change between releases.
 pub const RELAYED_PORT_OFFSET: u16 = 2;
 
 /// Where hosts of other sites reach a node behind NAT.

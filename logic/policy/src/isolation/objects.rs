@@ -62,9 +62,10 @@ pub struct Member {
     pub is_internal: bool,
     /// Whether it runs on the node that the rules are for.
     pub is_local: bool,
-    /// For a local address: the nodes that haven't acknowledged which networks it is in. Our view
-    /// of their containers may be out of date too, so the address is closed to them. Only closed
-    /// addresses need this, because two addresses in the default network may always talk.
+    /// For a local address: the nodes that haven't acknowledged its networks. Our view of those
+    /// nodes' containers may be out of date too, so traffic between them and this address is
+    /// denied. Only *closed* addresses need this, because two addresses in the default network may
+    /// always talk.
     pub unaware_nodes: BTreeSet<String>,
 }
 

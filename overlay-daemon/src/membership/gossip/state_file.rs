@@ -142,8 +142,8 @@ impl GossipFile {
 /// Reads and migrates the state; `None` if there is no file.
 ///
 /// # Errors
-/// If the file is damaged or cannot be read. The node must not start without it: it may have
-/// granted slots.
+/// If the file is damaged or cannot be read. The node must not start with an empty state instead:
+/// as an elector, it would forget which subnets it has granted.
 pub(super) fn load(path: &Path) -> Result<Option<PersistentState>, Problem> {
     let state = files::read_json(path, Limit::Large).map_err(|error| match error {
         JsonError::Damaged(error) => {

@@ -1,10 +1,10 @@
-//! The rules for two bridge ports of which only one may open connections to the other. That happens
-//! when a container with several interfaces connects from its address on a network that the server
-//! is not on.
+//! The rules for a pair of bridge ports where only one port may open connections to the other. That
+//! happens when a container with several interfaces connects from its address on a network that the
+//! server is not on.
 //!
-//! Connection tracking in the `bridge` family would slow down every frame on every bridge of the
-//! host. TCP and ICMP show their direction in each packet, and a set remembers the flows of UDP and
-//! SCTP.
+//! We avoid conntrack, because in the `bridge` family it would slow down every frame on every
+//! bridge of the host. TCP and ICMP need no state: we refuse SYNs and echo requests from the
+//! server's port. For UDP and SCTP, a set remembers the flows.
 
 use std::time::Duration;
 

@@ -30,8 +30,8 @@ pub(super) fn of(peer: &Node, tunnel: &TunnelPeer, underlay: &Underlay) -> BTree
             // address that the tunnel dials directly.
             tunnel.device == TunnelDevice::Direct && tunnel.dialed() == Some(*ip)
         } else {
-            // An unreachable private address may also belong to a host on our LAN, if the two sites
-            // are only connected in the other address family.
+            // If the peer's site is reachable only over the other address family, its private
+            // address may belong to an unrelated host on our LAN.
             !(is_private(*ip) && findings.unreachable.contains(ip))
         }
     };

@@ -160,8 +160,8 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     if config.masquerade {
         // Replies to hosts that have a route to the pods are not masqueraded.
         rules.push((SENT, accept(Expr::ct_direction_reply())));
-        // Packets from an encrypted peer's pods are not masqueraded either when they go to a port
-        // that this host publishes for another program's container.
+        // Masquerading also skips packets from an encrypted peer's pods to a port that this host
+        // publishes (DNAT) for a container outside Heddle's network.
         let published =
             Expr::ct_status_dnat().then(Expr::input_interface_prefix(TUNNEL, Op::Equal));
         rules.push((SENT, accept(published)));

@@ -323,7 +323,8 @@ impl ProbeTable {
                 && self.inherited_filtered.remove(&addresses.endpoint)
             {
                 self.direct_paths.close(addresses, now);
-                // The underlay or `routing` may have changed since the path was closed.
+                // Retest at once: the underlay or `routing` may have changed since the previous
+                // daemon closed the path.
                 self.direct_paths.test_now(addresses.endpoint, now);
                 self.state_changes += 1;
             }
