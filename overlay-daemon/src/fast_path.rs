@@ -77,7 +77,7 @@ use self::programs::{Maps, Programs};
 pub use self::shared::SharedFlowTable;
 use self::shortcut_maps::{PeerCache, ShortcutMap};
 pub use self::stubs::detach_abandoned_stubs;
-use self::young::{Rescue, Templates};
+use self::young::{Slots, Templates};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::overlay::{OverlayReport, RouteCache};
@@ -211,19 +211,12 @@ fn start_threads(
     let links =
         Links::new(config, state.watch(), programs, publisher.clone()).map_err(start_problem)?;
 
-    let own_tables: Vec<_> = state.tables().map(|table| table.name).collect();
-    let rescue = Rescue::new(maps.slots, own_tables.clone()).map_err(start_problem)?;
+    let slots = Slots::new(maps.slots).map_err(start_problem)?;
+    let own_tables = state.tables().map(|table| table.name).collect();
     let obstacles =
         ObstacleFinder::new(config, own_tables, state.shared()).map_err(start_problem)?;
-    let kernel = FastPathKernel::new(
-        config,
-        obstacles,
-        maps.reports,
-        shortcut,
-        rescue,
-        flow_table,
-    )
-    .map_err(start_problem)?;
+    let kernel = FastPathKernel::new(config, obstacles, maps.reports, shortcut, slots, flow_table)
+        .map_err(start_problem)?;
     let connections = Connections::new(kernel, config.cluster_cidrs.clone(), publisher);
 
     spawn_thread("fast-path", move || links.run()).map_err(start_problem)?;

@@ -178,6 +178,7 @@ static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch
 	if (has_ended(&client->way, &server->way))
 		return notify_end(skb, scratch, client, server);
 	client->kept_until = scratch->now + RESCUE_TIME;
+	notify_by_loopback(skb, scratch, client, server);
 	if (notify_answer(skb, scratch, client, server, client->way.acknowledged))
 		return TC_ACT_SHOT;
 	if (client->has_spoken && notify_open(skb, scratch, client, server))

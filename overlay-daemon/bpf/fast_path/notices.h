@@ -17,6 +17,8 @@
 // only reads it in the SYN-ACK, and ignores it unless the client has offered scaling.
 #define LARGEST_WINDOW_SCALE 0x0103030e
 #define NOTICE_HOP_LIMIT 64
+// `LOOPBACK_IFINDEX` in include/net/flow.h.
+#define LOOPBACK 1
 
 // Trims or extends a packet to the length of the longest notice, and returns whether that worked.
 // The kernel refuses if it would cut off the checksum field. We reject packets with a VLAN tag,
@@ -92,9 +94,14 @@ static __always_inline int prepare_notices(struct __sk_buff *skb, struct scratch
 	return bpf_skb_store_bytes(skb, 0, ethernet, ETH_HLEN, 0);
 }
 
+static __always_inline int send_notice_on(struct __sk_buff *skb, __u32 link)
+{
+	return bpf_clone_redirect(skb, link, BPF_F_INGRESS);
+}
+
 static __always_inline int send_notice(struct __sk_buff *skb)
 {
-	return bpf_clone_redirect(skb, youth.bridge, BPF_F_INGRESS);
+	return send_notice_on(skb, youth.bridge);
 }
 
 // Sends a notice that stands in for the server's SYN-ACK. It claims that the server's data starts
@@ -110,4 +117,21 @@ static __always_inline int notify_answer(struct __sk_buff *skb, struct scratch *
 static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, __u8 fin)
 {
 	return write_notice(skb, scratch, &slot->arriving, fin, slot->way.sent - fin, slot->way.acknowledged) || send_notice(skb);
+}
+
+// Establishes an open connection's entry with notices on the loopback interface, which reverse-path
+// checks exempt (`rpfilter_is_loopback` in net/ipv4/netfilter/ipt_rpfilter.c). They cover for the
+// notices on the bridge if a rule has been added that the daemon has not seen yet. They carry no
+// FIN, because conntrack would count it twice. The daemon does not examine the rules for this
+// interface, so they may be lost as well.
+static __always_inline void notify_by_loopback(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server)
+{
+	if (write_notice(skb, scratch, &server->arriving, SYN, client->way.acknowledged - 1, client->first) || send_notice_on(skb, LOOPBACK))
+		return;
+	if (!client->has_spoken)
+		return;
+	if (write_notice(skb, scratch, &client->arriving, 0, client->way.sent, client->way.acknowledged) || send_notice_on(skb, LOOPBACK))
+		return;
+	if (!write_notice(skb, scratch, &server->arriving, 0, server->way.sent, server->way.acknowledged))
+		send_notice_on(skb, LOOPBACK);
 }

@@ -96,8 +96,14 @@ static __always_inline int forward_young(struct __sk_buff *skb, struct scratch *
 	scratch->opposite = slot->opposite;
 	if (from == POD_LINK)
 		start_due_sweep(skb, scratch, 0);
-	if (has_ended(&slot->way, &opposite->way))
+	if (has_ended(&slot->way, &opposite->way)) {
 		end_young(skb, scratch, slot->is_server ? opposite : slot, slot->is_server ? slot : opposite);
+		// The notices run on the server's CPU, possibly before its socket has entered TIME_WAIT.
+		// A local client that got the last ACK first could reuse its port during that time, and
+		// the socket would drop the SYN. So the ACK waits behind the notices.
+		if (from == POD_LINK && slot->is_server && slot->way.is_to_pod && !slot->is_untracked && !scratch->packet.unusual_flags)
+			return circle(skb);
+	}
 	OPAQUE(slot);
 	OPAQUE(scratch);
 	OPAQUE(skb);

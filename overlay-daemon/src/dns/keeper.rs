@@ -48,12 +48,8 @@ pub fn keep_sockets() -> io::Result<()> {
     let mut deadline = Instant::now() + LIFETIME;
     loop {
         match &daemon {
-            Some(daemon) => {
-                wait_readable([control.as_fd(), daemon.as_fd()], None);
-            }
-            None => {
-                wait_readable([control.as_fd()], Some(deadline));
-            }
+            Some(daemon) => wait_readable([control.as_fd(), daemon.as_fd()], None),
+            None => wait_readable([control.as_fd()], Some(deadline)),
         }
         // Usually no connection is waiting. If accepting a daemon fails, that daemon logs that it
         // cannot take over the sockets.

@@ -56,8 +56,7 @@ const MAX_OBSTACLES: usize = 8;
 pub trait ConnectionKernel: Conntrack {
     fn now(&self) -> Instant;
 
-    /// Blocks until the programs have written a report, a changed rule needs attention, or the
-    /// deadline has passed.
+    /// Blocks until the programs have written a report, or until the deadline.
     fn wait_for_report(&mut self, deadline: Option<Instant>);
 
     fn sleep(&mut self, duration: Duration);

@@ -22,7 +22,8 @@ use super::obstacles::{Obstacle, ObstacleFinder, OffloadVerdict};
 use super::shared::SharedFlowTable;
 use super::shortcut::ShortcutObstacle;
 use super::shortcut_maps::{ShortcutConfig, ShortcutMap};
-use super::young::{Pair, Rescue, Templates, complete_entries, heartbeat};
+use super::young::{Pair, Slots, Templates, complete_entries, heartbeat};
+use crate::system::poll::wait_readable;
 
 pub struct FastPathKernel {
     reports: RingBuf<MapData>,
@@ -34,7 +35,7 @@ pub struct FastPathKernel {
     sysctls: Tree<PathBuf>,
     /// The revision of the rules on which the templates rest.
     revision: u64,
-    rescue: Rescue,
+    slots: Slots,
     /// Whether a tracked pair has been admitted since the templates were last withdrawn.
     has_tracked_pairs: bool,
     rescued: Vec<Connection>,
@@ -46,7 +47,7 @@ impl FastPathKernel {
         obstacles: ObstacleFinder,
         reports: RingBuf<MapData>,
         shortcut: ShortcutMap,
-        rescue: Rescue,
+        slots: Slots,
         flow_table: SharedFlowTable,
     ) -> netlink::Result<Self> {
         Ok(Self {
@@ -58,7 +59,7 @@ impl FastPathKernel {
             sysctls: Tree::new(config.sysctl_dir.clone()),
             route: Handle::new()?,
             revision: 0,
-            rescue,
+            slots,
             has_tracked_pairs: false,
             rescued: Vec::new(),
         })
@@ -71,9 +72,9 @@ impl FastPathKernel {
         pairs.unwrap_or_default()
     }
 
-    /// Takes the precautions that keep a tracked pair's young connections safe from a new rule and
-    /// from the daemon's death.
-    fn protect(&mut self, pair: &Pair) -> Result<(), Obstacle> {
+    /// Starts the heartbeat of a tracked pair's pod. Fails unless it will come before the entries
+    /// of the pair's young connections expire.
+    fn start_heartbeat(&mut self, pair: &Pair) -> Result<(), Obstacle> {
         let bridge = self.obstacles.bridge();
         let pod = pair.pod_address();
         let period = heartbeat::period(&bridge.name, pod)?.as_secs();
@@ -86,8 +87,6 @@ impl FastPathKernel {
         if !heartbeat::start(&mut self.route, bridge.index, pod)? {
             return Err(Obstacle::NoHeartbeat(pod));
         }
-        self.rescue.arm()?;
-        self.has_tracked_pairs = true;
         Ok(())
     }
 
@@ -98,30 +97,17 @@ impl FastPathKernel {
             let connections: Vec<_> = self.pairs().iter().map(|pair| pair.connection).collect();
             !(has_current_rules && self.obstacles.notices_pass(&connections))
         };
-        // The entries must be complete before the packets return to the slow path.
-        if needs_rescue {
-            self.rescue_connections();
-        }
         self.flow_table.change_templates(Templates::withdraw);
-        // More connections may have become young meanwhile.
         if needs_rescue {
-            self.rescue_connections();
+            let flows = self.slots.endangered_flows();
+            let connections = complete_entries(self, &flows);
+            self.rescued.extend(connections);
         }
     }
 
-    fn rescue_connections(&mut self) {
-        let flows = self.rescue.endangered_flows();
-        let connections = complete_entries(self, &flows);
-        self.rescued.extend(connections);
-    }
-
-    /// Ends the precautions that the remaining pairs don't need.
-    fn release_expired_pairs(&mut self) {
+    /// Stops the heartbeats that the remaining pairs don't need.
+    fn stop_heartbeats(&mut self) {
         let pods: HashSet<IpAddr> = self.pairs().iter().map(Pair::pod_address).collect();
-        if pods.is_empty() {
-            self.rescue.disarm();
-            self.has_tracked_pairs = false;
-        }
         let bridge = self.obstacles.bridge().index;
         if let Err(error) = heartbeat::stop(&mut self.route, bridge, |pod| pods.contains(&pod)) {
             debug!(%error, "cannot remove the managed neighbour entries of pods");
@@ -157,7 +143,7 @@ impl ConnectionKernel for FastPathKernel {
     }
 
     fn wait_for_report(&mut self, deadline: Option<Instant>) {
-        self.rescue.wait(self.reports.as_fd(), deadline);
+        wait_readable([self.reports.as_fd()], deadline);
     }
 
     fn sleep(&mut self, duration: Duration) {
@@ -244,7 +230,8 @@ impl ConnectionKernel for FastPathKernel {
         if let Ok(verdict) = outcome
             && !verdict.is_untracked
         {
-            outcome = self.protect(&pair).map(|()| verdict);
+            outcome = self.start_heartbeat(&pair).map(|()| verdict);
+            self.has_tracked_pairs = true;
         }
         let verdict = outcome.as_ref().ok().copied();
         self.flow_table
@@ -259,7 +246,7 @@ impl ConnectionKernel for FastPathKernel {
         });
         let (has_removed, next_removal) = removal.ok()?;
         if has_removed {
-            self.release_expired_pairs();
+            self.stop_heartbeats();
         }
         next_removal
     }

@@ -18,6 +18,6 @@ mod sweeper;
 mod templates;
 
 pub use self::pairs::Pair;
-pub use self::rescue::{Rescue, complete_entries};
+pub use self::rescue::{Slots, complete_entries};
 pub use self::sweeper::{Sweep, Sweeper};
 pub use self::templates::Templates;

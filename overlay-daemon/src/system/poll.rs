@@ -5,12 +5,8 @@ use std::time::Instant;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-/// Waits until a descriptor is readable, the deadline has passed, or a signal has arrived. Returns
-/// which descriptors are readable.
-pub fn wait_readable<const N: usize>(
-    descriptors: [BorrowedFd; N],
-    deadline: Option<Instant>,
-) -> [bool; N] {
+/// Waits until a descriptor is readable, the deadline has passed, or a signal has arrived.
+pub fn wait_readable<const N: usize>(descriptors: [BorrowedFd; N], deadline: Option<Instant>) {
     let timeout = deadline.map_or(PollTimeout::NONE, |deadline| {
         let left = deadline.saturating_duration_since(Instant::now());
         // Round up, or poll(2) would spin during the last millisecond. The conversion only fails if
@@ -20,5 +16,4 @@ pub fn wait_readable<const N: usize>(
     let mut descriptors = descriptors.map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN));
     // The only expected error is EINTR, and callers check for their events on every return anyway.
     let _ = poll(&mut descriptors, timeout);
-    descriptors.map(|descriptor| descriptor.any() != Some(false))
 }

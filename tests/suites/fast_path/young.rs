@@ -11,6 +11,7 @@ use lab::inspect::{conntrack, has_tcx, sh};
 use lab::overlay::{Cluster, Member};
 use lab::probe::Tap;
 use lab::{Daemon, Node, Result, wait};
+use nix::sys::signal::{Signal, kill};
 
 use crate::fast_path::entries::{name_timeouts, wait_for_entry};
 use crate::fast_path::new_streams::NewStreams;
@@ -162,26 +163,38 @@ pub fn young_connections_outlive_the_daemon_on_a_silent_node() -> Result {
     wait_for_no_heartbeat(&member.node)
 }
 
-/// The first rule drops only the notices, the segments with which the fast path updates conntrack.
-/// The second rule drops everything from the bridge until it is deleted.
-pub fn young_connections_survive_a_new_rule_that_drops_their_notices() -> Result {
+/// The daemon is suspended, so it cannot have seen the rule.
+pub fn young_connections_survive_a_new_reverse_path_rule() -> Result {
     let (cluster, pods) = start_cluster()?;
     let member = &cluster.members[0];
-    let space = member.node.space();
+    let daemon = member.pid()?;
     let client = NewStreams::new(&pods[0], &pods[2], 0)?.through_service(&member.node)?;
-    for rule in ["fib saddr . iif oif missing drop", "iifname cbr0 drop"] {
-        let streams = client.open_young(member)?;
-        let chain = format!("type filter hook prerouting priority raw; {rule};");
-        sh(
-            space,
-            &format!("nft 'table inet t {{ chain c {{ {chain} }}; }}'"),
-        )?;
-        wait_for_state(&member.node, &streams, "ESTABLISHED")?;
-        sh(space, "nft delete table inet t")?;
-        streams.transfer(SERVER, &[7; 4000], 100)?;
-        streams.round_trip(&[7; 4000])?;
-    }
-    Ok(())
+    let streams = client.open_young(member)?;
+    kill(daemon, Signal::SIGSTOP)?;
+    add_raw_rule(&member.node, "fib saddr . iif oif missing drop")?;
+    let outcome = streams.transfer(SERVER, &[7; 4000], 100);
+    kill(daemon, Signal::SIGCONT)?;
+    outcome?;
+    streams.round_trip(&[7; 4000])
+}
+
+pub fn young_connections_survive_a_temporary_ban() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?.through_service(&member.node)?;
+    let streams = client.open_young(member)?;
+    let ban = format!("ip saddr {} drop", pods[0].addresses[0]);
+    add_raw_rule(&member.node, &ban)?;
+    wait_for_state(&member.node, &streams, "ESTABLISHED")?;
+    sh(member.node.space(), "nft delete table inet t")?;
+    streams.transfer(SERVER, &[7; 4000], 100)?;
+    streams.round_trip(&[7; 4000])
+}
+
+fn add_raw_rule(node: &Node, rule: &str) -> Result {
+    let chain = format!("type filter hook prerouting priority raw; {rule};");
+    let command = format!("nft 'table inet t {{ chain c {{ {chain} }}; }}'");
+    sh(node.space(), &command).map(drop)
 }
 
 pub fn pods_without_a_heartbeat_keep_new_connections_slow() -> Result {

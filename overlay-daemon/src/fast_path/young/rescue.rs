@@ -1,77 +1,28 @@
-//! Saves young connections from a new rule that drops the programs' notices, such as a reverse-path
-//! check in the `raw` table.
+//! Saves young connections from a new rule that drops their notices on both the bridge and the
+//! loopback interface, such as a temporary ban of the client in the `raw` table.
 //!
 //! Without the notices, a connection's entry stays in SYN_SENT, and the client's packets are
-//! invalid. The rule is an obstacle for later connections. For those that are young or have just
-//! been handed over, the daemon completes the entries through netlink.
-
-use std::os::fd::{AsFd, BorrowedFd};
-use std::time::Instant;
+//! invalid even after the rule has been deleted. The rule is an obstacle for later connections. For
+//! those that are young or have just been handed over, the daemon completes the entries through
+//! netlink.
 
 use aya::maps::{Array, Map, MapData, MapError};
 use netlink::conntrack::{BE_LIBERAL, Connection, TcpChange, TcpState};
-use netlink::nft::{Notification, Notifications};
 use tracing::debug;
 
 use crate::fast_path::correction::Conntrack;
 use crate::fast_path::layout::slot;
 use crate::fast_path::maps::{Flow, field};
-use crate::system::poll::wait_readable;
 
 /// `OPEN` of `enum state` in `bpf/fast_path/young_maps.h`. Only `LEAVING` follows it.
 const OPEN: u64 = 3;
 
-pub struct Rescue {
-    slots: Array<MapData, [u8; slot::SIZE]>,
-    /// The tables whose changes cannot affect the notices.
-    own_tables: Vec<&'static str>,
-    /// Exists while tracked connections may be young or recently handed over.
-    rule_changes: Option<Notifications>,
-}
+/// The map `slots`, in which the programs keep the young connections.
+pub struct Slots(Array<MapData, [u8; slot::SIZE]>);
 
-impl Rescue {
-    pub fn new(slots: Map, own_tables: Vec<&'static str>) -> Result<Self, MapError> {
-        Ok(Self {
-            slots: slots.try_into()?,
-            own_tables,
-            rule_changes: None,
-        })
-    }
-
-    pub fn is_armed(&self) -> bool {
-        self.rule_changes.is_some()
-    }
-
-    /// Makes [`Self::wait`] return as soon as another program changes nftables.
-    pub fn arm(&mut self) -> netlink::Result<()> {
-        if !self.is_armed() {
-            self.rule_changes = Some(Notifications::subscribe()?);
-        }
-        Ok(())
-    }
-
-    pub fn disarm(&mut self) {
-        self.rule_changes = None;
-    }
-
-    /// Blocks until `reports` is readable, the deadline has passed, or a rule needs attention.
-    pub fn wait(&mut self, reports: BorrowedFd, deadline: Option<Instant>) {
-        let Some(changes) = &mut self.rule_changes else {
-            wait_readable([reports], deadline);
-            return;
-        };
-        while wait_readable([reports, changes.as_fd()], deadline) == [false, true] {
-            let mut is_foreign = false;
-            let drained = changes.drain(|change| {
-                is_foreign |= match change {
-                    Notification::Changed { table, .. } => !self.own_tables.contains(&table),
-                    Notification::Overrun => true,
-                };
-            });
-            if is_foreign || drained.is_err() || deadline.is_some_and(|end| end <= Instant::now()) {
-                return;
-            }
-        }
+impl Slots {
+    pub fn new(map: Map) -> Result<Self, MapError> {
+        map.try_into().map(Self)
     }
 
     /// The clients' flows of the connections that are young, or were open at their handover.
@@ -80,7 +31,7 @@ impl Rescue {
             let number = |offset| u64::from_ne_bytes(field(bytes, offset));
             number(slot::STATE) >= OPEN || number(slot::KEPT_UNTIL) != 0
         };
-        let slots = self.slots.iter().flatten().filter(is_endangered);
+        let slots = self.0.iter().flatten().filter(is_endangered);
         slots
             .map(|bytes| Flow::at(&bytes, slot::ARRIVING))
             .collect()

@@ -78,12 +78,8 @@ impl LogReader {
         let mut is_active = false;
         loop {
             match &self.listener {
-                Some(listener) => {
-                    wait_readable([listener.as_fd()], next_check);
-                }
-                None => {
-                    wait_readable([], next_check);
-                }
+                Some(listener) => wait_readable([listener.as_fd()], next_check),
+                None => wait_readable([], next_check),
             }
             let mut batch = self.read();
             let now = Instant::now();
