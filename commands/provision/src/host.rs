@@ -15,7 +15,7 @@ use crate::findings::Finding;
 use crate::shell::{Reply, Shell, quote};
 use crate::terminal::report;
 use crate::upload::upload;
-use crate::{Binaries, Destination, Facts, Options, VERSION};
+use crate::{Binaries, Destination, Facts, Options, Setting, VERSION};
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Prints the path of the installed `heddle`. Tries the unit's `ExecStart` first, which covers a
@@ -279,6 +279,16 @@ impl<'a> Host<'a> {
         words.push("--".into());
         words.extend(arguments.iter().map(ToString::to_string));
         self.change(&words)
+    }
+
+    /// Runs `heddle config set` with the `installed` binary, which may be of the previous release.
+    pub fn set_with(&mut self, installed: &str, setting: &Setting) -> Result<()> {
+        let mut words = vec!["config".to_owned(), "set".into()];
+        words.extend(self.options.description.firewall_option());
+        words.extend(["--".into(), setting.key.to_string(), setting.value.clone()]);
+        let reply = self.call(installed, &words, Kind::Change { input: "" })?;
+        report(self.name(), &reply.into_text(self.name())?);
+        Ok(())
     }
 
     pub fn create_networks(&mut self) -> Result<()> {

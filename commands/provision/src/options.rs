@@ -10,7 +10,8 @@ use itertools::Itertools;
 use node_api::config::PublicAddress;
 
 use crate::differences::Description;
-use crate::{Destination, WantedNetwork};
+use crate::setting::TRUSTED_NETWORKS;
+use crate::{Destination, Setting, WantedNetwork};
 
 #[derive(Debug, Default, Args)]
 #[command(after_help = "\
@@ -87,6 +88,7 @@ pub struct Options {
 
 impl Options {
     /// Checks the settings and networks, and turns `--set encryption=required` into `--encrypt`.
+    /// `--set trusted_networks=…` implies `--trusted-network`, which the checks and upgrades use.
     ///
     /// # Errors
     /// If a setting cannot be applied to several hosts, or if two options contradict each other.
@@ -106,7 +108,9 @@ impl Options {
         }
         self.encrypt |= is_set_to_required;
         if self.trusted_networks.is_some() {
-            keys.push("trusted_networks".to_owned());
+            keys.push(TRUSTED_NETWORKS.to_owned());
+        } else {
+            self.trusted_networks = self.setting(TRUSTED_NETWORKS).and_then(Setting::networks);
         }
         match keys.iter().duplicates().next() {
             Some(key) => Err(Failure::usage(format!(
@@ -114,6 +118,12 @@ impl Options {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// The `--set` for this key.
+    pub(crate) fn setting(&self, key: &str) -> Option<&Setting> {
+        let mut settings = self.description.settings.iter();
+        settings.find(|it| it.key.to_string() == key)
     }
 
     pub(crate) fn timeout(&self) -> Duration {
@@ -132,6 +142,20 @@ mod tests {
         };
         options.description.settings = settings.iter().map(|it| it.parse().unwrap()).collect();
         options.validate().map(|()| options)
+    }
+
+    #[test]
+    fn trusted_networks_setting_implies_the_option() {
+        let trusted = |setting| validated(&[setting], false).unwrap().trusted_networks;
+        let networks = ["192.0.2.0/24", "fd00::/8"].map(|it| it.parse().unwrap());
+        for setting in [
+            "trusted_networks=192.0.2.0/24,fd00::/8",
+            "trusted_networks=['192.0.2.0/24', \"fd00::/8\"]",
+        ] {
+            assert_eq!(trusted(setting), Some(networks.to_vec()), "{setting}");
+        }
+        // The option cannot pass an empty list to the hosts.
+        assert_eq!(trusted("trusted_networks=[]"), None);
     }
 
     #[test]

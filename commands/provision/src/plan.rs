@@ -10,9 +10,10 @@ use node_api::release::{OLDEST_SUPPORTED, is_too_old};
 use node_api::status::EncryptionMode;
 
 use crate::facts::{Cluster, MembershipState};
+use crate::setting::DIRECT_ACCESS;
 use crate::survey::SurveyedHost;
 use crate::tunnels::{self, MissingTunnels};
-use crate::{Destination, Facts, Options, UnlistedClients, VERSION};
+use crate::{Destination, Facts, Options, Setting, UnlistedClients, VERSION};
 
 /// The maximum number of nodes that [`Refusal::Unlisted`] names.
 const LISTED_NODES: usize = 5;
@@ -38,6 +39,9 @@ pub enum Action {
     Repair,
     /// Applies `--set`.
     Configure,
+    /// Applies `--set direct_access=…` with the previous release, so that the new daemon admits the
+    /// listed clients from its start.
+    SetAccess,
     /// Empties `trusted_networks`, so that each pair switches to WireGuard without loss.
     StartTunnels,
     /// Sets `encryption = "required"` once all pairs use WireGuard, and restores
@@ -132,19 +136,21 @@ pub enum HostProblem {
     RangeInUse(String),
 }
 
-/// Returns the steps in order: upgrades, repairs, changes of settings, cluster creation, joins, and
-/// networks. A run skips each step that is not [needed](Action::is_needed) when its turn comes.
+/// Returns the steps in order: `direct_access`, upgrades, repairs, changes of settings, cluster
+/// creation, joins, and networks. A run skips each step that is not [needed](Action::is_needed)
+/// when its turn comes.
 pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refusal> {
     if options.downgrade {
         return plan_downgrade(hosts);
     }
     for host in hosts {
-        host.blame(check_managed(host).and_then(|()| check_host(host)))?;
+        host.blame(check_managed(host).and_then(|()| check_host(host, options)))?;
     }
     check_single_cluster(hosts)?;
     let (members, others): (Vec<_>, Vec<_>) = (0..hosts.len()).partition(|i| hosts[*i].is_member());
 
-    let mut steps = replacements(hosts, &members, Action::Upgrade);
+    let mut steps = Vec::from_iter(members.iter().map(|host| Action::SetAccess.on(*host)));
+    steps.extend(replacements(hosts, &members, Action::Upgrade));
     steps.extend(members.iter().map(|host| Action::Repair.on(*host)));
     let mut actions = vec![Action::Configure];
     if options.encrypt {
@@ -257,7 +263,7 @@ fn check_managed(host: &SurveyedHost) -> Result<(), HostProblem> {
     Ok(())
 }
 
-fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
+fn check_host(host: &SurveyedHost, options: &Options) -> Result<(), HostProblem> {
     let facts = &host.facts;
     if host.wanted_version != VERSION {
         return Err(HostProblem::OtherBinaries(host.wanted_version.clone()));
@@ -275,9 +281,12 @@ fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
         return Err(HostProblem::TooOld(old.to_owned()));
     }
     check_replaceable(host)?;
+    let clients = options.setting(DIRECT_ACCESS).and_then(Setting::networks);
+    let lists_clients = clients.is_some() && host.runs_previous_release();
     if let Some((cluster, daemon)) = facts.cluster.as_ref().zip(facts.daemon.as_ref())
         && !daemon.unlisted_clients.is_empty()
         && !host.is_current()
+        && !lists_clients
     {
         return Err(HostProblem::Clients(UnlistedClients {
             addresses: daemon.unlisted_clients.clone(),
@@ -431,6 +440,10 @@ impl Action {
             Self::Create | Self::Join { .. } | Self::Upgrade | Self::Downgrade => true,
             Self::Repair => !differences.all_repairs().is_empty(),
             Self::Configure => !differences.settings.is_empty(),
+            Self::SetAccess => {
+                let mut settings = differences.settings.iter();
+                host.runs_previous_release() && settings.any(|it| it.key == DIRECT_ACCESS)
+            }
             Self::StartTunnels => !host.requires_encryption() && !host.encrypts_everything(),
             Self::RequireEncryption => !host.requires_encryption(),
             Self::Trust => host.has_other_networks(options),

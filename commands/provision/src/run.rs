@@ -10,6 +10,7 @@ use itertools::Itertools;
 
 use crate::fleet::{Fleet, HostFailure, INSPECT};
 use crate::plan::{Action, Step, check_all_listed, plan};
+use crate::setting::{DIRECT_ACCESS, TRUSTED_NETWORKS};
 use crate::survey::SurveyedHost;
 use crate::terminal::report;
 use crate::{Binaries, Options, diagnosis, pending, summary};
@@ -17,7 +18,6 @@ use crate::{Binaries, Options, diagnosis, pending, summary};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CRASHES: &str =
     "its daemon keeps exiting: see `journalctl -u heddle` on it, or provision a build that works";
-const TRUSTED_NETWORKS: &str = "trusted_networks";
 
 type Outcome = std::result::Result<(), HostFailure>;
 
@@ -200,6 +200,10 @@ impl Run<'_> {
                 let pairs = changed.flat_map(|(it, _)| [it.key.to_string(), it.value.clone()]);
                 host.configure("set", &pairs.collect_vec())
             }
+            Action::SetAccess => match (&survey.facts.installed, options.setting(DIRECT_ACCESS)) {
+                (Some(installed), Some(setting)) => host.set_with(&installed.path, setting),
+                _ => Ok(()),
+            },
             Action::StartTunnels => {
                 let former = survey.facts.trusted_networks.clone();
                 if let Some(list) = &former {

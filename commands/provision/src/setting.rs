@@ -5,7 +5,11 @@ use std::path::Path;
 use std::str::FromStr;
 
 use cli_common::output::{Failure, Result};
+use ipnetwork::IpNetwork;
 use node_api::config::SettingKey;
+
+pub(crate) const DIRECT_ACCESS: &str = "direct_access";
+pub(crate) const TRUSTED_NETWORKS: &str = "trusted_networks";
 
 /// `KEY=VALUE`, with the value as `heddle config set` takes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +48,15 @@ impl Setting {
             _ => return Ok(()),
         };
         Err(Failure::usage(format!("cannot set \"{key}\": {refusal}")))
+    }
+
+    /// The value as networks, separated by commas or in a TOML array. `None` if it lists none, or
+    /// anything else.
+    pub(crate) fn networks(&self) -> Option<Vec<IpNetwork>> {
+        let list = self.value.replace(['[', ']', '"', '\''], "");
+        let items = list.split(',').map(str::trim).filter(|it| !it.is_empty());
+        let networks: Option<Vec<_>> = items.map(|it| it.parse().ok()).collect();
+        networks.filter(|networks| !networks.is_empty())
     }
 }
 

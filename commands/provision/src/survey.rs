@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use node_api::release::is_too_old;
 use node_api::status::EncryptionMode;
 
 use crate::differences::Differences;
@@ -55,6 +56,15 @@ impl SurveyedHost {
         installed
             .filter_map(|files| files.version.as_deref())
             .chain(running)
+    }
+
+    /// Whether the daemon is older than the wanted release, and the installed binary can configure
+    /// it.
+    pub fn runs_previous_release(&self) -> bool {
+        let mut daemon = self.facts.daemon.iter();
+        daemon.any(|daemon| installer::is_newer(&self.wanted_version, &daemon.version))
+            && self.facts.installed.iter().any(|it| it.version.is_some())
+            && !self.versions().any(is_too_old)
     }
 
     pub fn is_member(&self) -> bool {

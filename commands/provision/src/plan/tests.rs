@@ -83,6 +83,7 @@ fn apply(facts: &mut Facts, word: &str) {
         "trusts" => facts.trusted_networks = Some(cidrs(value)),
         "vpn" => facts.vpn_ranges = cidrs(value),
         "peer" => some(&mut facts.daemon).peer_addresses = vec![value.parse().unwrap()],
+        "client" => some(&mut facts.daemon).unlisted_clients = vec![value.parse().unwrap()],
         "multicast" => some(&mut facts.cluster).multicast = true,
         "native" => some(&mut facts.cluster).native_routing = true,
         "obstacle" => some(&mut facts.cluster).tunnel_obstacle = Some(value.into()),
@@ -135,6 +136,7 @@ fn options(words: &str) -> Options {
             "encrypt" => options.encrypt = true,
             "downgrade" => options.downgrade = true,
             "trust" => options.trusted_networks = Some(cidrs(value)),
+            "set" => options.description.settings.push(value.parse().unwrap()),
             "cidr" => options.cidrs = cidrs(value),
             "public" => options.public_address = Some(value.parse().unwrap()),
             _ => panic!("unknown option {word}"),
@@ -260,6 +262,19 @@ fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
     for (options, hosts, expected) in table {
         let refusal = planned(options, hosts).expect_err(hosts).to_string();
         assert!(refusal.starts_with(expected), "{hosts}: {refusal}");
+    }
+}
+
+#[test]
+fn direct_access_is_set_before_the_first_upgrade() {
+    let old = "member old installed=0.6.0 running=0.6.0 own=direct_access";
+    let hosts = format!("{old} | {old} client=192.0.2.9 | member own=direct_access");
+    let steps = planned("set=direct_access=192.0.2.0/24", &hosts).unwrap();
+    let expected = "setaccess h1, setaccess h2, upgrade h1, upgrade h2, configure";
+    assert!(steps.starts_with(expected), "{steps}");
+    for options in ["", "set=direct_access=[]"] {
+        let refusal = planned(options, &hosts).unwrap_err().to_string();
+        assert!(refusal.starts_with("h2: containers have"), "{refusal}");
     }
 }
 
