@@ -25,7 +25,6 @@ type Report<'a> = &'a dyn Fn(&str, &str) -> Result<()>;
 
 /// Updates our rules in each active firewall, and prints the changes.
 pub async fn open(config: &Config) -> Result<()> {
-    let print_rule = |firewall: &str, rule: &str| print(&format!("opened in {firewall}: {rule}"));
     open_and_report(config, &print_rule).await
 }
 
@@ -33,23 +32,48 @@ pub async fn open(config: &Config) -> Result<()> {
 pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> {
     // Only a running daemon knows the node's CIDRs and its peers.
     let status = api::status(config).await.ok();
-    let vpn = vpn_interfaces(&mut Handle::new()?, config, status.as_ref())?;
-    let is_current = status.as_ref().is_none_or(|it| it.version == VERSION);
-    let own_cidrs = status.map(|status| status.pod_cidrs).unwrap_or_default();
-    let needed = openings(config);
-    let retired = retired_port(config, &needed).filter(|_| is_current);
-    let remedy = |error: Failure| {
-        Failure::new(format!(
-            "{error}: fix that, or open the ports yourself and use --no-firewall"
-        ))
-    };
-    ufw::open(&needed, vpn.as_deref(), report).map_err(remedy)?;
-    firewalld::open(config, &needed, &own_cidrs, vpn.as_deref(), report).map_err(remedy)?;
-    if let Some(port) = retired {
-        ufw::close_udp_port(port).map_err(remedy)?;
-        firewalld::close_udp_port(port).map_err(remedy)?;
+    update(config, status.as_ref(), report)?;
+    let is_current = status.is_none_or(|it| it.version == VERSION);
+    if is_current && let Some(port) = retired_port(config, &openings(config)) {
+        ufw::close_udp_port(port).map_err(with_remedy)?;
+        firewalld::close_udp_port(port).map_err(with_remedy)?;
     }
     Ok(())
+}
+
+/// Opens the ports for other nodes' hosts, and restricts nothing, so that an upgrade that rolls
+/// back has nothing to undo.
+pub fn open_before_upgrade(config: &Config, status: &Status) -> Result<()> {
+    let vpn = vpn_interfaces(&mut Handle::new()?, config, Some(status))?;
+    let mut ports = openings(config);
+    ports.retain(|opening| matches!(opening, Opening::Ports { from: None, .. }));
+    ufw::open(&ports, vpn.as_deref(), &print_rule).map_err(with_remedy)?;
+    firewalld::open(config, &ports, vpn.as_deref(), &print_rule).map_err(with_remedy)
+}
+
+/// Like [`open`], but leaves the [`retired_port`] open for the peers that are not upgraded yet.
+pub fn update_after_upgrade(config: &Config, status: &Status) -> Result<()> {
+    update(config, Some(status), &print_rule)
+}
+
+fn update(config: &Config, status: Option<&Status>, report: Report) -> Result<()> {
+    let vpn = vpn_interfaces(&mut Handle::new()?, config, status)?;
+    let own_cidrs = status.map(|it| &it.pod_cidrs[..]).unwrap_or_default();
+    let needed = openings(config);
+    ufw::open(&needed, vpn.as_deref(), report).map_err(with_remedy)?;
+    ufw::close_unneeded_routes(&needed, vpn.as_deref()).map_err(with_remedy)?;
+    firewalld::restrict_trusted_zone(config, own_cidrs, report).map_err(with_remedy)?;
+    firewalld::open(config, &needed, vpn.as_deref(), report).map_err(with_remedy)
+}
+
+fn print_rule(firewall: &str, rule: &str) -> Result<()> {
+    print(&format!("opened in {firewall}: {rule}"))
+}
+
+fn with_remedy(error: Failure) -> Failure {
+    Failure::new(format!(
+        "{error}: fix that, or open the ports yourself and use --no-firewall"
+    ))
 }
 
 /// The name of the firewall that blocks the cluster's traffic because our rules are missing. A

@@ -121,7 +121,7 @@ impl Upgrade {
     }
 
     /// Validates the configuration, checks that no outside client would be locked out and that the
-    /// needed tunnels can start, and then updates the firewall. Does nothing if the host isn't in a
+    /// needed tunnels can start, and then opens their port. Does nothing if the host isn't in a
     /// cluster.
     async fn prepare(&self, settings: &Settings, networks: Option<&NewNetworks>) -> Result<()> {
         if !settings.read_text()?.names_cluster() {
@@ -135,8 +135,7 @@ impl Upgrade {
         if let Some(clients) = status.as_ref().and_then(|it| outsiders::find(&config, it)) {
             return Err(Failure::new(format!("cannot upgrade: {clients}")));
         }
-        // firewalld's rules name the node's CIDRs, which only a running daemon knows.
-        let mut needs_rules = status.is_some() && outsiders::is_closing(&config);
+        let mut needs_rules = false;
         // If the old daemon's status has `trust`, it already encrypts the same traffic as the new
         // one will, unless `trusted_networks` is changing.
         let has_same_trust =
@@ -148,13 +147,32 @@ impl Upgrade {
             // A loaded configuration gets this flag from the tunnel marker, which the new daemon
             // hasn't written yet, so set it here.
             config.has_automatic_tunnels |= tunnels::check(&config, status.as_ref())?;
-            needs_rules |= config.has_tunnels() || config.public_address.is_some();
+            needs_rules = config.has_tunnels() || config.public_address.is_some();
         }
         // If the firewall has none of our rules, the administrator manages it, so leave it alone.
         if needs_rules && !self.no_firewall && firewall::has_rules()? {
-            firewall::open(&config).await?;
+            match status.filter(|_| outsiders::is_closing(&config)) {
+                // `restrict_firewall` does the rest.
+                Some(status) => firewall::open_before_upgrade(&config, &status)?,
+                None => firewall::open(&config).await?,
+            }
         }
         Ok(())
+    }
+
+    /// Adapts the firewall to a daemon that refuses outsiders by default. The previous release
+    /// needs the old rules, so this must wait until the upgrade can no longer roll back.
+    fn restrict_firewall(&self, settings: &Settings, status: &Status) -> Result<()> {
+        if self.no_firewall || !settings.read_text()?.names_cluster() {
+            return Ok(());
+        }
+        let mut config = settings.load()?;
+        if !outsiders::is_closing(&config) || !firewall::has_rules()? {
+            return Ok(());
+        }
+        // The daemon may not have started the tunnels that the peers will need.
+        config.has_automatic_tunnels |= matches!(tunnels::check(&config, Some(status)), Ok(true));
+        firewall::update_after_upgrade(&config, status)
     }
 
     async fn install(
@@ -206,7 +224,9 @@ impl Upgrade {
             DaemonStep::LeaveRunning => restart_outdated_driver(),
             DaemonStep::Verify(baseline)
             | DaemonStep::Restart(baseline)
-            | DaemonStep::Revive(baseline) => self.verify(config, baseline, installed).await,
+            | DaemonStep::Revive(baseline) => {
+                self.verify(settings, config, baseline, installed).await
+            }
             DaemonStep::AskForRestart(_) => Err(restart_request()),
         }
     }
@@ -218,6 +238,7 @@ impl Upgrade {
     /// Waits until the new daemon works as well as the old one did, and ends the upgrade.
     async fn verify(
         &self,
+        settings: &Settings,
         config: &Config,
         mut baseline: Baseline,
         installed: &Path,
@@ -238,6 +259,7 @@ impl Upgrade {
                 installed.display()
             )));
         }
+        self.restrict_firewall(settings, &status)?;
         Baseline::remove(config)?;
         print_node(&status)
     }

@@ -29,18 +29,16 @@ const ROOT: &str = "/org/fedoraproject/FirewallD1";
 ///
 /// Ports are opened with rich rules in the uplink's zone. With `vpn` interfaces, they are opened in
 /// the zone of each, but only on the VPN's addresses. Forwarding is allowed by adding the cluster
-/// CIDR as a source of the trusted zone.
+/// CIDR as a source of the trusted zone, so call [`restrict_trusted_zone`] first.
 pub(super) fn open(
     config: &Config,
     needed: &[Opening],
-    own_cidrs: &[IpNetwork],
     vpn: Option<&[String]>,
     report: Report,
 ) -> Result<()> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         return Ok(());
     };
-    restrict_trusted_zone(&mut firewalld, config, own_cidrs, report)?;
     let uplink = inspect::uplink(&mut Handle::new()?, config)?;
     let uplink_zone = firewalld.zone_of(&uplink.name)?;
     let present = firewalld.list(&Zone::Running(uplink_zone.clone()), ZoneItem::RichRule)?;
@@ -137,13 +135,16 @@ fn port_rules(
     rules
 }
 
-/// Adds the [`trusted_rules`], and removes any left from an earlier configuration or node CIDR.
-fn restrict_trusted_zone(
-    firewalld: &mut Firewalld,
+/// If firewalld runs, adds the [`trusted_rules`], and removes any left from an earlier
+/// configuration or node CIDR.
+pub(super) fn restrict_trusted_zone(
     config: &Config,
     own_cidrs: &[IpNetwork],
     report: Report,
 ) -> Result<()> {
+    let Some(mut firewalld) = Firewalld::connect()? else {
+        return Ok(());
+    };
     let wanted = trusted_rules(config, own_cidrs);
     let is_new = firewalld.add(TRUSTED_ZONE, ZoneItem::RichRule, &wanted)?;
     if own_cidrs.is_empty() {

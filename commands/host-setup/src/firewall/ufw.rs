@@ -15,8 +15,8 @@ use crate::process::output_of;
 /// rule if a new one differs only in its action or comment.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
-/// If ufw is enabled, adds the missing rules and deletes our forwarding rules that are no longer
-/// needed. With `vpn` interfaces, the ports for other nodes are opened only on those.
+/// If ufw is enabled, adds the missing rules. With `vpn` interfaces, the ports for other nodes are
+/// opened only on those.
 pub(super) fn open(needed: &[Opening], vpn: Option<&[String]>, report: Report) -> Result<()> {
     if !is_enabled()? {
         return Ok(());
@@ -32,7 +32,17 @@ pub(super) fn open(needed: &[Opening], vpn: Option<&[String]>, report: Report) -
         run_ufw(&format!("{rule} comment {UFW_COMMENT}"))?;
         report("ufw", rule)?;
     }
-    // Leave old ports open: the daemon may use them until it has reloaded its configuration.
+    Ok(())
+}
+
+/// If ufw is enabled, deletes our forwarding rules that are no longer needed. Old ports stay open:
+/// the daemon may use them until it has reloaded its configuration.
+pub(super) fn close_unneeded_routes(needed: &[Opening], vpn: Option<&[String]>) -> Result<()> {
+    if !is_enabled()? {
+        return Ok(());
+    }
+    let added = run_ufw("show added")?;
+    let wanted = wanted_rules(needed, vpn, &added)?;
     for rule in own_rules(&added) {
         if rule.starts_with("route ") && !wanted.iter().any(|wanted| wanted == rule) {
             delete(rule)?;
