@@ -12,13 +12,16 @@ use cli_common::output::{Failure, Result, exit_code, print};
 use cni::files::{self, Durability};
 use diagnosis::{api, client};
 use hyper::Method;
+use itertools::Itertools;
 use node_api::config::{Config, ConfigText, EncryptionLevel, SettingKey};
 use node_api::socket::networks::{self as api_networks, ListedNetwork};
 
+use crate::draft::DIRECT_ACCESS;
 use crate::networks::Runtimes;
 use crate::process::{is_this_binary, output_of};
 use crate::settings::Settings;
 use crate::tunnels::{ENCRYPTION, TRUSTED_NETWORKS};
+use crate::upgrade::outsiders;
 use crate::upgrade::previous::Previous;
 use crate::upgrade::restart::{Restart, remove_killed_programs};
 use crate::{firewall, location};
@@ -133,8 +136,8 @@ async fn network_with_ports(config: &Config) -> Result<Option<String>> {
     Ok(listed.into_iter().find(has_ports).map(|it| it.name))
 }
 
-/// Translates the encryption settings for the older release, which encrypts the traffic to either
-/// all peers or none.
+/// Translates the settings for the older release, which encrypts the traffic to either all peers or
+/// none, and admits all outsiders unless `direct_access` says otherwise.
 fn for_older_release(text: &ConfigText, config: &Config) -> Result<ConfigText> {
     let mut text = text.clone();
     match config.encryption_level() {
@@ -147,6 +150,11 @@ fn for_older_release(text: &ConfigText, config: &Config) -> Result<ConfigText> {
         level => text.assign(&SettingKey::new(ENCRYPTION), level.word())?,
     }
     text.unset(TRUSTED_NETWORKS)?;
+    if outsiders::is_closing(config) && !config.cluster_cidrs.is_empty() {
+        // An empty list would admit everyone with BGP or native routing.
+        let cluster = config.cluster_cidrs.iter().join(",");
+        text.assign(&SettingKey::new(DIRECT_ACCESS), &cluster)?;
+    }
     Ok(text)
 }
 
@@ -169,7 +177,7 @@ fn command(binary: &Path, arguments: &[&str]) -> Command {
 mod tests {
     use std::fs;
 
-    use node_api::config::Encryption;
+    use node_api::config::{Encryption, Routing};
 
     use super::*;
 
@@ -178,6 +186,22 @@ mod tests {
         fs::write(&path, file).unwrap();
         let text = for_older_release(&ConfigText::read(&path).unwrap(), config)?;
         Ok(text.reveal().parse().unwrap())
+    }
+
+    #[test]
+    fn unpublished_ports_stay_closed() {
+        let closed = "direct_access = [\"10.32.0.0/12\"]\n";
+        let mut config = Config {
+            cluster_cidrs: vec!["10.32.0.0/12".parse().unwrap()],
+            ..Config::default()
+        };
+        assert_eq!(adapted("", &config).unwrap().to_string(), closed);
+
+        let empty = "direct_access = []\n";
+        config.direct_access = Some(Vec::new());
+        assert_eq!(adapted(empty, &config).unwrap().to_string(), empty);
+        config.routing = Routing::Native;
+        assert_eq!(adapted(empty, &config).unwrap().to_string(), closed);
     }
 
     #[test]
