@@ -50,6 +50,7 @@ pub fn cases() -> Vec<Case> {
         young::young_connections_survive_a_new_reverse_path_rule,
         young::young_connections_survive_a_temporary_ban: CONNTRACK,
         young::pods_without_a_heartbeat_keep_new_connections_slow,
+        young::last_acknowledgement_is_valid_after_a_vanished_connection: short_connections::NEEDS,
         young::half_closed_connections_reach_close_wait,
         young::any_frame_can_start_the_last_sweep,
         young::classes_of_a_pods_filters_are_not_commands,

@@ -290,9 +290,11 @@ static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
 	if (!slot || !is_same_flow(&slot->arriving, &packet->flow))
 		return TC_ACT_UNSPEC;
 	if (slot->state == VACANT) {
-		// The packet has circled once, so no notice is still queued ahead of it.
+		// The notices of an ended connection may still be queued. One more round puts this
+		// packet behind them.
+		int must_wait = scratch->now < slot->deadline;
 		slot->deadline = 0;
-		return TC_ACT_UNSPEC;
+		return must_wait ? circle(skb) : TC_ACT_UNSPEC;
 	}
 	struct slot *opposite = slot_at(scratch, slot->opposite);
 	return !opposite || leave(skb, scratch, slot, opposite) ? TC_ACT_UNSPEC : circle(skb);

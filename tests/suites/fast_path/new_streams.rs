@@ -7,6 +7,7 @@ use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Member, Placed};
 use lab::{Node, Result, Space, wait};
+use socket2::{Domain, Socket, Type};
 
 use crate::fast_path::traffic::{
     ROUND_TRIPS, RoundTrips, Streams, TIMEOUT, counters, has_obstacle,
@@ -48,7 +49,19 @@ impl<'a> NewStreams<'a> {
 
     /// Must be called in the client's namespace.
     pub fn open(&self) -> Result<Streams> {
-        let client = TcpStream::connect_timeout(&self.to, TIMEOUT)?;
+        self.accept(TcpStream::connect_timeout(&self.to, TIMEOUT)?)
+    }
+
+    /// Like [`Self::open`], but from this source address.
+    pub fn open_from(&self, source: SocketAddr) -> Result<Streams> {
+        let socket = Socket::new(Domain::for_address(source), Type::STREAM, None)?;
+        socket.set_reuse_address(true)?;
+        socket.bind(&source.into())?;
+        socket.connect_timeout(&self.to.into(), TIMEOUT)?;
+        self.accept(socket.into())
+    }
+
+    fn accept(&self, client: TcpStream) -> Result<Streams> {
         let ends = [client, self.listener.accept()?.0];
         for end in &ends {
             end.set_read_timeout(Some(TIMEOUT))?;

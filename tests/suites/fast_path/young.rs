@@ -3,7 +3,8 @@
 //! the slow path's.
 
 use std::ffi::CString;
-use std::net::Shutdown;
+use std::io::Read;
+use std::net::{Shutdown, SocketAddr};
 
 use anyhow::{Context, ensure};
 use aya::programs::{SchedClassifier, TcAttachType};
@@ -12,6 +13,7 @@ use lab::overlay::{Cluster, Member};
 use lab::probe::Tap;
 use lab::{Daemon, Node, Result, wait};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::fast_path::entries::{name_timeouts, wait_for_entry};
 use crate::fast_path::new_streams::NewStreams;
@@ -189,6 +191,44 @@ pub fn young_connections_survive_a_temporary_ban() -> Result {
     sh(member.node.space(), "nft delete table inet t")?;
     streams.transfer(SERVER, &[7; 4000], 100)?;
     streams.round_trip(&[7; 4000])
+}
+
+/// A local server's last ACK takes the slow path. It must follow the notices, because the entry
+/// still has the sequence numbers of an earlier connection that vanished without a packet.
+pub fn last_acknowledgement_is_valid_after_a_vanished_connection() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    let near = member.add_pod("near")?;
+    wait_for_links(member, 2)?;
+    let chain = "type filter hook forward priority 0; ct state invalid counter drop;";
+    sh(space, "sysctl -qw net.bridge.bridge-nf-call-iptables=1")?;
+    sh(
+        space,
+        &format!("nft 'table inet t {{ chain c {{ {chain} }}; }}'"),
+    )?;
+    let client = NewStreams::new(&pods[0], &near, 0)?;
+    let source = SocketAddr::new(pods[0].addresses[0], 20_000);
+    let vanishing = client.client.run(|| client.open_from(source))?;
+    vanishing.round_trip(&[7])?;
+    for end in vanishing.0 {
+        // In repair mode, closing a socket sends nothing.
+        setsockopt(&end, sockopt::TcpRepair, &1)?;
+    }
+    wait::until(wait::TIMEOUT, "young connection", || {
+        client.burst(&[7])?;
+        ensure_young(&member.node, &client.client.run(|| client.open())?)
+    })?;
+    client.burst(&[7])?;
+    let Streams([mut client_end, mut server_end]) =
+        client.client.run(|| client.open_from(source))?;
+    server_end.shutdown(Shutdown::Write)?;
+    client_end.read_to_end(&mut Vec::new())?;
+    client_end.shutdown(Shutdown::Write)?;
+    server_end.read_to_end(&mut Vec::new())?;
+    let counter = sh(space, "nft list chain inet t c")?;
+    ensure!(counter.contains("packets 0 "), "{counter}");
+    Ok(())
 }
 
 fn add_raw_rule(node: &Node, rule: &str) -> Result {
