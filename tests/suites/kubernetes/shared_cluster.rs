@@ -124,6 +124,8 @@ impl SharedCluster {
             Setup::Services => self.install_without_kube_proxy(json!({})),
             Setup::LoadBalancers => self.install_without_kube_proxy(json!({
                 "loadBalancer": {"enabled": true, "pools": [pool]}, "config": {"routing": "vxlan"},
+                // One of Kubernetes' own tests has an external IP in this range.
+                "services": {"externalIPRanges": ["203.0.113.0/24"]},
             })),
             Setup::Egress => self.install_chart(&json!({
                 "loadBalancer": {"enabled": true, "pools": [pool], "egress": true},
@@ -133,7 +135,7 @@ impl SharedCluster {
 
     /// Installs the chart with Services and further values.
     fn install_without_kube_proxy(&mut self, mut values: Value) -> Result {
-        values["services"] = json!({"enabled": true});
+        values["services"]["enabled"] = json!(true);
         values["apiServers"] = json!([format!("https://{API_SERVER_IP}:6443")]);
         self.install_chart(&values)
     }

@@ -19,9 +19,10 @@ use crate::network_policy::testbed::{policy, send_all_errors, wait_until_applied
 /// How long a change of the firewall or the routes may take to reach the fast path, according to
 /// the manual.
 const CHANGE_DELAY: Duration = Duration::from_secs(2);
-/// Without these sysctls, a connection's behaviour would depend on the timing of earlier ones.
-const HOST_SETTINGS: &str =
-    "sysctl -qw net.ipv4.tcp_invalid_ratelimit=0 net.ipv4.tcp_no_metrics_save=1";
+/// Without these sysctls, a connection's behaviour would depend on the timing of earlier ones. The
+/// default limit for sockets in TIME_WAIT is low on a machine with little memory, and beyond it, a
+/// repeated FIN gets a RST.
+const HOST_SETTINGS: &str = "sysctl -qw net.ipv4.tcp_invalid_ratelimit=0 net.ipv4.tcp_no_metrics_save=1 net.ipv4.tcp_max_tw_buckets=1000000";
 /// Keeps the conntrack entries of closed connections for a whole seed. With the default of ten
 /// seconds, they could expire partway through.
 const NODE_SETTINGS: &str = "sysctl -qw net.netfilter.nf_conntrack_tcp_timeout_close=120";
