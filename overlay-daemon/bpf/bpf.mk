@@ -1,19 +1,21 @@
 # The eBPF programs. Their objects are committed, so that a build needs no clang.
 .PHONY: fast-path lint-bpf
 
-FAST_PATH := overlay-daemon/bpf/fast_path
-FAST_PATH_OBJECT ?= $(FAST_PATH).o
-SEND_FRAME := overlay-daemon/bpf/send_frame
-SEND_FRAME_OBJECT ?= $(SEND_FRAME).o
+BPF_SOURCES := overlay-daemon/bpf
+BPF_OUTPUT ?= $(BPF_SOURCES)
+BPF_OBJECTS := fast_path.o fast_path_without_young.o send_frame.o
+BPF_COMPILE = clang -O2 -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c
+COMPILE_FAST_PATH = $(BPF_COMPILE) -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. $(BPF_SOURCES)/fast_path.c
 
 fast-path: ## The committed objects of the eBPF programs (requires clang and llvm 14, libbpf-dev)
-	clang -O2 -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(FAST_PATH).c -o $(FAST_PATH_OBJECT)
-	llvm-strip -g --remove-section=.BTF.ext $(FAST_PATH_OBJECT)
-	clang -O2 -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c $(SEND_FRAME).c -o $(SEND_FRAME_OBJECT)
+	$(COMPILE_FAST_PATH) -DFORWARDS_YOUNG=1 -o $(BPF_OUTPUT)/fast_path.o
+	$(COMPILE_FAST_PATH) -DFORWARDS_YOUNG=0 -o $(BPF_OUTPUT)/fast_path_without_young.o
+	llvm-strip -g --remove-section=.BTF.ext $(BPF_OUTPUT)/fast_path.o $(BPF_OUTPUT)/fast_path_without_young.o
+	$(BPF_COMPILE) $(BPF_SOURCES)/send_frame.c -o $(BPF_OUTPUT)/send_frame.o
 
 lint-bpf:
 	@mkdir -p $(OUTPUT)
 	@if clang --version 2>/dev/null | grep -q 'version 14'; then \
-	 $(MAKE) fast-path FAST_PATH_OBJECT=$(OUTPUT)/fast_path.o SEND_FRAME_OBJECT=$(OUTPUT)/send_frame.o && \
-	 cmp $(OUTPUT)/fast_path.o $(FAST_PATH).o && cmp $(OUTPUT)/send_frame.o $(SEND_FRAME).o; \
+	 $(MAKE) fast-path BPF_OUTPUT=$(OUTPUT) && \
+	 for object in $(BPF_OBJECTS); do cmp $(OUTPUT)/$$object $(BPF_SOURCES)/$$object || exit; done; \
 	 else echo "skipped: the comparison of the fast path's object with its source: clang 14 is not installed"; fi

@@ -39,8 +39,9 @@
 // headers with helpers instead. The verifier also follows mispredicted branches, so a pointer may
 // only be used after its first null check. The code assumes a little-endian machine.
 //
-// `make fast-path` compiles this file. The object is committed, so that building Heddle does not
-// require a BPF compiler.
+// `make fast-path` compiles this file twice: with FORWARDS_YOUNG set to 1, and set to 0 for older
+// kernels. A variable would not do, because Linux 5.11 rejects a compare-and-swap instruction even
+// in dead code. The objects are committed, so that building Heddle does not require a BPF compiler.
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
@@ -136,9 +137,9 @@ struct {
 // packet (a command or a circling packet, see hand_over.h), or after the daemon has exited.
 static __always_inline int receive(struct __sk_buff *skb, __u32 position, enum link_kind from)
 {
-	if (!forwards_young || !is_internal(skb)) {
+	if (!FORWARDS_YOUNG || !is_internal(skb)) {
 		bpf_tail_call(skb, &programs, position);
-		if (!forwards_young || !sweeps.is_in_use)
+		if (!FORWARDS_YOUNG || !sweeps.is_in_use)
 			return TC_ACT_UNSPEC;
 	}
 	int verdict = hand_over(skb, from);

@@ -64,7 +64,7 @@ loadBalancer:
   affinity: {}
   resources: {}
 
-# Forward pods' connections with eBPF programs: auto, true or false. Requires Linux 5.12.
+# Forward pods' connections with eBPF programs: auto, true or false. Requires Linux 5.11.
 fastPath: auto
 
 # Each daemon's HTTP server, for health checks and the status page. It has no authentication: with the address 0.0.0.0, anyone

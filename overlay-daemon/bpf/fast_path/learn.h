@@ -106,7 +106,7 @@ static __always_inline void learn(struct __sk_buff *skb, struct scratch *scratch
 	int is_last = last->ticket == ticket && (is_to_pod || last->arrival.is_from_pod);
 	if (!parse(skb, network_offset(to), skb->protocol, packet))
 		return;
-	if (forwards_young && last->ticket == ticket && last->purpose >= OPEN_YOUNG && last->sequence == packet->sequence) {
+	if (FORWARDS_YOUNG && last->ticket == ticket && last->purpose >= OPEN_YOUNG && last->sequence == packet->sequence) {
 		if (is_last)
 			learn_young(skb, scratch, to);
 		return;

@@ -13,8 +13,6 @@ const volatile __be16 vxlan_port = 0;
 // daemon sets both before loading, so the verifier can remove the code for the unused case.
 const volatile __u16 wireguard_port = 0;
 const volatile __u16 wireguard_ports = 0;
-// Whether the programs may forward young connections (young.h). Also set before loading.
-const volatile __u16 forwards_young = 0;
 
 // A plain link is the uplink or a VXLAN device.
 enum link_kind { POD_LINK, PLAIN_LINK, WIREGUARD_LINK };

@@ -139,7 +139,7 @@ static __always_inline int replay(struct __sk_buff *skb, enum link_kind from)
 			accept_peer(skb, scratch);
 	}
 	scratch->hash = hash_of(&packet->flow);
-	if (forwards_young)
+	if (FORWARDS_YOUNG)
 		start_due_sweep(skb, scratch, SWEEP_PATIENCE);
 	if (is_from_pod && is_ordinary(packet) && is_opening(packet) && youth.has_untracked) {
 		note_arrival(skb, scratch, from);

@@ -20,12 +20,12 @@
 
 static __always_inline int may_be_young(struct packet *packet)
 {
-	return forwards_young && packet->flow.protocol == IPPROTO_TCP;
+	return FORWARDS_YOUNG && packet->flow.protocol == IPPROTO_TCP;
 }
 
 static __always_inline int is_opening(struct packet *packet)
 {
-	return forwards_young && packet->unusual_flags == PURE_SYN && !packet->data;
+	return FORWARDS_YOUNG && packet->unusual_flags == PURE_SYN && !packet->data;
 }
 
 static __always_inline int admit_answer(struct packet *packet, struct slot *server, struct slot *client)

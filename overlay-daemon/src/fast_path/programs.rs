@@ -22,8 +22,9 @@ use super::young::{Sweeper, Templates};
 use crate::system::ebpf::{self, classifier, kernel_is_at_least};
 use crate::system::tcx;
 
-/// The object file, which `make fast-path` compiles from `bpf/fast_path.c`.
+/// The object files, which `make fast-path` compiles from `bpf/fast_path.c`.
 static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
+static OBJECT_WITHOUT_YOUNG: &[u8] = include_bytes_aligned!("../../bpf/fast_path_without_young.o");
 
 /// The map with an entry for each offloaded flow.
 const FLOW_TABLE: &str = "ways";
@@ -172,7 +173,11 @@ impl Programs {
         }
         // Young connections need Linux 6.1. Before that, conntrack treats the notices differently,
         // and not all architectures support the atomic eBPF instructions.
-        let forwards_young = u16::from(kernel_is_at_least(6, 1));
+        let object = if kernel_is_at_least(6, 1) {
+            OBJECT
+        } else {
+            OBJECT_WITHOUT_YOUNG
+        };
         let vxlan_port = config.vxlan_port.to_be();
         // The programs take the ports as a range, which starts at `wireguard_port`.
         let last_port = config.relayed_port().or(config.tunnel_port());
@@ -184,8 +189,7 @@ impl Programs {
             .override_global("vxlan_port", &vxlan_port, true)
             .override_global("wireguard_port", &config.wireguard_port, true)
             .override_global("wireguard_ports", &wireguard_ports, true)
-            .override_global("forwards_young", &forwards_young, true)
-            .load(OBJECT);
+            .load(object);
         let mut loaded = loaded.map_err(|error| load_problem(&error))?;
         let pairs = if config.has_tunnels() {
             &PROGRAMS[..]
@@ -373,13 +377,40 @@ fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
     );
     let cause = match ebpf::errno(error) {
         Some(errno @ Errno::EPERM) => format!(
-            "the daemon may not load eBPF programs ({}), which requires CAP_BPF and Linux 5.12",
+            "the daemon may not load eBPF programs ({}), which requires CAP_BPF and Linux 5.11",
             errno.desc()
         ),
         errno => format!(
-            "the kernel rejects the eBPF programs ({}), which require Linux 5.12; HEDDLE_LOG=debug shows the details",
+            "the kernel rejects the eBPF programs ({}), which require Linux 5.11; HEDDLE_LOG=debug shows the details",
             errno.map_or("unsupported", Errno::desc)
         ),
     };
     Problem::new("fast path", cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use object::{File, Object, ObjectSection};
+
+    use super::*;
+
+    /// `BPF_STX | BPF_ATOMIC`, without the two bits of the operand's size.
+    const ATOMIC: u8 = 0xc3;
+    const SIZE_BITS: u8 = 0x18;
+
+    /// Whether the object has an atomic operation other than the plain addition, which has no
+    /// immediate operand and is the only one before Linux 5.12.
+    fn has_newer_atomics(object: &[u8]) -> bool {
+        let file = File::parse(object).unwrap();
+        let code = file.section_by_name("classifier").unwrap().data().unwrap();
+        let (instructions, _) = code.as_chunks::<8>();
+        let mut instructions = instructions.iter();
+        instructions.any(|bytes| bytes[0] & !SIZE_BITS == ATOMIC && bytes[4..] != [0; 4])
+    }
+
+    #[test]
+    fn object_for_older_kernels_has_no_compare_and_swap() {
+        assert!(has_newer_atomics(OBJECT));
+        assert!(!has_newer_atomics(OBJECT_WITHOUT_YOUNG));
+    }
 }
