@@ -49,6 +49,7 @@ pub fn cases() -> Vec<Case> {
         young::young_connections_outlive_the_daemon_on_a_silent_node: CONNTRACK,
         young::young_connections_survive_a_new_reverse_path_rule,
         young::young_connections_survive_a_temporary_ban: CONNTRACK,
+        young::young_connections_survive_a_ban_beside_large_legacy_tables: ["conntrack", "iptables-legacy"].map(Need::Program),
         young::pods_without_a_heartbeat_keep_new_connections_slow,
         young::last_acknowledgement_is_valid_after_a_vanished_connection: short_connections::NEEDS,
         young::half_closed_connections_reach_close_wait,

@@ -67,6 +67,15 @@ pub fn has_legacy_ebtables() -> Result<bool> {
     Ok(knows_option(socket.as_fd(), IPPROTO_IP, EBTABLES_GET_INFO))
 }
 
+/// Reads the wanted tables of both address families, if they exist.
+pub(super) fn tables(is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
+    let mut tables = Vec::new();
+    for layout in &LAYOUTS {
+        tables.extend(layout.tables(&is_wanted)?);
+    }
+    Ok(tables)
+}
+
 /// A table of iptables-legacy, which the kernel evaluates in addition to nftables, and which
 /// netlink does not show.
 #[derive(Debug, PartialEq, Eq)]
@@ -188,7 +197,7 @@ type ChainStarts = BTreeMap<usize, String>;
 impl Layout {
     /// Reads the wanted tables, but only if they already exist: requesting a missing table would
     /// load its module and create it.
-    pub(super) fn tables(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
+    fn tables(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
         self.table_names()?
             .iter()
             .filter(|name| is_wanted(name))

@@ -126,6 +126,8 @@ pub struct Ruleset {
     sets: StatefulSets,
     /// Names of the `ct timeout` objects in all tables.
     timeout_policies: Vec<String>,
+    /// The `raw` tables of iptables-legacy, and its other tables.
+    legacy_raw: Vec<LegacyTable>,
     legacy: Vec<LegacyTable>,
 }
 
@@ -143,6 +145,7 @@ impl Ruleset {
             chains: HashMap::new(),
             sets: StatefulSets::default(),
             timeout_policies: Vec::new(),
+            legacy_raw: Vec::new(),
             legacy: Vec::new(),
         })
     }
@@ -162,14 +165,19 @@ impl Ruleset {
     /// Reads iptables-legacy and ipset, which send no change notifications. Returns whether
     /// anything changed since the last read.
     pub fn read_legacy(&mut self) -> Result<bool> {
-        let mut tables = Vec::new();
-        for layout in &legacy::LAYOUTS {
-            // NAT rules see only the first packet of a connection.
-            tables.extend(layout.tables(|name| name != "nat")?);
-        }
+        // NAT rules see only the first packet of a connection.
+        let tables = legacy::tables(|name| !matches!(name, "nat" | "raw"))?;
         let has_ipset_changed = self.sets.refresh_ipset(&mut self.socket)?;
-        let has_changed = has_ipset_changed || tables != self.legacy;
+        let has_changed = self.read_legacy_raw()? || has_ipset_changed || tables != self.legacy;
         self.legacy = tables;
+        Ok(has_changed)
+    }
+
+    /// Like [`Self::read_legacy`], but reads only the `raw` tables, which are usually small.
+    pub fn read_legacy_raw(&mut self) -> Result<bool> {
+        let tables = legacy::tables(|name| name == "raw")?;
+        let has_changed = tables != self.legacy_raw;
+        self.legacy_raw = tables;
         Ok(has_changed)
     }
 
@@ -219,7 +227,7 @@ impl Ruleset {
 
     /// The iptables-legacy half of [`Self::packet_rule`].
     fn packet_rule_of_legacy(&mut self, flow: &PacketFlow<'_>) -> Result<Option<PacketRule>> {
-        for table in &self.legacy {
+        for table in self.legacy_raw.iter().chain(&self.legacy) {
             let mut read_chain = |chain: &str| Ok(table.rules(chain));
             for base in &table.base_chains {
                 let findings = per_packet::evaluate(base, flow, &mut read_chain)?;

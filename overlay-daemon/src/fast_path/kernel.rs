@@ -1,15 +1,12 @@
 //! Connects the loop in `connections` to the real kernel: the programs' maps, conntrack, the rules
 //! and the clock.
 
-use std::collections::HashSet;
-use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use aya::maps::{MapData, MapError, RingBuf};
-use netlink::Handle;
 use netlink::conntrack::{self, BE_LIBERAL, Connection, TcpChange, Tracked, Tuple};
 use netlink::sysctl::Tree;
 use node_api::config::Config;
@@ -22,7 +19,7 @@ use super::obstacles::{Obstacle, ObstacleFinder, OffloadVerdict};
 use super::shared::SharedFlowTable;
 use super::shortcut::ShortcutObstacle;
 use super::shortcut_maps::{ShortcutConfig, ShortcutMap};
-use super::young::{Pair, Slots, Templates, complete_entries, heartbeat};
+use super::young::{Heartbeats, Pair, Slots, Templates, complete_entries};
 use crate::system::poll::wait_readable;
 
 pub struct FastPathKernel {
@@ -30,7 +27,7 @@ pub struct FastPathKernel {
     shortcut: ShortcutMap,
     flow_table: SharedFlowTable,
     conntrack: conntrack::Handle,
-    route: Handle,
+    heartbeats: Heartbeats,
     obstacles: ObstacleFinder,
     sysctls: Tree<PathBuf>,
     /// The revision of the rules on which the templates rest.
@@ -57,7 +54,7 @@ impl FastPathKernel {
             conntrack: conntrack::Handle::new()?,
             obstacles,
             sysctls: Tree::new(config.sysctl_dir.clone()),
-            route: Handle::new()?,
+            heartbeats: Heartbeats::new()?,
             revision: 0,
             slots,
             has_tracked_pairs: false,
@@ -72,24 +69,6 @@ impl FastPathKernel {
         pairs.unwrap_or_default()
     }
 
-    /// Starts the heartbeat of a tracked pair's pod. Fails unless it will come before the entries
-    /// of the pair's young connections expire.
-    fn start_heartbeat(&mut self, pair: &Pair) -> Result<(), Obstacle> {
-        let bridge = self.obstacles.bridge();
-        let pod = pair.pod_address();
-        let period = heartbeat::period(&bridge.name, pod)?.as_secs();
-        if self
-            .tcp_timeout("syn_sent")
-            .is_none_or(|timeout| u64::from(timeout) < period)
-        {
-            return Err(Obstacle::ShortTimeout(period));
-        }
-        if !heartbeat::start(&mut self.route, bridge.index, pod)? {
-            return Err(Obstacle::NoHeartbeat(pod));
-        }
-        Ok(())
-    }
-
     /// Hands all young connections over after a change of the rules. `has_current_rules` is false
     /// if we have not read the new ones yet.
     fn withdraw_pairs(&mut self, has_current_rules: bool) {
@@ -98,19 +77,15 @@ impl FastPathKernel {
             !(has_current_rules && self.obstacles.notices_pass(&connections))
         };
         self.flow_table.change_templates(Templates::withdraw);
-        if needs_rescue {
-            let flows = self.slots.endangered_flows();
-            let connections = complete_entries(self, &flows);
-            self.rescued.extend(connections);
+        if !needs_rescue {
+            return;
         }
-    }
-
-    /// Stops the heartbeats that the remaining pairs don't need.
-    fn stop_heartbeats(&mut self) {
-        let pods: HashSet<IpAddr> = self.pairs().iter().map(Pair::pod_address).collect();
-        let bridge = self.obstacles.bridge().index;
-        if let Err(error) = heartbeat::stop(&mut self.route, bridge, |pod| pods.contains(&pod)) {
-            debug!(%error, "cannot remove the managed neighbour entries of pods");
+        match self.slots.endangered_flows() {
+            Ok(flows) => {
+                let connections = complete_entries(self, &flows);
+                self.rescued.extend(connections);
+            }
+            Err(error) => debug!(%error, "cannot read the young connections"),
         }
     }
 }
@@ -183,6 +158,9 @@ impl ConnectionKernel for FastPathKernel {
 
     fn refresh_rules(&mut self) -> bool {
         let is_current = self.obstacles.refresh();
+        if self.has_tracked_pairs {
+            self.obstacles.refresh_raw_tables();
+        }
         if !is_current || self.obstacles.revision() != self.revision {
             self.revision = self.obstacles.revision();
             self.withdraw_pairs(is_current);
@@ -230,7 +208,10 @@ impl ConnectionKernel for FastPathKernel {
         if let Ok(verdict) = outcome
             && !verdict.is_untracked
         {
-            outcome = self.start_heartbeat(&pair).map(|()| verdict);
+            let timeout = self.tcp_timeout("syn_sent");
+            let bridge = self.obstacles.bridge();
+            let heartbeat = self.heartbeats.start(bridge, &pair, timeout);
+            outcome = heartbeat.map(|()| verdict);
             self.has_tracked_pairs = true;
         }
         let verdict = outcome.as_ref().ok().copied();
@@ -246,7 +227,10 @@ impl ConnectionKernel for FastPathKernel {
         });
         let (has_removed, next_removal) = removal.ok()?;
         if has_removed {
-            self.stop_heartbeats();
+            let bridge = self.obstacles.bridge().index;
+            if let Err(error) = self.heartbeats.retain(bridge, &self.pairs()) {
+                debug!(%error, "cannot remove the managed neighbour entries of pods");
+            }
         }
         next_removal
     }

@@ -13,7 +13,7 @@ use node_api::config::Config;
 use node_host::{is_pod_port, run_files};
 use serde::{Deserialize, Serialize};
 
-use super::young::{Sweep, Sweeper, heartbeat};
+use super::young::{Heartbeats, Sweep, Sweeper};
 use crate::core::state_files;
 use crate::system::clocks::boot_id;
 use crate::system::tcx;
@@ -80,7 +80,7 @@ fn detach_recorded(
         }
     }
     if let Some(bridge) = bridge {
-        heartbeat::stop(&mut route, bridge.index, |_| false)?;
+        Heartbeats::new()?.retain(bridge.index, &[])?;
     }
     Ok(has_detached)
 }

@@ -11,12 +11,13 @@
 //! - `rescue`: updates conntrack if a new rule keeps the programs from doing so
 //! - `heartbeat`: ensures that the programs get to run if the daemon is killed
 
-pub mod heartbeat;
+mod heartbeat;
 mod pairs;
 mod rescue;
 mod sweeper;
 mod templates;
 
+pub use self::heartbeat::Heartbeats;
 pub use self::pairs::Pair;
 pub use self::rescue::{Slots, complete_entries};
 pub use self::sweeper::{Sweep, Sweeper};

@@ -193,6 +193,25 @@ pub fn young_connections_survive_a_temporary_ban() -> Result {
     streams.round_trip(&[7; 4000])
 }
 
+/// Reading the `filter` table takes so long that the daemon does it only every few seconds.
+pub fn young_connections_survive_a_ban_beside_large_legacy_tables() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    sh(
+        space,
+        "{ echo '*filter'; echo ':unused -'; seq -f '-A unused -p tcp --dport %g -j DROP' 30000; echo COMMIT; } |
+         iptables-legacy-restore",
+    )?;
+    let client = NewStreams::new(&pods[0], &pods[2], 0)?.through_service(&member.node)?;
+    let streams = client.open_young(member)?;
+    let ban = format!("PREROUTING -t raw -s {} -j DROP", pods[0].addresses[0]);
+    sh(space, &format!("iptables-legacy -A {ban}"))?;
+    wait_for_state(&member.node, &streams, "ESTABLISHED")?;
+    sh(space, &format!("iptables-legacy -D {ban}"))?;
+    streams.round_trip(&[7; 4000])
+}
+
 /// A local server's last ACK takes the slow path. It must follow the notices, because the entry
 /// still has the sequence numbers of an earlier connection that vanished without a packet.
 pub fn last_acknowledgement_is_valid_after_a_vanished_connection() -> Result {

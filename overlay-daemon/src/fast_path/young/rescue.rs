@@ -26,15 +26,16 @@ impl Slots {
     }
 
     /// The clients' flows of the connections that are young, or were open at their handover.
-    pub fn endangered_flows(&self) -> Vec<Flow> {
-        let is_endangered = |bytes: &[u8; slot::SIZE]| {
-            let number = |offset| u64::from_ne_bytes(field(bytes, offset));
-            number(slot::STATE) >= OPEN || number(slot::KEPT_UNTIL) != 0
-        };
-        let slots = self.0.iter().flatten().filter(is_endangered);
-        slots
-            .map(|bytes| Flow::at(&bytes, slot::ARRIVING))
-            .collect()
+    pub fn endangered_flows(&self) -> Result<Vec<Flow>, MapError> {
+        let mut flows = Vec::new();
+        for bytes in self.0.iter() {
+            let bytes = bytes?;
+            let number = |offset| u64::from_ne_bytes(field(&bytes, offset));
+            if number(slot::STATE) >= OPEN || number(slot::KEPT_UNTIL) != 0 {
+                flows.push(Flow::at(&bytes, slot::ARRIVING));
+            }
+        }
+        Ok(flows)
     }
 }
 
