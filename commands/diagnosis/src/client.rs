@@ -45,7 +45,8 @@ pub enum Error {
     /// The path contains characters that are not allowed in a URI.
     #[error("invalid request path: {0}")]
     Path(#[source] hyper::http::Error),
-    /// The request failed, and the daemon's release is unsupported. Holds the daemon's version.
+    /// The request failed, and the daemon runs an unsupported release. The field is the daemon's
+    /// version.
     #[error(
         "the daemon is too old: it runs {0}, and this command needs {OLDEST_SUPPORTED} or later"
     )]
@@ -97,7 +98,7 @@ pub async fn decode<T: DeserializeOwned>(run_dir: &Path, body: &[u8]) -> Result<
     }
 }
 
-/// The error for a response that has an error status and no explanation.
+/// Builds the error for a response that has an error status and an empty body.
 pub async fn unexplained(run_dir: &Path, status: StatusCode) -> Error {
     let sentence = format!(
         "the daemon responds with {status}: use the same version of `heddle` and the daemon"
@@ -114,7 +115,8 @@ async fn too_old_or(run_dir: &Path, error: Error) -> Error {
     }
 }
 
-/// The daemon's version. Parses only that field of the status, so it works with every release.
+/// Asks the daemon for its version. Only that field of the status is parsed, so this works with a
+/// daemon of any release.
 pub async fn daemon_version(run_dir: &Path) -> Result<String, Error> {
     #[derive(Deserialize)]
     struct Versioned {

@@ -34,8 +34,8 @@ const GROUP_SIZE: usize = 64;
 const ATTEMPTS: usize = 3;
 /// How long each attempt waits for responses.
 const TIMEOUT: Duration = Duration::from_millis(300);
-/// The time limit of [`peer_versions`]: long enough for all [`ATTEMPTS`] at one group of peers, in
-/// case one of them doesn't respond.
+/// The total time limit for [`peer_versions`]. If a peer doesn't respond, this is long enough to
+/// make all [`ATTEMPTS`] for one group of [`GROUP_SIZE`] peers.
 const VERSIONS_TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// A node in the cluster, as known to the local node.
@@ -97,8 +97,9 @@ pub async fn nodes(status: &Status, probe_port: u16) -> io::Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// The versions of the established peers, by name. Unlike [`nodes`], this queries only through the
-/// overlay, and omits the peers that it has not reached within [`VERSIONS_TIMEOUT`].
+/// Asks the established peers for their versions, and returns them by peer name. Unlike [`nodes`],
+/// this queries only through the overlay, and omits peers that don't respond within
+/// [`VERSIONS_TIMEOUT`].
 ///
 /// # Errors
 /// If no socket can be created.

@@ -86,8 +86,9 @@ impl Directory {
         Ok(containers.pop().unwrap_or_default())
     }
 
-    /// Resolves `text` as the local container `client` would, within the client's networks. Empty
-    /// unless the name exists in several networks, since only then does the client matter.
+    /// Resolves the name `text` as the local container `client` would, within the client's
+    /// networks. The client matters only if the name exists in several networks, so the result is
+    /// empty for any other name.
     pub fn addresses_for(&self, client: &str, text: &str) -> Vec<IpAddr> {
         let networks = self.networks_of(client);
         let name = self.relative_name(text);
@@ -101,7 +102,7 @@ impl Directory {
         visible.map(|listed| listed.address).sorted().collect()
     }
 
-    /// The networks in which a container has a name.
+    /// The networks in which the container has a DNS name.
     pub fn networks_of(&self, container: &str) -> Vec<&str> {
         let local = self.pods.iter().filter(|pod| is_called(pod, container));
         let mut addresses = local.flat_map(|pod| pod.addresses.clone()).collect_vec();
@@ -115,13 +116,14 @@ impl Directory {
         own.map(network_of).unique().collect()
     }
 
-    /// Whether a container on any node has a name in this network.
+    /// Whether any container in the cluster has a DNS name in this network.
     pub fn has_network(&self, network: &str) -> bool {
         let mut networks = self.names.iter().map(network_of);
         networks.any(|known| known.eq_ignore_ascii_case(network))
     }
 
-    /// All addresses of the name `text` in one network: the one in which it resolves to `address`.
+    /// Finds the network in which the name `text` resolves to `address`, and returns all addresses
+    /// of the name in that network.
     pub fn addresses_beside(&self, text: &str, address: IpAddr) -> Option<Vec<IpAddr>> {
         let name = self.relative_name(text);
         let is_meant = |it: &&ListedName| it.address == address && has_name(it, &name);
@@ -137,8 +139,8 @@ impl Directory {
     /// # Errors
     /// Fails if `container` is ambiguous, as in [`Self::addresses`].
     pub fn records(&self, name: &str, container: &str) -> Result<Vec<&ListedName>, Ambiguous> {
-        // Use all of a Docker container's leases: a stored name may point to a leased address that
-        // the container does not use.
+        // For a Docker container, search all its leased addresses, because a DNS record may point
+        // to an address that the container has leased but does not use.
         let mut addresses = self
             .docker_leases
             .iter()

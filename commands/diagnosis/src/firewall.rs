@@ -2,7 +2,7 @@
 //!
 //! [`openings`] derives the requirements from the configuration. `syntax` formats them as rules for
 //! each firewall, and [`blockades`] checks them against the kernel's rules. If the nodes connect
-//! over a VPN, [`vpn_interfaces`] restricts the openings for other nodes to its interfaces.
+//! over a VPN, the node-to-node ports need to be open only on the [`vpn_interfaces`].
 
 mod blockades;
 pub mod firewalld;
@@ -45,9 +45,9 @@ pub enum Opening {
 
 /// The packets that a node with this configuration must receive and forward.
 pub fn openings(config: &Config) -> Vec<Opening> {
-    // Hosts at other sites connect to a node that has a public address, and may use it as their
-    // relay. Its daemon then starts WireGuard but cannot open the firewall, so open the port in
-    // advance.
+    // If this node has a public address, hosts at other sites may connect to it, or use it as their
+    // relay. The daemon then starts WireGuard on demand, but cannot change the firewall, so open
+    // the WireGuard port in advance.
     let is_dialed = config.public_address.is_some() && config.tunnel_obstacle(true).is_none();
     exact_openings(&Config {
         has_automatic_tunnels: config.has_automatic_tunnels || is_dialed,
@@ -55,7 +55,8 @@ pub fn openings(config: &Config) -> Vec<Opening> {
     })
 }
 
-/// The [`openings`] whose absence is worth reporting on a node in this state.
+/// The [`openings`] that the node needs in its current state. Only these are reported if the
+/// firewall blocks them.
 fn expected_openings(config: &Config, status: Option<&Status>) -> Vec<Opening> {
     let mut config = config.clone();
     if let Some(status) = status
@@ -65,16 +66,16 @@ fn expected_openings(config: &Config, status: Option<&Status>) -> Vec<Opening> {
             // No peer sends unencrypted packets, so the VXLAN and probe ports may be closed.
             config.encryption = Encryption::Required;
         } else if trust.exposure.is_none() {
-            // The WireGuard port is usually closed if the tunnels started on demand. They still
-            // work through a stateful firewall, because both ends send keepalives, so expect the
-            // port to be open only if a tunnel seems blocked.
+            // If the tunnels started on demand, the WireGuard port is usually closed. The tunnels
+            // still work through a stateful firewall, because both ends send keepalives. So require
+            // the port only if a tunnel seems to be blocked.
             config.has_automatic_tunnels = status.peers.values().any(has_blocked_tunnel);
         }
     }
     openings(&config)
 }
 
-/// Whether a firewall may be what keeps the tunnel to this peer from working.
+/// Whether the tunnel to this peer is failing in a way that a firewall could cause.
 fn has_blocked_tunnel(peer: &Peer) -> bool {
     let relay = peer.relay.as_ref();
     peer.pending_encryption == Some(PendingEncryption::Handshake)
@@ -82,7 +83,8 @@ fn has_blocked_tunnel(peer: &Peer) -> bool {
         || relay.is_some_and(|relay| relay.cause == RelayCause::Blocked)
 }
 
-/// Like [`openings`], but omits the WireGuard port if tunnels might only start later.
+/// Like [`openings`], but does not open the WireGuard port in advance for tunnels that might start
+/// later.
 fn exact_openings(config: &Config) -> Vec<Opening> {
     let mut openings = Vec::new();
 
@@ -153,8 +155,9 @@ fn open_ports(protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>) 
 /// The UDP ports to which other nodes and BGP routers send.
 fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
     let mut ports = Vec::from_iter(config.tunnel_port());
-    // Even a node that must encrypt to all peers talks to each one unencrypted until their first
-    // handshake, so it needs these ports. The `vxlan_source` guard refuses all other senders.
+    // Unless encryption is `"required"`, two nodes exchange unencrypted packets until their first
+    // WireGuard handshake. So even a node that must encrypt to all peers needs these ports. The
+    // `vxlan_source` guard drops packets from any other sender.
     if config.encryption != Encryption::Required {
         ports.extend([config.vxlan_port, config.probe_port]);
     }

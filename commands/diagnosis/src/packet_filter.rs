@@ -156,7 +156,7 @@ impl ForeignChain {
         }
     }
 
-    /// Why a forwarded packet is lost in this chain.
+    /// A message that names the rule or policy with which this chain refuses forwarded packets.
     pub fn forward_cause(&self) -> String {
         format!("{} drops or rejects forwarded packets", self.rule())
     }

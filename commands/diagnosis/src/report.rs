@@ -186,7 +186,7 @@ fn add_configuration(archive: &mut Archive, config: &Config) -> io::Result<()> {
     )
 }
 
-/// Adds the output of the [`COMMANDS`], the listed sysctls, and the [`FILES`].
+/// Adds the output of the [`COMMANDS`], the network sysctls, and the [`FILES`].
 fn add_host_state(archive: &mut Archive) -> io::Result<()> {
     for (file, command) in COMMANDS {
         archive.add(&format!("{file}.txt"), &run_command(command))?;
@@ -252,7 +252,8 @@ struct Archive<'a> {
 }
 
 impl Archive<'_> {
-    /// Adds a file, and removes the secrets from its text, whichever program wrote them there.
+    /// Adds a file to the archive. Secrets are redacted from every file, since any program's output
+    /// could contain them.
     fn add(&mut self, file: &str, text: &str) -> io::Result<()> {
         let mut redacted = text.to_owned();
         for secret in &self.secrets {

@@ -1,13 +1,15 @@
-//! Tells `host-local` whose previous addresses a new endpoint should get.
+//! Gives a restarted container its previous addresses, by telling `host-local` which container a
+//! new endpoint belongs to.
 //!
-//! Since version 29, Docker names the container in its request. Older versions pass only a MAC,
-//! which identifies the container if the user has chosen it. Otherwise
-//! [`starting`](crate::starting) asks Docker's API. At boot, the API doesn't respond, so the driver
-//! has to guess, and corrects the record once it learns the name.
+//! Since version 29, Docker names the container in its address request. Older versions pass only a
+//! MAC, which identifies the container only if the user has chosen that MAC. In the remaining
+//! cases, [`starting`](crate::starting) asks Docker's API. The API doesn't respond at boot, so the
+//! driver then guesses the container, and corrects the stored data once it learns the name.
 //!
-//! `host-local` keeps one *record* of previous addresses for each *holder*, a key made of a
-//! container's networks and name. A *slot* holds previous addresses that an older driver stored
-//! without a name.
+//! # Terms
+//! - A *holder* is a key that identifies a container by its networks and its name.
+//! - A *record* contains a holder's previous addresses. `host-local` stores the records.
+//! - A *slot* contains previous addresses that an older driver stored without a container name.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -22,26 +24,29 @@ use super::protocol::PoolId;
 
 const RUNTIME: &str = "docker";
 
-/// The records that an endpoint in one network could take over, because their addresses are free.
+/// The records that a new endpoint in a given network could take over, because their addresses are
+/// not leased.
 #[derive(Debug, Default)]
 pub struct Vacancies {
     /// The records of known containers, each with the container's name; most recently used first.
     named: Vec<(String, Record)>,
-    /// The holder of the pool's first free slot, which is the fallback if no named record matches.
+    /// The holder of the pool's first free slot. That slot is used if no record in `named` matches.
     slot: Option<String>,
 }
 
-/// Whose addresses an endpoint should get.
+/// What is known about the container that a new endpoint belongs to. This determines whose previous
+/// addresses the endpoint gets.
 #[derive(Debug)]
 pub enum Claim {
     Certain(String),
-    /// The most recently used of the [`Vacancies`] that belongs to one of these containers, or to
-    /// any container if `None`.
+    /// The container is one of those named here, or any container if `None`. The endpoint gets the
+    /// most recently used matching record in [`Vacancies`].
     Among(Option<Vec<String>>),
 }
 
 impl Vacancies {
-    /// `networks` is `None` if the pool's network is unknown.
+    /// Collects the records of `pool` that contain no `leased` address. `networks` is `None` if the
+    /// pool's network is unknown.
     pub fn new(
         memory: &Memory,
         pool: PoolId,
@@ -63,20 +68,23 @@ impl Vacancies {
         }
     }
 
-    /// The holder whose container had this MAC.
+    /// The holder of the record with this MAC.
     pub fn with_mac(&self, mac: Mac) -> Option<String> {
         let mac = mac.to_string();
         let found = self.named.iter().find(|(_, record)| record.mac == mac);
         found.map(|(_, record)| record.holder.clone())
     }
 
-    /// The containers that a request with an unknown MAC may be for, most recently used first.
+    /// The names and records of the containers that could be behind a request whose MAC matches no
+    /// record, most recently used first. Containers with a user-chosen MAC are left out, because
+    /// their MAC would have matched.
     pub fn candidates(&self) -> impl Iterator<Item = (&str, &Record)> {
         let named = self.named.iter().filter(|(_, it)| !it.is_mac_fixed);
         named.map(|(name, record)| (name.as_str(), record))
     }
 
-    /// The holder whose addresses satisfy `claim`; `None` if the container needs new addresses.
+    /// Chooses the holder whose previous addresses the endpoint gets. Returns `None` if the
+    /// endpoint should get new addresses.
     pub fn grant(&self, claim: &Claim) -> Option<String> {
         let names = match claim {
             Claim::Certain(holder) => return Some(holder.clone()),
@@ -107,7 +115,7 @@ pub fn record(endpoint: &Endpoint) -> Option<Record> {
     })
 }
 
-/// The record for a pool's slot. It lasts until a container takes it over.
+/// Converts a pool's slot to a record, which is kept until a container takes over its addresses.
 pub fn slot_record(pool: &str, slot: Slot) -> Option<Record> {
     Some(Record {
         holder: slot_holder(pool, &slot.first()?.to_string()),

@@ -6,7 +6,8 @@
 //!   its interfaces, the driver completes their routes and unplugs the `docker_gwbridge` interface.
 //! - `describing`: when Docker's API describes the container, the driver sets its names, and passes
 //!   its ports to `portmap`.
-//! - `remembering`: the addresses are recorded under the container's name, for its next start.
+//! - `remembering`: the addresses are recorded under the container's name, so that the container
+//!   gets them again at its next start.
 //! - `deleting`: DeleteEndpoint runs DEL, and so does ReleaseAddress without CreateEndpoint.
 //!
 //! Docker retries a call if the response is lost. The endpoints are read from disk only once, so
@@ -52,7 +53,8 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Loads the previous driver's endpoints, and deletes those without a link.
+    /// Loads the endpoints that the previous driver process left, and deletes those whose link is
+    /// gone.
     pub fn new(config: &Config, host: Arc<dyn Host>) -> Result<Self, Error> {
         let endpoints = host.endpoints().into_iter();
         let endpoints = endpoints.map(|endpoint| (endpoint.conf.attachment.clone(), endpoint));

@@ -56,7 +56,7 @@ pub struct Details {
     pub dns: Option<Vec<IpAddr>>,
     /// Whether the addresses come from a user-defined network's pool.
     pub is_of_user: bool,
-    /// The id of the pool that the addresses come from.
+    /// The id of the pool that the addresses come from. Set only in a user-defined network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
     /// Whether the user has chosen the MAC. Set by CreateEndpoint.
@@ -87,8 +87,8 @@ pub struct Description {
     pub names: Vec<String>,
     /// All of the container's networks, including other drivers'.
     pub docker_networks: Vec<String>,
-    /// Whether the user has chosen a MAC. Needed for endpoints created by 0.6.0, which did not set
-    /// `is_mac_fixed`.
+    /// Whether the user has chosen the container's MAC. This stands in for `is_mac_fixed` in
+    /// endpoints that were created by 0.6.0, which did not set that field.
     #[serde(skip_serializing_if = "Not::not")]
     pub has_chosen_mac: bool,
     /// The Compose service, if the container has a writable volume.
@@ -188,13 +188,14 @@ impl Endpoint {
         self.set_arg(ADDRESS_ARG, list);
     }
 
-    /// The addresses of `--ip` and `--ip6`.
+    /// The addresses that the user has requested with `--ip` and `--ip6`.
     pub fn requested(&self) -> Vec<IpAddr> {
         let list = self.arg(ADDRESS_ARG).unwrap_or_default();
         list.split(',').flat_map(str::parse).collect()
     }
 
-    /// Asks ADD for the addresses that this holder had last.
+    /// Asks ADD to lease the previous addresses of `holder` (see [`crate::addresses`]). `None`
+    /// means that the container is unknown.
     pub fn set_holder(&mut self, holder: Option<String>) {
         self.set_arg(HOLDER_ARG, Some(holder.unwrap_or_default()));
     }
@@ -240,7 +241,7 @@ impl Endpoint {
         pairs.collect()
     }
 
-    /// The destinations of the routes in the result of ADD.
+    /// The destinations of the routes that ADD returned.
     pub fn destinations(&self) -> impl Iterator<Item = IpNetwork> {
         self.result.routes.iter().map(|route| route.dst)
     }

@@ -10,8 +10,9 @@ use super::api::Api;
 /// The answer only improves an error message, so don't wait long for a busy dockerd.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The networks of Docker's running container with this name; `None` if there is none, or if we
-/// can't tell. Call this after failing to find the name among Heddle's containers.
+/// Asks Docker which networks the running container `name` is in. Returns `None` if there is no
+/// such container, or if the query fails. Call this after failing to find the name among Heddle's
+/// containers.
 pub async fn networks_of_container(name: &str) -> Option<Vec<String>> {
     let api = Api::local();
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);

@@ -192,7 +192,8 @@ impl Handler {
         }
     }
 
-    /// Finds out which network and container a request is for, as far as that is possible.
+    /// Works out which network and which container an address request belongs to. Either may remain
+    /// unknown.
     async fn identify(&self, mac: Mac, request: AddressRequest) -> Result<LeaseRequest, Error> {
         let pool = request.pool;
         let mut identified = LeaseRequest {
@@ -202,8 +203,8 @@ impl Handler {
             networks: None,
             claim: Claim::Among(Some(Vec::new())),
         };
-        // This is the endpoint's second request. The first one leased the addresses of both
-        // families, so there is nothing left to identify.
+        // If the MAC is known, this is the endpoint's second request. The first request leased the
+        // addresses of both families, so there is nothing left to identify.
         if self.driver.find(|it| it.has_mac(mac)).is_some() {
             return Ok(identified);
         }
@@ -225,15 +226,16 @@ impl Handler {
             if !candidates.is_empty() {
                 identified.claim = Claim::Among(Some(starting::among(api, candidates).await));
             }
-        // Without the API we have to guess, but not for a container with `--ip`: it would use up
-        // the record that another container needs.
+        // Without the API, we have to guess the container. Don't guess for a request with `--ip`:
+        // that container would take over a record that another container needs.
         } else if request.address.is_none() {
             identified.claim = Claim::Among(None);
         }
         Ok(identified)
     }
 
-    /// The cluster network of a pool; `None` if it is unknown.
+    /// The cluster network that a pool belongs to; `None` if it is unknown. Docker's API is queried
+    /// only if `can_ask` is true.
     async fn networks_of(&self, pool: PoolId, can_ask: bool) -> Result<Option<Networks>, Error> {
         if !pool.is_of_user {
             return Ok(Some(Networks::default()));
@@ -248,7 +250,7 @@ impl Handler {
     }
 }
 
-/// Handles RequestPool. A user-defined network's IPv4 request takes a numbered pool from
+/// Handles RequestPool. The IPv4 request for a user-defined network gets a numbered pool from
 /// [`pools`](crate::pools).
 fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> {
     let is_of_user = !request.options.contains_key(MANAGED);

@@ -32,7 +32,8 @@ pub trait Host: Debug + Send + Sync {
     /// namespace for Docker to pick up.
     fn add(&self, endpoint: &mut Endpoint) -> Result<(), Error>;
 
-    /// The addresses that containers had before; empty if they cannot be read.
+    /// Reads `host-local`'s records of the containers' previous addresses. The result is empty if
+    /// the records cannot be read.
     fn memory(&self) -> Memory;
 
     /// Adds the records to [`Host::memory`], in this order.

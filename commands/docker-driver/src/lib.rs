@@ -12,7 +12,8 @@
 //!   `heddle`; all others are *user-defined*.
 //! - The containers of an *internal* network may reach only each other. A container is internal if
 //!   all its networks are.
-//! - A *pool* is how Docker refers to a network when it requests an address.
+//! - A *pool* is an address range in Docker's IPAM protocol. An address request identifies its
+//!   network only by the pool's id.
 //! - Docker publishes ports through an extra interface, on its `docker_gwbridge` network.
 //!
 //! # Layout
@@ -20,7 +21,7 @@
 //!   responses
 //! - `driver`, `endpoint`, `container`, `locks`: what each call does, and the state that it keeps
 //! - `pools`, `catalog`, `stored`: each network's pool and cluster name, and their files
-//! - `addresses`, `starting`: whose previous addresses a new endpoint gets
+//! - `addresses`, `starting`: how a restarted container gets its previous addresses back
 //! - `api`, `events`, `network`, `inspection`, `settings`, `foreign`: what the driver learns from
 //!   Docker
 //! - `upkeep`, `published`: what happens between calls: names, ports, and removal of stale
@@ -138,7 +139,7 @@ pub async fn remove(config: &Config) -> Result<bool, Error> {
         gwbridge::network::remove(&api).await?;
     }
     server::remove_socket()?;
-    // With an empty list of endpoints, this removes the files.
+    // Writing an empty list of endpoints removes the files.
     daemon_files::write(&config.run_dir, &[])?;
     gwbridge::remove()?;
     pools::remove(config)?;
@@ -181,7 +182,7 @@ pub struct Engine {
     pub has_driver: bool,
     /// Problems caused by the existing `docker_gwbridge` network.
     pub gwbridge_harms: Vec<String>,
-    /// The names of the networks with other drivers.
+    /// The names of the user-defined networks that use other drivers.
     pub foreign_networks: Vec<String>,
 }
 
@@ -231,7 +232,8 @@ fn start(config: &Config) -> Result<(UnixListener, Handler), Error> {
     // Bind the socket first: that fails if another driver is running, before we can remove its
     // scratch namespace.
     let listener = server::listen()?;
-    // Each starting container needs several descriptors, and the usual soft limit is 1,024.
+    // Each container needs several file descriptors while it starts, so raise the soft limit, which
+    // is usually only 1,024.
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {

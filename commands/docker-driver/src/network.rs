@@ -192,8 +192,8 @@ pub async fn create_network(name: &str, access: Access, ports: Option<&str>) -> 
     Api::local().post("/networks/create", &network).await
 }
 
-/// The name of each Docker network, with the cluster network that it maps to if it uses this
-/// driver.
+/// Lists all Docker networks by name. Each network that uses this driver comes with the cluster
+/// network that it maps to.
 pub async fn list_networks() -> Result<Vec<(String, Option<Networks>)>, Error> {
     let describe = |network: Network| {
         let in_cluster = (network.driver == NAME).then(|| network.in_cluster());
@@ -210,7 +210,7 @@ async fn all(api: &Api) -> Result<Vec<Network>, Error> {
     Ok(api.get("/networks").await?.unwrap_or_default())
 }
 
-/// The names of the user-defined networks with other drivers.
+/// The names of the user-defined networks that use other drivers.
 pub async fn foreign_names(api: &Api) -> Result<Vec<String>, Error> {
     let all = all(api).await?;
     let is_built_in = |name: &String| ["bridge", "host", "none"].contains(&name.as_str());

@@ -1,5 +1,6 @@
-//! Numbers the pools of user-defined networks. Docker's address requests name only the pool, and
-//! all our networks share one range, so the number is what tells them apart.
+//! Gives each user-defined network a numbered pool. Docker's address requests name the pool but not
+//! the network, and all our networks share one address range, so only the number tells the networks
+//! apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -16,7 +17,7 @@ use super::error::Error;
 use super::protocol::PoolId;
 use super::stored;
 
-/// The addresses of one endpoint, one of each family.
+/// The addresses that one endpoint had, one per family.
 pub type Slot = Vec<IpAddr>;
 
 #[derive(Debug)]
@@ -24,7 +25,7 @@ pub struct Pools {
     path: PathBuf,
     stored: StoredPools,
     has_write_failed: bool,
-    /// The pool for which Docker is about to create a network.
+    /// The most recently allocated pool, until CreateNetwork assigns it to a network.
     newest: Option<PoolId>,
 }
 
@@ -36,8 +37,8 @@ struct StoredPools {
     /// Docker's network ids, by pool id.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     networks: BTreeMap<String, String>,
-    /// The addresses that each pool's containers had, without their names. Only releases up to
-    /// 0.6.0 write these.
+    /// The previous addresses of each pool's containers, without the containers' names. Only
+    /// releases up to 0.6.0 add entries.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     slots: BTreeMap<String, Vec<Slot>>,
 }
@@ -53,7 +54,7 @@ impl Pools {
         }
     }
 
-    /// Takes the lowest free pool for a new network.
+    /// Allocates the free pool with the lowest number, for a new network.
     pub fn take(&mut self) -> PoolId {
         let is_taken = |number| {
             let pool = PoolId::numbered(number);
@@ -84,8 +85,9 @@ impl Pools {
         self.stored.networks.get(&pool.to_string()).cloned()
     }
 
-    /// Handles CreateNetwork, which follows RequestPool but doesn't name the pool. If two networks
-    /// are created at once, this may be wrong until the first endpoint corrects it.
+    /// Handles CreateNetwork. That call follows RequestPool but doesn't name the pool, so we assume
+    /// the newest pool. If two networks are created at once, the assumption may be wrong; the
+    /// network's first CreateEndpoint then corrects it.
     pub fn assign_newest(&mut self, network: &str) {
         if let Some(pool) = self.newest.take() {
             self.assign(&pool.to_string(), network);
@@ -120,7 +122,8 @@ impl Pools {
         }
     }
 
-    /// Skips fsync: if the file is lost, containers merely get different addresses.
+    /// Saves the pools without fsync. If the file is lost, containers merely get different
+    /// addresses.
     fn store(&mut self) {
         let written = stored::store(&self.path, &self.stored, Durability::None);
         if let Err(error) = &written

@@ -1,4 +1,5 @@
-//! Finds out whether a host port is free, for the ports that Docker doesn't bind itself.
+//! Checks whether a host port is free. The driver needs this for the ports that it publishes
+//! without Docker, because Docker doesn't bind those ports.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -108,8 +108,8 @@ pub struct PoolId {
 }
 
 impl PoolId {
-    /// The IPv4 pool of a user-defined network. The number is encoded as an address, so that all
-    /// ids have the same format.
+    /// The id of a user-defined network's IPv4 pool. `number` is encoded as an IPv4 address, so
+    /// that all pool ids have the format of a CIDR.
     pub fn numbered(number: u32) -> Self {
         let address = IpAddr::from(Ipv4Addr::from_bits(number));
         Self {

@@ -73,9 +73,10 @@ fn in_each_family(requested: &[PortMapping]) -> impl Iterator<Item = PortMapping
     })
 }
 
-/// The IPv4 mappings that the driver creates in place of Docker: the requested fixed ports, and the
-/// ports that Docker has chosen for IPv6. Docker publishes nothing for IPv4 if the container's
-/// gateway is in an IPv6-only network or, with old Docker versions, in an internal network.
+/// The IPv4 mappings that the driver must create because Docker does not. Docker publishes no IPv4
+/// ports if the container's gateway is in an IPv6-only network or, with old Docker versions, in an
+/// internal network. The mappings cover the host ports that the user has specified, and the host
+/// ports that Docker has chosen for IPv6.
 fn left_for_ipv4(requested: &[PortMapping], bound: &[PortMapping]) -> Vec<PortMapping> {
     let fixed = requested
         .iter()

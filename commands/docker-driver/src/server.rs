@@ -28,11 +28,12 @@ const DIRECTORY: &str = "/run/docker/plugins";
 pub const SOCKET: &str = "/run/docker/plugins/heddle.sock";
 const MAX_HEADER: usize = 64 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// When stopping, the driver waits until it has had no call for this long, because Docker may have
-/// sent a call that we have not read yet.
+/// Before it exits, the driver waits until no call has arrived for this long, because Docker may
+/// have sent a call that we have not read yet.
 const QUIET: Duration = Duration::from_millis(50);
-/// How long the calls in progress get to finish. This is longer than a call may wait for the node
-/// to become ready, and shorter than systemd's stop timeout.
+/// How long a stopping driver waits for the calls in progress. A call may be waiting for the node
+/// to become ready, so this limit is longer than that wait. It is shorter than systemd's stop
+/// timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(70);
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,7 +42,7 @@ struct Activity {
     is_stopping: bool,
 }
 
-/// A guard that counts a call as in progress for as long as it lives.
+/// Counts one call as in progress until this guard is dropped.
 struct ActiveCall(watch::Sender<Activity>);
 
 impl ActiveCall {
@@ -87,8 +88,9 @@ pub fn remove_socket() -> Result<(), Error> {
         .map_err(Error::io(format!("remove {SOCKET} (this needs root)")))
 }
 
-/// Serves Docker until `stop` completes, and then finishes the calls in progress. Docker retries
-/// correctly if it cannot connect, but it retries an interrupted call without the request body.
+/// Serves Docker until `stop` completes, and then finishes the calls in progress. They must not be
+/// interrupted, because Docker would retry them without the request body. A call that fails to
+/// connect is retried correctly.
 ///
 /// We can't use `async_util::http_connections`: it closes idle connections, which Docker keeps for
 /// later calls.
@@ -120,7 +122,7 @@ pub async fn serve<T>(
     drop(listener);
     activity.send_modify(|it| it.is_stopping = true);
     let quiet = async {
-        // `activity` outlives this loop, so waiting cannot fail.
+        // `wait_for` fails only if the sender is dropped, and `activity` outlives this loop.
         while changes.wait_for(|it| it.calls == 0).await.is_ok() {
             if timeout(QUIET, changes.changed()).await.is_err() {
                 break;
@@ -133,7 +135,7 @@ pub async fn serve<T>(
     stopped
 }
 
-/// Serves a connection from root, and closes any other.
+/// Serves the connection if the client runs as root, and closes it otherwise.
 fn serve_connection(stream: UnixStream, handler: Handler, activity: watch::Sender<Activity>) {
     // A peer whose credentials cannot be read does not count as root.
     let is_root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);

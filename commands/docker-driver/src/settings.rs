@@ -82,7 +82,8 @@ impl DockerSettings {
     }
 }
 
-/// The argument after `name`; empty if `name` is the last one.
+/// The argument after the last occurrence of `name`, or an empty string if no argument follows.
+/// Returns `None` if `name` does not occur.
 fn value_of<'a>(arguments: &[&'a str], name: &str) -> Option<&'a str> {
     let position = arguments.iter().rposition(|argument| *argument == name)?;
     Some(arguments.get(position + 1).copied().unwrap_or_default())

@@ -1,7 +1,9 @@
-//! Finds out which container Docker is starting, when its request doesn't say.
+//! Finds out which container Docker is starting, for address requests that don't name the
+//! container.
 //!
-//! Docker holds a container's lock while it sets up the networks, so an API request about that
-//! container hangs, whereas one about any other container is answered at once.
+//! Docker holds a container's lock while it sets up the container's networks. An API request about
+//! that container therefore hangs, whereas a request about any other container is answered at once.
+//! We send such a request, called a *probe*, for each candidate, and see which probes hang.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,14 +16,15 @@ use tokio::time::timeout;
 
 use super::api::Api;
 
-/// The containers that are `created`, `exited` or `restarting`. Listing takes no container's lock.
+/// The API path that lists the `created`, `exited` and `restarting` containers. This request takes
+/// no container's lock.
 const STOPPED: &str = "/containers/json?all=1&filters=%7B%22status%22%3A%5B%22created%22%2C%22exited%22%2C%22restarting%22%5D%7D";
-/// The pending probes count as hanging if none is answered for this long, both before and after a
-/// control request that shows that Docker is responsive.
+/// How long to wait for the next answer to a probe. The remaining probes count as hanging once this
+/// time has run out twice: before and after Docker answers a request that takes no lock.
 const SILENCE: Duration = Duration::from_millis(15);
 const DEADLINE: Duration = Duration::from_secs(1);
-/// This many of the most recent candidates are probed even if they are not stopped, because a
-/// running container can be reconnected to a network.
+/// A running container can be reconnected to a network, so this many of the most recently used
+/// candidates are probed even if they are not stopped.
 const MAX_RUNNING: usize = 8;
 
 #[derive(Debug, Deserialize)]
@@ -31,7 +34,8 @@ struct Summary {
     names: Vec<String>,
 }
 
-/// The `candidates` that Docker is starting; empty if its API doesn't answer in time.
+/// Returns the names in `candidates` whose containers Docker is currently starting. The result is
+/// empty if Docker's API doesn't answer in time.
 pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
     let search = async {
         let stopped: Vec<Summary> = api.get(STOPPED).await.ok()??;
@@ -74,8 +78,8 @@ pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Removes the containers whose probes are answered from `pending`. Returns when none is left, or
-/// when no answer has arrived for [`SILENCE`].
+/// Waits for answers to the probes, and removes each answered container from `pending`. Returns
+/// when all probes are answered, or when no answer has arrived for [`SILENCE`].
 async fn remove_answered(probes: &mut JoinSet<String>, pending: &mut BTreeSet<String>) {
     while let Ok(Some(Ok(name))) = timeout(SILENCE, probes.join_next()).await {
         pending.remove(&name);

@@ -95,8 +95,8 @@ impl Upkeep {
         }
     }
 
-    /// Docker's API; `None` while it doesn't respond, such as when dockerd starts containers at
-    /// boot.
+    /// Returns Docker's API, or `None` while the API doesn't respond, such as when dockerd starts
+    /// containers at boot.
     pub async fn responding_api(&self) -> Option<&Api> {
         self.api_responds.lock().await.then_some(&self.api)
     }

@@ -14,12 +14,12 @@ const ARCHITECTURES: [(u16, &str); 2] = [(62, "x86_64"), (183, "aarch64")];
 /// The magic number of a 64-bit little-endian ELF file.
 const ELF_MAGIC: &[u8] = b"\x7fELF\x02\x01";
 const ELF_MACHINE_OFFSET: usize = 18;
-/// Higher levels cost more time to compress than they save in the upload, except on very slow
-/// links.
+/// A low gzip level. Except on very slow links, higher levels add more compression time than they
+/// save in upload time.
 const COMPRESSION: Compression = Compression::new(2);
 
-/// `heddle` and `heddle-cni` for one architecture. They are read once, so that a build during the
-/// run cannot give the hosts different files.
+/// `heddle` and `heddle-cni` for one architecture. The files are read only once, so that all hosts
+/// get the same binaries even if someone rebuilds them during the run.
 #[derive(Debug)]
 pub struct Binaries {
     pub(crate) heddle: Binary,

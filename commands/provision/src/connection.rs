@@ -1,4 +1,5 @@
-//! The pipes of one ssh client. Threads read and write them, so that every wait has a deadline.
+//! Talks to one ssh client through its pipes. Background threads do the blocking reads and writes,
+//! so that the caller can always wait with a timeout.
 //!
 //! The remote shell delimits its output with a random *marker*, followed by one character that says
 //! what the marker means. All output is untrusted text.
@@ -14,7 +15,8 @@ use cli_common::output::{Failure, Result};
 use crate::Destination;
 use crate::terminal::report;
 
-/// Show ssh's messages after this much silence, since one may ask the user to approve the login.
+/// After this long without output, ssh's messages are shown, because a message may be asking the
+/// user to approve the login.
 const SILENCE: Duration = Duration::from_secs(1);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,7 +35,7 @@ pub struct Connection {
     /// `None` once the connection has failed or been closed.
     input: Option<Sender<Input>>,
     chunks: Receiver<Chunk>,
-    /// The output that no reader has claimed yet.
+    /// Output that has been received, but not yet returned or printed.
     output: Vec<u8>,
     /// ssh's stderr, which includes the banner and the login scripts' errors.
     messages: Vec<u8>,
@@ -43,14 +45,15 @@ pub struct Connection {
 /// How to wait for the next marker.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait<'a> {
-    /// What is awaited, as it appears in messages after "waiting for".
+    /// What we are waiting for. Messages print it after the words "waiting for".
     pub subject: &'a str,
     pub limit: Duration,
-    /// A longer limit that applies once ssh has printed a message.
+    /// Replaces `limit` once ssh has printed a message, which may be a request to approve the
+    /// login.
     pub limit_after_message: Duration,
     /// Whether to print the output as it arrives.
     pub shows_output: bool,
-    /// Whether to say now and then what the run is waiting for.
+    /// Whether to print a periodic "waiting for" reminder.
     pub reminds: bool,
 }
 
@@ -103,13 +106,14 @@ impl Connection {
         })
     }
 
-    /// Queues bytes to be sent in one piece, with no heartbeat in between. If they cannot be sent,
-    /// the next read fails.
+    /// Queues `bytes` for sending. No heartbeat is inserted in the middle of them. A write error is
+    /// not reported here, but makes the next read fail.
     pub fn send(&self, bytes: impl Into<Vec<u8>>) {
         self.queue(Input::Bytes(bytes.into()));
     }
 
-    /// From now on, sends an empty line whenever there has been nothing to send for a while.
+    /// Starts the heartbeat: an empty line that is sent whenever the connection has been idle for
+    /// [`HEARTBEAT_INTERVAL`].
     pub fn start_heartbeat(&self) {
         self.queue(Input::StartHeartbeat);
     }
@@ -144,7 +148,8 @@ impl Connection {
         Ok(line)
     }
 
-    /// Returns the text before the position that `find` returns. A failure ends the connection.
+    /// Reads until `find` returns a position in the output, and returns the text before that
+    /// position. Any error closes the connection.
     fn read_until(&mut self, wait: Wait, find: impl Fn(&[u8]) -> Option<usize>) -> Result<String> {
         let result = self.wait_for(wait, find);
         if result.is_err() {
@@ -212,8 +217,8 @@ impl Connection {
         Ok(bytes.len())
     }
 
-    /// Prints the complete lines of output. Holds back the last one until the output pauses,
-    /// because it may be the command's error message, which the caller reports.
+    /// Prints the complete lines received so far. The last line may be the command's error message,
+    /// which the caller reports, so that line is held back until the output pauses.
     fn show_output(&mut self, is_silent: bool) {
         let lines = self.output.iter().enumerate().rev();
         let mut ends = lines.filter(|(_, byte)| **byte == b'\n');
@@ -238,7 +243,7 @@ impl Connection {
         matches!(self.ssh.try_wait(), Ok(None))
     }
 
-    /// Explains why the shell exited.
+    /// Builds the error for a shell that has exited, from the last line that it or ssh printed.
     fn last_words(&self) -> Failure {
         let [output, messages] =
             [&self.output, &self.messages].map(|bytes| String::from_utf8_lossy(bytes));
@@ -255,14 +260,15 @@ impl Drop for Connection {
         while self.is_running() && Instant::now() < deadline {
             thread::sleep(EXIT_POLL_INTERVAL);
         }
-        // ssh has usually exited by now. Ignore its exit code, since each command has reported its
-        // own.
+        // ssh has usually exited by now. Its exit code doesn't matter, because the shell has
+        // reported the exit code of each command.
         let _ = self.ssh.kill();
         let _ = self.ssh.wait();
     }
 }
 
-/// Prints all lines except the last one, which becomes the failure. `None` if there is no text.
+/// Returns the last line of `text` as an error, and prints the earlier lines. Returns `None` if
+/// `text` is blank.
 pub fn last_line(host: &Destination, text: &str) -> Option<Failure> {
     let text = text.trim();
     let (earlier, last) = text.rsplit_once('\n').unwrap_or(("", text));

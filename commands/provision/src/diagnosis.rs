@@ -1,4 +1,4 @@
-//! The end of a run: what `heddle doctor` finds on all hosts, and the state of all nodes.
+//! Ends a run by printing the findings of `heddle doctor` on all hosts, and the state of all nodes.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,13 +11,13 @@ use crate::host::Host;
 use crate::survey::SurveyedHost;
 use crate::terminal::report;
 
-/// The longest wait for problems to disappear. `doctor` reports packets dropped in the last ten
-/// seconds, so it can still fail shortly after a successful change.
+/// The longest time to wait for problems to disappear. `doctor` reports any packet drops of the
+/// last ten seconds, so it can still fail shortly after a successful change.
 const MAX_SETTLING: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Prints the findings, and returns whether there is no problem. Problems get up to `patience` to
-/// disappear.
+/// Prints the findings, and returns true if none of them is a problem. While there are problems, it
+/// repeats the checks for up to `patience`, but no longer than [`MAX_SETTLING`].
 pub fn print(fleet: &mut Fleet, patience: Duration) -> bool {
     let deadline = Instant::now() + patience.min(MAX_SETTLING);
     let witness = fleet
@@ -52,8 +52,8 @@ pub fn print(fleet: &mut Fleet, patience: Duration) -> bool {
     }
 }
 
-/// Returns a host's findings. One host, the witness, also returns the output of
-/// `heddle cluster status`, so that the operator notices nodes missing from the command line.
+/// Returns a host's findings. With `is_witness`, which is set for only one host, also returns the
+/// output of `heddle cluster status`, so that the operator notices any unlisted nodes.
 fn examine(
     host: &mut Host,
     survey: &SurveyedHost,

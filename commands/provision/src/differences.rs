@@ -1,6 +1,6 @@
 //! How a host differs from the state that the command line describes. The hidden command
-//! `heddle differences` prints this only for a `heddle provision` of the same version, so the
-//! format need not be stable.
+//! `heddle differences` prints these differences. Only a `heddle provision` of the same version
+//! reads that output, so the format need not be stable.
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
@@ -26,12 +26,12 @@ pub struct Description {
 pub struct Differences {
     /// What `heddle init` would do besides opening the firewall, such as "enable heddle.service".
     pub repairs: Vec<String>,
-    /// The firewall that lacks Heddle's rules.
+    /// The name of the host's firewall, if Heddle's ports still have to be opened in it.
     pub closed_firewall: Option<String>,
     pub settings: Vec<ChangedSetting>,
     /// The missing networks, each as "NETWORK for RUNTIME".
     pub networks: Vec<String>,
-    /// The runtimes that cannot get the networks, each with the reason.
+    /// One warning for each container runtime in which the networks cannot be created.
     pub skipped_runtimes: Vec<String>,
 }
 
@@ -45,7 +45,7 @@ pub struct ChangedSetting {
 }
 
 impl Description {
-    /// The options as `heddle differences` takes them.
+    /// Formats the options as arguments for `heddle differences`.
     pub(crate) fn arguments(&self) -> Vec<String> {
         let settings = self.settings.iter().map(|it| format!("--set={it}"));
         let networks = self.networks.iter().map(|it| format!("--network={it}"));

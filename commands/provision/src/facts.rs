@@ -172,14 +172,14 @@ impl Facts {
         self.wireguard && !self.cluster.iter().any(has_obstacle)
     }
 
-    /// Whether all pairs that need encryption have it. False while the daemon is not ready, such as
-    /// during a reload, because its status is then incomplete.
+    /// Whether WireGuard is in use for all pairs that need encryption. A daemon that is not ready,
+    /// such as during a reload, reports an incomplete status, so the result is then false.
     pub(crate) fn has_switched(&self) -> bool {
         let daemon = self.daemon.as_ref();
         daemon.is_some_and(|daemon| daemon.ready && daemon.pending_encryption.is_empty())
     }
 
-    /// The installation, if it is a package.
+    /// The installed binaries, if they come from a .deb or .rpm package.
     pub(crate) fn package(&self) -> Option<&Installed> {
         self.installed.as_ref().filter(|files| files.packaged)
     }

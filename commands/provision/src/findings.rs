@@ -1,4 +1,5 @@
-//! The findings of all hosts, with equal ones merged.
+//! Collects the findings of all hosts, and merges identical ones. A finding is a *problem* if its
+//! severity is `Error`, and a *note* if it is `Warning`.
 
 use std::cmp::Reverse;
 
@@ -12,7 +13,7 @@ use crate::Destination;
 /// The maximum number of hosts listed for one finding.
 const LISTED_HOSTS: usize = 10;
 
-/// A result of `heddle doctor --json`, or one of a run's own checks.
+/// The result of one check, made either by `heddle doctor --json` or by the run itself.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Finding {
     pub check: String,

@@ -19,7 +19,8 @@ use crate::terminal::report;
 use crate::tunnels::shared_family;
 use crate::{Binaries, Destination, Facts, Options, lock};
 
-/// Long enough for the last command of an interrupted run to finish.
+/// How long to wait for another run to release its locks. This is long enough for the last command
+/// of an interrupted run to finish.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(180);
 const MAX_LOCK_PAUSE_MILLISECONDS: u64 = 2000;
 const USE: &str = "use this host";
@@ -32,17 +33,17 @@ pub struct Fleet<'a> {
     pub surveys: Vec<SurveyedHost>,
 }
 
-/// What has failed on a host.
+/// An error, and the host on which it occurred.
 #[derive(Debug)]
 pub struct HostFailure {
-    /// The host's position in the list.
+    /// The host's position on the command line.
     pub host: usize,
     pub failure: Failure,
 }
 
 impl<'a> Fleet<'a> {
-    /// Connects to all hosts before uploading anything, so that password prompts and mistyped names
-    /// show up right away. Then locks and inspects them.
+    /// Connects to all hosts, locks them, and inspects them. Nothing is uploaded until all hosts
+    /// are connected, so that password prompts and mistyped names show up right away.
     pub fn open(options: &'a Options, binaries: &'a [Binaries]) -> Result<Self> {
         let names = &options.destinations;
         let mut fleet = Self {
@@ -139,9 +140,10 @@ impl<'a> Fleet<'a> {
         refreshed.map(drop)
     }
 
-    /// Sets `detour` for the joining hosts that reach their issuer only over IPv6 or at its public
-    /// address. This takes pings, because the addresses alone don't show whether a router connects
-    /// two private networks.
+    /// Sets `detour` for each joining host that reaches its issuer only over IPv6 or at the
+    /// issuer's public address. The addresses alone don't show whether a router connects two
+    /// private networks, so the hosts ping the issuer. Detours matter only if some host cannot
+    /// start WireGuard, so otherwise this does nothing.
     pub fn find_detours(&mut self, steps: &[Step]) -> Result<()> {
         let issuer = steps.iter().find_map(|step| match step.action {
             Action::Join { issuer } => Some(issuer),
@@ -165,7 +167,7 @@ impl<'a> Fleet<'a> {
         Ok(())
     }
 
-    /// A failure of `host`, reported as "cannot {step}".
+    /// Wraps `cause` in an error for `host` that starts with "cannot {step}".
     pub fn failure(&self, host: usize, step: &str, cause: &Failure) -> HostFailure {
         let failure = describe(&self.surveys[host].name, step, cause);
         HostFailure { host, failure }
@@ -217,7 +219,7 @@ fn sentence(step: &str, cause: &Failure) -> String {
     format!("{prefix}{}", cause.strip_prefix(&prefix).unwrap_or(&cause))
 }
 
-/// The address at which other sites reach the issuer, if it is behind NAT.
+/// The issuer's public address, at which other sites reach it through NAT. `None` if it has none.
 fn public_address(issuer: &Facts, options: &Options) -> Option<IpAddr> {
     let address = match &issuer.cluster {
         Some(cluster) => cluster.public_address.as_ref()?.parse().ok()?,
@@ -225,7 +227,7 @@ fn public_address(issuer: &Facts, options: &Options) -> Option<IpAddr> {
     };
     match address {
         PublicAddress::Address(ip) => Some(ip),
-        // Ignore a name that does not resolve: `heddle init` and `join` report that.
+        // Ignore a name that does not resolve, because `heddle init` and `join` report that error.
         PublicAddress::Name(name) => Some((name, 0).to_socket_addrs().ok()?.next()?.ip()),
         _ => None,
     }

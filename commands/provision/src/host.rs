@@ -29,8 +29,8 @@ const QUERY_LIMIT: Duration = Duration::from_secs(120);
 /// The time limit for a command that changes the host, excluding the time allowed by `--wait`.
 /// systemd gives a service 90 s to start, and an upgrade that rolls back starts the daemon twice.
 const CHANGE_LIMIT: Duration = Duration::from_secs(200);
-/// timeout(1) on the host ends a command at its time limit. If there is still no reply this much
-/// later, the connection counts as lost.
+/// On the host, timeout(1) kills a command that exceeds its time limit. If no reply has arrived
+/// this long after the limit, we consider the connection lost.
 const LOST_CONNECTION: Duration = Duration::from_secs(20);
 /// The exit code of timeout(1) when the command has timed out.
 const TIMED_OUT: u8 = 124;
@@ -41,11 +41,12 @@ pub struct Host<'a> {
     pub shell: Shell,
     options: &'a Options,
     pub binaries: &'a Binaries,
-    /// The `PATH` that sudo, or root's login, has on this host.
+    /// The `PATH` that the shell got from sudo or from root's login, before we extended it.
     login_path: String,
-    /// The path of the `heddle` that runs the commands.
+    /// The path of the `heddle` binary with which we run commands on the host.
     heddle: String,
-    /// The path of the `heddle` build that the host should run: either installed or uploaded.
+    /// The path of the wanted `heddle` binary: the uploaded one, or the installed one if no upload
+    /// was needed.
     wanted: String,
 }
 
@@ -53,7 +54,7 @@ pub struct Host<'a> {
 #[derive(Clone, Copy)]
 enum Kind<'a> {
     Query,
-    /// Its output is shown as it arrives.
+    /// The command's output is shown as it arrives. `input` goes to its stdin.
     Change {
         input: &'a str,
     },
@@ -89,7 +90,7 @@ impl<'a> Host<'a> {
         self.shell.destination()
     }
 
-    /// Whether `sudo heddle` finds this binary.
+    /// Whether `binary` is in root's `PATH`, so that `sudo heddle` finds it.
     pub fn is_in_path(&self, binary: &str) -> bool {
         let directory = Path::new(binary).parent();
         self.login_path
@@ -97,8 +98,8 @@ impl<'a> Host<'a> {
             .any(|it| Some(Path::new(it)) == directory)
     }
 
-    /// Uploads the wanted binaries unless they are installed. Returns the facts, and the version of
-    /// those binaries.
+    /// Uploads the wanted binaries unless they are already installed. Returns the host's facts and
+    /// the version of the wanted binaries.
     pub fn inspect(&mut self) -> Result<(Facts, String)> {
         let installed = self.facts_of_installed()?;
         if let Some(facts) = installed.clone().filter(|it| self.has_wanted_binaries(it)) {
@@ -112,8 +113,8 @@ impl<'a> Host<'a> {
             .nth(1)
             .unwrap_or_default()
             .to_owned();
-        // An older release may be unable to read the configuration, so keep the installed binary's
-        // facts if the uploaded one may be older.
+        // The uploaded binary may be from an older release, which may be unable to read the
+        // configuration. In that case, keep the facts from the installed binary.
         if let Some(facts) = installed.filter(|_| version != VERSION || self.options.downgrade) {
             return Ok((facts, version));
         }
@@ -153,8 +154,8 @@ impl<'a> Host<'a> {
         self.with_underlay(facts)
     }
 
-    /// Gathers the facts again with `--underlay` if the host is not a member yet, because that
-    /// option will select its uplink.
+    /// If `--underlay` is given and the host is not a member yet, gathers the facts again with that
+    /// option, because it will determine the host's uplink. Otherwise returns `facts` unchanged.
     fn with_underlay(&mut self, facts: Facts) -> Result<Facts> {
         match self.underlay_option() {
             Some(option) if facts.standing() != Some(MembershipState::Member) => {
@@ -175,7 +176,7 @@ impl<'a> Host<'a> {
         self.shell.check(&command).map(drop)
     }
 
-    /// The results of the `installed` binary's `heddle doctor`.
+    /// Runs `heddle doctor` with the binary at the path `installed`, and returns its findings.
     pub fn findings(&mut self, installed: &str) -> Result<Vec<Finding>> {
         let reply = self.query(installed, &["doctor", "--json"])?;
         // `doctor` exits with 1 if it finds a problem, so the exit code matters only if the output
@@ -183,14 +184,15 @@ impl<'a> Host<'a> {
         parse(&reply.text).or_else(|failure| reply.into_text(self.name()).and(Err(failure)))
     }
 
-    /// The table of all nodes. The command fails unless all are ready and connected.
+    /// Runs `heddle cluster status`, which prints a table of all nodes. Its exit code is 0 only if
+    /// all nodes are ready and connected.
     pub fn cluster_status(&mut self, installed: &str) -> Result<Reply> {
         self.query(installed, &["cluster", "status"])
     }
 
-    /// Pings a peer's addresses. If `first` doesn't answer, returns the first of `other` that does.
-    /// Returns `None` if `first` answers or none does, as when this host has no `ping` or a
-    /// firewall drops the pings.
+    /// Pings the issuer's addresses to find a detour. If `first` doesn't answer, returns the first
+    /// address in `other` that does. Returns `None` if `first` answers. Also returns `None` if no
+    /// address answers, for example because this host has no `ping` or a firewall drops the pings.
     pub fn find_detour(
         &mut self,
         first: Option<IpAddr>,
@@ -199,8 +201,8 @@ impl<'a> Host<'a> {
         if other.is_empty() {
             return Ok(None);
         }
-        // Assume that an on-link address is reachable, since its host may ignore pings. If it
-        // belongs to another machine, `heddle join` notices.
+        // The issuer may ignore pings, so assume that an on-link address is reachable. If the
+        // address belongs to a different machine, `heddle join` detects that.
         if let Some(first) = first
             && self.is_neighbour(first)?
         {
@@ -226,15 +228,17 @@ impl<'a> Host<'a> {
         Ok(reply.code == 0)
     }
 
-    /// Ignores a daemon that fails to start: the upgrade that follows deals with it.
+    /// Starts the daemon. A failure to start is ignored, because the upgrade that follows handles
+    /// it.
     pub fn start_daemon(&mut self) -> Result<()> {
         self.shell
             .run("timeout 60 systemctl start heddle")
             .map(drop)
     }
 
-    /// Runs `heddle upgrade`. With `sets_networks`, also passes the trusted networks: the previous
-    /// release rejects that setting, so it cannot be stored before the upgrade.
+    /// Runs `heddle upgrade`. If `sets_networks` is true, also passes `--trusted-network`. The
+    /// previous release rejects the `trusted_networks` setting, so that setting cannot be stored
+    /// before the upgrade.
     pub fn upgrade(&mut self, sets_networks: bool) -> Result<()> {
         let mut words = self.waiting("upgrade");
         if sets_networks {
@@ -243,7 +247,7 @@ impl<'a> Host<'a> {
         self.change(&words)
     }
 
-    /// Checks that the installed release can hand over to the wanted, older one.
+    /// Checks that the installed release can be downgraded to the wanted release.
     pub fn check_downgrade(&mut self) -> Result<()> {
         let mut words = self.waiting("downgrade");
         words.extend(["--check".to_owned(), self.wanted.clone()]);
@@ -257,13 +261,14 @@ impl<'a> Host<'a> {
         self.change(&words)
     }
 
-    /// Installs the wanted binaries, whichever version is there.
+    /// Installs the wanted binaries, regardless of which version is installed.
     pub fn replace(&mut self) -> Result<()> {
         self.heddle.clone_from(&self.wanted);
         self.change(&["upgrade".into(), "--force".into(), self.wait_option()])
     }
 
-    /// Runs `heddle init` again. On a member, that keeps the configuration and a running daemon.
+    /// Runs `heddle init` again to restore its files, units and firewall rules. On a member, `init`
+    /// leaves the configuration and a running daemon alone.
     pub fn repair(&mut self, opens_firewall: bool) -> Result<()> {
         let mut words = vec!["init".to_owned(), "--no-token".into(), self.wait_option()];
         if !opens_firewall {
@@ -281,7 +286,8 @@ impl<'a> Host<'a> {
         self.change(&words)
     }
 
-    /// Runs `heddle config set` with the `installed` binary, which may be of the previous release.
+    /// Runs `heddle config set` with the binary at the path `installed`, which may be from the
+    /// previous release.
     pub fn set_with(&mut self, installed: &str, setting: &Setting) -> Result<()> {
         let mut words = vec!["config".to_owned(), "set".into()];
         words.extend(self.options.description.firewall_option());
@@ -353,8 +359,8 @@ impl<'a> Host<'a> {
     fn call(&mut self, binary: &str, words: &[String], kind: Kind) -> Result<Reply> {
         let (input, limit) = match kind {
             Kind::Query => ("", QUERY_LIMIT),
-            // An upgrade waits twice: for the new daemon, and then for its peers or, after a
-            // rollback, for the previous daemon.
+            // An upgrade can use up `--wait` twice. It first waits for the new daemon. Then it
+            // waits for the peers or, after a rollback, for the previous daemon.
             Kind::Change { input } => (input, CHANGE_LIMIT + 2 * self.options.timeout()),
         };
         let subject = format!("`heddle {}`", words[0]);
@@ -376,7 +382,7 @@ impl<'a> Host<'a> {
         Ok(reply)
     }
 
-    /// The first words of a command that waits for the node and may open the firewall.
+    /// Starts an argument list with `command`, `--wait` and, if the user gave it, `--no-firewall`.
     fn waiting(&self, command: &str) -> Vec<String> {
         let mut words = vec![command.to_owned(), self.wait_option()];
         words.extend(self.options.description.firewall_option());
@@ -398,7 +404,7 @@ impl<'a> Host<'a> {
     }
 }
 
-/// Reads the JSON in a command's output. Warnings may surround it.
+/// Parses the JSON document in a command's output, ignoring any warnings before or after it.
 fn parse<T: DeserializeOwned>(output: &str) -> Result<T> {
     let lines = output.lines();
     let json = lines

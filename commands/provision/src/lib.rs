@@ -1,26 +1,34 @@
 //! `heddle provision`: brings hosts into the state that its command line describes, through the
 //! user's own `ssh`.
 //!
-//! A run keeps one root shell open on each host. It gathers the [`Facts`] and the differences of
-//! all hosts at once, builds a plan, and only then runs commands such as `heddle upgrade`, `init`,
-//! `join` and `config set`, one host at a time. It keeps no state: a rerun works out from the hosts
-//! what is left to do.
+//! A *run* is one invocation of that command. It keeps a root shell open on each host. First it
+//! gathers the [`Facts`] of all hosts in parallel, and works out how each host differs from the
+//! requested state. Then it builds a plan, and only then executes commands such as
+//! `heddle upgrade`, `init`, `join` and `config set`, one host at a time. It stores no state: a
+//! second run inspects the hosts to find out what is left to do.
 //!
-//! A *member* is a host that has been admitted to a cluster. The *issuer* is the member that
-//! creates the join tokens. The *wanted* binaries are those that the run installs. A *pair* is two
-//! nodes that exchange traffic. A host is *exposed* if it must encrypt its traffic to all peers.
+//! # Terms
+//! - A host is *listed* if it is named on the command line.
+//! - A *member* is a host that has been admitted to a cluster.
+//! - The *issuer* is the member that creates the join tokens.
+//! - The *wanted* binaries are the ones that the run installs.
+//! - A *pair* is two nodes that exchange traffic.
+//! - A host is *exposed* if it must encrypt its traffic to all peers.
+//! - A *detour* is a fallback address of the issuer: its IPv6 or public address. A joining host
+//!   needs a detour if it cannot reach the address that it tries first.
 //!
 //! # Layout
 //! - `run`: the order of the steps
 //! - `summary`, `diagnosis`, `findings`, `pending`: what a run prints at its end
 //! - `fleet`: connects to, locks and inspects all hosts
-//! - `survey`, `plan`: what is known about a host, and what to do, as a pure function of that
+//! - `survey`, `plan`: what is known about each host, and the steps derived from that knowledge
 //! - `tunnels`, `unlisted_clients`: checks that the plan shares with `heddle upgrade`
 //! - `host`, `upload`, `lock`: the commands that run on a host
 //! - [`facts`], [`differences`]: what those commands print
 //! - `login`, `shell`, `connection`, `ssh`, `question`: logging in, becoming root, and timeouts
 //! - `parallel`, `terminal`: threads, and progress messages
-//! - `options`, `binaries`, `destination`, `setting`, `network`: the local input
+//! - `options`, `binaries`, `destination`, `setting`, `network`: the command line and the local
+//!   binaries
 
 mod binaries;
 mod connection;

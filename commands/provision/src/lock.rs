@@ -1,4 +1,5 @@
-//! Keeps two runs from working on one host. A host stays locked until its shell exits.
+//! Prevents two runs from working on the same host at once. A host stays locked until the run's
+//! shell on it exits.
 
 use cli_common::output::{Failure, Result};
 use itertools::Itertools;
@@ -10,9 +11,9 @@ const FILE: &str = "/run/heddle-provision.lock";
 
 /// The run that has locked a host.
 ///
-/// The lock file names the run and the destination, which lets us detect two aliases for one host.
-/// The boot ID wouldn't work for that, because LXC containers share it, just as clones share the
-/// machine ID.
+/// The lock file contains the run's ID and the ssh destination. If a run finds its own ID there,
+/// two of its destinations are aliases for the same host. Other IDs cannot reveal aliases: LXC
+/// containers share the boot ID, and cloned machines share the machine ID.
 pub struct Holder {
     pub run: String,
     /// The PID of the run's shell on the host.
@@ -20,13 +21,14 @@ pub struct Holder {
     pub destination: String,
 }
 
-/// Returns whether `run` got the lock. The shell releases the lock when it exits, and removes the
-/// uploaded binaries too.
+/// Tries to lock the host for the run with the ID `run`, and returns whether that succeeded. When
+/// the shell exits, it releases the lock and removes the uploaded binaries.
 pub fn try_lock(shell: &mut Shell, run: &str) -> Result<bool> {
     let name = quote(&shell.destination().to_string());
     let uploads = upload::DIRECTORIES.join(" ");
-    // A holder deletes the lock file on exit, so the lock is valid only if the path still refers to
-    // the file that we opened. Then remove any uploads that a killed shell left behind.
+    // The lock's holder deletes the file on exit, so our lock is valid only if the path still
+    // refers to the file that we opened. Once we hold the lock, remove any uploads that a killed
+    // shell left behind.
     let attempt = format!(
         "umask 077; command exec 9>>{FILE} || exit; umask 022
         flock -n 9 && [ {FILE} -ef /proc/$$/fd/9 ] && {{
@@ -50,7 +52,7 @@ pub fn unlock(shell: &mut Shell) -> Result<()> {
         .map(drop)
 }
 
-/// `None` if the lock has just been released.
+/// Reads who holds the host's lock. Returns `None` if the lock has just been released.
 pub fn holder(shell: &mut Shell) -> Result<Option<Holder>> {
     let reply = shell.run(&format!("cat {FILE} 2>/dev/null"))?;
     let words = reply

@@ -11,15 +11,16 @@ use crate::shell::Shell;
 use crate::ssh::Ssh;
 use crate::terminal::report;
 
-/// The maximum number of parallel logins. By default, a jump host's sshd starts dropping
-/// connections when ten are unauthenticated (`MaxStartups`).
+/// The maximum number of parallel logins. By default, a jump host's sshd starts dropping new
+/// connections once ten are waiting to authenticate (`MaxStartups`).
 const LOGINS: usize = 10;
 
 /// Returns the shells in the order of `names`.
 ///
-/// The first host behind each jump host logs in before the others. That may open a shared
-/// connection, and otherwise shows whether the jump host prompts. If it does, the others log in one
-/// at a time, because its sshd would penalise many logins that are aborted at a prompt.
+/// For each jump host, we log in to one host behind it before the others. That login may open a
+/// shared connection (`ControlMaster`), and it shows whether ssh prompts the operator. If ssh does
+/// prompt, we log in to the remaining hosts one at a time. Parallel logins would each be aborted at
+/// the prompt, and the jump host's sshd penalises a client for that.
 pub fn connect_all(names: &[Destination]) -> Vec<Result<Shell>> {
     let mut results = Vec::new();
     let mut proxies = HashSet::new();

@@ -6,13 +6,14 @@ use std::str::FromStr;
 use cni::networks::{DEFAULT, InvalidNetworks, Networks};
 use itertools::Itertools;
 
-/// Values of the runtimes' `--network` that name no user-defined network.
+/// Names that have a special meaning in `docker run --network` or `podman run --network`.
 const RESERVED: [&str; 5] = ["bridge", "container", "default", "host", "none"];
 
 /// A network for Docker and podman, written as `NAME[:internal][:PORT]...`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WantedNetwork {
-    /// As typed: unlike the cluster, the runtimes distinguish upper and lower case.
+    /// The name as the user typed it. The runtimes treat names as case-sensitive, although the
+    /// cluster does not.
     pub name: String,
     /// The parsed definition, which contains only this network.
     pub definition: Networks,
@@ -33,7 +34,7 @@ pub enum InvalidNetwork {
 }
 
 impl WantedNetwork {
-    /// Fails if two of the networks would be the same one in the cluster.
+    /// Fails if two networks have the same name. Case is ignored, as it is in the cluster.
     pub fn check_distinct(networks: &[Self]) -> Result<(), InvalidNetwork> {
         let names = networks.iter().map(|it| it.name.to_ascii_lowercase());
         match names.duplicates().next() {
@@ -64,7 +65,7 @@ impl FromStr for WantedNetwork {
         if RESERVED.contains(&name) {
             return Err(InvalidNetwork::Reserved);
         }
-        // Commas may separate the ports, as in the option `ports`.
+        // Also accept commas between the ports, as the runtimes' `ports` option does.
         let definition: Networks = text.replace(',', ":").parse()?;
         if definition.are_default() {
             return Err(InvalidNetwork::Default);
@@ -79,8 +80,8 @@ impl FromStr for WantedNetwork {
 impl fmt::Display for WantedNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let definition = self.definition.to_string();
-        // The definition starts with the name in lower case. Names are ASCII, so it has the same
-        // length as `self.name`.
+        // The definition starts with the name in lower case, which we replace with `self.name`.
+        // Names are ASCII, so both spellings have the same length.
         write!(f, "{}{}", self.name, &definition[self.name.len()..])
     }
 }

@@ -88,7 +88,8 @@ pub struct Options {
 
 impl Options {
     /// Checks the settings and networks, and turns `--set encryption=required` into `--encrypt`.
-    /// `--set trusted_networks=…` implies `--trusted-network`, which the checks and upgrades use.
+    /// Also copies `--set trusted_networks=…` to `--trusted-network`, because the plan's checks and
+    /// `heddle upgrade` read only that option.
     ///
     /// # Errors
     /// If a setting cannot be applied to several hosts, or if two options contradict each other.
@@ -120,7 +121,7 @@ impl Options {
         }
     }
 
-    /// The `--set` for this key.
+    /// The `--set` argument for `key`, if there is one.
     pub(crate) fn setting(&self, key: &str) -> Option<&Setting> {
         let mut settings = self.description.settings.iter();
         settings.find(|it| it.key.to_string() == key)
@@ -154,7 +155,7 @@ mod tests {
         ] {
             assert_eq!(trusted(setting), Some(networks.to_vec()), "{setting}");
         }
-        // The option cannot pass an empty list to the hosts.
+        // `--trusted-network` cannot express an empty list, so the option stays unset.
         assert_eq!(trusted("trusted_networks=[]"), None);
     }
 

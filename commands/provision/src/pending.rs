@@ -10,7 +10,7 @@ use crate::Facts;
 /// The maximum number of pairs that the message lists for each cause.
 const LISTED_PAIRS: usize = 5;
 
-/// Names each pair once, grouped by the likely cause.
+/// Builds a message that lists each unencrypted pair once, grouped by the likely cause.
 pub fn describe<'a>(hosts: impl Iterator<Item = &'a Facts>) -> String {
     let mut causes = BTreeMap::new();
     for facts in hosts {

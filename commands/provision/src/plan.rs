@@ -1,4 +1,4 @@
-//! Decides what a run does, from the hosts' facts and the options alone.
+//! Plans the steps of a run. The plan depends only on the hosts' facts and the options.
 
 #[cfg(test)]
 mod tests;
@@ -18,7 +18,7 @@ use crate::{Destination, Facts, Options, Setting, UnlistedClients, VERSION};
 /// The maximum number of nodes that [`Refusal::Unlisted`] names.
 const LISTED_NODES: usize = 5;
 
-/// Hosts are identified by their position in the list.
+/// One action on one host. Hosts are identified by their position on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
     pub host: usize,
@@ -39,15 +39,15 @@ pub enum Action {
     Repair,
     /// Applies `--set`.
     Configure,
-    /// Applies `--set direct_access=…` with the previous release, so that the new daemon admits the
-    /// listed clients from its start.
+    /// Applies `--set direct_access=…` before the upgrade, using the previous release, so that the
+    /// new daemon admits those clients as soon as it starts.
     SetAccess,
-    /// Empties `trusted_networks`, so that each pair switches to WireGuard without loss.
+    /// Empties `trusted_networks`, so that each pair switches to WireGuard without packet loss.
     StartTunnels,
     /// Sets `encryption = "required"` once all pairs use WireGuard, and restores
     /// `trusted_networks`.
     RequireEncryption,
-    /// Applies `--trusted-network` on a member that needed no upgrade.
+    /// Applies `--trusted-network` to a member, unless an upgrade has already applied it.
     Trust,
     CreateNetworks,
 }
@@ -136,9 +136,9 @@ pub enum HostProblem {
     RangeInUse(String),
 }
 
-/// Returns the steps in order: `direct_access`, upgrades, repairs, changes of settings, cluster
-/// creation, joins, and networks. A run skips each step that is not [needed](Action::is_needed)
-/// when its turn comes.
+/// Returns the steps in this order: setting `direct_access`, upgrades, repairs, other settings,
+/// cluster creation, joins, and network creation. The list may contain unnecessary steps: the run
+/// checks [`Action::is_needed`] just before each step.
 pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refusal> {
     if options.downgrade {
         return plan_downgrade(hosts);
@@ -157,8 +157,8 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
         actions.extend([Action::StartTunnels, Action::RequireEncryption]);
     }
     actions.push(Action::Trust);
-    // Change exposed nodes last. They keep their pairs encrypted, and therefore connected, until
-    // both ends have the new `trusted_networks`.
+    // Change exposed nodes last. An exposed node keeps the traffic to its peers encrypted, so each
+    // pair stays connected until both nodes have the new `trusted_networks`.
     let order = members
         .iter()
         .sorted_by_key(|i| tunnels::is_exposed(&hosts[**i]));
@@ -177,15 +177,16 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
     for index in others.into_iter().sorted_by_key(|i| *i != issuer) {
         let host = &hosts[index];
         host.blame(check_newcomer(&host.facts, &cidrs))?;
-        // Configure both before and after: `init` and `join` depend on some settings, such as a
-        // free port, and overwrite others.
+        // Apply the settings both before and after `init` or `join`. Those commands depend on some
+        // settings, such as the port numbers, and overwrite other settings.
         steps.push(Action::Configure.on(index));
         if index == issuer {
             steps.push(Action::Create.on(index));
         } else {
             steps.push(Action::Join { issuer }.on(index));
         }
-        // `init` and `join` may leave a running daemon as it is.
+        // `init` and `join` don't always restart a running daemon, so an outdated daemon needs an
+        // upgrade too.
         if host.facts.daemon.is_some() && !host.is_current() {
             steps.push(Action::Upgrade.on(index));
         }
@@ -228,8 +229,9 @@ fn plan_downgrade(hosts: &[SurveyedHost]) -> Result<Vec<Step>, Refusal> {
     Ok(replacements(hosts, &all, Action::Downgrade))
 }
 
-/// The steps that give these members the wanted binaries. A host that is broken, or failed its
-/// check in an earlier run, goes first, so that it stops this run too if it fails again.
+/// The steps that install the wanted binaries on `members`. Hosts whose daemon keeps crashing, or
+/// whose last upgrade did not finish, go first. If such a host fails again, the run stops before it
+/// changes the healthy hosts.
 fn replacements(hosts: &[SurveyedHost], members: &[usize], action: Action) -> Vec<Step> {
     let is_broken = |i: &usize| hosts[*i].is_crashing() || hosts[*i].facts.upgrade_unfinished;
     members
@@ -254,7 +256,7 @@ fn check_downgrade(host: &SurveyedHost) -> Result<(), HostProblem> {
 fn check_managed(host: &SurveyedHost) -> Result<(), HostProblem> {
     let is_unmanaged = match &host.facts.cluster {
         Some(cluster) => cluster.membership != MembershipKind::Gossip,
-        // A DaemonSet's configuration is not on the host.
+        // A daemon without a configuration on the host belongs to a Kubernetes DaemonSet.
         None => host.facts.daemon.is_some(),
     };
     if is_unmanaged {
@@ -294,7 +296,7 @@ fn check_host(host: &SurveyedHost, options: &Options) -> Result<(), HostProblem>
         }));
     }
     match facts.standing() {
-        // The host may have been locked out on purpose.
+        // The host may have been removed from the cluster on purpose, so don't add it back.
         Some(MembershipState::Ended) => Err(HostProblem::Removed),
         Some(MembershipState::Member) if facts.daemon.is_some() => Ok(()),
         Some(MembershipState::Member) if !facts.systemd => Err(HostProblem::Stopped),
@@ -303,8 +305,8 @@ fn check_host(host: &SurveyedHost, options: &Options) -> Result<(), HostProblem>
     }
 }
 
-/// Fails if the host needs different binaries or a restart, and `heddle upgrade` cannot provide
-/// that.
+/// Fails if the host needs new binaries or a daemon restart, but `heddle upgrade` cannot be used
+/// because Heddle was installed from a package or the host has no systemd.
 fn check_replaceable(host: &SurveyedHost) -> Result<(), HostProblem> {
     let is_packaged = host.facts.package().is_some();
     if host.is_current() {
@@ -320,7 +322,8 @@ fn check_replaceable(host: &SurveyedHost) -> Result<(), HostProblem> {
 }
 
 fn check_single_cluster(hosts: &[SurveyedHost]) -> Result<(), Refusal> {
-    // After a key rotation, two hosts may be linked only by a third that knows both keys.
+    // Group the hosts that share a gossip key, transitively. After a key rotation, two hosts of one
+    // cluster may have no key in common, while a third host has both keys.
     let mut groups: Vec<Vec<&SurveyedHost>> = Vec::new();
     for host in hosts.iter().filter(|host| host.facts.cluster.is_some()) {
         let is_linked =
@@ -354,7 +357,8 @@ fn choose_issuer(hosts: &[SurveyedHost], members: &[usize]) -> usize {
     members.iter().copied().min_by_key(handicap).unwrap_or(0)
 }
 
-/// The host on which an earlier `init` was interrupted, or else the first one.
+/// Chooses the host that creates the cluster: the one on which an earlier `heddle init` was
+/// interrupted, or else the first listed host.
 fn choose_founder(hosts: &[SurveyedHost], options: &Options) -> Result<usize, Refusal> {
     let is_begun = |host: &SurveyedHost| host.facts.standing() == Some(MembershipState::New);
     let begun = hosts.iter().position(is_begun);
@@ -389,8 +393,9 @@ fn cluster_ranges(
     Ok(cidrs.to_vec())
 }
 
-/// The options of `--init` cannot change an existing cluster, so they must agree with it. The
-/// exception is `--encrypt`, which the run can apply if the host is already a member.
+/// Checks that the options for a new cluster match the existing `cluster`, because the run cannot
+/// change those settings. The exception is `--encrypt`, which the run can apply if the issuer is
+/// already a member.
 fn check_options(
     cluster: &Cluster,
     hosts: &[SurveyedHost],
@@ -407,7 +412,8 @@ fn check_options(
     {
         return Err(HostProblem::Differs("--cidr"));
     }
-    // Only the founder has this setting, and it need not be the issuer.
+    // `--public-address` applies to the host that created the cluster. That host need not be the
+    // issuer, so look at all hosts.
     let mut views = hosts.iter().filter_map(|host| host.facts.cluster.as_ref());
     let address = options.public_address.as_ref().map(ToString::to_string);
     if address.is_some() && !views.any(|view| view.public_address == address) {

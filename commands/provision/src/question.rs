@@ -1,9 +1,10 @@
-//! Notices that an ssh client needs the operator, for a password, a host key or a security key.
+//! Detects that an ssh client wants to prompt the operator about a password, a host key or a
+//! security key. Such a prompt is called a *question* here.
 //!
 //! Clients that log in at the same time must not all prompt on the terminal, so they get this
-//! binary as their `SSH_ASKPASS` program (see ssh(1)). When ssh calls it, it notifies the run and
-//! kills the client before the client can send an empty answer. The run then repeats that login on
-//! its own.
+//! binary as their `SSH_ASKPASS` program (see ssh(1)). When started in that role, the binary
+//! notifies the run, and kills the client before the client can send an empty answer. The run then
+//! repeats the login with prompts enabled, while no other login is in progress.
 
 use std::io::{self, PipeReader, PipeWriter, Read};
 use std::os::fd::AsRawFd;
@@ -14,11 +15,12 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::getppid;
 
 const ASKPASS: &str = "SSH_ASKPASS";
-/// The environment variable with the path of the pipe that notifies the run. The ssh client for a
-/// jump host has no other channel to the run.
+/// The environment variable that holds the path of the pipe through which the askpass program
+/// notifies the run. A pipe is needed because the ssh client for a jump host has no other channel
+/// to the run.
 const PIPE: &str = "HEDDLE_QUESTION_PIPE";
 
-/// Catches the questions of one client.
+/// Detects whether one ssh client tries to prompt.
 pub(crate) struct Trap {
     reader: PipeReader,
     writer: PipeWriter,
@@ -51,7 +53,7 @@ pub fn intercept_question() -> bool {
     if env::args_os().next() != Some(program) {
         return false;
     }
-    // Either call fails only if the run or the client has exited.
+    // These calls fail only if the run or the client has already exited, so ignore their errors.
     let _ = fs::write(pipe, "?");
     let _ = kill(getppid(), Signal::SIGKILL);
     true

@@ -1,4 +1,4 @@
-//! A run from the first connection to the summary.
+//! Carries out a run, from the first connection to the summary.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -28,8 +28,9 @@ struct Run<'a> {
     former_trust: BTreeMap<usize, Option<Vec<IpNetwork>>>,
 }
 
-/// Succeeds if all hosts end up as the options describe them, reach each other, and have no
-/// problem. Each host gets the first `binaries` for its architecture.
+/// Provisions the hosts. The exit code is 0 if all hosts end up in the requested state, reach each
+/// other, and pass `heddle doctor`. Each host gets the first entry of `binaries` that is built for
+/// its architecture.
 pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
     let mut fleet = Fleet::open(options, binaries)?;
     fleet.find_detours(&plan(&fleet.surveys, options)?)?;
@@ -40,7 +41,7 @@ pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
         let needed = needed_steps(&fleet, &steps);
         summary::print_plan(&fleet.surveys, options, &needed)?;
         let is_healthy = diagnosis::print(&mut fleet, Duration::ZERO);
-        // Problems don't fail a dry run that has steps to do, because those steps may solve them.
+        // If a dry run has pending steps, those steps may solve the problems, so it succeeds.
         return Ok(exit_code(is_healthy || !needed.is_empty()));
     }
 
@@ -148,8 +149,8 @@ impl Run<'_> {
         }
     }
 
-    /// Fails if the daemon on an already upgraded host has restarted since, so that a crashing
-    /// build is not rolled out to more hosts.
+    /// Fails if the daemon has restarted on any host that this run has already upgraded. This keeps
+    /// a crashing build from being rolled out to more hosts.
     fn check_upgraded_hosts(&mut self) -> Outcome {
         let upgrades = self.done.iter().filter(|it| it.action == Action::Upgrade);
         let upgraded = upgrades.map(|step| step.host).collect_vec();
@@ -162,7 +163,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// `token` is for [`Action::Join`].
+    /// Carries out one step on its host. Only [`Action::Join`] uses `token`.
     fn change(
         &mut self,
         Step {
@@ -173,8 +174,8 @@ impl Run<'_> {
     ) -> Result<()> {
         let options = self.fleet.options;
         if matches!(action, Action::Configure | Action::StartTunnels) {
-            // Check again: a daemon that was down at the start of the run could not list its peers
-            // then.
+            // Repeat this check, because a daemon that was down at the start of the run could not
+            // report its peers at that time.
             check_all_listed(&self.fleet.surveys, options)?;
         }
         let (host, survey) = (&mut self.fleet.hosts[index], &self.fleet.surveys[index]);
@@ -182,8 +183,8 @@ impl Run<'_> {
         match action {
             Action::Create => host.init(),
             Action::Join { .. } => host.join(token),
-            // Start a stopped daemon first: only then can the upgrade check the new daemon, and
-            // roll back to the old one.
+            // Start a stopped daemon first. `heddle upgrade` verifies the new daemon, and rolls
+            // back on failure, only if a daemon was running before.
             Action::Upgrade if survey.facts.daemon.is_none() && !survey.facts.is_unit_started => {
                 host.start_daemon()?;
                 host.upgrade(survey.has_other_networks(options))
@@ -239,7 +240,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Waits until each host works, reaches all other listed ones, and encrypts where it must.
+    /// Waits until each host is ready, reaches all other listed hosts, and encrypts all traffic
+    /// that needs encryption.
     fn verify(&mut self) -> Outcome {
         if !self.done.is_empty() {
             self.fleet.refresh_facts()?;
@@ -262,8 +264,9 @@ impl Run<'_> {
         })
     }
 
-    /// Polls the facts for as long as `obstacle` returns a host and a cause. A timeout is reported
-    /// as "cannot {goal}".
+    /// Refreshes the facts until `obstacle` returns `None`. Until then, `obstacle` returns the
+    /// index of the host that we are waiting for, and the reason. A timeout is reported as "cannot
+    /// {goal}".
     fn wait_for(
         &mut self,
         subject: &str,

@@ -11,7 +11,7 @@ use node_api::config::SettingKey;
 pub(crate) const DIRECT_ACCESS: &str = "direct_access";
 pub(crate) const TRUSTED_NETWORKS: &str = "trusted_networks";
 
-/// `KEY=VALUE`, with the value as `heddle config set` takes it.
+/// A `KEY=VALUE` argument. The value has the same syntax as in `heddle config set`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     pub key: SettingKey,
@@ -23,9 +23,9 @@ pub struct Setting {
 pub struct InvalidSetting;
 
 impl Setting {
-    /// Fails for a key that is unknown, or that `--set` must not apply to all hosts. The hosts
-    /// check the value. This is separate from parsing, because clap's error would quote the
-    /// argument, which may be a secret.
+    /// Fails if the key is unknown, or must not be set on all hosts at once. The value is checked
+    /// later, on the hosts. This check is not part of parsing, because clap's error message would
+    /// quote the argument, which may contain a secret.
     pub(crate) fn check(&self) -> Result<()> {
         let key = &self.key;
         let known = key.check_known(Path::new("--set"));
@@ -50,8 +50,8 @@ impl Setting {
         Err(Failure::usage(format!("cannot set \"{key}\": {refusal}")))
     }
 
-    /// The value as networks, separated by commas or in a TOML array. `None` if it lists none, or
-    /// anything else.
+    /// Parses the value as a list of CIDRs, either comma-separated or as a TOML array. Returns
+    /// `None` if the list is empty or an item is not a CIDR.
     pub(crate) fn networks(&self) -> Option<Vec<IpNetwork>> {
         let list = self.value.replace(['[', ']', '"', '\''], "");
         let items = list.split(',').map(str::trim).filter(|it| !it.is_empty());

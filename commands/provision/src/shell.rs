@@ -1,10 +1,11 @@
-//! A root shell at the other end of `ssh`: send one command, then wait for a marker with its exit
-//! code.
+//! A root shell at the other end of `ssh`. We send a command, and then wait for a marker (see
+//! `connection`) that is followed by the command's exit code.
 //!
-//! A shell reads ahead on its input, so during the login we wait for each reply before sending
-//! more, and send a password only once sudo asks for it. After that, the shell runs a loop that
-//! reads exactly one line for each command. The loop ends if not even a heartbeat arrives, so no
-//! shell is left behind if the workstation disappears.
+//! A shell may read ahead on its stdin, and swallow input that is meant for another program. During
+//! the login, we therefore wait for each reply before sending more, and send a password only once
+//! sudo asks for it. After the login, the shell runs a loop that reads exactly one line per
+//! command. The loop ends if neither a command nor a heartbeat arrives in time, so no shell is left
+//! behind if the operator's machine disappears.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -30,20 +31,22 @@ const READY: u8 = b'+';
 /// The character between a marker and an exit code.
 const EXIT: u8 = b'=';
 
-/// sshd allows two minutes for a login. A server that waits for an approval prints a message first,
-/// so the limit then rises to the half hour that Tailscale allows.
+/// The time limits for a login. sshd itself allows two minutes. A server that waits for the login
+/// to be approved prints a message first, so after a message the limit rises to 30 minutes, which
+/// is what Tailscale allows.
 const LOGIN: Wait = Wait {
     limit_after_message: Duration::from_secs(30 * 60),
     ..Wait::new("the login", Duration::from_secs(5 * 60))
 };
-/// For a login that may prompt. It prints no reminders, because they would interrupt the prompt.
+/// The time limits for a login that may prompt the operator. Reminders are off, because they would
+/// interrupt the prompt.
 const LOGIN_WITH_QUESTIONS: Wait = Wait {
     limit: LOGIN.limit_after_message,
     reminds: false,
     ..LOGIN
 };
-/// Generous, because PAM and the login scripts run before the shell, and sudo may query a directory
-/// server.
+/// This limit is generous, because PAM and the login scripts run before the shell starts, and sudo
+/// may query a directory server such as LDAP.
 const SHELL_START: Wait = Wait::new("a shell", Duration::from_secs(90));
 const REPLY: Wait = Wait::new("a reply", Duration::from_secs(90));
 /// How long the remote shell waits for a command or a heartbeat before it exits.
@@ -78,7 +81,8 @@ impl Shell {
         )
     }
 
-    /// Like [`Self::connect`], but returns `None` if ssh has to ask on the terminal.
+    /// Like [`Self::connect`], but never prompts. Returns `None` if ssh tries to prompt on the
+    /// terminal, or is too old for us to intercept its prompts.
     pub fn connect_without_questions(ssh: &Ssh) -> Result<Option<Self>> {
         let (mut command, marker) = command_of(ssh)?;
         let mut trap = None;
@@ -162,7 +166,8 @@ impl Shell {
         self.connection.is_open()
     }
 
-    /// Runs a quick command. Each value in it must have passed through [`quote`].
+    /// Runs a command that should finish quickly. The caller must [`quote`] any values in
+    /// `command`.
     pub fn run(&mut self, command: &str) -> Result<Reply> {
         self.run_with(command, REPLY)
     }
@@ -177,7 +182,8 @@ impl Shell {
         self.run(command)?.into_text(self.destination())
     }
 
-    /// Appends to a file, and passes the size of each piece that has arrived to `progress`.
+    /// Appends `bytes` to a file on the host. Calls `progress` with the size of each piece once the
+    /// host has written it.
     pub fn append(
         &mut self,
         path: &str,
@@ -204,7 +210,7 @@ impl Shell {
         Ok(())
     }
 
-    /// Sends a command as one line, followed by the `data` that it reads.
+    /// Sends a command as one line, followed by `data` for the command's stdin.
     fn send(&self, command: &str, data: &[u8]) {
         let word = quote(&format!("{command}; echo {}$?", self.marker(EXIT)));
         let line = word.replace('\n', r#"'"$newline"'"#) + "\n";
@@ -223,17 +229,17 @@ impl Shell {
     }
 }
 
-/// The command that starts a shell, and the marker that it will print.
+/// Builds the ssh command that starts a shell, and returns it with the connection's random marker.
 fn command_of(ssh: &Ssh) -> Result<(Command, String)> {
     let marker = random_word()?;
     Ok((ssh.shell(&format!("{marker}{}", LOGGED_IN as char)), marker))
 }
 
-/// The script that runs each line of its input as a quoted command. `read` never reads ahead, and
-/// fails for a line that was cut off in transit.
+/// Builds the script that reads one quoted command per line, and runs it. The script uses `read`,
+/// which never reads past the newline, and which fails if the line was cut off in transit.
 fn command_loop(ready: &str, patience: Duration) -> String {
-    // Split the marker: sudo quotes the command when it refuses, and we would mistake a whole
-    // marker in that message for the shell's.
+    // Split the marker in two. If sudo refuses to run the script, its error message quotes the
+    // script, and we would mistake an intact marker in that message for the shell's reply.
     let (start, rest) = ready.split_at(1);
     let seconds = patience.as_secs();
     format!(

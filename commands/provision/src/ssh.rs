@@ -7,9 +7,10 @@ use cli_common::output::{Failure, Result};
 
 use crate::Destination;
 
-/// None of these affect users, keys or host keys, so `ssh` authenticates as usual. As with `scp`,
-/// an alias's remote command and port forwardings are ignored. We don't set `ServerAliveInterval`,
-/// because it would also limit how long a login can wait for approval.
+/// The options for every ssh call. None of them affects users, keys or host keys, so `ssh`
+/// authenticates as usual. Like `scp`, we ignore any remote command and port forwardings in the
+/// user's configuration. We don't set `ServerAliveInterval`, because it would also limit how long a
+/// login can wait for approval.
 const OPTIONS: [&str; 4] = [
     "-T",
     "-oRemoteCommand=none",
@@ -17,7 +18,7 @@ const OPTIONS: [&str; 4] = [
     "-oPermitLocalCommand=yes",
 ];
 
-/// What the user's configuration says about a destination.
+/// The user's ssh configuration for one destination, as `ssh -G` prints it.
 pub struct Ssh<'a> {
     pub destination: &'a Destination,
     settings: HashMap<String, String>,
@@ -48,26 +49,29 @@ impl<'a> Ssh<'a> {
         Ok(ssh)
     }
 
-    /// Whether the client supports `SSH_ASKPASS_REQUIRE` (OpenSSH 8.4). `ssh -G` doesn't show that,
-    /// so we look for `SessionType`, which was added in 8.7.
+    /// Whether the client supports `SSH_ASKPASS_REQUIRE`, which was added in OpenSSH 8.4. `ssh -G`
+    /// doesn't show that, so we look for the `SessionType` option instead, which was added in 8.7.
     pub fn can_redirect_questions(&self) -> bool {
         self.setting("sessiontype").is_some()
     }
 
-    /// The jump host, or the command that takes its place.
+    /// The destination's `ProxyJump` or `ProxyCommand`, if it has one.
     pub fn proxy(&self) -> Option<&str> {
         self.setting("proxyjump").or(self.setting("proxycommand"))
     }
 
-    /// The command that starts a shell on the host. It prints `greeting` once it has logged in.
+    /// Builds the ssh command that starts a shell on the host. ssh prints `greeting` once it has
+    /// logged in.
     pub fn shell(&self, greeting: &str) -> Command {
         let mut ssh = command();
         ssh.arg(format!("-oLocalCommand=echo {greeting}"));
-        // With a jump host, the timeout would also cover the whole login there, so set none.
+        // Set no timeout if there is a jump host, because the timeout would also cover the whole
+        // login to the jump host.
         if self.proxy().is_none() {
             ssh.arg("-oConnectTimeout=60");
         }
-        // The login shell may be fish or csh, so it gets only the word `sh`.
+        // The user's login shell may be fish or csh, whose syntax differs, so the remote command is
+        // just `sh`.
         ssh.args(["--", &self.destination.to_string(), "sh"]);
         ssh
     }

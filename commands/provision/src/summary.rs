@@ -32,7 +32,7 @@ pub fn activity(action: Action) -> (&'static str, &'static str) {
     }
 }
 
-/// A host's result in a dry run, and in a real one.
+/// The word in a host's row of the table: first for a dry run, then for a real run.
 fn results(action: Action) -> (&'static str, &'static str) {
     match action {
         Action::Create => ("would create the cluster", "created"),
@@ -100,7 +100,7 @@ fn changes(action: Action, host: &SurveyedHost, options: &Options) -> Vec<String
     }
 }
 
-/// `needed` are the steps that the hosts need in their present state.
+/// Prints the table with each host's result. `needed` holds the steps that the hosts still need.
 pub fn print_result(
     hosts: &[SurveyedHost],
     needed: &[Step],

@@ -17,16 +17,16 @@ pub struct SurveyedHost {
     pub wanted_version: String,
     pub heddle_sha256: String,
     pub plugins_sha256: String,
-    /// For a joining host at another site: the issuer's address that it can reach, if it cannot
-    /// reach the one that it would try first.
+    /// The issuer's fallback address that this host can reach. Set only for a joining host that
+    /// cannot reach the address that it tries first, which means that it is at another site.
     pub detour: Option<IpAddr>,
     pub differences: Differences,
 }
 
 impl SurveyedHost {
     /// Whether the wanted binaries are installed, and no daemon runs a different build. Packages
-    /// are compared by version, and other installations by hash, because source builds share a
-    /// version number.
+    /// are compared by version. Other installations are compared by hash, because different builds
+    /// from source can have the same version number.
     pub fn is_current(&self) -> bool {
         let facts = &self.facts;
         let Some(installed) = &facts.installed else {
@@ -58,8 +58,8 @@ impl SurveyedHost {
             .chain(running)
     }
 
-    /// Whether the daemon is older than the wanted release, and the installed binary can configure
-    /// it.
+    /// Whether the daemon is from an older but still supported release, and the installed binary
+    /// works, so that `heddle config set` can be used before the upgrade.
     pub fn runs_previous_release(&self) -> bool {
         let mut daemon = self.facts.daemon.iter();
         daemon.any(|daemon| installer::is_newer(&self.wanted_version, &daemon.version))

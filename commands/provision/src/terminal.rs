@@ -1,4 +1,4 @@
-//! The progress that a run prints.
+//! Prints the progress of a run.
 
 use std::fmt::Display;
 use std::io::{self, Write};

@@ -1,9 +1,11 @@
 //! Predicts which hosts will need WireGuard after a run, and refuses the run if WireGuard cannot
 //! start on one of them.
 //!
-//! The prediction skips hosts that may join through the issuer's VPN. It also misses a NAT router
-//! in front of a host, which `heddle join` detects, and a kernel without WireGuard on a node that
-//! is not on the command line, which the check at the end of the run detects.
+//! The prediction is incomplete:
+//! - It skips hosts that may join through the issuer's VPN.
+//! - It cannot see a NAT router in front of a host. `heddle join` detects that case.
+//! - It cannot see whether an unlisted node's kernel has WireGuard. The check at the end of the run
+//!   detects that case.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -19,7 +21,7 @@ use crate::{Facts, Options};
 const NO_WIREGUARD: &str =
     "this kernel has no WireGuard: run `modprobe wireguard`, or use a kernel that has that module";
 
-/// A node that needs WireGuard, and cannot start it.
+/// The error for a node that needs WireGuard but cannot start it.
 #[derive(Debug, thiserror::Error)]
 pub struct MissingTunnels {
     cause: EncryptionCause,
@@ -27,8 +29,8 @@ pub struct MissingTunnels {
 }
 
 impl MissingTunnels {
-    /// Checks a node that must encrypt because of `cause`. `local_obstacle` is the value of
-    /// [`crate::facts::Cluster::tunnel_obstacle`].
+    /// Checks that a node can start WireGuard. `cause` is the reason why the node must encrypt, and
+    /// `local_obstacle` is the value of [`crate::facts::Cluster::tunnel_obstacle`].
     ///
     /// # Errors
     /// If the node cannot start WireGuard. The error names the first obstacle.
@@ -64,22 +66,22 @@ impl fmt::Display for MissingTunnels {
     }
 }
 
-/// A listed host, with the settings that it will have.
+/// A listed host, with the settings that it will have after the run.
 struct PlannedNode<'a> {
     host: &'a SurveyedHost,
     config: Config,
     trust: Trust,
 }
 
-/// `issuer` is the host whose settings the joining hosts inherit: an existing member, or the host
-/// that will create the cluster.
+/// Fails if a listed host will need WireGuard but cannot start it. Joining hosts inherit their
+/// settings from `issuer`, which is an existing member or the host that will create the cluster.
 pub(crate) fn check(
     hosts: &[SurveyedHost],
     issuer: &SurveyedHost,
     options: &Options,
 ) -> Result<(), Refusal> {
-    // Skip the hosts for which `heddle join` may select the issuer's VPN as the uplink, because
-    // their facts lack the VPN address.
+    // If the issuer's uplink is a VPN, `heddle join` may select that VPN as a new host's uplink
+    // too. The facts of such a host lack its VPN address, so skip the host.
     let is_predictable = |host: &&SurveyedHost| {
         host.facts.cluster.is_some()
             || options.underlay.is_some()
@@ -155,15 +157,15 @@ impl<'a> PlannedNode<'a> {
         let others = nodes
             .iter()
             .filter(|other| other.host.name != self.host.name);
-        // Add a daemon's peer addresses: they include unlisted nodes, and are the ones really in
-        // use.
+        // Also use the peer addresses that this host's daemon reports, or else the issuer's daemon.
+        // Those addresses are the ones really in use, and they include unlisted nodes.
         let daemon = facts.daemon.as_ref().or(issuer.daemon.as_ref());
         let in_use = daemon.iter().flat_map(|daemon| &daemon.peer_addresses);
         let listed = others
             .clone()
             .filter_map(|other| shared_family(&facts.addresses, &other.host.facts.addresses));
-        // A host that needs a detour to the issuer is at another site. All nodes must reach that
-        // site, so count the detour address as a peer of each.
+        // A host that needs a detour to the issuer is at another site. Every node must exchange
+        // traffic with that site, so treat the detour as a peer address of every node.
         let detours = nodes.iter().filter_map(|node| node.host.detour);
         let peers = listed.chain(in_use.copied()).chain(detours);
         let has_exposed_peer = others.clone().any(|other| !other.trust.is_trusting());
@@ -173,7 +175,8 @@ impl<'a> PlannedNode<'a> {
     }
 }
 
-/// The peer's address that a host with the `own` addresses tries first.
+/// The first address in `peer` whose family also occurs in `own`. A host with the addresses `own`
+/// tries this address first.
 pub(crate) fn shared_family(own: &[IpAddr], peer: &[IpAddr]) -> Option<IpAddr> {
     let is_shared = |ip: &IpAddr| own.iter().any(|own| own.is_ipv4() == ip.is_ipv4());
     peer.iter().copied().find(is_shared)

@@ -1,4 +1,4 @@
-//! The refusal of an upgrade that would lock out clients of a host's containers.
+//! The error for an upgrade that would lock out clients of a host's containers.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,8 @@ use itertools::Itertools;
 /// The maximum number of clients that the message lists.
 const LISTED: usize = 5;
 
-/// Machines outside the cluster have open connections to ports that are not published.
+/// Machines outside the cluster are connected to unpublished container ports. The new daemon would
+/// refuse these clients, because `direct_access` does not list their networks.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "containers have connections from {} to ports that are not published, and the new daemon refuses networks that \"direct_access\" does not list: \

@@ -8,13 +8,13 @@ use crate::Binaries;
 use crate::shell::Shell;
 use crate::terminal::report;
 
-/// The upload goes to the first of these whose parent is writable. We avoid /tmp and /home, which
-/// are often mounted with noexec.
+/// The upload directory, and the fallback for hosts where /usr/local is not writable. We avoid /tmp
+/// and /home, which are often mounted with noexec.
 pub const DIRECTORIES: [&str; 2] = ["/usr/local/.heddle-upload", "/opt/.heddle-upload"];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 const MEGABYTE: usize = 1_000_000;
 
-/// Returns the path of `heddle`, which has `heddle-cni` beside it.
+/// Uploads `heddle` and `heddle-cni` into one directory, and returns the path of `heddle`.
 pub fn upload(shell: &mut Shell, binaries: &Binaries) -> Result<String> {
     let host = shell.destination().clone();
     report(&host, "uploading the binaries");

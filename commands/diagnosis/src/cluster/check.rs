@@ -304,15 +304,16 @@ impl<'a> Checker<'a> {
         problem(cause, remedy)
     }
 
-    /// The UDP ports that the packets between two nodes may use. Reports do not include paths, so
-    /// for two other nodes this is inferred from this node's paths to them.
+    /// The UDP ports that traffic between two nodes may use. A node's report does not say which of
+    /// its peers use WireGuard. If neither node is the local one, we therefore infer the ports from
+    /// the local node's paths to them.
     fn ports(&self, one: &str, other: &str) -> Vec<u16> {
         let Self { status, config, .. } = self;
         let peers = [one, other].map(|name| status.peers.get(name));
         let mut known = peers.iter().flatten();
         let is_encrypted = known.any(|peer| peer.tunnel.is_some() || peer.missing_key.is_some());
-        // If this node encrypts everything, its paths don't show whether two other nodes encrypt
-        // between themselves, so they may use either port.
+        // If the local node encrypts all its traffic, its paths don't show whether two other nodes
+        // encrypt between themselves. Those nodes may use either the WireGuard or the VXLAN port.
         let is_unknown = config.encryption == Encryption::Auto
             && status.encrypts_everything()
             && peers.iter().all(Option::is_some);

@@ -18,8 +18,8 @@ pub struct Difference<'a> {
     pub nodes_by_value: BTreeMap<&'a str, Vec<&'a str>>,
     /// The value that all nodes should get.
     pub wanted: &'a str,
-    /// For `encryption`: the commands to run before setting `"required"`, each with the nodes that
-    /// need it.
+    /// The commands to run before setting `encryption = "required"`, each with the nodes that need
+    /// it. Empty for other keys.
     preparations: BTreeMap<&'static str, Vec<&'a str>>,
 }
 
@@ -51,8 +51,8 @@ pub fn differences(nodes: &[Node]) -> Vec<Difference<'_>> {
     differences
 }
 
-/// Translates a reported value for comparison. Nodes report `encryption = "auto"` as `"off"` or
-/// `"preferred"`, the values that the previous release knows.
+/// Normalizes a reported value, so that values can be compared. For compatibility with the previous
+/// release, nodes report `encryption = "auto"` as `"off"` or `"preferred"`.
 fn current_value<'a>(key: &str, value: &'a str) -> &'a str {
     match (key, value) {
         ("encryption", "off" | "preferred") => "auto",
@@ -60,8 +60,8 @@ fn current_value<'a>(key: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// The commands that nodes must run before they can set `encryption = "required"`, each with the
-/// nodes that need it. A node must first encrypt all of its traffic.
+/// A node must already encrypt all its traffic before it can set `encryption = "required"`. Returns
+/// the commands that bring this about, each with the nodes that need to run it.
 fn preparations<'a>(key: &str, nodes: &'a [Node]) -> BTreeMap<&'static str, Vec<&'a str>> {
     let mut preparations: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for node in nodes.iter().filter(|_| key == "encryption") {

@@ -1,4 +1,4 @@
-//! Formats lists of nodes, which can be too long for a line.
+//! Formats lists of node names, and shortens long lists so that they fit on a line.
 
 use std::collections::BTreeMap;
 

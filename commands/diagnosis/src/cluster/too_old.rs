@@ -14,7 +14,8 @@ pub struct TooOld<'a> {
 }
 
 impl<'a> TooOld<'a> {
-    /// Takes pairs of a node's name and its version. `None` if all versions are supported.
+    /// Finds the unsupported nodes in `versions`, which yields each node's name and version.
+    /// Returns `None` if all versions are supported.
     pub fn find(versions: impl IntoIterator<Item = (&'a str, &'a str)>) -> Option<Self> {
         let mut nodes_by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, version) in versions {

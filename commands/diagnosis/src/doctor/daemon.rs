@@ -78,7 +78,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     };
     let remedy = "heddle events shows when it started, and how to fix it";
-    // Skip the problems that a missing WireGuard key causes: the `encryption` check reports them.
+    // Skip problems caused by a missing WireGuard key, because the `encryption` check reports them.
     let explained: BTreeSet<String> = status
         .peers
         .iter()

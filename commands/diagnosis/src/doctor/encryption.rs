@@ -26,7 +26,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         pairs::problems(status, config, &context.blockades)
     });
     if config.encryption == Encryption::Required {
-        // Both the table and the routes must exist, because each is the safety net for the other.
+        // The nftables table and the reject routes each stop unencrypted packets if the other is
+        // missing, so check both.
         problems.extend(missing_table(context));
         problems.extend(missing_reject_routes(context, &config.cluster_cidrs));
         problems.extend(dropped_packets(context));
@@ -40,8 +41,9 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     (config.has_tunnels() || !problems.is_empty()).then_some(problems)
 }
 
-/// An error for each disabled source guard. With `encryption = "auto"`, only these guards drop
-/// unencrypted packets that claim to come from an encrypted peer.
+/// Returns an error for each of the guards `vxlan_source` and `uplink_source` that is disabled.
+/// With `encryption = "auto"`, only these guards drop unencrypted packets that claim to come from
+/// an encrypted peer.
 fn disabled_guards(config: &Config) -> impl Iterator<Item = NodeProblem> {
     [Guard::VxlanSource, Guard::UplinkSource]
         .into_iter()
@@ -67,7 +69,8 @@ fn missing_table(context: &mut Context) -> Option<NodeProblem> {
     }
 }
 
-/// An error if any of `cidrs` lacks our reject route, which stops packets that have no tunnel.
+/// Returns an error if Heddle's reject route is missing for any of `cidrs`. That route stops
+/// packets from leaving unencrypted when there is no tunnel for them.
 fn missing_reject_routes(context: &mut Context, cidrs: &[IpNetwork]) -> Option<NodeProblem> {
     let routes = match context.route.reject_routes() {
         Ok(routes) => routes,
@@ -75,7 +78,8 @@ fn missing_reject_routes(context: &mut Context, cidrs: &[IpNetwork]) -> Option<N
     };
     let ours = routes.iter().filter(|route| route.protocol == PROTOCOL);
     let rejected: BTreeSet<IpNetwork> = ours.map(|route| route.dst).collect();
-    // A kernel without IPv6 can neither have such a route nor send such a packet.
+    // Skip the IPv6 CIDRs if the kernel has no IPv6: it cannot have their routes, and cannot send
+    // packets to them either.
     let has_ipv6 = context.sysctl("net/ipv6/conf/all/forwarding").is_some();
     let mut needed = cidrs.iter().filter(|cidr| cidr.is_ipv4() || has_ipv6);
     let cidr = needed.find(|cidr| !rejected.contains(cidr))?;

@@ -43,8 +43,8 @@ fn is_settled(status: &Status) -> bool {
     !is_starting && !expects_handshake(status) && status.peers.values().all(has_result)
 }
 
-/// Whether the unencrypted path to a peer is about to switch to WireGuard. False once the daemon
-/// warns that handshakes take too long.
+/// Whether the unencrypted path to some peer is about to switch to WireGuard. Returns false once
+/// the daemon warns that handshakes are taking too long.
 fn expects_handshake(status: &Status) -> bool {
     let is_under_way = |peer: &Peer| match peer.pending_encryption {
         Some(PendingEncryption::OwnKey) => status.tunnel_obstacle().is_none(),

@@ -104,8 +104,9 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
         Severity::Error,
         "masquerading and host ports do not work",
     );
-    // The daemon's SNAT rule for traffic from the host to other nodes' pods needs the same module
-    // as DNAT, so with that rule, more than host ports depend on it.
+    // With `has_overlay_source`, the daemon adds an SNAT rule for traffic from the host to other
+    // nodes' pods. That rule needs the same kernel module as DNAT, so a missing module then breaks
+    // more than host ports.
     let effect = if config.has_overlay_source() {
         "the daemon cannot connect this node"
     } else {
@@ -133,8 +134,8 @@ fn uses(config: &Config) -> Vec<FeatureUse> {
             "NetworkPolicies cannot be enforced",
         );
     }
-    // Probing loads the module, so probe only if encryption is required. Otherwise the `encryption`
-    // check reports a missing module once a peer needs WireGuard.
+    // Testing for WireGuard loads its module, so test only if encryption is required. In other
+    // configurations, the `encryption` check reports a missing module once a peer needs WireGuard.
     if config.encryption == Encryption::Required {
         add(
             features::WIREGUARD,

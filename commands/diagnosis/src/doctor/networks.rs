@@ -1,5 +1,5 @@
-//! Finds gaps in network isolation: interfaces from other drivers, and networks whose options
-//! differ between their containers.
+//! Finds gaps in network isolation: containers that also have an interface from another driver, and
+//! networks that were created with different options on different hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -48,7 +48,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     Some(problems)
 }
 
-/// The container ends that have a direct route to other local pods.
+/// The container interfaces that have an on-link route to other local pods, so that their traffic
+/// to those pods bypasses the gateway.
 pub fn bypassing_gateway(context: &mut Context) -> Vec<ContainerEnd> {
     let mut ends = readable_container_ends(context);
     ends.retain(|end| !end.on_link.is_empty());

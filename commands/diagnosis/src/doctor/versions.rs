@@ -4,11 +4,12 @@ use super::context::{Context, wait_for};
 use super::problem::NodeProblem;
 use crate::cluster::{TooOld, peer_versions};
 
-/// Returns `None` unless a node is too old. Peers that don't respond are left out: the `paths`
-/// check and `heddle cluster status` report them.
+/// Warns about nodes that are too old, and returns `None` if there are none. Peers that don't
+/// respond are ignored, because the `paths` check and `heddle cluster status` report them.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = context.daemon_status()?;
-    // The query fails if this node lacks its overlay address, which other checks report.
+    // The query fails if this node lacks its overlay address. Other checks report that, so ignore
+    // the error.
     let peers = wait_for(peer_versions(status, context.config.probe_port));
     let peers = peers.flatten().unwrap_or_default();
     let own = (status.node.as_str(), status.version.as_str());

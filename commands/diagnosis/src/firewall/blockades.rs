@@ -37,8 +37,8 @@ pub fn blockades(config: &Config, status: Option<&Status>) -> netlink::Result<Ve
     find(config, status, usize::MAX)
 }
 
-/// Like [`blockades`], but checks the ports for other nodes only in the address family that the
-/// nodes prefer.
+/// Like [`blockades`], but checks the node-to-node ports only in the address family that the nodes
+/// prefer.
 pub fn blockades_in_use(
     config: &Config,
     status: Option<&Status>,
@@ -46,7 +46,8 @@ pub fn blockades_in_use(
     find(config, status, 1)
 }
 
-/// Checks the ports for other nodes on the first `families` addresses of the uplink.
+/// Finds the blockades. The node-to-node ports are checked only for the uplink's first `families`
+/// addresses; the uplink has one address per family.
 fn find(
     config: &Config,
     status: Option<&Status>,
@@ -124,8 +125,9 @@ struct Arrival {
     input: String,
 }
 
-/// Builds sample arrivals for each of the uplink's address families: one on the uplink and, if the
-/// uplink is a VPN, one on each other interface that leads to nodes.
+/// Describes how packets from other nodes arrive. For each address family of the uplink, there is
+/// one sample on the uplink. If the uplink is a VPN, there is also one sample on every other
+/// interface that leads to a node.
 fn arrivals_from_nodes(
     route: &mut Handle,
     uplink: &Uplink,

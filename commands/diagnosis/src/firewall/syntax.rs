@@ -27,9 +27,9 @@ impl Opening {
         }
     }
 
-    /// The arguments of `ufw` for each rule, as `ufw show added` prints them. ufw accepts replies
-    /// by itself. If `interfaces` is given, the ports for other nodes are opened only on those
-    /// interfaces.
+    /// The arguments of `ufw` for each rule, as `ufw show added` prints them. Replies need no rule,
+    /// because ufw accepts them by default. If `interfaces` is given, the node-to-node ports are
+    /// opened only on those interfaces.
     pub fn ufw_rules(&self, interfaces: Option<&[String]>) -> Vec<String> {
         match (self, interfaces) {
             (Self::Ports { from: None, .. }, Some(names)) => {

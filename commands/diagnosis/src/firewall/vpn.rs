@@ -13,8 +13,8 @@ use overlay_daemon::inspect::{self, Uplink, Vpn};
 
 use crate::packet_filter::interface_to;
 
-/// The VPN interfaces to which the ports for other nodes are restricted; `None` if the ports must
-/// be open on all interfaces. `status` supplies the addresses of the peers.
+/// The VPN interfaces on which the node-to-node ports must be open. Returns `None` if the ports
+/// must be open on all interfaces. `status` supplies the peers' addresses.
 pub fn vpn_interfaces(
     route: &mut Handle,
     config: &Config,
@@ -62,9 +62,9 @@ fn tunnels(route: &mut Handle, uplink: &Uplink, config: &Config) -> netlink::Res
     Ok(names)
 }
 
-/// Finds nodes that are outside the uplink's VPN, or behind another of its tunnels. Returns one
-/// sample address for each interface that leads to such nodes, or nothing if the uplink is not a
-/// VPN.
+/// Finds the interfaces besides the uplink that lead to other nodes. Such nodes are outside the
+/// uplink's VPN, or behind another interface of that VPN. Returns each interface with one node's
+/// address, or nothing if the uplink is not a VPN.
 pub(super) fn nodes_on_other_interfaces(
     route: &mut Handle,
     uplink: &Uplink,
@@ -82,8 +82,8 @@ pub(super) fn nodes_on_other_interfaces(
         .chain(peers.filter_map(|peer| peer.endpoint))
         .filter_map(|ip| Some((ip, interface_to(route, ip)?)))
         .filter(|(_, interface)| *interface != uplink.name && interface != "lo")
-        // While the VPN is down, its addresses match the default route. That is no real path to the
-        // nodes, so skip it.
+        // While the VPN is down, the route lookup for a VPN address finds the default route. That
+        // route does not really lead to the node, so skip such addresses.
         .filter(|(ip, interface)| !uplink.is_in_vpn(*ip) || tunnels.contains(interface))
         .unique_by(|(_, interface)| interface.clone())
         .collect())

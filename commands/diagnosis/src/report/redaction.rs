@@ -3,8 +3,8 @@
 use node_api::config::{ChainedPlugin, Config, REDACTED};
 use serde_json::Value;
 
-/// The configuration without the options of third-party plugins, and without credentials in URLs.
-/// Heddle's own secrets need no redaction, because they are never serialized.
+/// Returns a copy of the configuration in which third-party plugins' options and credentials in
+/// URLs are redacted. Heddle's own secrets need no redaction, because they are never serialized.
 pub fn config(config: &Config) -> Config {
     let mut config = config.clone();
     config.chained_plugins.iter_mut().for_each(plugin);

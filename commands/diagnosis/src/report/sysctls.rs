@@ -1,6 +1,6 @@
-//! The sysctls in a report. We use an allowlist because some sysctls hold secret keys, and a new
-//! kernel may add more of those. `sysctl -a` would also take seconds on a host with hundreds of
-//! interfaces.
+//! Collects the sysctls for a report. We use an allowlist because some sysctls hold secret keys,
+//! and a new kernel may add more such sysctls. `sysctl -a` would also take seconds on a host with
+//! hundreds of interfaces.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 
 const ROOT: &str = "/proc/sys";
-/// Pairs of globs: directories below `/proc/sys/net`, and the files to read in them, separated by
-/// spaces.
+/// The allowlist. Each entry has a glob for directories below `/proc/sys/net`, and space-separated
+/// globs for the files to read in those directories.
 const LISTED: [(&str, &str); 9] = [
     ("bridge", "*"),
     (

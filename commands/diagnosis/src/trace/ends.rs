@@ -93,8 +93,8 @@ fn preferred(addresses: &[IpAddr], other_end: &str) -> Option<String> {
     of_family.or(addresses.first()).map(IpAddr::to_string)
 }
 
-/// Advice on connecting the Docker container `name` to `other_end`. `networks` are the container's
-/// current networks, which all use other drivers.
+/// Advice on how to connect the Docker container `name` to `other_end`. `networks` lists the
+/// container's current networks, none of which uses Heddle's driver.
 fn foreign_remedy(
     directory: &Directory,
     name: &str,

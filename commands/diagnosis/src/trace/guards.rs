@@ -87,7 +87,8 @@ impl Tracer<'_> {
         let is_peer_in_overlay = peers()
             .flat_map(|peer| &peer.pod_cidrs)
             .any(|cidr| node_addresses(*cidr).contains(&address));
-        // Check the status too, because the nftables sets of peers omit encrypted peers.
+        // The nftables sets of peer addresses omit encrypted peers, so also look in the daemon's
+        // status.
         let is_endpoint = peers().any(|peer| peer.endpoint == Some(address));
         if is_own || is_peer_in_overlay || is_endpoint {
             return Step::Continue(true);

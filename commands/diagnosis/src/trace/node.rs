@@ -96,8 +96,9 @@ impl Tracer<'_> {
         })))
     }
 
-    /// The tunnel route that a pod's packet takes instead of `ordinary` if `dst` is the host
-    /// address of an encrypted peer.
+    /// If `dst` is the host address of an encrypted peer, a pod's packet is marked, and takes a
+    /// route through the tunnel instead of `ordinary`. Returns that route, or `None` in all other
+    /// cases.
     fn route_to_encrypted_node(
         &mut self,
         dst: IpAddr,

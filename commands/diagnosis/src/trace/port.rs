@@ -164,8 +164,8 @@ impl Source {
         Ok(response)
     }
 
-    /// Whether the source's firewall refused the probe and has rules that match on the socket's
-    /// owner. The probe is sent as root, so other users may still get through.
+    /// Whether the source's firewall refused the probe, and has rules that match on the socket's
+    /// owner. The probe is sent as root, so connections from other users may still get through.
     fn may_refuse_only_root(&self, response: &Response, trace: &Trace) -> bool {
         let has_owner_rule = || {
             let found =

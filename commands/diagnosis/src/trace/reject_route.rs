@@ -19,8 +19,8 @@ pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
     let route = matching.min_by_key(|route| (Reverse(route.dst.prefix()), route.priority))?;
     let is_ours = route.protocol == PROTOCOL;
     let hop = Hop::new(place, format!("route {}", route.dst), "").with_ours(is_ours);
-    // The daemon adds such routes for its own pod CIDRs and for the addresses that need
-    // encryption. The metric tells the two kinds apart.
+    // The daemon adds reject routes for its own pod CIDRs, and for addresses that need encryption.
+    // The metric tells the two kinds apart.
     if is_ours && route.priority == OWN_CIDR_METRIC {
         let reason = "it is in this node's subnet, but the node has no pods or containers";
         return Some(hop.lost(reason, "heddle pods shows the addresses in use"));

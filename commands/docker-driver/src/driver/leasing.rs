@@ -16,7 +16,7 @@ use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::protocol::{NewEndpoint, PoolId};
 
-/// What is known about a RequestAddress.
+/// A RequestAddress call, with what the driver has found out about its network and container.
 #[derive(Debug)]
 pub struct LeaseRequest {
     pub mac: Mac,
@@ -29,8 +29,8 @@ pub struct LeaseRequest {
 }
 
 impl Driver {
-    /// Leases addresses for the endpoint with the request's MAC, and returns the one in the family
-    /// of its pool.
+    /// Leases addresses in all families for the endpoint with the request's MAC. Returns the
+    /// address whose family matches the request's pool.
     pub fn request_address(&self, request: &LeaseRequest) -> Result<IpNetwork, Error> {
         let mut leased = self.lease(request);
         if let Err(Error::MacInUse(_) | Error::Cni(_)) = leased {
@@ -106,8 +106,8 @@ impl Driver {
         }
     }
 
-    /// Applies `--ip6`. Docker passes it in its second request, when the IPv4 request has already
-    /// leased an address in each family, so the IPv6 lease may have to be replaced.
+    /// Applies `--ip6`. Docker passes that address only in its second request. By then, the IPv4
+    /// request has leased an address in each family, so the IPv6 lease may have to be replaced.
     fn replace_address(&self, mut endpoint: Endpoint, wanted: IpAddr) -> Result<Endpoint, Error> {
         let is_other_family = |address: &IpAddr| address.is_ipv4() != wanted.is_ipv4();
         let mut chosen = endpoint.requested();

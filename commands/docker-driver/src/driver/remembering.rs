@@ -27,8 +27,8 @@ impl Driver {
         }
     }
 
-    /// Records the addresses of the endpoints that the previous driver left, and converts that
-    /// driver's slots to records.
+    /// Records the addresses of the endpoints that were inherited from the previous driver process.
+    /// Also converts any slots (see [`addresses`]) to records.
     pub(super) fn remember_inherited(&self) {
         let mut pools = self.pools.lock();
         let endpoints: Vec<Endpoint> = self.endpoints.lock().values().cloned().collect();

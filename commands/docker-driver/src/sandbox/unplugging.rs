@@ -85,8 +85,8 @@ impl Sandbox<'_> {
             // ipvlan in l3 mode has a default route without a gateway.
             return Ok(Some(Gateway::OtherDriver));
         }
-        // Old Docker versions prefer an internal network's gateway, which leads nowhere, so replace
-        // such default routes.
+        // Old Docker versions point the default route at an internal network's gateway, which
+        // forwards nothing, so replace such routes.
         let dead_ends = self.foreign_default_routes()?;
         self.displace(&dead_ends)?;
         Ok(Some(Gateway::Gwbridge))

@@ -1,4 +1,4 @@
-//! A container gets the addresses that were last used under its name.
+//! Tests that a container gets the addresses that were last used under its name.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ const DUAL_STACK: NetworkOptions = NetworkOptions {
     has_ipv6: true,
 };
 
-/// A fake Docker with these networks, whose driver is already connected to Docker's API.
+/// Starts a fake Docker with these networks, and waits until the driver is connected to its API.
 async fn with_networks(names: &[&str]) -> FakeDocker {
     let mut docker = FakeDocker::new();
     docker.start_upkeep().await;

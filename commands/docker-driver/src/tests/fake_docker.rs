@@ -47,9 +47,9 @@ pub struct DockerState {
     pub containers: BTreeMap<String, Value>,
     /// The paths of all requests.
     pub requests: Vec<String>,
-    /// Whether address requests name the container, as since Docker 29.
+    /// Whether address requests name the container, as they do since Docker 29.
     pub sends_names: bool,
-    /// The container whose lock is held, so that requests about it hang.
+    /// The container that is being started. Docker holds its lock, so API requests about it hang.
     starting: Option<String>,
     subscriber: Option<mpsc::UnboundedSender<Value>>,
 }
@@ -205,8 +205,8 @@ impl FakeDocker {
         self.addresses(container, network)
     }
 
-    /// `options` holds Join's options, plus `"ip"` for `--ip` and `"mac"` for `--mac-address`.
-    /// Returns the response to Join.
+    /// Connects a container to a network, and returns the response to Join. `options` holds Join's
+    /// options, plus `"ip"` for `--ip` and `"mac"` for `--mac-address`.
     pub async fn connect(&mut self, container: &str, network: &str, options: Value) -> Value {
         self.endpoint_count += 1;
         let id = format!("endpoint{}", self.endpoint_count);

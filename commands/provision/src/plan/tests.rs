@@ -2,7 +2,7 @@ use super::*;
 use crate::differences::{ChangedSetting, Differences};
 use crate::facts::{Daemon, Installed};
 
-/// A host from words that each change a fresh one, in order.
+/// Builds a test host. It starts as a fresh host, and each word in `traits` modifies it in turn.
 fn host(number: usize, traits: &str) -> SurveyedHost {
     let mut facts = Facts {
         version: VERSION.into(),
@@ -145,7 +145,8 @@ fn options(words: &str) -> Options {
     options
 }
 
-/// The steps that the hosts need at the start, as text. `|` separates the hosts.
+/// Plans a run, and formats the steps that are needed at its start. In `hosts`, `|` separates the
+/// hosts.
 fn planned(option_words: &str, hosts: &str) -> Result<String, Refusal> {
     let hosts = (1..).zip(hosts.split(" | "));
     let hosts = hosts
@@ -170,7 +171,7 @@ fn plan_upgrades_creates_and_joins_in_order() {
         ("init", "member | member", ""),
         ("init encrypt cidr=10.32.0.0/12", "member encrypted", ""),
         ("init public=a.example", "member | member public=a.example", ""),
-        // A reinstalled first host, and one that has left with its old binaries.
+        // The first host was reinstalled, or has left the cluster and still has old binaries.
         ("init", "fresh | member", "join h1 via h2"),
         ("", "member old unconfigured stopped | member", "join h1 via h2"),
         ("", "fresh | member hidden | member isolated | member", "join h1 via h4"),
@@ -179,7 +180,7 @@ fn plan_upgrades_creates_and_joins_in_order() {
         ("", "member old-daemon | member old-plugins", "upgrade h1, upgrade h2"),
         ("", "member old installed=0.6.0 running=0.6.0 containers", "upgrade h1"),
         ("", "member old installed=0.0.9 running=0.0.9 plugins=0.0.9", "upgrade h1"),
-        // The host that failed its check is checked again before any other is touched.
+        // A host whose last upgrade did not finish is upgraded before any other host.
         ("", "member old | member unfinished", "upgrade h2, upgrade h1"),
         // Interrupted runs.
         ("init", "fresh | member standing=new stopped", "create h2, join h1 via h2"),
@@ -190,20 +191,22 @@ fn plan_upgrades_creates_and_joins_in_order() {
         ("init", "fresh node=pi | fresh node=pi", "create h1, join h2 via h1"),
         ("", "member old packaged | member packaged unconfigured stopped", "join h2 via h1"),
         ("", "member no-systemd", ""),
-        // Public addresses need no option.
+        // Hosts with public addresses can join without an extra option.
         ("init", "addresses=203.0.113.1 | fresh", "create h1, join h2 via h1"),
         ("init public=a.example", "fresh | detour=203.0.113.1", "create h1, join h2 via h1"),
         // Exposed members get the new `trusted_networks` last.
         ("trust=0.0.0.0/0", "member addresses=203.0.113.1 | member | member old | member trusts=0.0.0.0/0 | fresh",
             "upgrade h3, trust h2, trust h3, trust h1, join h5 via h1"),
-        // A daemon that keeps crashing is upgraded first, which restarts it even if it is current.
+        // Hosts whose daemon keeps crashing are upgraded first. That includes a host that already
+        // has the wanted binaries, because the upgrade restarts its daemon.
         ("", "member old | member old crashing | member crashing", "upgrade h2, upgrade h3, upgrade h1"),
         ("", "member network=pg own=a | member stopped repair=start", "repair h2, configure h1, createnetworks h1"),
         ("init", "own=a network=pg | own=a", "configure h1, create h1, configure h1, configure h2, join h2 via h1, configure h2, createnetworks h1"),
         ("", "member knows=h2,h9 own=a | member", "configure h1"),
         ("", "member knows=h2 shared=routing | member knows=h1", "configure h1"),
         ("", "member knows=h9 | shared=routing", "configure h2, join h2 via h1, configure h2"),
-        // All tunnels start before any node requires them, and new hosts inherit the result.
+        // All members start their tunnels before any member requires encryption. New hosts join
+        // last, and inherit the setting.
         ("encrypt", "member | member tunnels | member encrypted | fresh",
             "starttunnels h1, requireencryption h1, requireencryption h2, join h4 via h1"),
         ("encrypt", "member encrypted knows=h9", ""),

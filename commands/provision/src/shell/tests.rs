@@ -6,8 +6,9 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Starts a local shell in place of ssh, after running the script `login`. `programs` are scripts
-/// that come first in its `PATH`; unless they include `id`, the user appears to be root.
+/// Starts a local shell in place of ssh, after running the script `login`. `programs` holds the
+/// names and scripts of fake programs, which come first in the shell's `PATH`. Unless `programs`
+/// includes `id`, the user appears to be root.
 #[allow(clippy::disallowed_methods, reason = "the shell is under test")]
 fn shell_with(login: &str, programs: &[(&str, &str)], patience: Duration) -> Result<Shell> {
     let directory = TempDir::new().unwrap();
@@ -76,7 +77,7 @@ fn file_that_cannot_be_written_is_not_executed() {
 fn shell_exits_without_contact_but_not_during_a_command() {
     let directory = TempDir::new().unwrap();
     let witness = directory.path().join("exited");
-    // This patience is shorter than the heartbeat interval, so the idle shell gives up.
+    // This timeout is shorter than the heartbeat interval, so the shell exits once it is idle.
     let mut shell = shell_with(":", &[], Duration::from_secs(2)).unwrap();
     let command = format!("trap ': >{}' EXIT; sleep 2.5", witness.display());
     shell.check(&command).unwrap();

@@ -18,8 +18,8 @@ const COMPARE_LISTS: &str =
     "\"trusted_networks\" is the same on both nodes, as `heddle status --verbose` shows it";
 const COMPARE_KEYS: &str = "each node's \"wireguard_key\" in the nodes file is the public key that `heddle status` shows there";
 
-/// One way in which a peer can wait for encryption: a getter for what it waits for, and a
-/// description of how the wait affects its traffic.
+/// A state in which a peer waits for encryption. The function returns what the peer is waiting for
+/// (a key or a handshake), and the string describes the effect on the peer's traffic.
 type Wait = (fn(&Peer) -> Option<PendingEncryption>, &'static str);
 
 const WAITS: [Wait; 2] = [
@@ -33,7 +33,8 @@ const WAITS: [Wait; 2] = [
     ),
 ];
 
-/// One error for each group of peers that wait for the same thing with the same effect.
+/// Returns one error for each group of peers that are in the same [`Wait`] state for the same
+/// reason.
 pub fn problems(status: &Status, config: &Config, blockades: &[Blockade]) -> Vec<NodeProblem> {
     let mut problems = Vec::new();
     for ((awaited_by, effect), awaited) in
@@ -68,8 +69,8 @@ pub fn problems(status: &Status, config: &Config, blockades: &[Blockade]) -> Vec
     problems
 }
 
-/// Advice on which settings to compare between the two nodes, if the peer has a WireGuard key but
-/// is unreachable, and a mismatch could explain that.
+/// If the peer has a WireGuard key but is unreachable, the two nodes' settings may disagree.
+/// Returns advice on which setting to compare, or `None` if no mismatch would explain the failure.
 pub fn possible_mismatch(peer: &Peer, config: &Config, status: &Status) -> Option<String> {
     if peer.state != PeerState::Unreachable || !peer.has_wireguard_key {
         return None;
@@ -81,7 +82,8 @@ pub fn possible_mismatch(peer: &Peer, config: &Config, status: &Status) -> Optio
     let comparison = if is_unanswered {
         (config.membership == MembershipKind::Static).then_some(COMPARE_KEYS)
     } else {
-        // If only one node of a pair trusts the other, each refuses what the other one sends.
+        // If only one node of a pair trusts the other's address, one node encrypts and the other
+        // does not, so each drops the other's packets.
         is_trusting(status).then_some(COMPARE_LISTS)
     };
     Some(format!("check that {}", comparison?))
@@ -130,14 +132,15 @@ fn without_peer_key(status: &Status, config: &Config) -> (String, String) {
             "upgrade Heddle on the peer, then run `heddle doctor` there".to_owned(),
         )
     };
-    // If the peer's list trusts this node, the peer creates no key, so the lists may differ.
+    // A peer whose `trusted_networks` includes this node creates no key, so the cause may be that
+    // the two nodes have different lists.
     if is_trusting(status) {
         remedy += &format!("; check that {COMPARE_LISTS}");
     }
     (cause.to_owned(), remedy)
 }
 
-/// The cause and the remedy if both nodes have keys.
+/// The cause and the remedy if both nodes have keys, but no handshake succeeds.
 fn without_handshake(config: &Config, blockades: &[Blockade]) -> (String, String) {
     let port = config.wireguard_port;
     let failure = PendingEncryption::Handshake;
@@ -153,8 +156,9 @@ fn without_handshake(config: &Config, blockades: &[Blockade]) -> (String, String
     (cause, remedy)
 }
 
-/// Advice on adding these peers to `trusted_networks`. `None` if that would not help, because
-/// encryption is required or a node is hidden, or if the status lacks the current list.
+/// Advice on adding these peers to `trusted_networks`. Returns `None` if the traffic would need
+/// encryption anyway, because `encryption` is `"required"` or one of the nodes is hidden behind
+/// NAT. Also returns `None` if the advice needs the current list and the status lacks it.
 fn trust_command(peers: &[&Peer], status: &Status, config: &Config) -> Option<String> {
     let is_hidden = config.public_address == Some(PublicAddress::Hidden)
         || peers.iter().any(|peer| peer.is_hidden);
@@ -169,8 +173,8 @@ fn trust_command(peers: &[&Peer], status: &Status, config: &Config) -> Option<St
     let mut networks = status.trust.as_ref()?.networks.clone();
     let endpoints = peers.iter().filter_map(|peer| peer.endpoint);
     let is_used = |own: &IpAddr| endpoints.clone().any(|ip| ip.is_ipv4() == own.is_ipv4());
-    // Always include this node's first address: unless that one is trusted, the node encrypts all
-    // its traffic.
+    // Always include this node's first address, because the node encrypts all its traffic unless
+    // that address is trusted.
     let own = status.endpoints.iter().copied();
     let own = own.clone().take(1).chain(own.filter(is_used));
     for address in own.chain(endpoints.clone()) {
@@ -211,7 +215,8 @@ mod tests {
         }
     }
 
-    /// The only problem, which must be an error, with its remedy.
+    /// Asserts that there is exactly one problem and that it is an error. Returns its text and
+    /// remedy.
     fn error(status: &Status, config: &Config) -> String {
         let [problem] = problems(status, config, &[]).try_into().unwrap();
         assert_eq!(problem.severity, Severity::Error);

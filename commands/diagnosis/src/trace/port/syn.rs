@@ -43,8 +43,9 @@ pub enum Response {
 }
 
 impl Response {
-    /// Whether the source's own firewall refused the probe. A reset over loopback shows that only
-    /// if the probe was addressed outside the pod (`leaves_pod`).
+    /// Whether the source's own firewall refused the probe. If the probe was addressed outside the
+    /// pod (`leaves_pod`), a reset that arrives over loopback must come from that firewall.
+    /// Otherwise such a reset may just mean that the port is closed.
     pub fn is_refused_in_source(&self, leaves_pod: bool) -> bool {
         match self {
             Self::Reset(Origin::Loopback) => leaves_pod,

@@ -1,11 +1,11 @@
-//! Services in IPVS.
+//! Interprets the IPVS virtual servers with which a proxy implements Services.
 
 use foreign_rules::ipvs::VirtualServer;
 
 use super::rules::{Backends, ProxyPort, ProxyRules};
 use crate::trace::result::ProxyMode;
 
-/// One port for each virtual server; `None` if there are none.
+/// Converts each virtual server to a Service port. Returns `None` if there are no virtual servers.
 pub fn interpret(servers: Vec<VirtualServer>) -> Option<ProxyRules> {
     if servers.is_empty() {
         return None;
