@@ -70,8 +70,8 @@ pub async fn run(
     demand::decide(&mut config);
     let load_checked = |text: Option<&str>| -> Result<Config, Problem> {
         let mut new = load(text)?;
-        // This field is decided at startup, not read from the file. Copy it, so that it doesn't
-        // make the configuration look changed.
+        // `has_automatic_tunnels` is decided at startup, not read from the file. Copy it, or the
+        // new configuration could differ from the running one although the file is unchanged.
         new.has_automatic_tunnels = config.has_automatic_tunnels;
         paths::check_credentials(&new)?;
         Ok(new)

@@ -5,7 +5,8 @@
 //! - *store*: the shared copy of the Services and their EndpointSlices
 //! - *journal*: the on-disk copy of all objects of one kind, used if the API server is unreachable
 //!   at startup
-//! - *overdue*: describes a kind whose initial list is late and that has no journal.
+//! - *overdue*: a kind of object is overdue if its initial list is late and there is no journal to
+//!   use instead
 //! - *notice*: an ongoing problem with an object, reported as an Event
 
 mod api_servers;
@@ -33,9 +34,10 @@ produces!(SharedLayer: SharedClient, ApiServers, service_store::ServiceStore);
 #[derive(Clone, Debug, Default)]
 struct SharedClient(Arc<OnceCell<Client>>);
 
-/// Arranges for the journals to be flushed at exit. Deletes obsolete copies, and the Service and
-/// EndpointSlice journals if no feature needs them, because they would be stale by the time a
-/// feature needs them again.
+/// Deletes unused state files, and arranges for the journals to be flushed at exit.
+///
+/// The unused files are those of earlier releases, and the Service and EndpointSlice journals if no
+/// feature needs them. These journals would be stale by the time such a feature is enabled again.
 pub fn start(context: &mut Context) {
     forget(&context.config, &state_files::OBSOLETE);
     if !context.config.needs_endpoints() {

@@ -2,8 +2,9 @@
 //! in the default network, this feature creates no kernel objects.
 //!
 //! `event_loop` gets members and acknowledgements from `names`. Requests from the plugin, the
-//! Docker driver and the CLI reach it through `routes`. `compilation` turns the members into rules.
-//! `kernel` ends refused `connections` and writes both tables:
+//! Docker driver and the CLI reach the loop through `routes`. `compilation` turns the members into
+//! rules. `connections` ends the connections that the rules refuse. `kernel` writes the two
+//! nftables tables:
 //!
 //! - `table`: `inet heddle_networks` filters routed packets by their addresses.
 //! - `segment`: `bridge heddle_networks` filters the frames between the ports of the bridge.

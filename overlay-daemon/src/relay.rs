@@ -1,9 +1,10 @@
-//! Chooses the path to each peer that cannot be dialed: relayed by an elector, or direct through
-//! both NAT routers. The kernel does the forwarding; `docs/develop/internals.md` describes the
-//! devices and addresses involved. Plain pairs are never relayed.
+//! Chooses the path to each peer that accepts no inbound connections. The path either goes through
+//! an elector that acts as a relay, or directly through both NAT routers. The kernel does the
+//! forwarding; `docs/develop/internals.md` describes the devices and addresses involved. Only
+//! encrypted traffic is relayed.
 //!
-//! - `event_loop`: the datagrams, the timer and the file
-//! - `paths`: which pairs are probed when, without I/O
+//! - `event_loop`: the I/O, that is, the datagrams, the timer and the state file
+//! - `paths`: decides which pairs are probed and when, without I/O
 //! - `pair`, `punch`: the decisions for one peer
 //! - `message`: the probes
 //! - `status`: what the operator sees

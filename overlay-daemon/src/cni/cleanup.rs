@@ -36,7 +36,7 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
 fn remove_files_of_pods(network: &str, cleanup: &mut Cleanup) {
     let leases = leases::directory(network);
     cleanup.remove_files(&leases, cni::files::belongs_to_leases);
-    // These hidden directories are private to `heddle-host-local`.
+    // Only `heddle-host-local` uses these hidden directories, so every file in them is ours.
     cleanup.remove_files(&ipam::index_directory(&leases), |_| true);
     cleanup.remove_files(&ipam::names_directory(&leases), |_| true);
     cleanup.remove_files(&ipam::memory_directory(&leases), |_| true);

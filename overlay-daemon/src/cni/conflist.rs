@@ -308,8 +308,8 @@ impl Conflist {
             routes: routed.map(|&dst| Route { dst }).collect(),
             reserved_addresses: (config.reserved_addresses > 0)
                 .then_some(config.reserved_addresses),
-            // DNS and the flow history both read the container names that are stored beside the
-            // leases.
+            // Ask the plugin to store each container's names beside its lease. Both DNS and the
+            // flow history read the names from there.
             store_names: config.names || (config.flow_history && !config.network_policy),
         }
     }

@@ -45,7 +45,8 @@ pub struct PluginRules {
     /// Whether the first repair is running.
     pub is_pending: bool,
     failures: Vec<String>,
-    /// Whether the daemon runs in a pod that lacks the mount needed for repairs.
+    /// Whether the daemon runs in a pod that doesn't mount the plugins' records, and so cannot
+    /// restore their rules.
     lacks_mounts: bool,
 }
 

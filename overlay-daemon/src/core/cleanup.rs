@@ -26,8 +26,8 @@ impl Cleanup {
         }
     }
 
-    /// Removes the files in `directory` whose names `is_own` accepts, and then the directory if it
-    /// is empty.
+    /// Removes each file in `directory` for whose name `is_own` returns true. Then removes the
+    /// directory if it is empty.
     pub fn remove_files(&mut self, directory: &Path, is_own: impl Fn(&str) -> bool) {
         let removed = files::remove_own(directory, is_own).map_err(|error| {
             let cause = format!("cannot remove Heddle's files: {error}");

@@ -96,8 +96,8 @@ impl State {
         })
     }
 
-    /// Queues a request and waits for its reply. Returns `None` if no task is handling these
-    /// requests, which is the only reason why the channels can fail.
+    /// Queues a request and waits for its reply. Returns `None` if no task handles this type of
+    /// request.
     pub async fn ask<T: Produced + Send, R>(
         &self,
         request: impl FnOnce(oneshot::Sender<R>) -> T,

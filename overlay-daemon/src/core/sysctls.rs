@@ -28,7 +28,8 @@ pub struct SavedValue {
     pub before: String,
     /// The value that the daemon has written.
     pub now: String,
-    /// The id of the boot in which the daemon wrote the value. A stored value may lack it.
+    /// The id of the boot during which the daemon changed the sysctl. `None` if the file doesn't
+    /// record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     boot: Option<String>,
 }

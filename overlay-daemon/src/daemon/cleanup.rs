@@ -28,7 +28,8 @@ pub fn cleanup(config: &Config) -> Result<Cleanup, CleanupError> {
     for feature in FEATURES.iter().rev() {
         feature.cleanup(config, &mut cleanup);
     }
-    // `state_dir` and `run_dir` may be the same directory, so accept both lists of files in each.
+    // `state_dir` and `run_dir` may be the same directory, so remove both the state files and the
+    // runtime files from each.
     let is_own = |name: &str| state_files::is_listed(name) || run_files::is_listed(name);
     cleanup.remove_files(&config.state_dir, is_own);
     cleanup.remove_files(&config.run_dir, is_own);

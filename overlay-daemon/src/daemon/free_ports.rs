@@ -50,8 +50,8 @@ pub fn check_ports(config: &Config) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Checks that WireGuard's port is free by binding it briefly. Meant for a running node that has no
-/// tunnels yet.
+/// Checks that WireGuard's port is free by binding it briefly. Use this on a running node that has
+/// not started WireGuard yet.
 ///
 /// # Errors
 /// If another program holds the port.

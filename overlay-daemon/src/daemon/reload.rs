@@ -54,10 +54,13 @@ pub fn block_signal() {
     let _ = SigSet::from(Signal::SIGHUP).thread_block();
 }
 
-/// Waits for a SIGHUP after which `load` returns a changed configuration that is safe to restart
-/// with. If it isn't safe, logs the reason and keeps waiting. `load` parses the given text, or
-/// `file` if passed `None`. A [`SwitchTunnels`] request is handled like a SIGHUP, but also ends the
-/// wait if the configuration is unchanged.
+/// Waits until the daemon should reload.
+///
+/// On SIGHUP, calls `load`, and returns if the configuration has changed and is safe to restart
+/// with. If the change isn't safe, logs the reason and keeps waiting. A [`SwitchTunnels`] request
+/// is handled the same way, except that the configuration need not have changed.
+///
+/// `load` parses the text that it is given, or the contents of `file` if it is given `None`.
 ///
 /// # Errors
 /// If the signal cannot be handled.
@@ -91,8 +94,8 @@ pub async fn requested(
                     info!("reloading {change} WireGuard; containers keep their connectivity");
                     return Ok(());
                 };
-                // Sending only fails if the requesting task is gone, which means that the daemon
-                // exits.
+                // Sending only fails if the requesting task is gone, which only happens when the
+                // daemon is exiting.
                 let _ = refusal.send(problem);
             }
             Some(CheckRequest { proposal, result }) = checks.recv() => {

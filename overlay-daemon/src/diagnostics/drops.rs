@@ -144,8 +144,8 @@ fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
 
 /// Reads the kernel's drop counters, by reason. Counters that this kernel lacks are 0.
 ///
-/// The `procfs` crate cannot read `netstat`, and rejects `snmp` and `snmp6` if any counter is
-/// missing, including those of UDP-Lite, which recent kernels lack.
+/// We parse the files ourselves, because the `procfs` crate cannot read `netstat`. It also rejects
+/// `snmp` and `snmp6` if any counter is missing, and recent kernels have no UDP-Lite counters.
 fn read_kernel_counters() -> BTreeMap<&'static str, u64> {
     let checksum_v4 = value_in_column(&read_text("/proc/net/snmp"), "Udp:", "InCsumErrors");
     let checksum_v6 = value_in_line(&read_text("/proc/net/snmp6"), "Udp6InCsumErrors");

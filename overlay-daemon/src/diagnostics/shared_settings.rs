@@ -45,8 +45,8 @@ pub(super) fn of(config: &Config) -> SharedSettings {
     settings.insert("encryption".to_owned(), level.word().to_owned());
     let direct_access = list(config.admitted_networks().as_deref());
     settings.insert("direct_access".to_owned(), direct_access);
-    // Compare the configured list, not its default, which is expected to differ between hosts
-    // inside and outside a VPN.
+    // Compare `trusted_networks` only as configured. Its default is expected to differ between
+    // hosts inside and outside a VPN.
     if config.encryption == Encryption::Auto {
         let trusted = list(config.trusted_networks.as_deref());
         settings.insert("trusted_networks".to_owned(), trusted);

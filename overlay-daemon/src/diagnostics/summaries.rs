@@ -1,5 +1,5 @@
-//! Answers other nodes' requests for a [`Summary`] of the status, and their queries whether we have
-//! learned their WireGuard key.
+//! Answers two kinds of queries from other nodes: for a [`Summary`] of this node's status, and
+//! whether this node has learned the sender's WireGuard key.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};

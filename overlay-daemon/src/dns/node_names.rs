@@ -1,5 +1,7 @@
-//! DNS names for the nodes: `NODE.hosts` for each node, and `hosts` for all of them. Bare node
-//! names would shadow the same names on the LAN, because containers search our domain first.
+//! DNS names for the nodes: `NODE.hosts` resolves to one node, and `hosts` to all nodes.
+//!
+//! We don't serve bare node names. Containers search our domain first, so a bare name would shadow
+//! a LAN host with the same name.
 
 use std::net::IpAddr;
 
@@ -18,8 +20,8 @@ pub struct NodeNames {
 }
 
 impl NodeNames {
-    /// The underlay addresses for `name`, which is relative to our domain. Hosts that are down keep
-    /// their names, so that monitoring notices them.
+    /// Resolves `name`, which is relative to our domain, to underlay addresses. A node that is down
+    /// still resolves, so that monitoring tools keep checking it and notice the outage.
     pub fn addresses(&self, name: &str) -> Vec<IpAddr> {
         let wanted = match name.rsplit_once('.') {
             Some((node, LABEL)) => Some(node),

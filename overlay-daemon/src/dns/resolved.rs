@@ -87,7 +87,7 @@ impl ResolvedRegistration {
         let Some(mut resolved) = Resolved::connect()? else {
             return Ok(());
         };
-        // The flag makes each zone a routing domain rather than a search domain.
+        // `true` makes each zone a routing domain rather than a search domain.
         let domains: Vec<_> = self
             .zones
             .iter()
@@ -174,8 +174,9 @@ impl Bridge {
 struct Resolved(Bus);
 
 impl Resolved {
-    /// `None` unless systemd-resolved is running. A call would activate the service even if the
-    /// administrator has stopped it.
+    /// Connects to the system bus. Returns `None` if systemd-resolved is not running, because D-Bus
+    /// activation would otherwise start it on our first call, even if the administrator has stopped
+    /// it.
     fn connect() -> io::Result<Option<Self>> {
         let Some(mut bus) = Bus::connect()? else {
             return Ok(None);

@@ -69,8 +69,9 @@ impl Zone {
             if !addresses.is_empty() {
                 return address_records(query, &names.prefer_unlimited(addresses));
             }
-            // Answer here instead of forwarding: the host's resolver could take seconds to report
-            // that the name doesn't exist, for example if it tries LLMNR.
+            // The name belongs to a container on a node that is down. Don't forward the query: the
+            // host's resolver could take seconds to report that the name doesn't exist, for example
+            // if it tries LLMNR.
             if viewer.is_short_name_down(&names.index, &query.name) {
                 return Lookup::Missing;
             }
@@ -87,7 +88,7 @@ impl Zone {
         viewer: &Viewer,
     ) -> Lookup {
         let mut addresses = names.prefer_unlimited(viewer.addresses(&names.index, relative));
-        // Containers and networks take precedence over the hosts' names.
+        // The names of containers and networks take precedence over the names of nodes.
         if addresses.is_empty() && !viewer.is_internal() {
             addresses = self.nodes.addresses(relative);
             if !addresses.is_empty() && viewer.has_descendants(&names.index, node_names::LABEL) {
@@ -98,8 +99,8 @@ impl Zone {
         if is_apex || !addresses.is_empty() {
             return address_records(query, &addresses);
         }
-        // Return an empty answer, because NXDOMAIN would also deny all names below this one (RFC
-        // 8020).
+        // This name has no address, but there are names below it. Return an empty answer, because
+        // NXDOMAIN would deny that those names exist (RFC 8020).
         if names.is_complete && viewer.has_descendants(&names.index, relative) {
             return Lookup::Found(Vec::new());
         }

@@ -1,5 +1,6 @@
-//! The peers that need encryption. They can't share egress addresses with this node, because
-//! packets travel unencrypted between a pod's node and the address's holder.
+//! Tracks the peers that need encryption. This node cannot share an egress address with such a
+//! peer, because egress traffic travels unencrypted from the pod's node to the node that holds the
+//! address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -29,8 +30,8 @@ impl EncryptedPeers {
         peers
     }
 
-    /// Whether `holder` is one of these peers. An unknown holder may be one if any of them is on
-    /// the uplink's LAN.
+    /// Whether `holder` may be a peer that needs encryption. If the holder is unknown, returns true
+    /// if any such peer is on the uplink's LAN.
     pub fn may_be(&self, holder: Option<&Holder>) -> bool {
         match holder {
             Some(Holder::Node(name)) => self.names.contains(name),

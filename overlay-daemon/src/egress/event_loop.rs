@@ -202,8 +202,8 @@ impl<T: ManagedTable> EgressLoop<T> {
         }
         let services = self.services.borrow();
         let pods = self.pods.borrow();
-        // Pods are only selected after the overlay's first pass, so its report already lists the
-        // peers.
+        // Pods are only selected after the overlay's first pass, so the overlay's report already
+        // lists the peers at this point.
         let encrypted = EncryptedPeers::of(&self.overlay.borrow());
         let holders = self.holders.borrow();
         let place =
@@ -219,8 +219,8 @@ impl<T: ManagedTable> EgressLoop<T> {
             pods.0.as_ref()?,
             place,
         )?;
-        // Leave out the encrypted peers' pods: the table drops packets from remote pods that are
-        // not in the plan.
+        // Remove the encrypted peers' pods from the plan. The table then drops their packets, as it
+        // does for every remote pod that is not in the plan.
         plan.pods.retain(|pod, _| !encrypted.has_pod(*pod));
         Some(plan)
     }

@@ -126,7 +126,8 @@ fn change_entries(
     }
 }
 
-/// Adds or deletes the addresses. `set` returns the name of the set for each address family.
+/// Adds `addresses` to the sets of their address families, or deletes them, depending on
+/// `operation`. `set` returns the name of a family's set.
 pub fn change_addresses(
     transaction: &mut Transaction,
     operation: Operation,

@@ -57,8 +57,8 @@ impl Naming {
             if is_allowed == Some(false) {
                 flow.reason.guard = Some(PORT_NOT_ALLOWED.into());
             }
-            // The bridge can flood a frame, and the copies sent to other ports are refused. Don't
-            // report those as refusals.
+            // When the bridge floods a frame of an allowed connection, the rules refuse the copies
+            // for the other bridge ports. Don't report those copies as refused flows.
             is_allowed != Some(true)
         });
         flows

@@ -14,8 +14,8 @@ use crate::membership::source::{AppliedGossip, Membership, OwnNode, PeerLiveness
 use crate::overlay::OverlayReport;
 
 impl Admission {
-    /// The reply to a host that is not admitted yet. It lacks the gossip keys, and has no settings
-    /// at all while this node is not ready.
+    /// Builds the reply to a host that is not admitted yet. The reply never contains the gossip
+    /// keys. If this node is not ready, it contains no settings at all.
     pub(super) fn preview(
         config: &Config,
         state: &State,
@@ -77,7 +77,8 @@ impl Admission {
         let report = state.watch::<OverlayReport>();
         let report = report.borrow();
         let underlay = report.underlay.as_ref();
-        // Until the uplink is known, only the settings decide whether this node is trusting.
+        // Until the uplink is known, only the settings decide whether this node is trusting (may
+        // use unencrypted paths).
         let trust = underlay.map_or_else(|| Trust::new(config, &[], &[]), |it| it.trust.clone());
         let trusted_networks = config.trusted_networks.clone();
         Ok(Self {

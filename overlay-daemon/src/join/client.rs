@@ -60,8 +60,8 @@ pub struct Introduction {
 }
 
 /// Fetches the cluster's settings without the gossip keys. This doesn't count as a use of the
-/// token. Returns `None` if the issuer offers no preview or refuses; [`request_admission`] then
-/// reports the cause.
+/// token. Returns `None` if the issuer refuses, or sends no settings. The caller can then go on to
+/// [`request_admission`], which reports the cause of a refusal.
 ///
 /// # Errors
 /// If the issuer is unreachable, or has the wrong key.
@@ -69,8 +69,8 @@ pub async fn preview_admission(token: &Token) -> Result<Option<Admission>, Probl
     let session = IssuerSession::open(token, &token.candidates().await).await?;
     let connection = session.connection;
     let issuer = SocketAddr::new(connection.dialed, token.port);
-    // Ask for the preview with a dial-back request, which issuers of every release answer without
-    // admitting the host.
+    // Use a dial-back request to get the preview: issuers of every release answer such a request
+    // without admitting the host.
     let nobody = Introduction::default();
     let answer = session.ask(token, &nobody, Some([0; 16])).await;
     match answer.map_err(|error| failed(token, issuer, &error))? {
@@ -255,7 +255,7 @@ fn accept_settings(mut admission: Admission, issuer: SocketAddr) -> Result<Admis
                     admission.settings.insert(key.into(), list.into());
                 }
             }
-            // `false` is the default, which the configuration file need not spell out.
+            // Only store `true`. The default is `false`, so the configuration file can omit it.
             if admission.prefer_ipv4 {
                 admission.settings.insert("prefer_ipv4".into(), true.into());
             }

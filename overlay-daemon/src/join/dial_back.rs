@@ -1,8 +1,9 @@
-//! Detects whether a new node is behind NAT or a firewall, and whether others can still dial it, by
-//! having the issuer send a datagram to each of its ports.
+//! Detects whether a new node is behind NAT or a firewall, and whether other nodes can still reach
+//! it. To find out, the new node asks the issuer to send a datagram to each of the new node's
+//! ports.
 //!
-//! `Admission::translated` is set if a router has translated the source of the first connection to
-//! the issuer.
+//! `Admission::translated` is set if a NAT router changed the source address of the new node's
+//! first connection to the issuer.
 
 use std::io;
 use std::net::IpAddr;
@@ -33,10 +34,11 @@ const COPIES: usize = 3;
 /// before it replies.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The value of `public_address` for a new node with this configuration.
+/// Determines the value of `public_address` for a new node with this configuration.
 ///
 /// # Errors
-/// If the other nodes could not reach this one.
+/// If this host has no route to enough electors, if the other nodes could not reach it, or if the
+/// test cannot be completed.
 pub async fn find_public_address(
     token: &Token,
     admission: &Admission,
@@ -157,8 +159,9 @@ async fn survey_nat(
     }
 }
 
-/// Whether a host that cannot be dialed is made a hidden node without asking. A hidden node makes
-/// all nodes start WireGuard, so in a cluster without tunnels the operator has to decide.
+/// Whether a host that accepts no inbound connections may become a hidden node automatically. A
+/// hidden node forces all nodes to start WireGuard, so in a cluster without tunnels we leave that
+/// decision to the operator.
 fn can_hide(config: &Config) -> bool {
     config.relayed_port().is_some() && !config.multicast
 }
@@ -253,9 +256,9 @@ async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
 pub(super) async fn send(config: &Config, to: IpAddr, nonce: &[u8; 16]) -> io::Result<()> {
     let socket = UdpSocket::bind((IpFamily::of(to).unspecified(), 0)).await?;
     let mut ports = vec![config.gossip_port, config.vxlan_port, config.wireguard_port];
-    // A host of the previous release also tests `wireguard_port` + 1.
+    // A host that runs the previous release also tests `wireguard_port` + 1.
     ports.extend(config.wireguard_port.checked_add(1));
-    // `wireguard_port` may be 0 while it is unused.
+    // Skip port 0, which is a valid value of `wireguard_port` while WireGuard is not in use.
     ports.retain(|port| *port != 0);
     for port in ports.repeat(COPIES) {
         socket.send_to(nonce, (to, port)).await?;

@@ -1,8 +1,8 @@
-//! Chooses the addresses that a new node uses for the issuer and the electors when it lacks an
-//! address family or a route.
+//! Chooses the addresses at which a new node contacts the issuer and the electors. The choice
+//! matters if the new node lacks IPv4 or IPv6, or has no route to one of their addresses.
 //!
 //! The `electors` setting lists electors by name or address. `Config::relayed_port` is `None` if
-//! they do not relay.
+//! the electors don't act as relays.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, UdpSocket};

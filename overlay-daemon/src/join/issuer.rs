@@ -314,8 +314,8 @@ impl Issuer {
                 let addresses = [address, request.connection.dialed];
                 let needs_tunnel = admission.adapt_to_previous_release(addresses);
                 if needs_tunnel && admission.check_issuer(&self.config, address).is_err() {
-                    // The previous release doesn't understand the WireGuard refusals, so send the
-                    // generic one.
+                    // The host runs the previous release, which doesn't know the WireGuard-specific
+                    // refusals. Send the generic refusal instead.
                     return Err(Refusal::IssuerFailed);
                 }
             }
@@ -412,9 +412,9 @@ async fn serve(stream: TcpStream, from: SocketAddr, acceptor: TlsAcceptor, state
     }
 }
 
-/// Refuses a host whose release is too old. That release has no specific refusal for this case, so
-/// we send `IssuerFailed`, which refers the operator to this node's log. We only log if the token
-/// is valid.
+/// Refuses a host whose release is too old. Such a host doesn't understand any specific refusal for
+/// this case, so we send `IssuerFailed`, which tells the operator to read this node's log. The
+/// reason is only logged if the host's token is valid.
 async fn refuse_unsupported(state: &State, secret: &token::TokenSecret, source: IpAddr) -> Refusal {
     let hash = token::secret_hash(secret);
     let is_valid = state.ask(|result| IssuerCommand::Check(hash, result)).await;

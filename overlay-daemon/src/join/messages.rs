@@ -41,21 +41,22 @@ pub(super) struct JoinRequest {
     pub secret: TokenSecret,
     pub node_name: String,
     pub connection: ConnectionEnds,
-    /// Asks the issuer only to send these bytes to each of the node's ports. This doesn't count as
-    /// a use of the token. The reply has the settings without the gossip keys.
+    /// If set, the issuer doesn't admit the host, but sends these bytes to each of the host's
+    /// ports. This doesn't count as a use of the token. The reply contains the settings without the
+    /// gossip keys.
     pub dial_back: Option<[u8; 16]>,
     /// The node key of a host that still has a node's state but lacks the gossip key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node_key: Option<PublicKey>,
-    /// Whether the name is just the hostname.
+    /// Whether `node_name` defaulted to the hostname, rather than being chosen by the operator.
     pub is_host_name: bool,
-    /// Whether the traffic between the host and the issuer needs WireGuard. A host of the previous
-    /// release omits it.
+    /// Whether the traffic between the host and the issuer needs WireGuard. `None` if the host runs
+    /// the previous release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub needs_tunnel: Option<bool>,
 }
 
-/// What the issuer receives from a host.
+/// A request as the issuer parses it. The sender may run an unsupported release.
 #[derive(Deserialize)]
 #[serde(untagged)]
 pub(super) enum ReceivedRequest {
@@ -81,13 +82,14 @@ pub(super) type JoinAnswer = Result<Admission, Refusal>;
 pub struct Admission {
     /// The cluster-wide settings.
     pub settings: toml::Table,
-    /// The setting of the same name. It is not among the [`CLUSTER_KEYS`].
+    /// The `direct_access` setting. It has its own field because it is not in [`CLUSTER_KEYS`].
     pub(super) direct_access: Option<Vec<IpNetwork>>,
-    /// The setting of the same name. It is not among the [`CLUSTER_KEYS`]. An issuer that omits it
-    /// runs an unsupported release.
+    /// The `prefer_ipv4` setting. It has its own field because it is not in [`CLUSTER_KEYS`]. The
+    /// field is mandatory: an issuer that omits it runs an unsupported release.
     pub(super) prefer_ipv4: bool,
-    /// The setting of the same name. It is not among the [`CLUSTER_KEYS`], because the previous
-    /// release rejects it there. An empty list is sent as a value of `encryption` instead.
+    /// The `trusted_networks` setting. It has its own field because the previous release would
+    /// reject it in `settings`. An empty list is not sent here, but as `encryption = "preferred"`
+    /// in `settings`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) trusted_networks: Option<Vec<IpNetwork>>,
     /// `None` if the issuer runs the previous release.
@@ -99,7 +101,8 @@ pub struct Admission {
     pub admitted_as: Option<AdmittedAs>,
     /// The source of the connection, if a router has translated it.
     pub(super) translated: Option<IpAddr>,
-    /// Always empty. A 0.6.0 host behind NAT refuses to join without this list.
+    /// Always empty. We send the field because a host that runs 0.6.0 behind NAT refuses to join if
+    /// it is missing.
     #[serde(skip_deserializing)]
     pub(super) older_nodes: [String; 0],
     /// Maps each address of a dual-stack elector to its address in the other family.
@@ -114,7 +117,8 @@ pub struct Admission {
     pub(super) connection: Option<ConnectionEnds>,
 }
 
-/// The issuer's inputs to the decision whether two nodes need encryption ([`node_api::trust`]).
+/// The issuer's trust settings, from which the new node works out whether it needs encryption. See
+/// [`node_api::trust`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct IssuerTrust {
     /// The value of `trusted_networks`, or its default on the issuer.
@@ -150,9 +154,10 @@ pub(super) enum Refusal {
     NameInUse,
     /// Only for a request with `node_key`.
     UnknownNode,
-    /// Only for a request with `needs_tunnel`: the issuer's kernel lacks WireGuard.
+    /// The issuer's kernel lacks WireGuard. Only sent if the request has `needs_tunnel` set.
     NoWireguard,
-    /// Only for a request with `needs_tunnel`: a setting keeps the issuer from starting WireGuard.
+    /// A setting prevents the issuer from starting WireGuard. Only sent if the request has
+    /// `needs_tunnel` set.
     TunnelObstacle,
     /// The issuer's log has the reason.
     IssuerFailed,
@@ -192,7 +197,8 @@ pub(super) async fn receive<T: DeserializeOwned>(
     })
 }
 
-/// Valid JSON whose fields are not the ones that this release expects.
+/// The error for a message that is valid JSON, but doesn't have the fields that this release
+/// expects.
 #[derive(Debug, thiserror::Error)]
 #[error("the message has an unsupported format")]
 struct UnsupportedMessage;

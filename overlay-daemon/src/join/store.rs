@@ -20,8 +20,8 @@ pub(super) struct TokenStore {
     /// The TLS private key, generated with the first token.
     pub private_key: Option<[u8; 32]>,
     tokens: Vec<IssuedToken>,
-    /// The fingerprints of the gossip keys under which all these tokens were created. A stored file
-    /// may lack them.
+    /// The fingerprints of the gossip keys that were in use when the tokens were created. Empty if
+    /// the file doesn't record them.
     #[serde(default)]
     keys: BTreeSet<u64>,
 }
@@ -114,7 +114,8 @@ impl TokenStore {
         let Some(left) = &mut issued.uses_left else {
             return Ok(());
         };
-        // If a stored use lacks `local`, compare only the source address.
+        // An applicant that was loaded from the file may have no `local` address. In that case,
+        // compare only the source address.
         let is_same_host = |earlier: &&mut Applicant| {
             earlier.address == node.address
                 && earlier.local.is_none_or(|local| Some(local) == node.local)

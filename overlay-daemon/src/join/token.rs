@@ -34,7 +34,7 @@ pub struct Token {
     pub(super) expires: u64,
     /// See [`cluster_tag`].
     pub(super) cluster_tag: [u8; 4],
-    /// The issuer's public address or name. It is appended after the other fields, and only if set.
+    /// The issuer's public address or DNS name. If set, it is encoded after the other fields.
     #[serde(skip)]
     pub(super) public: Option<PublicAddress>,
 }

@@ -1,8 +1,8 @@
-//! Whether a new node needs WireGuard, and whether its issuer can run it.
+//! Decides whether a new node needs WireGuard, and checks that the issuer can run WireGuard too.
 //!
-//! The new node decides, because the result also depends on its own uplink and options. It gets the
-//! issuer's trust settings from a preview of the admission, so that a failed check does not use up
-//! the token.
+//! The new node makes the decision, because the result also depends on its own uplink and options.
+//! It first fetches the issuer's trust settings in a *preview*, a request that doesn't admit it.
+//! That way, a failed check does not use up the token.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -19,9 +19,9 @@ use crate::overlay::wireguard::demand::has_wireguard;
 /// Why a new node needs WireGuard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TunnelNeed {
-    /// For the traffic to the issuer.
+    /// The traffic to the issuer must be encrypted.
     Issuer(EncryptionCause),
-    /// Only for the traffic to other nodes.
+    /// The traffic to the issuer can be unencrypted, but the issuer has peers that need encryption.
     OtherNode,
 }
 
@@ -29,7 +29,9 @@ impl Admission {
     /// Decides whether this host needs WireGuard, and why. `endpoints` are its underlay addresses.
     ///
     /// # Errors
-    /// If the two nodes would have no path, whatever their kernels support.
+    /// If this host and the issuer could not communicate even with WireGuard in both kernels: their
+    /// `trusted_networks` conflict, or encryption is needed and the issuer's release cannot start
+    /// it.
     pub fn tunnel_need(
         &self,
         trust: &Trust,
@@ -59,7 +61,7 @@ impl Admission {
         Ok(own_cause.map(TunnelNeed::Issuer).or(other_node))
     }
 
-    /// The addresses between which this host and the issuer will send their packets.
+    /// The underlay addresses that this host and the issuer will use to reach each other.
     fn addresses(&self, endpoints: &[IpAddr]) -> Option<AddressPair> {
         let peer = self.connection?.dialed;
         let has_family = |own: &&IpAddr| IpFamily::of(**own) == IpFamily::of(peer);
@@ -68,8 +70,8 @@ impl Admission {
         Some(AddressPair { own, peer })
     }
 
-    /// The decision for an issuer of the previous release, which sends no trust settings: it
-    /// encrypts either all of its traffic or none.
+    /// Like [`Self::tunnel_need`], for an issuer that runs the previous release. Such an issuer
+    /// sends no trust settings, and encrypts either all of its traffic or none.
     fn need_without_issuer_trust(
         &self,
         own_cause: Option<EncryptionCause>,
@@ -88,8 +90,9 @@ impl Admission {
         ))
     }
 
-    /// Adapts the reply for a host of the previous release, which starts WireGuard only if
-    /// `encryption` says so. Returns whether its traffic to the issuer needs a tunnel.
+    /// Adapts the reply for a host that runs the previous release. Such a host only starts
+    /// WireGuard if the `encryption` setting tells it to. Returns whether the traffic between that
+    /// host and the issuer needs a tunnel.
     pub(super) fn adapt_to_previous_release(&mut self, addresses: [IpAddr; 2]) -> bool {
         let Some(issuer) = &self.issuer_trust else {
             return false;
@@ -103,8 +106,8 @@ impl Admission {
         !is_plain
     }
 
-    /// The issuer's side: fails if it cannot start WireGuard for the host at `address`. This loads
-    /// the module, so call it only if that host needs a tunnel.
+    /// Checks, on the issuer, that WireGuard can be started for the host at `address`. The check
+    /// loads the kernel module, so only call it if that host needs a tunnel.
     pub(super) fn check_issuer(&self, config: &Config, address: IpAddr) -> Result<(), Refusal> {
         if config.has_tunnels() {
             return Ok(());
@@ -154,8 +157,8 @@ mod tests {
         Trust::new(&Config::default(), &[ip(address)], &[])
     }
 
-    /// The reply of an issuer that has default settings and the underlay address `first`, to a host
-    /// that dialed `dialed`.
+    /// Builds the reply to a host that connected to `dialed`. The issuer has default settings and
+    /// the underlay address `first`.
     fn admission(first: &str, dialed: &str) -> Admission {
         let trust = default_trust(first);
         Admission {

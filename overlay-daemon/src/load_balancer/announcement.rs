@@ -1,8 +1,8 @@
-//! Gratuitous ARP and unsolicited neighbour advertisements, which correct the caches of clients and
-//! switches.
+//! Sends gratuitous ARP and unsolicited neighbour advertisements, so that clients and switches
+//! update their caches.
 //!
-//! The kernel itself sends them only when a link changes, or after duplicate address detection,
-//! which takes a second.
+//! We cannot leave this to the kernel. It only sends these packets when a link changes, or after
+//! duplicate address detection, which takes a second.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -35,7 +35,8 @@ impl Announcer {
             ],
             IpAddr::V6(v6) => vec![advertisement(mac, v6)],
         };
-        // The builder only fails for oversized frames, so `flatten` drops none of these.
+        // Building a frame only fails if it is too large. Ours are small, so `flatten` never skips
+        // one.
         for frame in frames.into_iter().flatten() {
             match self.0.send(link, 0, &frame) {
                 Ok(true) => {}
@@ -87,8 +88,8 @@ fn advertisement(mac: Mac, address: Ipv6Addr) -> Option<Vec<u8>> {
     const HOP_LIMIT: u8 = 255;
     const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
     const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
-    // The same flags as in the kernel's own answers. The node is a router because it forwards
-    // packets.
+    // Set the router and override flags, as the kernel does in its own advertisements. The node
+    // counts as a router because it forwards packets.
     let flags = NeighborAdvertisementHeader {
         router: true,
         solicited: false,

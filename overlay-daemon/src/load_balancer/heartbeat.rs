@@ -127,7 +127,7 @@ fn encode(node: &str, handicap: Handicap, claims: &[AddressClaim]) -> io::Result
 /// host on the segment can send such datagrams, so they are not logged.
 fn decode(bytes: &[u8]) -> Option<Heartbeat<'_>> {
     let (mut heartbeat, rest): (Heartbeat, _) = postcard::take_from_bytes(bytes).ok()?;
-    // A missing or unknown handicap counts as none.
+    // Treat a missing or unknown handicap as `Handicap::None`.
     heartbeat.handicap = postcard::from_bytes(rest).unwrap_or_default();
     let is_name =
         !heartbeat.node.is_empty() && heartbeat.node.bytes().all(|byte| byte.is_ascii_graphic());

@@ -21,8 +21,8 @@ pub(super) struct Cached {
     pub known_addresses: KnownAddresses,
     /// The other nodes.
     pub nodes: Vec<Arc<Node>>,
-    /// The names of the trusting nodes, because a [`Node`] is serialized without
-    /// [`Node::is_trusting`].
+    /// The names of the trusting nodes. They are stored separately because [`Node::is_trusting`] is
+    /// not serialized.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     trusting: BTreeSet<String>,
 }

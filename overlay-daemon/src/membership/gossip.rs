@@ -84,9 +84,9 @@ pub fn applied_keys(config: &Config) -> Result<Vec<Key>, Problem> {
     Ok(keyring.keys().to_vec())
 }
 
-/// Whether a node keeps its CIDRs no matter how long it is silent. If not, they expire after
-/// `quarantine_seconds`. Many configuration files set that key to its default value, so only a
-/// non-default value enables expiry.
+/// Whether a node keeps its CIDRs no matter how long it is silent. Otherwise, the CIDRs expire
+/// after `quarantine_seconds`. Many configuration files spell out the default value of that
+/// setting, so only a non-default value enables expiry.
 fn keeps_slots(config: &Config) -> bool {
     Duration::from_secs(config.quarantine_seconds) == Settings::QUARANTINE
 }
@@ -315,7 +315,8 @@ impl GossipDriver {
                 () = tokio::time::sleep(due) => Input::Tick,
                 Ok(()) = events.endpoints.changed() => {
                     let endpoints = events.endpoints.borrow_and_update().clone();
-                    // Don't publish a brief loss of the address.
+                    // Keep the previous addresses published while the node has none. The loss may
+                    // be brief.
                     if endpoints.is_empty() {
                         continue;
                     }

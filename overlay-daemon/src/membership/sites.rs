@@ -14,8 +14,8 @@ pub struct Transit {
     pub own: TransitNode,
     /// The peers by name.
     pub peers: BTreeMap<String, TransitNode>,
-    /// The electors that can relay, with their names. Excludes those that are hidden or run no
-    /// WireGuard.
+    /// The names of the electors that can act as relays. An elector cannot relay if it is hidden or
+    /// doesn't run WireGuard.
     pub relays: BTreeMap<NodeId, String>,
     /// The nodes whose underlay has only one address family.
     pub only_family: BTreeMap<NodeId, IpFamily>,

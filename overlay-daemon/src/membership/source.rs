@@ -163,7 +163,7 @@ pub struct OwnNode {
     /// See [`Node::is_trusting`]. Set it before `endpoints`, so that new addresses are never
     /// published with an outdated value.
     pub is_trusting: watch::Sender<bool>,
-    /// The key of its WireGuard devices; `None` if it has no tunnels.
+    /// The public key of this node's WireGuard devices; `None` if the node has no tunnels.
     pub tunnel_keys: watch::Sender<Option<TunnelKeys>>,
     /// The key with which it authenticates itself to other nodes. It is set once; with gossip, only
     /// when the source has started.

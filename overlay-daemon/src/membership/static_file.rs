@@ -127,8 +127,9 @@ fn membership(entries: Entries, path: &Path, config: &Config) -> Result<Membersh
     let (own, mut nodes): (Vec<_>, Vec<_>) =
         nodes.into_iter().partition(|node| &node.name == own_name);
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    // Two nodes use WireGuard if both of their entries have a key. If our entry has none, no peer
-    // can encrypt traffic to us, so treat the peers with keys as trusting rather than exposed.
+    // Two nodes can only use WireGuard if both of their entries have a key. If our entry has none,
+    // no peer can encrypt traffic to us. In that case, mark the peers that have keys as trusting,
+    // so that we reach them unencrypted.
     if own.iter().all(|node| node.tunnel_keys.is_none()) {
         for peer in nodes.iter_mut().filter(|peer| peer.tunnel_keys.is_some()) {
             Arc::make_mut(peer).is_trusting = true;

@@ -90,7 +90,8 @@ impl Exchange {
         }
     }
 
-    /// Forgets the groups of nodes that are silent, or whose underlay address `is_member` rejects.
+    /// Forgets the groups of each node that has gone silent, or for whose underlay address
+    /// `is_member` returns false.
     pub fn expire(&mut self, is_member: impl Fn(&IpAddr) -> bool, now: Instant) {
         self.deadlines.retain(|endpoint, deadline| {
             let is_kept = *deadline > now && is_member(endpoint);

@@ -19,7 +19,7 @@ pub(super) struct Reachable {
     /// The names of the peers that need encryption. They are left out, because multicast is not
     /// encrypted.
     pub encrypted: Vec<String>,
-    /// The underlay addresses of these peers.
+    /// The underlay addresses of the peers in `encrypted`.
     pub encrypted_endpoints: BTreeSet<IpAddr>,
 }
 

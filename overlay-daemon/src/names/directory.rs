@@ -72,9 +72,11 @@ impl Content {
         }
     }
 
-    /// Whether a common network allows a connection to this port; `None` if the source is in none
-    /// of the destination's networks. The port must be in every port list that a member on either
-    /// end's node has for that network.
+    /// Whether any network that the two addresses share allows a connection to `port`. Returns
+    /// `None` if the source is in none of the destination's networks.
+    ///
+    /// Members can limit a network to a list of ports. The port is allowed only if it is in all
+    /// such lists on the source's node and on the destination's node.
     pub fn allows_port(
         &self,
         source: IpAddr,
@@ -102,9 +104,10 @@ impl Content {
         common.map(allows).max()
     }
 
-    /// Removes each address that is limited to some ports if `addresses` also has an unlimited one
-    /// whose container is in the same networks. Clients pick an arbitrary address, and would hang
-    /// if they picked the limited one for another port.
+    /// Removes the addresses that only accept some ports, if there is a better choice: an address
+    /// in `addresses` that accepts all ports, and whose container is in the same networks. A client
+    /// picks an arbitrary address, and its connection would hang if that address didn't accept the
+    /// port.
     pub fn prefer_unlimited(&self, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
         let is_limited = |Member { attached, .. }: &Member| {
             attached.names().all(|name| attached.ports(name).is_some())
@@ -127,7 +130,8 @@ impl Content {
         self.member_changes.subscribe()
     }
 
-    /// Replaces a node's members at these addresses, and notifies the watchers if one differs.
+    /// Replaces a node's members at `addresses` with `new`, and notifies the watchers if any member
+    /// has changed.
     fn replace_members(&mut self, node: &str, addresses: &BTreeSet<IpAddr>, new: Members) {
         let members = self.members.entry(node.to_owned()).or_default();
         if addresses.iter().any(|it| members.get(it) != new.get(it)) {
@@ -142,14 +146,14 @@ impl Content {
     }
 }
 
-/// The addresses whose members may differ between two entries of a node. Members are described by
-/// the essential records, which take priority when a table is full.
+/// Returns the addresses whose members may differ between the old and the new table of a node. Only
+/// the essential records are compared, because they are the ones that describe members.
 fn changed_members(old: &NodeTable, new: &NodeTable) -> BTreeSet<IpAddr> {
     let nothing = Table::default();
     let mut addresses = BTreeSet::new();
     for (one, other) in [(old, new), (new, old)] {
-        // If the node's CIDRs changed, any record may have become valid or invalid, so treat all as
-        // changed.
+        // If the node's CIDRs changed, any record may have become valid or invalid, so treat every
+        // record as changed.
         let common = if old.cidrs == new.cidrs {
             &other.table
         } else {

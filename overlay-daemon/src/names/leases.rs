@@ -36,13 +36,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The listed names for each address, starting with the container's primary name.
 pub(super) type LeaseNames = BTreeMap<IpAddr, Vec<String>>;
 
-/// The id of the container that has each address.
+/// Maps each leased address to the id of its container.
 pub(super) type LeaseOwners = BTreeMap<IpAddr, String>;
 
 /// The content of the files, by address.
 type StoredDetails = BTreeMap<IpAddr, LeaseDetails>;
 
-/// Values of [`LeaseDetails::container`].
+/// A set of container ids, as in [`LeaseDetails::container`].
 type Containers = BTreeSet<String>;
 
 /// The names and the networks of this node's containers.
@@ -51,10 +51,10 @@ pub(super) struct Leases {
     pub names: LeaseNames,
     pub members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
     pub owners: LeaseOwners,
-    /// The lookup settings of the containers that don't use the default ones.
+    /// The DNS settings of each container that doesn't use the defaults, by address.
     pub lookups: BTreeMap<IpAddr, Lookups>,
-    /// For each container with names that could not be stored: one of its addresses, and the number
-    /// of those names.
+    /// How many of a container's names were ignored because they are invalid or exceed the limit.
+    /// Each affected container is listed once, under one of its addresses.
     pub ignored_names: BTreeMap<IpAddr, usize>,
 }
 
@@ -133,8 +133,8 @@ fn listed_names(details: &LeaseDetails) -> Vec<String> {
 #[derive(Debug)]
 pub(super) struct LeaseWatch {
     store: NameStore,
-    /// The lease directory. It is watched too, because the reference plugin or an operator may
-    /// remove a lease without removing its names.
+    /// The lease directory. We watch it too, because the reference plugin or an operator may remove
+    /// a lease without removing the file with its names.
     leases: PathBuf,
     inotify: Option<DirectoryEvents>,
     /// The result of the last [`Self::read_if_changed`]; `None` before the first call, and after a
@@ -304,8 +304,8 @@ fn read_some(
     Ok(updates)
 }
 
-/// Replaces or removes the details of some addresses. Returns the old and the new container of each
-/// address whose details changed.
+/// Replaces the details of each address in `updates`, or removes them if the update is `None`.
+/// Returns the affected containers: both the old and the new owner of each address that changed.
 fn apply_updates(
     details: &mut StoredDetails,
     updates: BTreeMap<IpAddr, Option<LeaseDetails>>,

@@ -14,11 +14,11 @@ use super::leases::{LeaseNames, Leases};
 /// The content of a file in `state_dir`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ManualNames {
-    /// Added names. Unless they are in `bound`, they stay until removed, even if no container has
-    /// the address.
+    /// The names that the operator has added. A name that is not in `bound` stays until the
+    /// operator removes it, even if no container has its address.
     added: BTreeSet<(String, IpAddr)>,
-    /// The added names that expire when their container loses the address, each with that
-    /// container's id.
+    /// The added names that are tied to a container, each with the container's id. Such a name
+    /// expires when the container loses the address.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     bound: BTreeSet<(String, IpAddr, String)>,
     /// Names of running containers that are not published.
@@ -34,8 +34,9 @@ impl ManualNames {
         }
     }
 
-    /// Restores a removed name of a container, or else adds a record. With an `owner`, the record
-    /// expires when that container loses the address.
+    /// Adds a name for `address`. If the operator had removed that name from a container, this only
+    /// undoes the removal. If `owner` is given, an added name expires when that container loses the
+    /// address.
     pub fn add(
         &mut self,
         name: &str,
@@ -81,8 +82,8 @@ impl ManualNames {
         was_added || is_name_of_container
     }
 
-    /// Forgets the changes for containers that are gone, so that they don't affect later ones.
-    /// Returns whether there were any.
+    /// Forgets the operator's changes for containers that are gone, so that the changes don't
+    /// affect later containers. Returns whether anything was forgotten.
     pub fn expire(&mut self, leases: &Leases) -> bool {
         let count = self.removed.len() + self.bound.len();
         self.removed

@@ -22,7 +22,7 @@ pub(super) struct ManualFile {
     content: Option<ManualNames>,
     /// Why the last read has failed.
     error: Option<JsonError>,
-    /// Pending while the file still contains expired changes.
+    /// Schedules another write if expired entries could not be removed from the file.
     pub retry: WriteRetry,
 }
 

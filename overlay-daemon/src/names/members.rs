@@ -5,10 +5,13 @@
 //! |---|---|
 //! | `-.shop.-attached` | its interface is in the network `shop` |
 //! | `-.shop.-sibling` | another interface of its container is in `shop` |
-//! | `-.shop.-internal` | that network is internal |
-//! | `-.shop.53_udp.-ports.-name` | an item in the ports of that network, for its interface. 0.6.0 takes it for a name in a network that nobody is in |
+//! | `-.shop.-internal` | the network `shop` is internal |
+//! | `-.shop.53_udp.-ports.-name` | its interface's port list for `shop` includes 53/udp |
 //!
-//! A container that is only in the default network has no such record.
+//! Release 0.6.0 doesn't know port lists. It reads the last form as a name in a network without
+//! containers, so the record has no effect there.
+//!
+//! A container that is only in the default network has none of these records.
 //!
 //! The `-.` prefix is `ESSENTIAL`, which gives these records priority over names when a table is
 //! full.
@@ -42,7 +45,7 @@ pub type Members = BTreeMap<IpAddr, Member>;
 /// What one record says about its address.
 pub(super) struct NetworkRecord<'a> {
     network: &'a str,
-    /// [`ATTACHED`], [`SIBLING`], [`INTERNAL`], or a range that ends with [`PORTS_SUFFIX`].
+    /// [`ATTACHED`], [`SIBLING`], [`INTERNAL`], or a port range followed by [`PORTS_SUFFIX`].
     kind: &'a str,
 }
 
@@ -139,7 +142,8 @@ fn decode_member(records: &[NetworkRecord]) -> Member {
     Member { attached, networks }
 }
 
-/// Parses the name of a record. `None` unless it has one of the forms of this module.
+/// Parses the name of a record. Returns `None` unless the name has one of the forms listed at the
+/// top of this file.
 pub(super) fn parse(name: &str) -> Option<NetworkRecord<'_>> {
     let (network, kind) = name.strip_prefix(ESSENTIAL)?.split_once('.')?;
     let is_known_kind =

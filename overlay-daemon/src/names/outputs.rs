@@ -22,7 +22,7 @@ pub struct LocalMember {
     pub port: String,
 }
 
-/// How the queries of this node's containers are resolved, where that differs from the default.
+/// The DNS settings of each local container that doesn't use the defaults, by address.
 #[derive(Debug, Default, PartialEq)]
 pub struct LocalLookups(pub BTreeMap<IpAddr, Lookups>);
 

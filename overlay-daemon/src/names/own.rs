@@ -147,8 +147,8 @@ impl OwnNames {
         }
     }
 
-    /// Reads the operator's changes and the leases, and forgets the changes whose containers are
-    /// gone.
+    /// Reads the operator's name changes and the leases. Then forgets the operator's changes for
+    /// containers that are gone.
     async fn read_files(&mut self) {
         let has_manual_changed = self.manual.read_if_unknown();
         if has_manual_changed {

@@ -1,4 +1,4 @@
-//! Name scoping: which network a name resolves in, and for whom.
+//! Decides which network a name belongs to, and who can resolve it.
 //!
 //! The name `db` in the network `shop` is listed as `db.shop`, and its record is `db.shop.-name`.
 //! Names in the default network have neither suffix.
@@ -31,7 +31,8 @@ pub enum Viewer {
     /// A container can resolve the names in these networks, as `NAME` or `NAME.NETWORK`.
     Container {
         networks: Networks,
-        /// The namespace of a Nomad job, unless it is the default one.
+        /// The container's Nomad namespace. `None` if the container is not a Nomad job, or is in
+        /// the default namespace.
         namespace: Option<String>,
     },
 }
@@ -104,7 +105,8 @@ impl Viewer {
         self.resolve(index, self.short_meanings(name))
     }
 
-    /// Whether a name that lacks the domain belongs to a container on a node that is down.
+    /// Whether `name`, a short name without our domain, belongs to a container on a node that is
+    /// down.
     pub fn is_short_name_down(&self, index: &Index, name: &str) -> bool {
         self.short_meanings(name)
             .any(|scoped| index.is_hidden(&scoped.record_name()))
@@ -185,10 +187,12 @@ impl Viewer {
     }
 }
 
-/// Resolves a name for a Nomad job in `namespace`: to the job of that name in the same namespace,
-/// or else to the containers of that name that are not jobs. Jobs in the default namespace are also
-/// listed under their bare name, like those containers, so the fallback has to exclude their
-/// addresses.
+/// Resolves a name on behalf of a Nomad job in `namespace`. A job with that name in the same
+/// namespace takes precedence. If there is none, the name resolves to the containers with that name
+/// that are not jobs.
+///
+/// Jobs in the default namespace are also listed under their bare name, just like ordinary
+/// containers. The fallback therefore has to filter out the addresses of those jobs.
 fn addresses_for_namespace(index: &Index, scoped: ScopedName, namespace: &str) -> Vec<IpAddr> {
     let jobs_in = |namespace: &str| {
         let name = &format!("{}.{namespace}", scoped.name);

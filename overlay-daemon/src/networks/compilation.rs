@@ -57,8 +57,9 @@ impl Compilation {
         Arc::clone(&self.ports)
     }
 
-    /// The port of each local member, with its class in the current rules. The class is named after
-    /// the member's two chains, which members with the same rules share.
+    /// Returns the bridge port of each local member, with its class under the current rules.
+    /// Members with the same rules share their egress and ingress chains, so the names of these two
+    /// chains identify the class.
     fn current_ports(&self) -> BridgePorts {
         let rules = self.isolation.rules();
         let mut ports = BridgePorts::new();

@@ -97,7 +97,7 @@ fn is_refused(entry: &Addresses, own_addresses: &BTreeSet<IpAddr>, rules: &RuleS
     !has_host_end && decide().is_refused()
 }
 
-/// Whether the rules refuse at least some ports.
+/// Whether the rules refuse connections from `source` to `destination` on at least some ports.
 fn refuses(rules: &RuleSet, source: IpAddr, destination: IpAddr) -> bool {
     rules.decide(source, destination, None, None).is_refused()
 }

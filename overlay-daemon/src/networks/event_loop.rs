@@ -188,8 +188,9 @@ impl<H: Host> EventLoop<H> {
             self.ledger.acknowledge(&self.acknowledged.borrow());
         }
         self.write_rules()?;
-        // The plugin's table blocks disconnected containers while the daemon is stopped. Our rules
-        // cover those containers at this point, so delete it.
+        // The plugin writes its own table to block containers that are disconnected while the
+        // daemon is stopped. Our rules cover those containers at this point, so delete the plugin's
+        // table.
         Ok(self.host.delete_table(disconnection::TABLE)?)
     }
 
@@ -343,7 +344,8 @@ impl<H: Host> EventLoop<H> {
             } => {
                 let isolation = &self.compilation.isolation;
                 let mut reason = isolation.port_refusal(source, destination, port);
-                // The port list on the destination's node may also refuse the port.
+                // Even if this node's rules don't object to the port, the port list on the
+                // destination's node may refuse it.
                 if matches!(reason, None | Some(NO_COMMON_NETWORK))
                     && self.directory.read().allows_port(source, destination, port) == Some(false)
                 {

@@ -18,8 +18,8 @@ use super::segment::{self, BridgePort, BridgePorts, Segment};
 use super::table::{self, FixedRuleInputs};
 use crate::nft::ManagedTable;
 
-/// The maximum number of flows per set that are copied when the bridge table is replaced. More
-/// could make the transaction too large.
+/// The maximum number of flows per set that are copied when the bridge table is replaced. Copying
+/// more could make the transaction too large.
 const MAX_KEPT_FLOWS: usize = 8192;
 
 /// This feature's kernel objects.
@@ -131,7 +131,7 @@ impl<H: Host> Kernel<H> {
             // refused until its client sends again.
             let mut flows = Vec::new();
             for set in segment::FLOW_SETS {
-                // A listing can repeat an element while the set changes.
+                // A dump can return an element twice if the set changes meanwhile.
                 let keys = self.segment_table.keys(set)?.into_iter().unique();
                 flows.push((
                     set,
@@ -146,8 +146,9 @@ impl<H: Host> Kernel<H> {
                     }
                 })?;
         }
-        // Remove the refused cached paths again. Only this table filters bridged packets, so the
-        // fast path may have cached them anew before it was written.
+        // Remove refused connections from the fast path a second time. Bridged packets are only
+        // filtered by this table, so until it was written, the fast path could cache those
+        // connections again.
         self.connections.remove_paths(isolation.rules());
         self.segment = Some(new);
         Ok(())

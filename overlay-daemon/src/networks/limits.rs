@@ -66,9 +66,9 @@ pub(super) fn check(
     if new.networks.are_default() {
         return Ok(());
     }
-    // The directory only has the members that fit into this node's table, and peers learn no
-    // others. Check only the new addresses: other members may differ from the directory just
-    // because they are starting or stopping.
+    // A member that doesn't fit into this node's name table is missing from the directory, and
+    // peers never learn of it. Check only the new addresses for this: other members may differ from
+    // the directory just because their containers are starting or stopping.
     let is_published = |address: &IpAddr| {
         let published = directory.member(*address).map(|it| &it.attached);
         published == local.get(address).map(|it| &it.member.attached)
@@ -82,7 +82,7 @@ pub(super) fn check(
     check_networks_of_cluster(new, directory)
 }
 
-/// Whether the table has no room left for a record of a member.
+/// Whether the table has no room for another member record, even if all names were dropped.
 fn is_full(table: &Table) -> bool {
     table.bytes().len() + MAX_RECORD_SIZE > MAX_TABLE_SIZE
         && table.essential_records().count() == table.records().count()
@@ -154,7 +154,8 @@ mod tests {
             member,
             port: String::new(),
         });
-        // Another container has just left the directory.
+        // Simulate a container that is stopping: it is still a local member, but is missing from
+        // the directory.
         let gone = IpAddr::from([10, 32, 0, 4]);
         let local = [(new, Arc::clone(&member)), (gone, member)].into();
         format!(

@@ -1,11 +1,13 @@
 //! The table `bridge heddle_networks` applies the compiled rules to the frames that the bridge
 //! forwards, which netfilter may not see.
 //!
-//! The table matches on bridge ports, so a container's addresses and routes are irrelevant.
-//! Addresses that share their chains in the compiled rules form a class, and each class has sets of
-//! the ports that it may reach. Most pairs of bridge ports may connect in both directions or in
-//! neither, and need no state. `one_way` has the rules for the others, and `port_lists` those for
-//! networks that are limited to some port numbers.
+//! The table matches on bridge ports, so a container's addresses and routes are irrelevant. Bridge
+//! ports whose addresses have the same chains in the compiled rules form a *class*. Each class has
+//! nftables sets that list the bridge ports that it may reach.
+//!
+//! Most pairs of bridge ports may connect in both directions or in neither, so their rules need no
+//! state. `one_way` has the rules for pairs that may connect in only one direction. `port_lists`
+//! has the rules for networks that are limited to some TCP, UDP or SCTP ports.
 
 mod one_way;
 mod port_lists;
@@ -29,9 +31,9 @@ use crate::names::outputs::LocalMember;
 pub(super) const TABLE: Table = Table::new(Family::Bridge, NETWORKS_TABLE.name);
 /// Maps a port to the chain of its class.
 const CLASSES: &str = "classes";
-/// The ports that are not attached to the default network.
+/// The set of the bridge ports that are not attached to the default network.
 const CLOSED: &str = "closed";
-/// The closed ports whose containers have another interface in the default network.
+/// The set of the closed ports whose containers have another interface in the default network.
 const SIBLINGS: &str = "siblings-of-default";
 const FROM_CLOSED: &str = "from-closed";
 const TO_CLOSED: &str = "to-closed";
@@ -59,17 +61,18 @@ pub(super) type BridgePorts = BTreeMap<String, BridgePort>;
 pub(super) struct BridgePort {
     /// One of the member's addresses.
     pub address: IpAddr,
-    /// The name of the class's chain, which is also the prefix of the names of its sets.
+    /// The name of the chain for this port's class. The names of the class's sets start with it
+    /// too.
     pub class: String,
     pub local: Arc<LocalMember>,
 }
 
-/// How a port is related to the default network.
+/// Whether and how a port's container belongs to the default network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DefaultNetwork {
     Attached,
-    /// The port's container is in the default network through another interface. It may open
-    /// connections to that network through this port, but not accept any from it.
+    /// The container is in the default network through another interface. Through this port, it may
+    /// open connections to the default network, but may not accept connections from there.
     OnOtherInterface,
     Absent,
 }
@@ -106,7 +109,8 @@ impl BridgePort {
     }
 }
 
-/// Which of two ports may open connections, as seen from the port that sends a frame.
+/// Which side may open connections between the port that sends a frame and the port that receives
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Initiator {
     Either,
@@ -117,7 +121,8 @@ enum Initiator {
 impl Initiator {
     const ALL: [Self; 3] = [Self::Either, Self::Sender, Self::Receiver];
 
-    /// The name of the set of ports for which this is the initiator, as seen from `class`.
+    /// Returns the name of the set that lists the receiving ports for which `self` applies when a
+    /// port of `class` is the sender.
     fn set(self, class: &str) -> String {
         match self {
             Self::Either => class.to_owned(),
@@ -141,7 +146,8 @@ pub(super) struct Segment {
     pub ports: Arc<BridgePorts>,
     classes: BTreeSet<String>,
     lists: port_lists::Lists,
-    /// The sorted names of the ports in each set of a class or of a limited network.
+    /// The sorted port names in each nftables set, by set name. This covers the sets of the classes
+    /// and the sets of `port_lists`.
     reached: BTreeMap<String, Vec<String>>,
 }
 
@@ -232,8 +238,8 @@ impl Segment {
             transaction.add_regular_chain(class);
             for initiator in Initiator::ALL {
                 if initiator == Initiator::Receiver {
-                    // Check the port lists first: the chain for replies refuses every request, even
-                    // one to a listed port.
+                    // Jump to the port lists before the rule for replies. That rule's chain refuses
+                    // every new connection, even to a port number that a list allows.
                     transaction.add_rule(class, Expr::jump(port_lists::CHAIN), None);
                 }
                 let set = initiator.set(class);
@@ -292,8 +298,9 @@ impl Segment {
     }
 }
 
-/// Refuses `frames`, except those addressed to the host's MAC address. The bridge only forwards
-/// such a frame if `br_netfilter` has translated its destination, as for a published port.
+/// Builds a rule that refuses the frames that `frames` matches, unless they are addressed to the
+/// host's MAC address. The bridge only forwards a frame with that address after `br_netfilter` has
+/// applied DNAT to it, as for a published port.
 fn refuse(frames: Expr) -> Expr {
     frames
         .then(Expr::frame_is_for_other_hosts())

@@ -89,9 +89,9 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
     }
 }
 
-/// Reports this node's underlay addresses and trust to the membership source. The previous ones
-/// stay published while there is no uplink, and until a pass has taken the source's current
-/// `known_addresses` into account.
+/// Reports this node's underlay addresses, and whether it is trusting, to the membership source.
+/// The previous values stay published while there is no uplink, and until a pass has taken the
+/// source's current `known_addresses` into account.
 fn publish_endpoints(
     config: &Config,
     report: &OverlayReport,
@@ -105,8 +105,8 @@ fn publish_endpoints(
         && !awaits_node
         && report.known_addresses == membership.known_addresses
     {
-        // Publish the trust first, so that the source never sees new addresses with an outdated
-        // value.
+        // Publish `is_trusting` first, so that the source never combines the new addresses with an
+        // outdated flag.
         publish(&own.is_trusting, underlay.trust.is_trusting());
         publish(&own.endpoints, underlay.endpoints.clone());
     }

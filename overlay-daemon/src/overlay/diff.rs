@@ -92,9 +92,10 @@ pub fn devices(desired: &Desired, observed: &Observed, stale: StaleObjects) -> V
 fn device_settings(wanted: &Device, is_up: bool, link: &Link, id: DeviceId) -> Vec<Change> {
     let mut changes = Vec::new();
     let has_other_mac = link.mac != Some(wanted.mac);
-    // A device that stays up keeps the link-local address derived from its old MAC. On a cloned and
-    // renamed node, that address is also the gateway to the original node, and the kernel rejects a
-    // nexthop whose gateway is local.
+    // Take the device down to change its MAC. Otherwise it would keep the link-local address
+    // derived from the old MAC. On a node that was cloned and renamed, that address is also the
+    // gateway to the original node, and the kernel rejects a nexthop whose gateway is a local
+    // address.
     if has_other_mac || (link.up && !is_up) {
         changes.push(Change::SetDown(id));
     }
@@ -253,9 +254,11 @@ fn missing_on_device(
     }
 }
 
-/// Returns the changes that delete the unencrypted routes to peers that need encryption. These
-/// cannot wait for [`stale`]: such a route leaks traffic, and a later pass would conclude from it
-/// that the pair may stay plain until its first handshake.
+/// Returns the changes that delete the unencrypted routes to peers that need encryption.
+///
+/// These deletions cannot wait for [`stale`], because such a route leaks traffic. A later pass
+/// would also take the route as evidence that the peer has a working plain path, and keep using
+/// that path until the first handshake.
 pub fn forbidden_routes(
     desired: &Desired,
     observed: &Observed,

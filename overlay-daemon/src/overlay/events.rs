@@ -186,7 +186,7 @@ fn has_same_node(old: &Status, new: &Status) -> bool {
 }
 
 /// Whether both documents have the same peers, with the same paths, addresses, pod CIDRs and
-/// protection.
+/// encryption state.
 fn has_same_paths(old: &Status, new: &Status) -> bool {
     let is_same = |((old_name, old), (name, new)): ((&String, &Peer), (&String, &Peer))| {
         old_name == name

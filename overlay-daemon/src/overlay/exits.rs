@@ -11,8 +11,8 @@ use node_api::contains;
 
 use super::foreign_routes;
 
-/// The *exits* by name: the interfaces with a default route, or with another route to a network
-/// that is larger than a cluster CIDR and contains it.
+/// The *exits*, by interface name. An exit is an interface with a route to a network that contains
+/// a cluster CIDR and is larger than it. Usually that route is the default route.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exits(pub BTreeMap<String, Exit>);
 
@@ -24,8 +24,9 @@ pub struct Exit {
 }
 
 impl Exits {
-    /// Reads the exits, or returns none if the guard is off. The `uplink` always counts as an exit,
-    /// because it may gain a default route while the daemon is stopped.
+    /// Reads the exits from the kernel. The result is empty if the `default_route` guard is off.
+    /// The `uplink` always counts as an exit, because it may gain a default route while the daemon
+    /// is stopped.
     pub(super) fn read(
         handle: &mut Handle,
         config: &Config,

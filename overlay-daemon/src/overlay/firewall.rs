@@ -5,10 +5,11 @@
 //! - `detoured`: an exception to the `uplink_source` guard
 //! - `drops`: counts, logs and drops the packets that a guard rejects
 //! - `masquerade`, `fixed_source`: source NAT
-//! - `notices`: drops the packets with which the fast path updates conntrack
-//! - `to_nodes`: selects the tunnel for pods' packets to encrypted peers
+//! - `notices`: drops the packets that the fast path injects to update conntrack
+//! - `to_nodes`: marks packets from pods to an encrypted peer's underlay address for the tunnel
 //! - `vpn_only`: keeps the traffic between nodes inside a VPN
-//! - `tailscale`: keeps Tailscale's tunnel out of the overlay that runs over it
+//! - `tailscale`: stops Tailscale from sending its own packets through the overlay when the overlay
+//!   runs over Tailscale
 //!
 //! `writer` writes the table, and [`forward`] adds rules to iptables' FORWARD chain.
 //!
@@ -120,7 +121,8 @@ pub struct Firewall {
     probe_port: u16,
     /// The port of the status API; `None` if there is none.
     status_port: Option<u16>,
-    /// Whether only `detoured` peers may send packets with pod addresses on the uplink.
+    /// Whether pod-to-pod packets that arrive on the uplink are dropped, unless their source is in
+    /// `detoured`.
     is_uplink_untrusted: bool,
     /// The maximum number of connections per pod.
     connection_limit: Option<u32>,
@@ -138,11 +140,11 @@ pub struct Firewall {
     rules_id: String,
     /// The underlay addresses of the plain peers.
     peers: BTreeSet<IpAddr>,
-    /// Pod CIDRs that are accepted on the uplink although our routes to them don't use it, or are
-    /// about to change: see [`detoured`].
+    /// The pod CIDRs from which we accept packets on the uplink, even though our route to them uses
+    /// another interface or is about to change. See [`detoured`].
     pub(super) detoured: BTreeSet<IpNetwork>,
-    /// The underlay addresses of the peers that must encrypt. They are removed from the table's
-    /// peer sets even while stale objects are kept.
+    /// The underlay addresses of the peers that must encrypt. These addresses are removed from the
+    /// table's peer sets at once, even while other stale objects are kept.
     pub(super) refused: BTreeSet<IpAddr>,
     /// The peers' underlay addresses that pods reach through the tunnel.
     pub(super) encrypted_nodes: BTreeSet<IpAddr>,
@@ -151,14 +153,15 @@ pub struct Firewall {
 impl Firewall {
     /// Creates the table's contents, with no peers yet.
     pub fn new(own: &Node, underlay: &Underlay, config: &Config) -> Self {
-        // The operator or another network may route part of the cluster CIDRs through the uplink,
-        // and packets from those addresses must not be dropped.
+        // The operator or another network may route part of the cluster CIDRs through the uplink.
+        // Packets from that part must not be dropped.
         let has_foreign_pods = underlay.routes.iter().any(|route| {
             let mut ranges = config.cluster_cidrs.iter();
             ranges.any(|range| contains(*range, route.dst))
         });
         let firewall = Self {
-            // Not needed with required encryption, where the barrier table drops these packets.
+            // With `encryption = "required"`, the table in `wireguard::fail_closed` already drops
+            // pod packets on the uplink.
             is_uplink_untrusted: config.encryption == Encryption::Auto
                 && !underlay.trust.is_trusting()
                 && !has_foreign_pods,
@@ -247,8 +250,8 @@ impl Firewall {
         self.peers.contains(endpoint)
     }
 
-    /// Whether the VXLAN devices may be up. A node with tunnels and no plain peer keeps them down,
-    /// so that it admits no VXLAN packet even if the table is deleted.
+    /// Whether the VXLAN devices may be up. A node that has tunnels and no plain peer keeps the
+    /// devices down, so that it accepts no VXLAN packets even if this table is deleted.
     pub fn admits_vxlan(&self) -> bool {
         self.tunnel_port.is_none() || !self.peers.is_empty()
     }

@@ -6,8 +6,9 @@ use netlink::{Handle, Link, RouteFilter};
 use node_api::config::Config;
 use node_api::names::{PROTOCOL, is_overlay_device};
 
-/// The destinations that `is_relevant` selects in all routing tables, by interface. Omits the
-/// bridge and the overlay's devices.
+/// Returns the destinations of other programs' routes in all routing tables, grouped by interface.
+/// Only includes destinations for which `is_relevant` returns true. Omits the bridge and the
+/// overlay's devices.
 pub(super) fn by_interface(
     handle: &mut Handle,
     config: &Config,

@@ -1,8 +1,8 @@
 //! Distinguishes the peers whose tunnel is still starting from those that are stuck.
 //!
-//! When a trusting node meets its first peer that needs encryption, it reloads and publishes a key.
-//! Meanwhile the two nodes have no path to each other. That is routine, and must not raise an
-//! alarm.
+//! A node that has only plain peers doesn't run WireGuard. When it meets its first peer that needs
+//! encryption, it reloads and publishes a key. Meanwhile, the two nodes have no path to each other.
+//! That short gap is normal, and must not raise an alarm.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use super::OverlayReport;
 use crate::core::publish;
 
-/// Long enough for a reload, for the key to reach the peer, and for one handshake retry.
-/// `heddle doctor` waits longer.
+/// How long a tunnel may take to start. This is enough for a reload, for the key to reach the peer,
+/// and for one handshake retry. `heddle doctor` waits longer.
 const START_TIME: Duration = Duration::from_secs(10);
 
 /// The peers whose encryption has been pending for the same reason for longer than [`START_TIME`],
@@ -26,7 +26,8 @@ const START_TIME: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OverduePeers(pub BTreeMap<Arc<str>, PendingEncryption>);
 
-/// What each waiting peer waits for, and when it becomes overdue.
+/// For each peer whose encryption is pending: the reason, and the time when the peer becomes
+/// overdue.
 type Deadlines = BTreeMap<Arc<str>, (PendingEncryption, Instant)>;
 
 pub(super) async fn run(

@@ -105,7 +105,7 @@ pub struct PeerRoute {
     pub nexthop: u32,
     /// The route's MTU in bytes, if it is lower than the outgoing interface's.
     pub mtu: Option<u32>,
-    /// `None` for the main table.
+    /// The routing table, or `None` for the main table.
     pub table: Option<u32>,
 }
 
@@ -219,7 +219,8 @@ impl Desired {
                 subnets.insert(cidr);
             }
         }
-        // A new Kubernetes Node has neither a key nor a pod CIDR until its daemon starts.
+        // A new Kubernetes Node has neither a key nor a pod CIDR until its daemon starts. Don't
+        // report the missing key of such a node as a problem.
         let is_running = peer.tunnel_keys.is_some() || !peer.pod_cidrs.is_empty();
         if protection.cause.is_some() && is_running {
             self.untrusted_subnets
@@ -275,7 +276,8 @@ impl Desired {
         }
 
         if let Some(mut tunnel_peer) = tunnel_peer {
-            // WireGuard accepts the peer's packets even while our routes don't use it.
+            // Always set the peer's pod CIDRs, so that WireGuard accepts packets from them even
+            // while our own routes don't use the tunnel.
             tunnel_peer.pod_cidrs = subnets;
             tunnel_peer.addresses = node_addresses::of(peer, &tunnel_peer, underlay);
             self.add_node_routes(&tunnel_peer.addresses, &paths);
@@ -301,7 +303,8 @@ impl Desired {
         if ways.is_detoured(cidr) {
             self.firewall.detoured.insert(cidr);
         }
-        // During a handover, the peer may still or already send plain packets.
+        // While the path moves to or from WireGuard, the peer may switch earlier or later than we
+        // do. So keep accepting its plain packets.
         if ways.protection.handover.is_some() {
             if ways.uplink_gateway(cidr).is_some() {
                 self.firewall.detoured.insert(cidr);
@@ -333,8 +336,9 @@ impl Desired {
         );
     }
 
-    /// The nexthop for a pod CIDR: WireGuard if the pair uses it, else the uplink, else VXLAN. For
-    /// VXLAN, this adds the FDB entry and the neighbour.
+    /// Chooses the nexthop for a pod CIDR. It uses WireGuard if we encrypt to this peer, otherwise
+    /// the uplink if possible, and otherwise VXLAN. For VXLAN, this also adds the FDB entry and the
+    /// neighbour.
     fn choose_nexthop(
         &mut self,
         cidr: IpNetwork,
@@ -477,8 +481,9 @@ impl PossiblePaths<'_> {
         endpoints.find(|ip| ip.is_ipv4() == cidr.is_ipv4())
     }
 
-    /// The [endpoint](Self::endpoint) for `cidr`, if pod packets may be sent there unencapsulated:
-    /// the pair allows plain packets, and the address isn't a NAT router's.
+    /// Returns the [endpoint](Self::endpoint) for `cidr` if pod packets may be sent there without
+    /// encapsulation. The address must be allowed to receive plain packets, and must not belong to
+    /// a NAT router.
     fn plain_endpoint(&self, cidr: IpNetwork) -> Option<IpAddr> {
         self.endpoint(cidr).filter(|ip| {
             self.protection.plain_endpoints.contains(ip)

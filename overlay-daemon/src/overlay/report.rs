@@ -53,7 +53,7 @@ pub struct OverlayReport {
     pub peers: Arc<Peers>,
     /// The WireGuard devices in the last pass; `None` if the node has no tunnels.
     pub tunnels: Option<TunnelSummary>,
-    /// Whether a peer needs encryption.
+    /// Whether any peer needs encryption.
     pub has_untrusted_peers: bool,
     /// What prevented the last pass from reaching the desired state.
     pub problems: Vec<Problem>,

@@ -44,8 +44,9 @@ pub(super) fn conditions(state: &State, conditions: &mut Conditions) {
     }));
 }
 
-/// One warning for each reason why a pair is still unencrypted and overdue. The text names no
-/// peers, because every step of a rolling upgrade would otherwise cause new events on every node.
+/// Builds the warnings about overdue peers whose traffic is still unencrypted, one warning per
+/// cause. The text doesn't name the peers, because every step of a rolling upgrade would otherwise
+/// cause new events on every node.
 fn unencrypted_pairs(report: &OverlayReport, overdue: &OverduePeers) -> Vec<Warning> {
     let is_awaited = |awaited: &PendingEncryption| {
         let names = overdue.0.iter().filter(|(_, found)| *found == awaited);
@@ -252,7 +253,7 @@ mod tests {
     use crate::overlay::Overlay;
     use crate::overlay::events::between;
 
-    /// The status while n2 has these paths, and after it has become overdue.
+    /// Returns the status for a peer n2 with these `paths`, before and after n2 becomes overdue.
     fn before_and_after_deadline(paths: PeerPaths) -> [Status; 2] {
         let state = State::new(&Config::default(), &[&Overlay]);
         state.output().send_replace(OverlayReport {

@@ -35,7 +35,7 @@ pub struct Underlay {
     pub vpn: Option<Vpn>,
     /// `None` unless the traffic between nodes must stay inside that VPN.
     pub confinement: Option<Confinement>,
-    /// The interfaces that lead out of the cluster, including this one.
+    /// The interfaces that lead out of the cluster, including the uplink.
     pub exits: Exits,
     /// The routes through this interface.
     pub routes: Vec<UplinkRoute>,
@@ -60,8 +60,8 @@ pub struct ProbeFindings {
     pub filtered: BTreeSet<IpAddr>,
     /// Addresses that do not respond, while the other address of the same peer does.
     pub unreachable: BTreeSet<IpAddr>,
-    /// The peers' IPv6 addresses that the previous daemon used in place of IPv4. Each stays here
-    /// until the probes know its peer.
+    /// The peers' IPv6 addresses that the previous daemon used in place of IPv4. An address is
+    /// removed from this set once the probe table has taken over its peer.
     pub inherited_fallbacks: BTreeSet<IpAddr>,
     /// Addresses of NAT routers, which don't forward packets with pod addresses. Supplied by the
     /// membership source.
@@ -132,8 +132,8 @@ impl Underlay {
     }
 
     /// Chooses the uplink as [`uplink`] describes, and reads its properties. The VXLAN port, the
-    /// findings, the state of the tunnels and the handovers get defaults, which the reconciler
-    /// replaces before it plans.
+    /// findings, the tunnel state and the handovers are left at their defaults. The reconciler
+    /// fills them in before it computes a plan.
     pub(super) fn select(
         handle: &mut Handle,
         config: &Config,
@@ -184,9 +184,9 @@ impl Underlay {
         })
     }
 
-    /// The pod MTU in bytes. This is the WireGuard devices' MTU on an exposed node, otherwise the
-    /// first VXLAN device's (which is higher), or the uplink's if neither is used. A trusting node
-    /// keeps its MTU when it gains an encrypted peer.
+    /// The pod MTU in bytes. A node that encrypts to all peers uses the MTU of the WireGuard
+    /// devices. Any other node uses the higher MTU of its first VXLAN device, or the uplink's MTU
+    /// if it has no VXLAN. Such a node keeps its pod MTU even when it gains an encrypted peer.
     pub fn overlay_mtu(&self) -> u32 {
         if self.tunnels.is_some() && !self.trust.is_trusting() {
             self.tunnel_mtu()
@@ -262,7 +262,7 @@ impl Underlay {
         self.tunnel_mtu() >= MIN_IPV6_MTU && is_ipv6_enabled(config, TUNNEL)
     }
 
-    /// The addresses between which the packets to a peer's `vtep` travel.
+    /// Returns this node's and the peer's underlay address for packets sent to `vtep`.
     pub fn addresses_for(&self, vtep: Vtep) -> AddressPair {
         AddressPair {
             own: self.endpoints[vtep.device],

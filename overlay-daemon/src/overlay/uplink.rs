@@ -1,14 +1,15 @@
 //! Chooses the uplink and this node's underlay addresses. The first rule that applies selects the
 //! interface:
 //!
-//! 1. the `underlay` setting: an interface, or an address or range that selects one local address
+//! 1. the `underlay` setting, which is an interface name, or an address or range that selects one
+//!    local address
 //! 2. the interface that has one of this node's addresses according to the membership source; with
 //!    gossip, an interface in an elector's subnet
-//! 3. the interface of a default route, which stays in use as long as it works, even if a better
-//!    default route appears
+//! 3. the interface of a default route; we keep that interface as long as it works, even if a
+//!    better default route appears
 //!
-//! Hosts in a routed fabric often have their known address on a loopback or dummy interface. We
-//! then use that address, but choose the uplink by rule 1 or 3.
+//! In a routed fabric, the address under which a host is known is often on a loopback or dummy
+//! interface. We then use that address, but choose the uplink by rule 1 or 3.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -62,9 +63,10 @@ pub(super) fn select(
     };
     addresses.extend(handle.addresses(Some(link.index))?);
     if let Some(chosen) = chosen {
-        // Ignore the interface's other addresses: the one of the other family may be the public
-        // address that the operator wants to avoid. With native routing or BGP, keep its IPv6
-        // addresses: routers need an IPv6 next hop, and IPv4 still takes precedence.
+        // The operator chose this address, so ignore the interface's other addresses. An address of
+        // the other family may be the public one that the operator wants to avoid. The exception is
+        // native routing or BGP, where routers need an IPv6 next hop: there we keep the IPv6
+        // addresses, and the chosen IPv4 address still takes precedence.
         let needs_ipv6 = config.is_routed() && chosen.network.is_ipv4();
         addresses.retain(|address| needs_ipv6 && address.network.is_ipv6());
         addresses.push(chosen);
@@ -94,8 +96,9 @@ fn configured_link(handle: &mut Handle, name: &str) -> Result<Link, Problem> {
     })
 }
 
-/// Rule 1: the local address in `network`, the value of the setting `underlay`. A wide range may
-/// also contain the addresses of container bridges, so those come last.
+/// Implements rule 1 for an address or range: finds the local address in `network`, the value of
+/// the `underlay` setting. A wide range may also contain the addresses of container bridges, so
+/// other interfaces are preferred.
 fn configured_address(
     handle: &mut Handle,
     config: &Config,
@@ -253,8 +256,9 @@ fn default_link(
     Ok(first)
 }
 
-/// Picks at most one address per family, IPv4 first. Prefers a known address, then the current one
-/// if it is still usable, then one that is likely to be permanent.
+/// Picks at most one address per family, IPv4 first. Prefers an address that the membership source
+/// knows, then the address in use if it is still usable, then an address that is likely to be
+/// permanent.
 fn endpoints(addresses: &[Address], known: &[IpAddr], current: &[IpAddr]) -> Vec<IpAddr> {
     let rank = |address: &&Address| {
         let ip = address.network.ip();
@@ -273,8 +277,9 @@ fn endpoints(addresses: &[Address], known: &[IpAddr], current: &[IpAddr]) -> Vec
     IpFamily::ALL.into_iter().filter_map(best).collect()
 }
 
-/// The signs that an address is not permanent, strongest first, as a sort key in which the best
-/// address is the smallest. Floating addresses are usually secondary, or are a /32 or /128.
+/// Returns a sort key that puts the addresses that are most likely to be permanent first. Each
+/// element is a sign of a temporary address, starting with the strongest sign. A floating IP is
+/// usually a secondary address, or a /32 or /128.
 fn drawbacks(address: &Address) -> [bool; 3] {
     [
         address.deprecated,

@@ -100,9 +100,9 @@ pub(super) fn routes() -> Router<State> {
     Router::new().route("/rotate-key", post(rotate_key))
 }
 
-/// Starts a key rotation, and responds with 202. With the query `wait`, responds when the rotation
-/// has ended: with 200 and the new public key, or with 409 and the cause of the failure. 501 means
-/// that this node can't rotate its key.
+/// Starts a key rotation, and responds with 202 at once. With `?wait`, the response is sent when
+/// the rotation has ended: 200 with the new public key, or 409 with the cause of the failure.
+/// Responds with 501 if this node can't rotate its key.
 async fn rotate_key(
     extract::State(state): extract::State<State>,
     uri: Uri,

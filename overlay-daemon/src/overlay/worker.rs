@@ -2,8 +2,9 @@
 //!
 //! - `schedule` decides when a pass is due
 //! - `inbox` and `kernel_events` wake the thread
-//! - `passes` compares and writes, with `changes`, `untrusted` and `vxlan_port`, unless the node is
-//!   on `standby`
+//! - `passes` compares the desired state with the kernel's, and writes the differences; `changes`,
+//!   `untrusted` and `vxlan_port` are its helpers
+//! - `standby` holds off creating the overlay while another pod network may serve the node
 //! - `reporter` publishes the results
 
 mod changes;
@@ -56,8 +57,8 @@ struct Wakeup {
     has_drift: bool,
     /// Whether another program has changed something on which [`Host::adapt_to_host`] depends.
     has_host_changed: bool,
-    /// Whether another program has changed a route that overlaps the cluster CIDRs, so that the
-    /// exits must be read again.
+    /// Whether another program has changed a route that overlaps the cluster CIDRs. If so, the
+    /// interfaces that lead out of the cluster (see `exits`) must be read again.
     may_have_new_exits: bool,
 }
 

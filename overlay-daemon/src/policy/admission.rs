@@ -45,8 +45,8 @@ impl Admissions {
         if request.pod.is_in_kubernetes() {
             inventory.admitted.remove_others(&request.pod.addresses);
         }
-        // The namespace is empty if the runtime does not pass it. Without one,
-        // no policy could be applied to the pod, so it has to wait for the API server.
+        // The namespace is empty if the runtime does not pass it. No policy can be applied without
+        // a namespace, so such a pod has to wait for the API server.
         let is_static =
             !request.namespace.is_empty() && inventory.is_static(&request.pod.uid, &request.name);
         self.waiting.push(WaitingPod {

@@ -44,7 +44,8 @@ impl StaticPods {
         self.uids.insert(key.clone(), uid.clone());
     }
 
-    /// Forgets `key`, and returns the id of the object to remove.
+    /// Forgets the watch's `key`, and returns the id under which the object is stored. For a mirror
+    /// pod, that is the runtime's UID. For any other object, it is `key` itself.
     pub fn remove(&mut self, key: Key) -> Arc<str> {
         let Some(uid) = self.uids.remove(&key) else {
             return key;

@@ -1,4 +1,4 @@
-//! The watched objects.
+//! Stores the Kubernetes objects that the policy feature watches.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -23,17 +23,18 @@ const UNKNOWN: &str = "unknown-pod";
 /// Enough for the packets that a few pods can log within the [`destinations`] timeout.
 const MAX_DESTINATIONS: u32 = 8192;
 
-/// The set of the addresses of local pods.
+/// Names the set of all local pod addresses.
 fn known_set(family: IpFamily) -> &'static str {
     family.choose("known4", "known6")
 }
 
-/// The set of the local pod addresses that no policy selects.
+/// Names the set of the local pod addresses that no policy selects.
 fn unselected_set(family: IpFamily) -> &'static str {
     family.choose("unselected4", "unselected6")
 }
 
-/// The set of `address . address` pairs for each local pod, which matches hairpin traffic.
+/// Names the set that matches hairpin traffic. It has an `address . address` element for each local
+/// pod address.
 fn own_set(family: IpFamily) -> &'static str {
     family.choose("own4", "own6")
 }

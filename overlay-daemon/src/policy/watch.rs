@@ -72,7 +72,7 @@ impl EventForwarder<'_> {
         }
     }
 
-    /// Converts an event and sends it.
+    /// Converts a watch event to a [`WatchEvent`], and sends it to the policy thread.
     fn forward<T: Watched>(&mut self, event: Event<T>) {
         let event = match event {
             Event::Listing { scope } => WatchEvent::Listing(pod_scope(&scope)),
@@ -112,7 +112,8 @@ impl EventForwarder<'_> {
             Event::Stored { scope } => WatchEvent::Stored(pod_scope(&scope)),
             Event::Recovered => WatchEvent::Recovered,
             Event::Restored => WatchEvent::Restored,
-            // Without a journal, the policy thread keeps waiting for the list.
+            // The initial list is late, and there is no on-disk journal to use instead. The policy
+            // thread just keeps waiting for the list.
             Event::Overdue => return,
         };
         self.enforcer.send(PolicyInput::Watch {

@@ -1,9 +1,12 @@
-//! Passes the probes' findings from one daemon to the next, so that a restart changes no path.
+//! Passes the probes' findings from one daemon to the next, so that a restart doesn't change any
+//! path. There are two kinds of findings:
 //!
-//! Without the *fallbacks*, each daemon would start on IPv4 until its probes fail. Two nodes in
-//! different sites that both have private IPv4 addresses would then leave their tunnel, and send
-//! plain packets to the default route. Without the *filtered* paths, the daemon would send traffic
-//! on a direct path that drops it.
+//! - *Fallbacks* are peers that are reached over IPv6 because IPv4 fails. If a new daemon forgot
+//!   them, it would use IPv4 until its probes fail. Two nodes in different sites that both have
+//!   private IPv4 addresses would then stop using their tunnel, and send unencrypted packets along
+//!   the default route.
+//! - *Filtered* paths are direct paths that drop pod packets. If a new daemon forgot them, it would
+//!   send traffic on those paths again.
 //!
 //! The previous daemon may not have stored its findings, so we also derive them from the kernel's
 //! FDB entries and nexthops.
@@ -25,7 +28,7 @@ pub(super) struct StoredFindings {
     pub filtered: StoredAddresses,
 }
 
-/// A file with underlay addresses of peers.
+/// A set of peers' underlay addresses that is saved in a file.
 pub(super) struct StoredAddresses {
     file: Cache<BTreeSet<IpAddr>>,
     /// The content of `file`.
@@ -92,7 +95,8 @@ fn vxlan_peers(device: &str) -> netlink::Result<Vec<IpAddr>> {
     Ok(entries.into_iter().map(|entry| entry.dst).collect())
 }
 
-/// The peers on this host's LANs that are reached through VXLAN rather than a direct route.
+/// Returns the addresses of the peers that are on one of this host's LANs, but are reached through
+/// VXLAN rather than a direct route.
 fn encapsulated_neighbours() -> netlink::Result<Vec<IpAddr>> {
     let mut handle = Handle::new()?;
     let own = handle.addresses(None)?;

@@ -44,8 +44,8 @@ pub(super) async fn publish_results(state: State, mut stored: StoredFindings) ->
         publish(&own.reachable, probes.reachable());
         publish(&own.confirmed, probes.confirmed());
         publish(&troubled, TroubledPeers(probes.troubled()));
-        // Store the findings before publishing them: a fallback can make the daemon reload in order
-        // to start WireGuard.
+        // Store the findings before publishing them. A new fallback can make the daemon reload in
+        // order to start WireGuard, and the next daemon must inherit that fallback.
         stored.fallbacks.store(probes.fallbacks());
         stored.filtered.store(probes.filtered());
         publish(&findings, findings_of(&probes));

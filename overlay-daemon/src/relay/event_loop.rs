@@ -264,15 +264,15 @@ impl EventLoop {
     }
 }
 
-/// The names of the peers whose packets take a path without WireGuard.
+/// The names of the peers that are reached without WireGuard.
 fn plain_peers(report: &OverlayReport) -> BTreeSet<Arc<str>> {
     let peers = report.peers.iter();
     let plain = peers.filter(|(_, paths)| paths.tunnel.is_none() && !paths.paths.is_empty());
     plain.map(|(name, _)| Arc::clone(name)).collect()
 }
 
-/// Reads the endpoints of the peers of the direct WireGuard device; none if the device does not
-/// exist.
+/// Reads each peer's current endpoint from the direct WireGuard device. The result is empty if the
+/// device does not exist.
 fn read_sources() -> netlink::Result<BTreeMap<NodeId, SocketAddr>> {
     let Some(link) = Handle::new()?.link(TUNNEL)? else {
         return Ok(BTreeMap::new());

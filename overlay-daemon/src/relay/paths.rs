@@ -125,8 +125,8 @@ impl Paths {
         self.transit = Arc::clone(transit);
     }
 
-    /// Resets the pairs with these peers, so that they have no relay and are not probed until the
-    /// next [`Self::set_nodes`].
+    /// Resets the state of the peers in `names`, so that they have no relay and are not probed
+    /// until the next [`Self::set_nodes`].
     pub fn reset_pairs(&mut self, names: &BTreeSet<Arc<str>>) {
         for node in names
             .iter()

@@ -14,7 +14,8 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The maximum number of addresses that serve NodePorts. Each address needs its own set elements
 /// for every NodePort.
 const MAX_NODE_PORT_ADDRESSES: usize = 64;
-/// The maximum number of omitted addresses that the warning lists.
+/// The maximum number of addresses that are listed in the warning about too many NodePort
+/// addresses.
 const LISTED_ADDRESSES: usize = 5;
 
 /// Sets the fields that are derived from the Nodes.

@@ -86,7 +86,7 @@ impl ClusterInputs {
         }
     }
 
-    /// Writes the current values to the environment. Returns whether it is complete.
+    /// Fills `environment` from the current inputs. Returns whether all inputs are known.
     fn fill_environment(&self, environment: &mut Environment) -> bool {
         let nodes = self.nodes.borrow();
         if nodes.origin.min(self.cidr_progress.origin) < Origin::Disk {

@@ -95,9 +95,9 @@ impl ServiceKernel for NetlinkKernel {
     }
 
     fn delete_handshakes(&mut self, is_stale: impl Fn(&Addresses) -> bool) -> netlink::Result<()> {
-        // A young connection on the fast path looks like an unanswered handshake in conntrack.
-        // Update those entries first, so that a connection that predates its Service is not
-        // deleted.
+        // The fast path can carry a new connection of which conntrack has seen only the SYN, so the
+        // entry looks like an unanswered handshake. Update those entries first. Otherwise we could
+        // delete an established connection that is older than its Service.
         self.paths.hand_over_young();
         let handshakes = self.conntrack.unanswered(is_stale)?;
         self.conntrack.delete_entries(handshakes)

@@ -23,8 +23,9 @@ pub fn stored_service_names(config: &Config, address: IpAddr) -> ServiceNames {
     names_at(&compiler, address)
 }
 
-/// Compiles the Services in the journals, without slices; `None` if a journal is missing or
-/// unreadable. The journal of the ServiceCIDRs exists only with the setting `services`.
+/// Compiles the Services from the on-disk journals, without their EndpointSlices. Returns `None` if
+/// a journal is missing or unreadable. The ServiceCIDR journal only exists if the `services`
+/// setting is on.
 fn compile_journals(config: &Config) -> Option<Compiler> {
     let ranges =
         stored_objects::<ApiServiceCidr>(&state_files::SERVICE_CIDRS.path(&config.state_dir))?;
@@ -41,8 +42,8 @@ fn compile_journals(config: &Config) -> Option<Compiler> {
 
     let owners_file = state_files::PROXY_OWNERS.path(&config.state_dir);
     let owners = state_file::load(&owners_file, IfDamaged::Ignore);
-    // If several Services claim a frontend, the stored owner keeps it, as in the daemon. Without a
-    // usable file, none is preferred.
+    // If several Services claim a frontend, the stored owner keeps it, as in the daemon. If the
+    // file is missing or damaged, no Service is preferred.
     compiler.prefer_owners(owners.unwrap_or_default());
     for (key, object) in services {
         compiler.set_service(key, object.into_model().map(Arc::new));

@@ -64,7 +64,8 @@ const CHAINS: [(&str, Option<Hook>); 17] = [
     (SPECIAL_MASQUERADE, None),
     (LOCAL_POD, None),
     (NEW_SOURCE, None),
-    // The overlay's `fixed_source` chain for marked connections runs between these two.
+    // The overlay's chain for marked connections (see its `fixed_source` module) runs between
+    // `TRANSLATED` and `MARKED`.
     (TRANSLATED, Some(Hook::EARLY_SNAT_POSTROUTING.shifted(-2))),
     (MARKED, Some(Hook::EARLY_SNAT_POSTROUTING)),
     (INPUT, Some(Hook::FIRST_SNAT_INPUT)),
@@ -126,8 +127,8 @@ impl Layout {
 
     /// Replaces a previous layout's rules with this layout's.
     pub fn rewrite(&self, transaction: &mut Transaction) {
-        // The previous release has fewer chains, and gives this one a different priority. The
-        // kernel cannot change a priority in place, so delete the chain first.
+        // The previous release has fewer chains, and gives `TRANSLATED` a different priority. The
+        // kernel cannot change a priority in place, so delete that chain first.
         transaction.delete_chain(TRANSLATED);
         for (name, hook) in CHAINS {
             transaction.add_chain(&Chain { name, hook });
@@ -209,8 +210,9 @@ impl Layout {
         rules
     }
 
-    /// The rules for the first packet after translation, which record affinities and masquerade.
-    /// They recognise a Service by looking up the original destination again.
+    /// The rules that see a connection's first packet after DNAT. They record session affinity, and
+    /// decide whether to masquerade. To recognise the Service, they look up the original
+    /// destination again.
     fn source_rules(&self) -> Rules {
         let mut rules = Rules::new();
         for (family, protocol) in families_and_protocols() {
@@ -266,9 +268,9 @@ impl Layout {
         rules
     }
 
-    /// The rules that masquerade. A connection to another node's pod is only marked, so that the
-    /// overlay can give it a fixed source that survives a change of the path. If the overlay
-    /// doesn't, the `MARKED` chain masquerades it.
+    /// The rules that masquerade. A connection to another node's pod is only marked here, so that
+    /// the overlay can give it a fixed source address that survives a change of path. If the
+    /// overlay doesn't translate the connection, the `MARKED` chain masquerades it.
     fn new_source_rules(&self) -> Rules {
         let mut rules = Rules::new();
         for cidr in &self.cluster_cidrs {

@@ -141,8 +141,9 @@ fn is_stale_affinity(compiler: &Compiler, element: &nft::Element, family: IpFami
     route.affinity.is_none() || !may_be_chosen
 }
 
-/// Whether a handshake goes to a Service's port without having been translated. No other entry may
-/// be deleted, because a young connection on the fast path looks like a handshake.
+/// Whether `entry` is a handshake to a Service's frontend that was not DNATed. Only such entries
+/// may be deleted, because an established connection on the fast path can also look like a
+/// handshake to conntrack.
 fn is_stale_handshake(compiler: &Compiler, entry: &Addresses) -> bool {
     let Some((protocol, port)) = entry.port else {
         return false;
@@ -155,8 +156,9 @@ fn is_stale_handshake(compiler: &Compiler, entry: &Addresses) -> bool {
     let Some((_, route)) = compiler.route(&frontend) else {
         return false;
     };
-    // The responder is the destination after NAT. An endpoint in a node's network can have the
-    // frontend's address.
+    // The responder is the destination after NAT, so an unchanged destination normally means that
+    // there was no DNAT. The exception is a host-network endpoint that has the same address as the
+    // frontend.
     let is_responder = |endpoint: &SocketAddr| endpoint.ip() == entry.responder;
     entry.responder == entry.destination && !route.serving.iter().any(is_responder)
 }

@@ -32,7 +32,8 @@ pub(crate) fn wall_time() -> Duration {
 }
 
 /// The kernel's unique id for the current boot. Returns `None` if it can't be read, which only
-/// happens without `/proc`. The id includes the final newline, as it does in `sysctls.json`.
+/// happens without `/proc`. The trailing newline is kept, because the ids stored in `sysctls.json`
+/// include it.
 pub fn boot_id() -> Option<String> {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
 }

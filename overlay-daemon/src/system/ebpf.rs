@@ -4,8 +4,8 @@ use aya::programs::{Program, ProgramError, SchedClassifier};
 use aya::util::KernelVersion;
 use nix::errno::Errno;
 
-/// Converts the result of an object file lookup to a `tc` program. Fails if the program is missing
-/// or has another type.
+/// Converts a program that was looked up by name in an eBPF object to a `tc` classifier. Fails if
+/// the program is missing or has another type.
 pub fn classifier(program: Option<&mut Program>) -> Result<&mut SchedClassifier, ProgramError> {
     program
         .ok_or(ProgramError::UnexpectedProgramType)?

@@ -14,12 +14,13 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/send_frame.o");
 const MARK_OFFSET: usize = 8;
 const PRIORITY_OFFSET: usize = 32;
 
-/// What happens to the frames.
+/// The purpose of the frames, which determines their direction on the link.
 #[derive(Clone, Copy, Debug)]
 pub enum FrameKind {
-    /// The frames leave on the link.
+    /// The frames are transmitted on the link.
     Announcement,
-    /// The frames arrive on the link, as commands for the fast path.
+    /// The frames are injected as if the link had received them. They carry commands for the fast
+    /// path.
     Command,
 }
 

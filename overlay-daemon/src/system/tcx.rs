@@ -1,7 +1,7 @@
 //! Lists the tcx programs of a link, and attaches programs that outlive the process.
 //!
-//! aya can do neither: its query opens each program, which requires CAP_SYS_ADMIN, and it always
-//! attaches through a file descriptor that detaches the program when it is closed.
+//! aya can do neither. Its query opens each program, which requires CAP_SYS_ADMIN. And it always
+//! attaches through a `bpf_link`, so the program is detached when that file descriptor is closed.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -56,7 +56,7 @@ struct Chain {
 /// is gone.
 ///
 /// # Errors
-/// If the query fails for another reason. The link may then have any number of programs.
+/// If the query fails for another reason. The caller must not assume that the link has no programs.
 pub(crate) fn tcx_programs(link: u32, hook: TcxHook) -> nix::Result<usize> {
     Ok(empty_without_hook(query(link, hook))?.ids.len())
 }
@@ -66,7 +66,8 @@ pub(crate) fn lacks_tcx(link: u32) -> bool {
     query(link, TcxHook::Ingress) == Err(Errno::EINVAL)
 }
 
-/// Attaches a program after the link's other ingress programs. It stays until [`detach_ingress`].
+/// Attaches a program after the link's other ingress programs. The program stays attached until
+/// [`detach_ingress`] is called, even if this process exits.
 pub(crate) fn attach_ingress(link: u32, program: BorrowedFd<'_>) -> nix::Result<()> {
     const BPF_PROG_ATTACH: libc::c_long = 8;
     let attachment = Attachment {
@@ -80,8 +81,9 @@ pub(crate) fn attach_ingress(link: u32, program: BorrowedFd<'_>) -> nix::Result<
 
 /// Detaches the ingress program with this id, and returns whether the link had it.
 ///
-/// Opening a program by its id requires CAP_SYS_ADMIN, so we identify it by its position in the
-/// chain instead. The revision makes the kernel refuse if the chain has changed meanwhile.
+/// Opening a program by its id requires CAP_SYS_ADMIN, so we identify the program by its position
+/// in the chain instead. We also pass the chain's revision, so that the kernel refuses the request
+/// if the chain has changed since our query.
 pub(crate) fn detach_ingress(link: u32, id: u32) -> nix::Result<bool> {
     const BPF_PROG_DETACH: libc::c_long = 9;
     const BPF_F_BEFORE: u32 = 1 << 3;
@@ -90,7 +92,8 @@ pub(crate) fn detach_ingress(link: u32, id: u32) -> nix::Result<bool> {
     let Some(position) = chain.ids.iter().position(|other| *other == id) else {
         return Ok(false);
     };
-    // Without flags, the kernel detaches the last program.
+    // Ask the kernel to detach the program before `next`. If ours is the last program, pass no
+    // flags: the kernel then detaches the last one.
     let next = chain.ids.get(position + 1).copied();
     let attachment = Attachment {
         link,

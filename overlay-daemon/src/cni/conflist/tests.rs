@@ -5,7 +5,7 @@ use node_host::host_addresses;
 
 use super::*;
 
-/// The fixtures that were recorded from an earlier release.
+/// The directory with the files that were recorded from an earlier release.
 const RELEASE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../tests/fixtures/releases/d0feab5c"

@@ -224,7 +224,8 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
     refuse!(wireguard_port, SHARED, uses(PeerPath::Wireguard));
 
     // Switching to "required" blocks unencrypted paths at once, which would cut off the peers that
-    // still use one. A change of `trusted_networks` waits for their handshakes instead.
+    // still use one. Changing `trusted_networks` is safe, because each peer keeps its unencrypted
+    // path until its first WireGuard handshake.
     let mut paths = usage.peers.iter().map(|peer| peer.path);
     let has_plain_peers = paths.any(|path| !matches!(path, PeerPath::Wireguard | PeerPath::None));
     let is_required = *encryption == Encryption::Required;

@@ -24,7 +24,7 @@ pub(super) struct Greeting {
 pub(super) struct PeerRequest {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// Also asks for the open connections.
+    /// Whether the response should also include the connections that are still open.
     pub open: bool,
     /// With a question, the response is an [`Answer`](::flows::Answer) instead of a report.
     pub question: Option<Question>,

@@ -143,7 +143,7 @@ impl Client {
 }
 
 impl Update {
-    /// Writes one key that never expires, if it still has `revision`.
+    /// Writes `key` without a lease, provided that its revision is still `revision`.
     pub fn put_if_unchanged(key: String, revision: i64, value: Vec<u8>) -> Self {
         Self {
             expected: vec![(key.clone(), revision)],

@@ -43,8 +43,8 @@ pub(super) struct NodeRecord {
     pub session: String,
     /// Underlay addresses.
     pub endpoints: Vec<IpAddr>,
-    /// The key with which the node authenticates itself to other nodes. A stored record may lack
-    /// it.
+    /// The key with which the node authenticates itself to other nodes. `None` if the record in
+    /// etcd has no key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<PublicKey>,
 }

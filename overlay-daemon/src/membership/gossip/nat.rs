@@ -17,8 +17,9 @@ use crate::membership::sites::{Transit, TransitNode, from_other_site};
 use crate::membership::source::Membership;
 use crate::peers::send_from;
 
-/// Maps a gossip destination to the address to send to. Returns `None` if it needs a tunnel and
-/// this node has none. `lanes` lists the peers that answer through a relay.
+/// Translates a destination that the state machine chose into the address to which the datagram is
+/// sent. Returns `None` if the destination is a transit address and this node cannot use relays.
+/// `lanes` lists the peers that answer through a relay.
 pub(super) fn destination(
     to: SocketAddr,
     gossip: &Gossip,
@@ -26,8 +27,8 @@ pub(super) fn destination(
     lanes: &BTreeMap<NodeId, Lane>,
 ) -> Option<SocketAddr> {
     let on_lane = |id: NodeId, lane: &Lane| SocketAddr::new(id.address(*lane), to.port());
-    // The state machine does not choose a transit address's lane, so fill it in here.
-    // `relayed_port` is `None` without relays.
+    // The state machine does not choose the lane of a transit address, so fill it in here.
+    // `relayed_port` is `None` if this node cannot use relays.
     if let Some((_, id)) = transit::split(to.ip()) {
         return config
             .relayed_port()
@@ -77,8 +78,9 @@ pub(super) fn dialed_endpoints(member: &Member, gossip: &Gossip) -> Vec<IpAddr> 
     let has_ipv6 = own.node.endpoints.iter().any(IpAddr::is_ipv6);
     match member.reach {
         Reach::Hidden => Vec::new(),
-        // Nodes on one LAN may use both families even if they gossip over IPv6. Both must be
-        // trusting: any other peer may run a release without this rule, and expect only IPv6.
+        // Two nodes on the same LAN may use both address families, even if they gossip over IPv6.
+        // This only applies if both nodes are trusting. A node that is not trusting may run an
+        // older release, which expects only IPv6 in this case.
         Reach::Local
             if own.is_trusting()
                 && member.node.is_trusting

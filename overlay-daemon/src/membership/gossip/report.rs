@@ -157,7 +157,7 @@ fn add_peers(
     let outdated = gossip.outdated_peers(now);
     let has_hidden_nodes = gossip.nodes().any(|member| member.reach == Reach::Hidden);
     let mut known = 0;
-    // The peers that answer probes, but whose gossip is missing for an unknown reason.
+    // The peers that answer probes although their gossip doesn't arrive, for an unknown reason.
     let mut silent = Vec::new();
     let keys = Arc::make_mut(&mut membership.keys);
     for member in gossip

@@ -139,7 +139,7 @@ impl GossipFile {
     }
 }
 
-/// Reads and migrates the state; `None` if there is no file.
+/// Reads the state and migrates it to the current format. Returns `None` if there is no file.
 ///
 /// # Errors
 /// If the file is damaged or cannot be read. The node must not start with an empty state instead:

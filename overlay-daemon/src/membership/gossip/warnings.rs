@@ -138,7 +138,7 @@ pub(super) fn no_gossip(names: &[&str], remedy: String) -> Warning {
     )
 }
 
-/// The warning about peers whose release is too old to gossip with.
+/// Builds the warning about peers whose gossip we ignore because their release is too old.
 pub(super) fn outdated_peers(names: &[&str]) -> Warning {
     let peers = base::short_list(names, LISTED);
     Warning::new(

@@ -56,8 +56,9 @@ pub(super) async fn use_kept_cidrs(
     std::future::pending().await
 }
 
-/// Whether the configured uplink is a tunnel device, or is missing, as it would be for a stopped
-/// VPN. An address or range doesn't reveal the kind of its interface.
+/// Whether the `underlay` setting names a tunnel device, or an interface that doesn't exist, as
+/// when a VPN is stopped. Returns false if the setting is an address or a range, because that
+/// doesn't tell us the type of the interface.
 fn awaits_vpn(config: &Config) -> bool {
     let Some(name) = config.underlay_interface() else {
         return false;

@@ -15,7 +15,8 @@ pub(super) const VTEP_MAC: &str = "heddle.dev/vtep-mac";
 pub(super) const CAPABILITIES: &str = "heddle.dev/capabilities";
 /// Annotation on a Node: the public key with which it signs the addresses of its new pods.
 pub(super) const PUBLIC_KEY: &str = "heddle.dev/public-key";
-/// Annotation on a Node: its public WireGuard key, and whether it is trusting.
+/// The annotation in which a node publishes its public WireGuard key, and whether it is trusting
+/// (may use unencrypted paths).
 pub(super) const WIREGUARD_KEYS: &str = "heddle.dev/wireguard-keys";
 /// Condition of a Node that tells the scheduler whether the pod network works.
 pub(super) const CONDITION: &str = "NetworkUnavailable";

@@ -1,11 +1,16 @@
-//! The value of [`WIREGUARD_KEYS`](super::api::WIREGUARD_KEYS): `KEY` for an exposed node, and
-//! `KEY,KEY` with the same key twice for a trusting one. While the node prepares to replace its
-//! key, the value is `KEY,NEXT` if it is exposed, and `KEY, NEXT` (with a space) if it is trusting.
+//! Encodes and decodes the [`WIREGUARD_KEYS`](super::api::WIREGUARD_KEYS) annotation. Its format
+//! also tells whether the node is *trusting* (may use unencrypted paths) or *exposed* (encrypts to
+//! all peers):
 //!
-//! The trust bit shares this annotation because it only matters for a node with a key, and peers
-//! must learn both at once. An older daemon reads `KEY,KEY` as one key, and rewrites its own
-//! annotation as `KEY`. So a downgrade never leaves a stale trust bit behind, as it would with a
-//! separate annotation.
+//! | node | normally | while it prepares to replace its key |
+//! |---|---|---|
+//! | exposed | `KEY` | `KEY,NEXT` |
+//! | trusting | `KEY,KEY` (the same key twice) | `KEY, NEXT` (with a space) |
+//!
+//! The trust flag has no annotation of its own for two reasons. First, the flag only matters for a
+//! node with a key, and peers must learn both at once. Second, a separate annotation would go stale
+//! after a downgrade. An older daemon reads `KEY,KEY` as one key, and rewrites its own annotation
+//! as `KEY`, which clears the flag.
 
 use node_api::TunnelKeys;
 use node_api::tunnel_keys::{decode_key, encode_key};

@@ -1,4 +1,4 @@
-//! What this node's own Node object contains: the input of both `publish` and `role`.
+//! The current contents of this node's own Node object. Both `publish` and `role` read them.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,12 @@ use super::node_set;
 
 pub(super) type Annotations = BTreeMap<String, String>;
 
-/// Heddle's annotations and condition on the Node, as the watch reports them.
+/// Heddle's annotations and the `NetworkUnavailable` condition on the Node, as the watch last
+/// reported them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Published {
     pub annotations: Annotations,
-    /// The labels, by which DaemonSets select the Node.
+    /// The Node's labels, which determine the DaemonSets that run on it.
     pub labels: policy::Labels,
     /// Status and message of the condition.
     pub condition: Option<(String, String)>,
@@ -31,7 +32,7 @@ impl Published {
             condition: condition.map(|known| (known.status.clone(), known.message.clone())),
             is_own_condition: condition.is_some_and(|known| known.reason.starts_with("Heddle")),
             has_crio: runtime.starts_with("cri-o"),
-            // A Node from the journal has no version.
+            // A Node that was restored from the on-disk journal has no resource version.
             version: object.metadata.resource_version.parse().ok(),
         }
     }

@@ -114,7 +114,8 @@ impl NodeEntry {
     }
 }
 
-/// The parser's message with the line number, and the key if that line has one of `KEYS`.
+/// Converts a parse error into a problem that gives the line number. If the line sets one of
+/// `KEYS`, the problem also names that key.
 fn malformed(error: &toml::de::Error, text: &str, path: &Path) -> Problem {
     let (number, key) = locate(error, text);
     let key = key.filter(|key| KEYS.contains(key));

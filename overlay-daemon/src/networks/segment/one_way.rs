@@ -1,10 +1,10 @@
-//! The rules for a pair of bridge ports where only one port may open connections to the other. That
-//! happens when a container with several interfaces connects from its address on a network that the
-//! server is not on.
+//! The rules for a pair of bridge ports where only one side, the client, may open connections to
+//! the other, the server. This happens when the client has several interfaces: it shares a network
+//! with the server through one of them, but sends from another.
 //!
 //! We avoid conntrack, because in the `bridge` family it would slow down every frame on every
-//! bridge of the host. TCP and ICMP need no state: we refuse SYNs and echo requests from the
-//! server's port. For UDP and SCTP, a set remembers the flows.
+//! bridge of the host. TCP and ICMP need no state: we refuse SYNs and echo requests that come from
+//! the server. For UDP and SCTP, an nftables set remembers the flows that the client has opened.
 
 use std::time::Duration;
 
@@ -12,20 +12,22 @@ use base::Protocol;
 use netlink::nft::KeyPart::{Destination, Port, Source, SourcePort};
 use netlink::nft::{Concatenation, DynamicSet, Expr, IpFamily, Transaction, Type};
 
-/// The chain for frames from the port that may open connections.
+/// The chain for frames from the client to the server.
 pub const REQUESTS: &str = "requests";
-/// The chain for frames in the other direction.
+/// The chain for frames from the server to the client.
 pub const REPLIES: &str = "replies";
-/// The sets of the flows, for IPv4 and IPv6.
+/// The names of the sets that remember the flows, for IPv4 and IPv6.
 pub const FLOW_SETS: [&str; 2] = ["flows4", "flows6"];
-/// The flow timeout, which matches conntrack's for UDP streams in most distributions. Requests use
-/// the same timeout as replies, because `nft` cannot reload an element that expires later than its
-/// own timeout.
+/// How long an idle flow is remembered. This matches conntrack's timeout for UDP streams in most
+/// distributions. Requests and replies must use the same value: otherwise an element could have
+/// more time left than its own timeout, and `nft` could not reload a saved ruleset.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The typical size of the conntrack table. Once a set is full, replies to new flows are refused.
+/// The capacity of each flow set, chosen to match the typical size of the conntrack table. Once a
+/// set is full, replies to new flows are refused.
 const MAX_FLOWS: u32 = 262_144;
 
-/// Adds both chains and their sets. `refuse` completes a rule that refuses some frames.
+/// Adds both chains and their sets. `refuse` turns a match into a rule that refuses the matching
+/// frames.
 pub fn add(transaction: &mut Transaction, refuse: fn(Expr) -> Expr) {
     let mut requests = Vec::new();
     let mut replies = vec![refuse(Expr::tcp_connection_attempt())];

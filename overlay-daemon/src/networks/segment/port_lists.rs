@@ -1,6 +1,6 @@
-//! The rules for networks that are limited to a list of port numbers. Frames only get here if no
-//! network without such a list allows them. If no list allows a frame either, it returns to the
-//! calling chain, which refuses it.
+//! The rules for networks that are limited to a list of port numbers. A frame only reaches these
+//! rules if no unlimited network allows it. If no port list allows the frame either, evaluation
+//! returns to the calling chain, and the frame is refused.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use netlink::nft::{Expr, IpFamily, Op, Transaction, Type};
 use super::one_way::{REPLIES, REQUESTS};
 
 pub const CHAIN: &str = "port-lists";
-/// The chain that accepts frames without port numbers that may belong to an allowed flow: ICMP
-/// "unreachable" errors and non-first UDP fragments.
+/// The chain for frames that carry no port numbers but may belong to an allowed flow. It accepts
+/// ICMP "unreachable" errors and non-first UDP fragments.
 const PORTLESS: &str = "portless";
 
-/// The lists, by network.
+/// The allowed port numbers of each limited network, by network name.
 pub type Lists = BTreeMap<String, PortList>;
 
-/// The set of the bridge ports whose containers are in the network.
+/// Names the set of the bridge ports whose containers are in `network` through any interface.
 pub fn clients(network: &str) -> String {
     format!("in-{network}")
 }
 
-/// The set of the bridge ports that are attached to the network.
+/// Names the set of the bridge ports whose own interface is attached to `network`.
 pub fn servers(network: &str) -> String {
     format!("on-{network}")
 }
@@ -31,8 +31,9 @@ pub fn add_chains(transaction: &mut Transaction) {
     transaction.add_regular_chain(CHAIN);
     let unreachable = IpFamily::ALL.map(Expr::frame_with_unreachable);
     let mut rules = Vec::from(unreachable.map(|frames| frames.then(Expr::accept())));
-    // Only non-first fragments get past the port match. Accepting them is harmless, because they
-    // are useless without the first fragment.
+    // The first rule returns for every UDP packet that has a source port, so only non-first
+    // fragments reach the second. Accepting them is harmless, because they are useless without the
+    // first fragment.
     let udp = Protocol::Udp.number();
     rules.push(source_ports(udp, 0, u16::MAX).then(Expr::return_from_chain()));
     rules.push(Expr::transport(udp).then(Expr::accept()));
@@ -48,7 +49,8 @@ pub fn update(transaction: &mut Transaction, old: &Lists, new: &Lists) {
         transaction.add_set(&clients(network), Type::InterfaceName);
         transaction.add_set(&servers(network), Type::InterfaceName);
     }
-    // A request's source port may happen to be listed too, so match all requests before any reply.
+    // A request's source port may happen to be in a list too, which makes the request look like a
+    // reply. So put all rules for requests before the rules for replies.
     let (mut requests, mut others) = (Vec::new(), Vec::new());
     for (network, list) in new {
         let between = |from: String, to: String| {

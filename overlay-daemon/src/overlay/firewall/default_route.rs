@@ -19,7 +19,8 @@ const LEAVING: &str = "leaving";
 pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(LEAVING, None)];
 
 impl Firewall {
-    /// Must precede the `direct_access` guard, which accepts packets in the same base chain.
+    /// Adds the guard's rules. Call this before adding the `direct_access` guard, whose accept
+    /// rules in the same base chain would otherwise bypass ours.
     pub(super) fn add_default_route_guard(&self, rules: &mut FirewallRules) {
         if self.exits.0.is_empty() {
             return;
@@ -33,9 +34,9 @@ impl Firewall {
                 let routed = Expr::destination(destination, Op::Equal).then(through_exit());
                 rules.add(LEAVING, routed, Expr::return_from_chain());
             }
-            // With br_netfilter, this hook also sees frames that are only bridged between the
-            // exit's ports. Let them pass: they have no gateway, so their next hop is in the
-            // cluster CIDRs.
+            // If the exit is a bridge, br_netfilter also passes frames to this hook that are merely
+            // bridged between its ports. Let those frames pass. They use no gateway, so we
+            // recognise them by a next hop inside the cluster CIDRs.
             for &range in self.cluster_cidrs.iter().filter(|_| exit.is_bridge) {
                 let bridged = through_exit().then(Expr::next_hop_in(range));
                 rules.add(LEAVING, bridged, Expr::return_from_chain());
@@ -54,7 +55,7 @@ impl Firewall {
         of_cluster.extend(self.cluster_cidrs.iter().map(from_pods));
         for packets in of_cluster {
             // Drop probes without reporting them: it is normal for peers to probe a new node before
-            // it has its addresses.
+            // that node has configured its overlay addresses.
             let probes = packets
                 .clone()
                 .then(Expr::udp_destination_port(self.probe_port));
@@ -63,10 +64,11 @@ impl Firewall {
         }
     }
 
-    /// Adds rules that return from the NAT `chain` for connections that leave the cluster, so that
-    /// the host reaches an overlapping site from its own address. Adds none if traffic is confined
-    /// to a VPN: `vpn_only` then drops these connections, and recognises them by their translated
-    /// source.
+    /// Exempts connections that leave the cluster through an exit from the source NAT in `chain`.
+    /// The host can then reach an overlapping site from its own address.
+    ///
+    /// Does nothing if traffic is confined to a VPN. In that case `vpn_only` must drop these
+    /// connections, and it recognises them by their translated source address.
     pub(super) fn skip_leaving(&self, rules: &mut FirewallRules, chain: &'static str) {
         if self.confinement.is_some() {
             return;
@@ -76,8 +78,8 @@ impl Firewall {
         }
     }
 
-    /// Matches packets for cluster addresses that leave through an exit, unless their next hop is a
-    /// peer, as on a direct path.
+    /// Matches packets that are addressed to the cluster CIDRs but leave through an exit. Packets
+    /// whose next hop is a peer, as on a direct path, don't match.
     fn leaving(&self) -> Vec<Expr> {
         let mut packets = Vec::new();
         for &range in &self.cluster_cidrs {

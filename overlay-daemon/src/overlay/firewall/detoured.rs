@@ -2,8 +2,8 @@
 //!
 //! A detoured peer is on this node's segment, but is reached through VXLAN until its direct path
 //! works again. The peer may switch back before we do, so the guard has to accept its pod CIDRs on
-//! the uplink, just as for a direct peer. The same holds while a direct pair moves to or from
-//! WireGuard.
+//! the uplink, just as for a direct peer. A direct peer is exempted in the same way while its
+//! traffic moves to or from WireGuard.
 
 use std::collections::BTreeSet;
 

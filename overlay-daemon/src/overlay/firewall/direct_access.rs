@@ -23,9 +23,9 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 3] = [
 ];
 
 impl Firewall {
-    /// Also admits the pod CIDRs of `nodes` if there are no cluster CIDRs, since nothing else then
-    /// distinguishes their pods from outsiders on a direct path. That is unnecessary if the pods'
-    /// packets are masqueraded there.
+    /// If no cluster CIDRs are configured, also admits the pod CIDRs of `nodes`. On a direct path,
+    /// nothing else would distinguish their pods from outsiders. This is skipped if all pod traffic
+    /// is masqueraded, because the packets then come from the peers' own addresses.
     pub fn admitting_pods_of(
         mut self,
         nodes: impl Iterator<Item = impl Deref<Target = Node>>,
@@ -50,8 +50,8 @@ impl Firewall {
             Expr::ct_status_dnat(),
             // The source check decides which addresses a pod may use.
             Expr::input_interface(&self.bridge, Op::Equal),
-            // On a direct path, a peer sends from its underlay address unless
-            // `Config::has_overlay_source` is true there.
+            // On a direct path, a peer sends from its underlay address, unless
+            // `Config::has_overlay_source` is true on that peer.
             Expr::source_in_set(IpFamily::Ipv4, PEERS_V4),
             Expr::source_in_set(IpFamily::Ipv6, PEERS_V6),
         ];

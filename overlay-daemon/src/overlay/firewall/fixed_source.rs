@@ -1,10 +1,10 @@
-//! Translates the source of the connections that this node forwards to other nodes' pods, so that
-//! they survive a change of the path.
+//! Applies source NAT to the connections that this node forwards to other nodes' pods, in a way
+//! that lets the connections survive a change of path.
 //!
-//! The kernel ends a masqueraded connection when its output interface changes (`nf_nat_oif_changed`
-//! in net/netfilter/nf_nat_core.c). These rules choose the address that masquerading would, but as
-//! a constant. That is the VTEP's address or the underlay address, and both are valid in the tunnel
-//! too.
+//! Masquerading would not do: the kernel ends a masqueraded connection when its output interface
+//! changes (`nf_nat_oif_changed` in net/netfilter/nf_nat_core.c). These rules use SNAT to a fixed
+//! address instead. It is the address that masquerading would choose, either the VTEP's address or
+//! the underlay address. Both are also valid inside the tunnel.
 
 use base::Protocol;
 use netlink::nft::{Expr, Hook, IpFamily, Op};
@@ -15,7 +15,8 @@ use super::rules::FirewallRules;
 
 const FORWARDED: &str = "forwarded";
 const FIXED_SOURCE: &str = "fixed-source";
-/// Runs after the Services table has set the mark, and before kube-proxy masquerades.
+/// The `FORWARDED` chain runs after the Services table has set the masquerade mark, and before
+/// kube-proxy masquerades.
 pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [
     (FIXED_SOURCE, None),
     (FORWARDED, Some(Hook::EARLY_SNAT_POSTROUTING.shifted(-1))),
@@ -42,9 +43,9 @@ impl Firewall {
                 rules.add(FIXED_SOURCE, into_overlay, translate(own.network()));
             }
         }
-        // On direct paths, only TCP gets a fixed source. Replies to the underlay address stop if
-        // the path falls back to VXLAN, and a UDP flow would never notice. So UDP stays
-        // masqueraded, and gets a new source on each path.
+        // On direct paths, only TCP gets a fixed source. If the path falls back to VXLAN, replies
+        // to the underlay address stop arriving, and a UDP flow would never recover from that. So
+        // UDP stays masqueraded, and gets a new source whenever the path changes.
         let tcp = || Expr::destination_ports(Protocol::Tcp.number(), 0, u16::MAX);
         for &range in &self.cluster_cidrs {
             let mut endpoints = self.endpoints.iter();
@@ -59,8 +60,8 @@ impl Firewall {
 
         // kube-proxy does not mark connections from pods for masquerading, because it assumes that
         // the pod's own node applies the DNAT. But an encrypted peer's pods reach our node ports
-        // through the tunnel with their own source addresses, so we translate those connections
-        // without the mark.
+        // through the tunnel with their own source addresses. So apply source NAT to those
+        // connections even though they are not marked.
         let from_tunnel = || Expr::input_interface_prefix(TUNNEL, Op::Equal);
         let redirected = Expr::ct_status_dnat().then(from_tunnel());
         rules.add(FORWARDED, redirected, Expr::goto(FIXED_SOURCE));

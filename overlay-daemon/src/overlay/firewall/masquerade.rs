@@ -29,13 +29,15 @@ impl Firewall {
         self.add_masquerading(rules);
     }
 
-    /// Gives this node's own, DNATed and admitted connections a source in its pod CIDRs when they
-    /// enter the tunnel, because every peer accepts such a source. Other forwarded connections keep
-    /// their source, so that the peer refuses them: with this node's address, they would pass the
-    /// peer's guards.
+    /// Adds source NAT for connections that enter the tunnel. The new source is in this node's pod
+    /// CIDR, which every peer accepts. This applies to connections from the host itself, DNATed
+    /// connections, and connections from the networks in `direct_access`.
+    ///
+    /// Other forwarded connections keep their source, so that the peer refuses them. If they had
+    /// this node's address, they would pass the peer's guards.
     fn add_tunnel_sources(&self, rules: &mut FirewallRules) {
-        // Nodes use transit addresses to reach each other through relays. The source address of
-        // such a packet identifies the node.
+        // Don't translate packets to transit addresses, which nodes use to reach each other through
+        // relays. The receiver identifies the sending node by the source address.
         if let Some(transit) = self.transit() {
             rules.add(SOURCE_NAT, transit, Expr::return_from_chain());
         }
@@ -87,9 +89,10 @@ impl Firewall {
             return;
         }
         // Translate packets that local processes send from the uplink's address to other nodes'
-        // pods. They arrive through VXLAN, so a strict reverse path filter on the peer would drop
-        // them. Unlike masquerading, SNAT to a constant address keeps connections alive when the
-        // peer moves to the tunnel.
+        // pods. Such packets reach the peer through VXLAN, while the peer's route back uses its
+        // uplink, so a strict reverse path filter would drop them. We use SNAT to a fixed address
+        // because, unlike masquerading, it keeps connections alive when the path changes to
+        // WireGuard.
         for own in &self.pod_cidrs {
             let ranges = self.cluster_cidrs.iter();
             for &range in ranges.filter(|range| range.contains(own.ip())) {

@@ -1,5 +1,6 @@
-//! Drops the fast path's notices (`bpf/fast_path/notices.h`) as soon as conntrack has seen them, so
-//! that they reach neither other programs' rules nor routing.
+//! Drops the fast path's *notices*, the TCP segments that it injects to update conntrack entries
+//! (`bpf/fast_path/notices.h`). They are dropped as soon as conntrack has seen them, so that they
+//! are never routed and never reach other programs' rules.
 
 use foreign_rules::NOTICE_PRIORITY;
 use netlink::nft::{Expr, Hook};

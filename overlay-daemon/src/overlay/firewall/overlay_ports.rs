@@ -205,9 +205,10 @@ impl Firewall {
         }
     }
 
-    /// Adds rules that check every datagram from a pod to the VXLAN port, not just a flow's first,
-    /// because VXLAN is unauthenticated. This covers replies (which keep their ports), masquerading
-    /// by other programs, and nodes that rely on the sender to filter.
+    /// Adds rules that check every datagram from a pod to the VXLAN port. VXLAN is unauthenticated,
+    /// so checking only the first datagram of a flow is not enough. These rules also cover replies
+    /// (which keep their ports), datagrams that another program masquerades, and receiving nodes
+    /// that rely on the sender to filter.
     fn add_vxlan_rules(&self, rules: &mut FirewallRules) {
         let port = Expr::destination_port(self.vxlan_port);
         rules.add(FROM_PODS, port, Expr::goto(POD_VXLAN));

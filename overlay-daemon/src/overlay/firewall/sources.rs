@@ -39,9 +39,9 @@ impl Firewall {
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
         if self.tunnel_port.is_some() {
-            // IPv6 keeps sending from an address that the host has lost. Drop such VXLAN packets:
-            // after a move to another network, they would leak there unencrypted until the next
-            // pass.
+            // An IPv6 socket keeps sending from its address even after the host has lost that
+            // address. Drop VXLAN packets with such a source. Otherwise, a host that has moved to
+            // another network would send unencrypted packets there until the next pass.
             let from_former_address = Expr::of_family(IpFamily::Ipv6)
                 .then(self.vxlan())
                 .then(Expr::source_is_local(Op::NotEqual));
@@ -126,8 +126,9 @@ impl Firewall {
             let forged = Expr::source(*cidr, Op::Equal).then(Expr::return_route_missing());
             rules.add(FROM_UPLINK, forged, Expr::jump(FORGED));
             if self.is_uplink_untrusted {
-                // A pod address that belongs to no node passes the check above, because the default
-                // route uses the uplink. So treat all pod-to-pod packets as suspect.
+                // A source address that is in the cluster CIDR but belongs to no node passes the
+                // check above, because the default route leads back through the uplink. So treat
+                // every pod-to-pod packet as possibly forged.
                 let inside =
                     Expr::source(*cidr, Op::Equal).then(Expr::destination(*cidr, Op::Equal));
                 rules.add(FROM_UPLINK, inside, Expr::jump(FORGED));

@@ -1,9 +1,12 @@
 //! Marks the packets that pods send to an encrypted peer's underlay address, so that
 //! [`node_routes`](crate::overlay::wireguard::node_routes) sends them through the tunnel.
 //!
-//! A route alone would also divert the packets that must stay outside the tunnel: WireGuard's own,
-//! the replies to a peer that has connected to a published port, and connections that were
-//! masqueraded before the pair was encrypted.
+//! A route to that address in the main table would not work, because it would also divert packets
+//! that must stay outside the tunnel:
+//!
+//! - WireGuard's own packets
+//! - replies to a peer that has connected to a published port
+//! - connections that were masqueraded before the two nodes started to encrypt
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,12 +30,14 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 4] = [
     (TO_NODES, None),
     (FROM_NODES, None),
     (TUNNEL_ONLY, None),
-    // After destination NAT, which may select a pod with `hostNetwork` for a Service.
+    // This chain runs after destination NAT, because a Service may resolve to a `hostNetwork` pod,
+    // whose address is a node's address.
     (STEER, Some(Hook::MANGLE_PREROUTING.shifted(60))),
 ];
 
 impl Firewall {
-    /// Must precede the `direct_access` guard, which accepts packets in the same base chain.
+    /// Adds the rules that mark the packets. Call this before adding the `direct_access` guard,
+    /// whose accept rules in the same base chain would otherwise bypass ours.
     pub(super) fn add_node_marks(&self, rules: &mut FirewallRules) {
         if self.tunnel_port.is_none() || self.pod_cidrs.is_empty() {
             return;
@@ -63,8 +68,9 @@ impl Firewall {
                 .fold(Expr::ct_status_snat(), Expr::then);
             rules.add(TO_NODES, masqueraded, Expr::accept());
 
-            // Mark packets from these addresses too, so that a strict reverse path filter, such as
-            // firewalld's, finds the return route through the tunnel.
+            // Also mark packets that arrive through the tunnel from a peer's underlay address. A
+            // strict reverse path filter, such as firewalld's, then finds the return route through
+            // the tunnel.
             let from_node = Expr::source_in_set(family, set_name(family))
                 .then(Expr::input_interface_prefix(TUNNEL, Op::Equal));
             rules.add(FROM_NODES, from_node, mark());

@@ -96,9 +96,9 @@ impl<T: ManagedTable> TableWriter<T> {
         Ok(())
     }
 
-    /// Adds the encrypted nodes that the table already has, as long as stale objects are kept.
-    /// Otherwise pods would send unencrypted packets to the nodes that a restarted daemon doesn't
-    /// know yet.
+    /// While stale objects are kept, extends `desired` with the `encrypted_nodes` that are already
+    /// in the table. Otherwise, after a restart, pods would send unencrypted packets to the nodes
+    /// that the daemon doesn't know yet.
     fn with_kept_nodes<'a>(
         &mut self,
         desired: &'a Firewall,

@@ -13,8 +13,8 @@ use crate::overlay::underlay::Underlay;
 use crate::overlay::wireguard::state::TunnelPeer;
 use crate::overlay::wireguard::tunnel_device::TunnelDevice;
 
-/// The peer's underlay addresses that are known to lead to the peer, and not to another host, when
-/// used from this node.
+/// Returns the peer's underlay addresses that pods may reach through the tunnel. Leaves out any
+/// address that, from this node, could also lead to a different host.
 pub(super) fn of(peer: &Node, tunnel: &TunnelPeer, underlay: &Underlay) -> BTreeSet<IpAddr> {
     let tunnels = underlay.tunnels.as_deref();
     let is_hidden = tunnels
@@ -39,7 +39,8 @@ pub(super) fn of(peer: &Node, tunnel: &TunnelPeer, underlay: &Underlay) -> BTree
 }
 
 impl Desired {
-    /// If the pair uses the tunnel, routes each address like the peer's subnet of the same family.
+    /// Adds a route for each of the peer's `addresses`, with the same nexthop as the peer's pod
+    /// CIDR of that family. Does nothing unless we reach the peer through the tunnel.
     pub(super) fn add_node_routes(&mut self, addresses: &BTreeSet<IpAddr>, paths: &PeerPaths) {
         if paths.tunnel.is_none() {
             return;

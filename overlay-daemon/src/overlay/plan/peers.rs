@@ -50,15 +50,16 @@ pub struct PeerPaths {
     /// The WireGuard device that carries the packets, and the peer's key; `None` if they are not
     /// encrypted.
     pub tunnel: Option<(TunnelDevice, PublicKey)>,
-    /// `None` if both nodes trust the path.
+    /// Why the traffic to the peer must be encrypted; `None` if both nodes trust the path.
     pub encryption_cause: Option<EncryptionCause>,
-    /// Set while a pair that needs encryption stays plain until its first handshake.
+    /// What the encryption is waiting for. Set while the peer needs encryption, but keeps its plain
+    /// path until the first handshake.
     pub pending_encryption: Option<PendingEncryption>,
-    /// Set if the pair needs encryption and has no path, because a node has no key.
+    /// Which node lacks a WireGuard key. Set if the peer is unreachable for that reason.
     pub missing_key: Option<PendingEncryption>,
     /// Whether the peer publishes a WireGuard key.
     pub has_key: bool,
-    /// Whether the pair is moving to or from WireGuard.
+    /// Whether the traffic to the peer is moving to or from WireGuard.
     pub is_in_handover: bool,
     /// The relay that carries the packets.
     pub relay: Option<gossip::NodeId>,
@@ -70,7 +71,7 @@ impl PeerPaths {
         self.paths.iter().map(|(cidr, _)| cidr)
     }
 
-    /// Whether no plain packet may pass between this node and the peer.
+    /// Whether plain packets between this node and the peer are forbidden.
     pub fn forbids_plain(&self) -> bool {
         self.encryption_cause.is_some() && self.pending_encryption.is_none()
     }

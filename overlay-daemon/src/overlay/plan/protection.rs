@@ -1,6 +1,6 @@
-//! Decides for one peer, from [`node_api::trust`] and any handover in progress, which of its
-//! addresses may exchange plain packets with this node, and whether this node sends through the
-//! tunnel.
+//! Decides how the traffic to one peer is protected: which of the peer's addresses may exchange
+//! plain packets with this node, and whether this node sends through the tunnel. The decision
+//! depends on [`node_api::trust`], and on whether a handover to or from WireGuard is in progress.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ use crate::overlay::wireguard::handovers::Handover;
 
 #[derive(Debug)]
 pub(super) struct Protection {
-    /// `None` if both nodes trust the path.
+    /// Why the traffic must be encrypted; `None` if both nodes trust the path.
     pub cause: Option<EncryptionCause>,
     pub handover: Option<Handover>,
     /// The peer's underlay addresses that may exchange plain packets with this node.
@@ -27,8 +27,8 @@ impl Protection {
     pub fn new(peer: &Node, vtep: Option<Vtep>, underlay: &Underlay, config: &Config) -> Self {
         let addresses = vtep.map(|vtep| underlay.addresses_for(vtep));
         let cause = underlay.trust.encryption_cause(peer, addresses);
-        // Ignore a handover step that is outdated, because the addresses or the need for encryption
-        // have changed since.
+        // Ignore a handover step if the addresses or the need for encryption have changed since the
+        // step began.
         let applies = |step: &Handover| match step {
             _ if config.encryption == Encryption::Required => false,
             Handover::AwaitsHandshake(plain) => cause.is_some() && addresses == Some(*plain),
@@ -36,8 +36,8 @@ impl Protection {
             Handover::KeepsTunnel => cause.is_none(),
         };
         let handover = underlay.handovers.get(&peer.name).copied().filter(applies);
-        // A trusted peer's on-link addresses are plain too, even a global IPv6 address, because
-        // packets to them don't leave the LAN.
+        // If the peer is trusted, also allow plain packets to its on-link addresses, even to a
+        // global IPv6 address. Such packets don't leave the LAN.
         let is_plain = |ip: &IpAddr| match cause {
             None => underlay.trust.covers(*ip) || underlay.is_on_link(*ip),
             Some(_) => handover.is_some(),
@@ -57,7 +57,8 @@ impl Protection {
         }
     }
 
-    /// Whether packets to the peer must go through WireGuard. Without a tunnel, they are not sent.
+    /// Whether packets to the peer must go through WireGuard. If so, and there is no tunnel, the
+    /// packets are not sent at all.
     pub fn sends_encrypted(&self) -> bool {
         match self.handover {
             Some(Handover::AwaitsHandshake(_)) => false,
@@ -71,7 +72,8 @@ impl Protection {
         is_waiting.then(|| self.missing_key.unwrap_or(PendingEncryption::Handshake))
     }
 
-    /// Explains why the peer is unreachable if it needs a tunnel for which a key is missing.
+    /// If the peer is unreachable because one of the two nodes has no WireGuard key, returns a
+    /// message that explains this.
     pub fn missing_key_problem(&self) -> Option<String> {
         let cause = self.cause.filter(|_| self.sends_encrypted())?;
         let (lack, remedy) = match self.missing_key? {

@@ -43,7 +43,7 @@ impl TunnelCounters {
         })
     }
 
-    /// The bytes that all devices have received from the peer with this key.
+    /// The number of bytes received from the peer with this key, summed over all devices.
     pub(super) fn received_from(&self, key: &PublicKey) -> u64 {
         let peers = self.peers.iter().filter_map(|peers| peers.get(key));
         peers.map(|peer| peer.received).sum()

@@ -1,8 +1,8 @@
-//! Starts WireGuard when this node needs it, and stops it when it no longer does.
+//! Starts and stops WireGuard on demand.
 //!
-//! Several features are set up differently with tunnels, so that a node without them pays nothing
-//! for encryption. The decision therefore holds for the life of the process. To change it, the
-//! daemon creates or deletes a marker file, and reloads itself.
+//! Several features are set up differently when the node has tunnels, so that a node without
+//! tunnels pays nothing for encryption. Whether the node has tunnels is therefore fixed for the
+//! life of the process. To switch, the daemon creates or deletes a marker file, and reloads itself.
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -29,12 +29,13 @@ const IDLE_TIME: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) const NO_WIREGUARD: &str = "this kernel has no WireGuard";
 
-/// Why this node runs no WireGuard although it needs it.
+/// The reason why this node doesn't run WireGuard although it needs to, if that is the case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MissingTunnels(pub Option<String>);
 
 /// Asks the daemon to reload itself in order to start or stop WireGuard. The daemon only replies if
-/// it refuses, because the configuration file has an edit that cannot be reloaded.
+/// it refuses. It refuses if the configuration file has been edited in a way that cannot be
+/// reloaded.
 #[derive(Debug)]
 pub struct SwitchTunnels(pub oneshot::Sender<Problem>);
 
@@ -49,8 +50,9 @@ pub fn decide(config: &mut Config) {
     }
 }
 
-/// Whether this node is already known to be exposed at startup. Always false with sources other
-/// than gossip, where the uplink is only selected once the node's own entry has been read.
+/// Whether we already know at startup that this node must encrypt to all peers. Only gossip
+/// membership can tell this early. With other sources, the uplink is not selected until the node's
+/// own entry has been read.
 fn starts_exposed(config: &Config) -> bool {
     if config.membership != MembershipKind::Gossip || config.tunnel_obstacle(false).is_some() {
         return false;
@@ -72,7 +74,7 @@ pub fn has_wireguard() -> bool {
     })
 }
 
-/// Saves whether the next daemon starts with tunnels.
+/// Creates or deletes the marker file that tells the next daemon to start with tunnels.
 pub fn write_marker(config: &Config, exists: bool) -> Result<(), String> {
     let path = WIREGUARD_IN_USE.path(&config.state_dir);
     let written = if exists {
@@ -160,8 +162,8 @@ enum Need {
 
 impl Need {
     fn of(report: &OverlayReport, membership: &Membership) -> Self {
-        // The uplink may still change until a pass has selected it with the membership source's
-        // current addresses.
+        // The choice of uplink is not final until a pass has used the membership source's current
+        // `known_addresses`.
         let is_selected =
             membership.is_known && report.known_addresses == membership.known_addresses;
         let Some(underlay) = report.underlay.as_ref().filter(|_| is_selected) else {

@@ -24,10 +24,12 @@ use crate::system::port_holder::port_holder;
 use crate::system::tcx::lacks_tcx;
 
 const KIND: &str = "wireguard";
-/// NAT routers and stateful firewalls may forget a flow after 30 s. Only a packet from the inside
-/// reopens it, so both ends of a pair send keepalives.
+/// The keepalive interval. NAT routers and stateful firewalls may forget an idle flow after 30 s,
+/// and only an outgoing packet restores it. Either node may be behind such a router, so both send
+/// keepalives.
 pub(super) const KEEPALIVE_SECONDS: u16 = 20;
-/// The extra devices that the previous release uses for key rotation. We only delete them.
+/// The extra devices that the previous release uses for key rotation. This release never creates
+/// them, but deletes them if they exist.
 const SPARE_DEVICES: [&str; 2] = ["wg.heddle2", "wg.heddle4"];
 
 /// The private key of this node's WireGuard devices.
@@ -411,8 +413,9 @@ fn changes(
     changes
 }
 
-/// The endpoint at which the device last reached a peer. It stays valid when either node replaces
-/// its key, and is the only address for starting the next handshake with a hidden peer.
+/// Returns the endpoint at which the device last reached `peer`. The endpoint stays valid when
+/// either node replaces its key. For a hidden peer, it is the only address to which we can send the
+/// next handshake.
 fn last_endpoint(observed: &DeviceConfig, peer: &TunnelPeer) -> Option<SocketAddr> {
     if let Some(found) = observed.peers.get(&peer.key) {
         return found.endpoint;

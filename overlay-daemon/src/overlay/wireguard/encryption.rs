@@ -32,11 +32,11 @@ pub(in crate::overlay) struct Encryptor {
     mode: EncryptionMode,
     /// `None` if the node runs no WireGuard.
     tunnels: Option<Tunnels>,
-    /// The table of [`fail_closed`], if the node needs it.
+    /// The nftables table that [`fail_closed`] fills; `None` if the node doesn't need it.
     table: Option<KernelTable>,
     /// Whether the kernel may have barrier routes. If not, passes skip the route dump.
     may_have_routes: bool,
-    /// Whether the devices that only an earlier daemon needed may still exist.
+    /// Whether devices may still exist that an earlier daemon created and this one doesn't need.
     may_have_leftovers: bool,
     lacks_handshakes: bool,
     handshake_delay: Backoff,
@@ -59,8 +59,8 @@ pub struct TunnelSummary {
 }
 
 impl Encryptor {
-    /// Fails if the node needs tunnels and the kernel doesn't support WireGuard. `on_drift` is
-    /// called when another program changes the barriers' table.
+    /// Creates the encryption state. Fails if the node needs tunnels and the kernel doesn't support
+    /// WireGuard. `on_drift` is called when another program changes the barriers' nftables table.
     pub fn new(
         config: &Config,
         monitor: &Monitor,
@@ -87,8 +87,8 @@ impl Encryptor {
             .unwrap_or_default()
     }
 
-    /// Writes or repairs the barriers, which don't depend on the uplink. `subnets` belong to the
-    /// peers that need encryption.
+    /// Writes or repairs the barriers. This works even without an uplink. `subnets` are the subnets
+    /// of the peers that need encryption.
     pub fn write_barriers(
         &mut self,
         route: &mut Handle,
@@ -107,7 +107,8 @@ impl Encryptor {
         Ok(())
     }
 
-    /// Deletes the devices that only an earlier daemon needed, once no route uses them.
+    /// Deletes the devices that an earlier daemon created and this one doesn't need. Does nothing
+    /// while stale objects are kept, because stale routes may still use those devices.
     pub fn delete_leftovers(
         &mut self,
         route: &mut Handle,
@@ -189,7 +190,8 @@ impl Encryptor {
         self.lacks_handshakes.then_some(self.handshake_delay.peek())
     }
 
-    /// Doubles the delay while handshakes are missing. To be called after each check.
+    /// Doubles the delay between checks if handshakes are still outstanding. Call this after each
+    /// check.
     pub fn back_off_checks(&mut self) {
         if self.lacks_handshakes {
             self.handshake_delay.advance();

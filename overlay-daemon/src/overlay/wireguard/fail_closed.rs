@@ -1,17 +1,18 @@
-//! Drops unencrypted pod traffic for the peers that need encryption, whatever state the WireGuard
-//! devices, their routes and the daemon are in.
+//! Drops unencrypted pod traffic to and from the peers that need encryption. This works even if the
+//! WireGuard devices or their routes are missing, or the daemon is not running.
 //!
-//! Reject routes catch the packets that match no peer's route. They also make the `uplink_source`
-//! guard refuse unencrypted packets from those addresses. With `encryption = "auto"`, they cover
-//! only the peers' subnets, so that the host still reaches a site that overlaps the rest of the
-//! cluster CIDRs.
+//! The first barrier consists of reject routes, which catch packets for a peer's subnet when the
+//! route through the tunnel is missing. The reject routes also make the `uplink_source` guard
+//! refuse unencrypted packets from that subnet. With `encryption = "auto"`, they cover only the
+//! peers' subnets, so that the host still reaches a site that overlaps the rest of the cluster
+//! CIDRs.
 //!
 //! With `"required"`, the routes cover the whole cluster CIDRs, and there is a second barrier: an
 //! nftables table drops pod packets on all interfaces except the pod bridge and the WireGuard
 //! devices. Both barriers stay in place when the daemon exits.
 //!
-//! In either mode, the table confines the transit addresses to the tunnels, and to the node ports
-//! that need them.
+//! In either mode, the table restricts transit addresses: they can only be used inside the tunnels,
+//! and only to reach the UDP ports that need them.
 //!
 //! A *prefilter* is a cheap rule that lets most packets skip the full checks.
 
@@ -73,8 +74,8 @@ pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
     Ok((count(SENT)?, count(RECEIVED)?))
 }
 
-/// Writes or removes the routes that reject unencrypted packets. `subnets` belong to the peers that
-/// need encryption. Returns whether anything changed.
+/// Writes or removes the routes that reject unencrypted packets. `subnets` are the subnets of the
+/// peers that need encryption. Returns whether anything changed.
 pub(super) fn apply_routes(
     route: &mut Handle,
     config: &Config,
@@ -85,8 +86,9 @@ pub(super) fn apply_routes(
         Encryption::Auto => subnets.iter().copied().collect(),
     };
     cidrs.extend(config.relayed_port().map(|_| transit::PREFIX));
-    // A kernel without IPv6 rejects such routes, but can't send to their addresses either. If the
-    // check itself fails, try the routes anyway and let that report any error.
+    // A kernel without IPv6 refuses IPv6 routes. It doesn't need them either, because it cannot
+    // send IPv6 packets. If we can't tell whether the kernel has IPv6, try to add the routes, which
+    // reports any error.
     if !std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true) {
         cidrs.retain(IpNetwork::is_ipv4);
     }
@@ -132,7 +134,7 @@ fn fill(transaction: &mut Transaction, config: &Config) {
     }
 }
 
-/// All rules for required encryption with their chains, in order.
+/// Returns all rules for `encryption = "required"` in order, each with the name of its chain.
 fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
@@ -160,8 +162,8 @@ fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
     if config.masquerade {
         // Replies to hosts that have a route to the pods are not masqueraded.
         rules.push((SENT, accept(Expr::ct_direction_reply())));
-        // Masquerading also skips packets from an encrypted peer's pods to a port that this host
-        // publishes (DNAT) for a container outside Heddle's network.
+        // Accept packets from an encrypted peer's pods to a port that this host publishes (by DNAT)
+        // for a container outside Heddle's network. These packets are not masqueraded either.
         let published =
             Expr::ct_status_dnat().then(Expr::input_interface_prefix(TUNNEL, Op::Equal));
         rules.push((SENT, accept(published)));

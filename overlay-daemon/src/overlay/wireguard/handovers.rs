@@ -1,4 +1,5 @@
-//! Moves a running pair between a plain path and WireGuard without losing packets.
+//! Moves the traffic of a *pair*, this node and one peer, between a plain path and WireGuard
+//! without losing packets. Such a move is called a *handover*.
 //!
 //! The two nodes learn of a change at different times, and one of them may not be able to encrypt
 //! yet. So a pair that is plain stays plain until its first handshake:
@@ -10,9 +11,9 @@
 //!       └──────────── OVERLAP ───────── KeepsTunnel ◀───────── trusted ────────┘
 //! ```
 //!
-//! The kernel's routes show which pairs are plain, so a peer that is new or has changed its address
-//! never starts as plain. The wait for the handshake has no deadline, because a deadline would only
-//! turn a working plain path into an outage.
+//! We tell from the kernel's routes which pairs are plain. A peer that is new or has changed its
+//! address has no such route, so it is encrypted from the start. The wait for the handshake has no
+//! deadline, because a deadline would only turn a working plain path into an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,17 +26,18 @@ use node_api::trust::AddressPair;
 use node_host::state_file::{self, IfDamaged};
 use serde::{Deserialize, Serialize};
 
-/// How long both paths stay open: after this node has switched to the tunnel, or before it leaves
-/// it. Long enough for the peer's [`POLL_INTERVAL`], and for a changed node record to reach it.
+/// How long both paths stay open after this node has switched to the tunnel, or before it leaves
+/// the tunnel. This must cover the peer's [`POLL_INTERVAL`], and the time that a changed node
+/// record takes to reach the peer.
 const OVERLAP: Duration = Duration::from_secs(5);
-/// The longest time between two checks for a handshake that a pair is waiting for.
+/// The maximum interval between checks for a completed handshake.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The current step of a pair that is moving to or from WireGuard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Handover {
-    /// The pair needs encryption, but stays plain until its first handshake, as long as it keeps
-    /// these addresses.
+    /// The pair needs encryption, but stays plain until its first handshake. This only holds while
+    /// both nodes keep these underlay addresses.
     AwaitsHandshake(AddressPair),
     /// This node encrypts, but still accepts plain packets, because the peer may not have noticed
     /// the handshake yet.
@@ -45,7 +47,7 @@ pub enum Handover {
     KeepsTunnel,
 }
 
-/// The steps by peer name.
+/// The current step of each handover, by peer name.
 pub type Handovers = BTreeMap<String, Handover>;
 
 /// What a pass has found out about a peer that needs encryption or has a tunnel.
@@ -61,18 +63,19 @@ pub struct PairState {
 /// How the kernel reaches a peer before a pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KernelRoute {
-    /// Unencrypted, between the pair's current addresses.
+    /// Through a plain path that uses the pair's current addresses.
     Plain,
     Tunnel,
-    /// Not at all, or at a former address.
+    /// The kernel has no route to the peer, or the route uses an outdated address.
     Other,
 }
 
-/// The state that is saved to disk, because a reboot deletes the routes that would reveal it.
+/// The state about untrusted peers that is saved to disk. After a reboot, it cannot be recovered
+/// from the kernel's routes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UntrustedPeers {
-    /// The peers' subnets whose packets must not follow the default route unencrypted. A subnet
-    /// stays listed while its node is absent.
+    /// The peers' subnets that get reject routes, so that packets to them cannot follow the default
+    /// route unencrypted. A subnet stays listed while its node is absent.
     pub subnets: BTreeSet<IpNetwork>,
     /// The pairs that await their first handshake, by peer name.
     pub plain_pairs: BTreeMap<String, AddressPair>,
@@ -85,11 +88,11 @@ impl UntrustedPeers {
     }
 }
 
-/// Tracks the steps of all pairs. It never reads the clock itself.
+/// Tracks the handovers of all pairs. The caller passes in the current time.
 #[derive(Debug, Default)]
 pub struct HandoverTracker {
     steps: Arc<Handovers>,
-    /// When the steps other than [`Handover::AwaitsHandshake`] end.
+    /// When each peer's step ends. [`Handover::AwaitsHandshake`] has no deadline.
     deadlines: BTreeMap<String, Instant>,
     expects_handshake: bool,
 }
@@ -118,8 +121,9 @@ impl HandoverTracker {
         waiting.collect()
     }
 
-    /// Advances the given pairs, and returns whether a step changed. A pair that is missing from
-    /// `pairs` keeps waiting for its handshake, because its node may only be switched off.
+    /// Advances the handovers of `pairs`, and returns whether any step changed. If a pair awaits
+    /// its handshake and is missing from `pairs`, it keeps waiting, because the peer may just be
+    /// switched off.
     pub fn update<'a>(
         &mut self,
         pairs: impl Iterator<Item = (&'a str, PairState)>,
@@ -150,7 +154,8 @@ impl HandoverTracker {
         has_changed
     }
 
-    /// The time until [`Self::update`] must run again, if a step can end without an event.
+    /// Returns the time until [`Self::update`] must run again to check for a deadline or a
+    /// handshake, or `None` if there is nothing to check.
     pub fn check_delay(&self, now: Instant) -> Option<Duration> {
         let deadlines = self.deadlines.values();
         let delays = deadlines.map(|deadline| deadline.saturating_duration_since(now));
@@ -171,7 +176,8 @@ fn next_step(step: Option<Handover>, pair: PairState) -> Option<Handover> {
     let waiting = Handover::AwaitsHandshake(pair.addresses?);
     let is_plain = match pair.route {
         KernelRoute::Plain => true,
-        // Trust the kernel over a stored step, which may be outdated if the daemon was killed.
+        // The kernel's route overrides a stored step, which may be outdated if the daemon was
+        // killed.
         KernelRoute::Tunnel => false,
         KernelRoute::Other => step == Some(waiting),
     };

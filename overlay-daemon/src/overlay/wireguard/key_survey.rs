@@ -1,4 +1,4 @@
-//! Asks the peers through the overlay whether they have learned a new key of this node.
+//! Asks the peers, through the overlay, whether they have learned this node's new WireGuard key.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// Replies beyond this limit are dropped, and those peers are asked again.
 const MAX_QUEUED_REPLIES: usize = 1024;
 
-/// A peer that has a key and a subnet.
+/// A peer that the survey asks. Only peers with a WireGuard key and a subnet are asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Respondent {
     pub name: String,
@@ -42,9 +42,9 @@ pub(super) fn respondents(
     peers.collect()
 }
 
-/// Repeats the query until all `peers` have confirmed `key`, or `limit` has passed. Returns the
-/// peers that have confirmed it, and the others. If a peer's daemon is too old to know the query,
-/// any response counts as a confirmation.
+/// Repeats the query until all `peers` have confirmed `key`, or `limit` has passed. Returns two
+/// lists: the peers that have confirmed the key, and those that have not. If a peer's daemon is too
+/// old to understand the query, any response counts as a confirmation.
 pub(super) async fn ask(
     channel: &Channel,
     peers: Vec<Respondent>,
@@ -67,8 +67,8 @@ pub(super) async fn ask(
 }
 
 struct Survey {
-    /// The peers that have not confirmed yet, by query id. The ids are random, so late replies to
-    /// an earlier survey match none.
+    /// The peers that have not confirmed yet, by query id. The ids are random, so a late reply to
+    /// an earlier survey is ignored.
     pending: BTreeMap<u64, Respondent>,
     confirmed: Vec<Respondent>,
 }
@@ -82,7 +82,7 @@ impl Survey {
         }
     }
 
-    /// Processes replies until the queries must be repeated, or none is pending.
+    /// Processes replies until it is time to repeat the queries, or all peers have confirmed.
     async fn collect(&mut self, replies: &mut mpsc::Receiver<Datagram>) {
         let end = Instant::now() + REPEAT_INTERVAL;
         while !self.pending.is_empty()

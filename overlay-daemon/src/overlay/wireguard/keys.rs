@@ -46,8 +46,8 @@ pub fn load_key(config: &Config) -> Result<OwnKey, Problem> {
         text.lines().map(decode_key).collect()
     };
     let key = match stored.as_deref() {
-        // The previous release adds a second line during a rotation. That key is not yet in use, so
-        // ignore it.
+        // During a rotation, the previous release stores the next key on a second line. That key is
+        // not in use yet, so ignore it.
         Some([key] | [key, _]) => OwnKey(PrivateKey(*key)),
         _ => {
             // `set_aside` does nothing for a missing or empty file, as at the first start.
@@ -100,7 +100,7 @@ fn file_problem(config: &Config, error: &io::Error) -> Problem {
     )
 }
 
-/// Passes the key to the reconciler, and the public one to the membership source.
+/// Passes the private key to the reconciler, and the public key to the membership source.
 pub(super) fn publish(state: &State, key: &OwnKey) {
     state.output().send_replace(Some(key.clone()));
     state
@@ -131,8 +131,8 @@ impl StagedKey {
         let directory = config.state_dir.clone();
         let renamed = spawn_blocking(move || {
             fs::rename(&self.path, FILE.path(&directory))?;
-            // Only log a failed flush: the new key is in place, and at worst a power failure brings
-            // the old one back.
+            // If fsync fails, just log it. The new key is already in place, and at worst a power
+            // failure brings the old one back.
             if let Err(error) = File::open(&directory).and_then(|file| file.sync_all()) {
                 debug!(%error, "cannot flush the directory of the WireGuard key");
             }

@@ -1,9 +1,9 @@
-//! The routing rules that send pods' packets for an encrypted peer's underlay address through the
-//! tunnel. The firewall marks these packets, and the plan has a route to each address in
-//! [`NODE_TABLE`].
+//! The policy routing rules for packets from pods to an encrypted peer's underlay address. The
+//! firewall marks these packets, and the rules look them up in [`NODE_TABLE`], where each such
+//! address has a route through the tunnel.
 //!
-//! That table has no other routes, so if another program uses the same mark, its packets fall
-//! through to the next rule.
+//! That table has no other routes. If another program uses the same mark, its packets therefore
+//! fall through to the next rule.
 
 use base::IpFamily;
 use itertools::Itertools;
@@ -22,9 +22,9 @@ pub fn write_rules(handle: &mut Handle, config: &Config) -> netlink::Result<usiz
     let families = IpFamily::ALL
         .into_iter()
         .filter(|family| *family == IpFamily::Ipv4 || has_ipv6);
-    // Reverse path filters and `ip route get` look up routes with `lo` as the input interface, like
-    // the host's own packets. That rule requires the whole mark to match, so that the host's
-    // packets keep their route.
+    // Reverse path filters and `ip route get` use `lo` as the input interface, so we need a rule
+    // for `lo` too. The host's own packets also count as coming from `lo`. To leave their routing
+    // alone, that rule matches the whole mark rather than just our bit.
     let inputs = [(config.bridge.as_str(), NODE_MARK), ("lo", u32::MAX)];
     let wanted = families
         .cartesian_product(inputs)
@@ -40,7 +40,7 @@ pub fn write_rules(handle: &mut Handle, config: &Config) -> netlink::Result<usiz
     routing_rules::replace_mark_rules(handle, &wanted.collect_vec(), is_node_table)
 }
 
-/// Returns whether there were any rules.
+/// Deletes the rules. Returns whether there were any.
 pub fn delete_rules(handle: &mut Handle) -> netlink::Result<bool> {
     Ok(routing_rules::replace_mark_rules(handle, &[], is_node_table)? > 0)
 }

@@ -1,17 +1,18 @@
 //! Replaces this node's WireGuard key in place, on command or when it is `key_rotation_days` old.
 //!
-//! A peer is unreachable from the moment at which one end switches to the new key until the other
-//! one does. So the change is rehearsed first:
+//! After one end of a tunnel switches to the new key, the tunnel is down until the other end
+//! switches too. So we first test that a new key reaches all peers, and only then switch:
 //!
 //! 1. The new key is written to a temporary file.
-//! 2. The node publishes it as its *next* key, which peers don't use, and asks them whether it has
-//!    arrived. That tests both the membership source and each peer's daemon.
-//! 3. The node publishes the new key as its current one. The devices switch when the membership
-//!    source reports it, which is when the peers learn it too. They can't switch earlier, because
-//!    gossip with hidden peers needs the old tunnels.
-//! 4. When all peers of step 2 answer again, the new key replaces the stored one.
+//! 2. The node publishes the new key as its *next* key, which peers don't use yet, and asks each
+//!    peer whether it has received that key. This tests both the membership source and the peers'
+//!    daemons.
+//! 3. The node publishes the new key as its current key. Our devices switch when the membership
+//!    source reports the change, which is when the peers learn of it too. The devices can't switch
+//!    earlier, because gossip with hidden peers needs the old tunnels.
+//! 4. Once all peers that confirmed in step 2 answer again, the new key replaces the stored one.
 //!
-//! After a failure at any step, the node returns to the stored key, and so does a restarted daemon.
+//! If any step fails, or the daemon restarts, the node goes back to the stored key.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -35,32 +36,32 @@ use crate::membership::{Membership, OwnNode};
 use crate::overlay::OverlayReport;
 use crate::peers::Channel;
 
-/// How long the membership source may take to publish the next key. This exceeds the time that
-/// gossip needs after a start to learn all nodes.
+/// How long the membership source may take to publish the next key. This is longer than gossip
+/// needs to learn all nodes after the daemon starts.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long peers may take to confirm the next key. WireGuard answers a packet with a keepalive
-/// within 10 s (`KEEPALIVE_TIMEOUT`, drivers/net/wireguard/messages.h), so this also reveals a
-/// connected peer whose daemon is down.
+/// within 10 s (`KEEPALIVE_TIMEOUT`, drivers/net/wireguard/messages.h). By waiting longer than
+/// that, we can tell a host that is off from a connected host whose daemon is down.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(12);
-/// The devices switch after this time even if the membership source has not reported the new key,
-/// because the key may have been published and only the report lost.
+/// How long to wait for the membership source to report the new key. After this time the devices
+/// switch anyway, because the key may have been published even though the report was lost.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the reconciler may take to give the devices the key.
+/// How long the reconciler may take to set the new key on the devices.
 const PASS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long peers may take to answer after the switch. A hidden peer that misses our new record
 /// gets it from an elector within 10 s, and WireGuard repeats a lost handshake after 5 s.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The delays between checks of the key's age. The first one leaves time to learn the peers. The
-/// delay then doubles, which also spaces out the attempts after a failed rotation.
+/// The delays between checks of the key's age. The first delay gives the daemon time to learn its
+/// peers. The delay then doubles, which also spaces out the attempts after a failed rotation.
 const AGE_CHECKS: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(3600));
-/// The number of peers that an error names.
+/// The maximum number of peers that an error message lists.
 const MAX_NAMES: usize = 5;
 
 /// A request from `heddle rotate-key`, which is answered with the new public key.
 #[derive(Debug)]
 pub(super) struct RotateKey(pub oneshot::Sender<Result<PublicKey, RotationError>>);
 
-/// Why the node keeps its old key.
+/// Why a rotation failed. The node keeps its old key.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RotationError {
     #[error("{0}")]
@@ -129,7 +130,8 @@ pub(super) async fn run(
     }
 }
 
-/// Never returns if `key_rotation_days` is 0, and keeps waiting while the age is unknown.
+/// Waits until the key is `key_rotation_days` old. Never returns if that setting is 0, and keeps
+/// waiting while the key's age is unknown.
 async fn wait_until_expired(config: &Config, checks: &mut Backoff) {
     let limit = u64::from(config.key_rotation_days);
     if limit == 0 {
@@ -143,7 +145,8 @@ async fn wait_until_expired(config: &Config, checks: &mut Backoff) {
     }
 }
 
-/// Runs the steps, and returns the new key. After an error, the caller must publish the old one.
+/// Runs the steps listed at the top of this file, and returns the new key. After an error, the
+/// caller must publish the old key again.
 async fn replace(config: &Config, state: &State, old: &OwnKey) -> Result<OwnKey, RotationError> {
     let staged = StagedKey::create(config).await?;
     let new = staged.key.clone();
@@ -166,7 +169,8 @@ async fn replace(config: &Config, state: &State, old: &OwnKey) -> Result<OwnKey,
     Ok(new)
 }
 
-/// Passes `keys` to the membership source, and returns whether it reports them within `limit`.
+/// Passes `keys` to the membership source, and returns whether the source reports them as published
+/// within `limit`.
 async fn publish(state: &State, keys: TunnelKeys, limit: Duration) -> bool {
     let mut membership = state.watch::<Membership>();
     state
@@ -178,8 +182,8 @@ async fn publish(state: &State, keys: TunnelKeys, limit: Duration) -> bool {
     matches!(timeout(limit, reported).await, Ok(Ok(_)))
 }
 
-/// Builds the error for a key that was not published, from the membership source's first problem or
-/// error.
+/// Builds the error for a key that was not published. The cause is the membership source's first
+/// problem, or else its first warning of severity `Error`.
 fn unpublished(membership: &Membership) -> RotationError {
     let problems = membership.problems.iter().map(ToString::to_string);
     let errors = membership
@@ -211,7 +215,8 @@ async fn informed_peers(
     if !others.is_empty() {
         return Err(RotationError::Uninformed(others));
     }
-    // Gossip has no server, so a record is only published once a peer has it.
+    // Gossip has no central server, so the key only counts as published once at least one peer has
+    // received it.
     if config.membership == MembershipKind::Gossip && has_members && informed.is_empty() {
         return Err(RotationError::Alone);
     }
@@ -225,8 +230,8 @@ async fn read_counters() -> Result<TunnelCounters, RotationError> {
     }
 }
 
-/// Gives the devices the key, and waits until they have it. Before that, a peer's answer could
-/// still come through an old tunnel, and would prove nothing.
+/// Passes the key to the reconciler, and waits until the devices use it. Until then, a peer's
+/// answer could still come through an old tunnel, and would not prove that the new key works.
 async fn apply(state: &State, key: &OwnKey) -> Result<(), RotationError> {
     let mut reports = state.watch::<OverlayReport>();
     let public = key.public();

@@ -28,8 +28,9 @@ pub enum Endpoint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelPeer {
     pub key: PublicKey,
-    /// Whether the pair must be encrypted. Other peers are only configured so that they can relay,
-    /// and can switch to the tunnel before this node does.
+    /// Whether the traffic to this peer must be encrypted. A peer that doesn't need encryption is
+    /// still added to the device, so that it can act as a relay, and can switch to the tunnel
+    /// before this node does.
     pub needs_encryption: bool,
     /// The endpoint for the direct device, or `None` if the peer is only reachable through a
     /// relay.
@@ -108,8 +109,8 @@ fn transit_ips(transit: &Transit, peer: NodeId) -> BTreeSet<IpNetwork> {
 }
 
 impl TunnelState {
-    /// Builds the WireGuard peer for a node, without its pod CIDRs, addresses and
-    /// `needs_encryption`. Returns `None` if no device can reach it.
+    /// Builds the WireGuard peer for a node. The caller fills in `pod_cidrs`, `addresses` and
+    /// `needs_encryption`. Returns `None` if no device can reach the node.
     pub fn peer(&self, name: &str, key: PublicKey, address: Option<IpAddr>) -> Option<TunnelPeer> {
         let mut peer = TunnelPeer {
             key,
@@ -132,8 +133,8 @@ impl TunnelState {
         is_reachable.then_some(peer)
     }
 
-    /// Fills in a peer's relay-related fields: its direct endpoint if it is hidden, its relay, the
-    /// device to use, and its transit addresses.
+    /// Fills in the fields of `peer` that depend on NAT and relays: the relay, the device to use,
+    /// the transit addresses and, for a hidden peer, the direct endpoint.
     fn add_transit(&self, peer: &mut TunnelPeer, transit: &Transit, node: TransitNode) {
         let detour = self.detours.get(&node.id).copied().unwrap_or_default();
         let are_both_hidden = transit.are_both_hidden(node);
@@ -173,12 +174,12 @@ impl TunnelState {
         })
     }
 
-    /// Whether any of `peers` that needs encryption still lacks a handshake on its path.
+    /// Whether any peer that needs encryption has not completed a handshake on its path yet.
     pub fn lacks_handshakes(&self, peers: &BTreeMap<String, TunnelPeer>) -> bool {
         let mut encrypted = peers.values().filter(|peer| peer.needs_encryption);
         encrypted.any(|peer| {
-            // A punched peer uses a relay until its direct handshake completes, so check the direct
-            // device rather than the one in use.
+            // After hole punching, the peer keeps using a relay until the direct handshake
+            // completes. So check the direct device rather than the device in use.
             let device = match peer.direct {
                 Some(Endpoint::Punched(_)) => TunnelDevice::Direct,
                 _ => peer.device,

@@ -3,17 +3,19 @@
 use node_api::config::{Config, RELAYED_PORT_OFFSET};
 use node_api::names::TUNNELS;
 
-/// Which packets a device carries.
+/// One of the two WireGuard devices. They differ in the packets that they carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TunnelDevice {
-    /// Packets sent to a peer's underlay address. This device holds the transit addresses.
+    /// Sends its encrypted packets to a peer's underlay address. This device holds the transit
+    /// addresses.
     Direct,
-    /// Packets sent to a peer's transit address, inside the direct tunnel to a relay.
+    /// Sends its encrypted packets to a peer's transit address, so they travel inside the direct
+    /// tunnel to a relay.
     Relayed,
 }
 
 impl TunnelDevice {
-    /// In the order of [`TUNNELS`].
+    /// Both devices, in the same order as their names in [`TUNNELS`].
     pub const ALL: [Self; TUNNELS.len()] = [Self::Direct, Self::Relayed];
 
     /// The device's index in [`Self::ALL`] and in all per-device arrays.

@@ -52,7 +52,7 @@ impl Inbox {
 
     /// Returns what has been posted since the last call, and resets the wake-up signal.
     pub(super) fn take(&self) -> Wakeup {
-        // The read does not block, so an error means that there was no signal.
+        // The read does not block, so an error just means that no wake-up was pending.
         let _ = rustix::io::read(&self.0.wake, &mut [0; 8]);
         std::mem::take(&mut self.0.pending.lock())
     }

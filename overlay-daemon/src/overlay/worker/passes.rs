@@ -55,7 +55,8 @@ use crate::system::poll::wait_readable;
 use crate::system::vpn::range_of;
 
 const NFTABLES: &str = "nftables";
-/// Stands in for the uplink's name while no interface has the address that `underlay` selects.
+/// A placeholder for the uplink's name, used while no interface has an address that matches the
+/// `underlay` setting.
 const UNKNOWN_UPLINK: &str = "heddle-unknown";
 
 pub(super) struct KernelHost {
@@ -231,15 +232,15 @@ impl Host for KernelHost {
 }
 
 impl KernelHost {
-    /// The outcome of a pass without problems.
+    /// Returns the outcome for a pass that had no problems.
     fn outcome(&self) -> PassOutcome {
         let delays = [self.encryptor.check_delay(), self.untrusted.check_delay()];
         let delay = delays.into_iter().flatten().min();
         delay.map_or(PassOutcome::InSync, PassOutcome::AwaitsTunnels)
     }
 
-    /// Whether the kernel's exits differ from those of the last pass. Returns true if the query
-    /// fails, so that a resync reports the error.
+    /// Whether the [`Exits`] have changed since the last pass. Also returns true if they cannot be
+    /// read, so that a resync runs and reports the error.
     fn have_exits_changed(&mut self) -> bool {
         self.reporter
             .draft
@@ -430,8 +431,8 @@ impl KernelHost {
         self.plan = Some(plan);
     }
 
-    /// Plans for the input, advances the handovers, and blocks the subnets of newly untrusted
-    /// peers.
+    /// Updates the plan from `input`, and advances the handovers. If the set of subnets that need
+    /// barriers has changed, also writes the barriers.
     fn update_plan(
         &mut self,
         input: &ReconcilerInput,
@@ -543,8 +544,8 @@ impl KernelHost {
                 self.own_cidrs
                     .write(&mut self.route, &input.own.pod_cidrs, &self.config)?;
             self.reporter.count_writes("route", count);
-            // Write the routing rules before the table: without them, the table drops the packets
-            // that it marks for the tunnel.
+            // Write the routing rules before the nftables table. The table marks packets for the
+            // tunnel, and would drop them if no rule routed them there.
             let count = node_routes::write_rules(&mut self.route, &self.config)?;
             self.reporter.count_writes("route", count);
         }
@@ -560,8 +561,8 @@ impl KernelHost {
                 .write_peers(firewall, &affected.endpoints, self.stale)?,
             None => self.table.write(firewall, self.stale)?,
         };
-        // Flush the fast path's cache, so that it doesn't keep forwarding plain packets that the
-        // table refuses.
+        // Flush the fast path's cache. Otherwise the fast path would keep forwarding plain packets
+        // that the updated table refuses.
         if count > 0 && self.config.has_tunnels() {
             self.cache.flush();
         }
@@ -645,8 +646,8 @@ impl KernelHost {
             first_result.and(rest_result)
         } else {
             let result = changes::execute(&mut self.route, changes, desired);
-            // A cached path must not stay unencrypted after its peer has moved to WireGuard, or has
-            // lost its path.
+            // Flush the fast path's cache if a peer has moved to WireGuard or lost its route.
+            // Otherwise the fast path would keep sending that peer's packets unencrypted.
             let deletes_route = changes
                 .iter()
                 .any(|change| matches!(change, Change::DeleteRoute(_)));

@@ -61,8 +61,8 @@ pub(super) enum ResyncReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PassOutcome {
     InSync,
-    /// In sync, but WireGuard handshakes are outstanding or a pair is changing its path. The
-    /// kernel sends no events for either, so resync after this delay.
+    /// In sync, but WireGuard handshakes are outstanding, or a peer is moving to or from WireGuard.
+    /// The kernel sends no events for either, so resync after this delay.
     AwaitsTunnels(Duration),
     Incomplete,
     /// Interrupted by new input.

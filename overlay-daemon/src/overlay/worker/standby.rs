@@ -17,8 +17,9 @@ use super::changes::rival_device;
 use crate::membership::Role;
 use crate::overlay::plan::Desired;
 
-/// Returns a problem if the overlay must not be created: the [`Role`] yields to another
-/// network, and no pod on this node has ever used Heddle. An existing overlay is kept.
+/// Returns a problem if the overlay must not be created. That is the case if the [`Role`] says that
+/// another network may serve this node, and no pod here has ever used Heddle. An overlay that
+/// already exists is kept.
 pub(super) fn problem(
     role: &watch::Receiver<Role>,
     route: &mut Handle,

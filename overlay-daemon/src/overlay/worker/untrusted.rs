@@ -1,4 +1,5 @@
-//! The reconciler's memory of the peers that need encryption: their subnets and their handovers.
+//! Tracks the subnets and the handovers of the peers that need encryption, from one pass to the
+//! next.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ pub(super) struct Untrusted {
     cache: Cache<UntrustedPeers>,
 }
 
-/// What a pass knows before it writes.
+/// The inputs of the current pass, before it has written anything to the kernel.
 #[derive(Clone, Copy)]
 pub(super) struct Pass<'a> {
     pub config: &'a Config,
@@ -65,8 +66,8 @@ impl Untrusted {
         self.tracker.check_delay(Instant::now())
     }
 
-    /// Advances the handovers, and returns whether they differ from those in the pass's plan. The
-    /// work does not grow with the number of peers that are plain and have no key.
+    /// Advances the handovers, and returns whether they differ from the ones that the plan was
+    /// computed with. Plain peers without a WireGuard key are never visited, so they add no cost.
     pub fn advance(&mut self, pass: Pass) -> bool {
         let steps = self.handovers();
         let Desired {
@@ -96,9 +97,9 @@ impl Untrusted {
         let present = pass.desired.untrusted_subnets.values().flatten();
         let mut subnets: BTreeSet<_> = absent.chain(present).copied().collect();
         if pass.config.has_tunnels() {
-            // Block the plain peers' subnets too. If this host moves to a public address, the
-            // kernel deletes the routes to them, and their packets would take the new default route
-            // until the next pass.
+            // Add reject routes for the plain peers' subnets too. If this host moves to a public
+            // address, the kernel deletes our routes to those subnets. Packets for them would then
+            // follow the new default route, unencrypted, until the next pass.
             subnets.extend(pass.desired.peers.values().flat_map(|peer| peer.cidrs()));
         }
         let current = UntrustedPeers {
@@ -144,8 +145,8 @@ impl Pass<'_> {
         let mut destinations = device.fdb.get(&peer.vtep_mac.into()).into_iter().flatten();
         let has_vxlan =
             has_same_address(vtep.device) && destinations.any(|entry| entry.dst == vtep.address);
-        // The first VXLAN device exists even if all paths are direct, and its local address shows
-        // whether this node's address has changed.
+        // Direct routes don't record this node's address, so read it from the first VXLAN device to
+        // see whether it has changed. That device exists even if all paths are direct.
         let has_direct =
             has_same_address(0) && (underlay.is_on_link(vtep.address) || !underlay.uses_vxlan);
         let leads_to_peer = |gateway| {

@@ -218,7 +218,7 @@ impl AnswerTable {
     }
 }
 
-/// The set of the pods whose answers are held.
+/// Names the set of the pods whose DNS answers are held in the kernel's queue.
 fn pod_set(family: IpFamily) -> &'static str {
     family.choose("pods4", "pods6")
 }

@@ -2,9 +2,10 @@
 //! when its DHCP lease expires, and the membership source may not notice: `nodes.toml` is static.
 //!
 //! - A test starts when a probe is lost, or the peer reports a change.
-//! - An address becomes unreachable if only the other one responds.
-//! - It is then tested with each probe of the peer, until it replies. Peers that have no path
-//!   through their other address get no probes, so they are tested in rotation instead.
+//! - An address is marked unreachable if only the peer's other address responds.
+//! - An unreachable address is tested again whenever we probe the peer, until it replies. A peer
+//!   that has no path through its other address is not probed at all, so such peers take turns
+//!   being tested.
 //!
 //! When a node's own addresses change, it tests each peer and flags the change in the test
 //! datagrams. Both nodes then agree on an address family again within about a second.
@@ -42,7 +43,8 @@ pub(super) fn reports_change(request: &[u8]) -> bool {
 /// The addresses of a peer that are tested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PeerAddresses {
-    /// The address of the peer's VXLAN device, or `endpoint` if there is no path to it.
+    /// The address of the peer's VXLAN device. If there is no path to the peer, this equals
+    /// `endpoint`.
     pub(super) overlay: IpAddr,
     /// The underlay address in use.
     pub(super) endpoint: IpAddr,

@@ -11,8 +11,8 @@ const POSITION: usize = OPINION_POSITION + 1;
 /// The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ipv6Report {
-    /// The sender sends no IPv6 probes, or has no result yet. So missing IPv6 probes from it don't
-    /// indicate a broken path.
+    /// The sender sends no IPv6 probes, or has no result yet. If we receive no IPv6 probes from
+    /// this sender, that doesn't mean that the path is broken.
     Absent = 0,
     /// The sender sends IPv6 probes, and receives them.
     NoLoss = 1,

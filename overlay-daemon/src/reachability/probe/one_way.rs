@@ -1,12 +1,12 @@
-//! Datagrams without a reply, which show the direction and the address family in which a path loses
-//! packets.
+//! One-way probes: datagrams that get no reply. They reveal in which direction and in which address
+//! family a path loses packets.
 //!
 //! Probe replies cannot show this: if one direction fails, neither node gets replies. Each node
 //! therefore records when datagrams arrive from a peer's VXLAN device, for each address
 //! family. `heddle cluster check` collects the results from all nodes.
 //!
-//! While a path works, the ordinary probes cover their own address family, so these datagrams are
-//! only sent for the other one, the *second family*.
+//! While a path works, the ordinary probes already test their own address family. One-way probes
+//! are therefore only sent in the other family, the *second family*.
 //!
 //! On-demand tests would let any member flood the cluster, so these datagrams are sent at a
 //! constant rate, and results in a large cluster can be minutes old. Pod traffic cannot replace
@@ -127,8 +127,9 @@ impl OneWayProbes {
     /// Records an ordinary or one-way probe. Unknown senders are ignored.
     pub(super) fn record(&mut self, from: IpAddr, datagram: &[u8], now: Instant) {
         let now = self.seconds(now);
-        // A daemon measures the MTU itself and reports the result in its opinion. A CLI command's
-        // probe only proves that packets of its size arrive.
+        // Decide whether the path carries large packets. A daemon measures the MTU itself, and
+        // reports the result in the probe's opinion byte. A CLI command reports nothing, so its
+        // probe only counts if it is large itself.
         let carries_large = match Opinion::of(datagram) {
             Opinion::Missing => datagram.len() > SMALL_PAYLOAD as usize,
             Opinion::Works | Opinion::Doubtful => true,

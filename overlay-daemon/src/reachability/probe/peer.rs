@@ -203,8 +203,9 @@ impl PeerProbe {
         )
     }
 
-    /// Whether neither node doubts the path, so that the next probe can wait longer. After a probe
-    /// that reported `Doubtful`, one more is sent first, to tell the peer that the path works.
+    /// Whether neither node doubts the path, so that the next probe can wait longer. If our last
+    /// probe reported `Doubtful`, this stays false until we have sent another probe that tells the
+    /// peer that the path works.
     pub(super) fn is_settled(&self) -> bool {
         self.has_replies(DOUBTFUL_PROBES) && self.opinion != Opinion::Doubtful
     }

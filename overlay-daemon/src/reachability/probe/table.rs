@@ -71,12 +71,15 @@ pub struct ProbeTable {
     pub(super) lacks_ipv6: bool,
     /// When this node's pods last sent traffic.
     pub(super) last_traffic: Option<Instant>,
-    /// The previous daemon's fallbacks whose peers have not appeared yet.
+    /// The IPv6 fallback addresses inherited from the previous daemon. Each is removed once its
+    /// peer is added to this table.
     pub inherited_fallbacks: BTreeSet<IpAddr>,
-    /// The previous daemon's filtered paths whose peers are not probed yet.
+    /// The endpoints whose direct paths the previous daemon found to be filtered. Each is removed
+    /// once we start probing its peer.
     pub inherited_filtered: BTreeSet<IpAddr>,
     endpoint_tests: EndpointTests,
-    /// Counts the tests of peers without a path, to select those peers in rotation.
+    /// The number of tests started for peers without a path. It selects the next such peer,
+    /// round-robin.
     pathless_tests: usize,
     mtu_tests: MtuTests,
     pub(super) direct_paths: DirectPaths,
@@ -207,7 +210,8 @@ impl ProbeTable {
         fallbacks
     }
 
-    /// The name, the endpoint in use and the other endpoint of each peer with an unreachable one.
+    /// Returns the name, the endpoint in use and the other endpoint of each peer for which one of
+    /// the two endpoints is unreachable.
     fn peers_with_unreachable_endpoint(&self) -> Vec<(Arc<str>, IpAddr, IpAddr)> {
         let unreachable = self.unreachable_endpoints();
         if unreachable.is_empty() {
@@ -581,8 +585,9 @@ impl ProbeTable {
         }
     }
 
-    /// Tests the addresses of the next peer that has an unreachable address and no path. That
-    /// happens, for example, if its other address needs WireGuard and one of the kernels lacks it.
+    /// Tests the addresses of the next peer that has no path and one unreachable address. A peer
+    /// can end up like this if, for example, its other address needs WireGuard, and one of the two
+    /// kernels doesn't support WireGuard.
     pub(super) fn test_pathless_peer(&mut self, now: Instant) {
         let mut pathless = self.peers_with_unreachable_endpoint();
         pathless.retain(|(name, ..)| !self.peers.contains_key(name));

@@ -1,4 +1,4 @@
-//! Which peers are encrypted, and what the firewall admits from them.
+//! Tests which peers are encrypted, and which of their packets the firewall accepts.
 
 use netlink::nft::Key;
 use node_api::TunnelKeys;
@@ -59,7 +59,8 @@ impl Pair {
         plan(&view, &self.own, &self.underlay, &self.config)
     }
 
-    /// The interface to the peer's first subnet, and whether its VXLAN packets are admitted.
+    /// Returns the interface that leads to the peer's first subnet, and whether this node accepts
+    /// VXLAN packets.
     fn outcome(&self) -> (Option<Interface>, bool) {
         let desired = self.plan();
         let route = desired.routes.get(&self.peer.pod_cidrs[0]);

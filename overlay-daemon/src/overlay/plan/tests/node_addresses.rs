@@ -1,4 +1,4 @@
-//! Which of a peer's own addresses pods reach through the tunnel.
+//! Tests which of a peer's underlay addresses are routed through the tunnel for pods.
 
 use gossip::NodeId;
 use netlink::nft::Key;
@@ -25,7 +25,8 @@ fn config() -> Config {
     }
 }
 
-/// Plans for one exposed peer, after `change` has adapted the underlay and the tunnels' state.
+/// Computes the plan for one peer that needs encryption. `change` can first adjust the underlay and
+/// the tunnel state.
 fn plan_with(change: impl FnOnce(&mut Underlay, &mut TunnelState)) -> Desired {
     let own = node(1, &OWN);
     let peer = Node {
@@ -42,7 +43,8 @@ fn plan_with(change: impl FnOnce(&mut Underlay, &mut TunnelState)) -> Desired {
     plan(&View::new([peer], &[]), &own, &underlay, &config())
 }
 
-/// The addresses that have a route, which are also those that the firewall marks.
+/// Returns the node addresses that have a route, and asserts that the firewall marks packets for
+/// exactly these addresses.
 fn routed(desired: &Desired) -> Vec<String> {
     let routes = desired.routes.iter();
     let of_nodes = routes.filter(|(_, route)| route.table == Some(NODE_TABLE));
