@@ -35,7 +35,7 @@ impl IpFamily {
         self.choose(32, 128)
     }
 
-    /// `0.0.0.0` or `::`.
+    /// The family's unspecified address: `0.0.0.0` or `::`.
     pub fn unspecified(self) -> IpAddr {
         self.address(0)
     }

@@ -33,7 +33,7 @@ pub fn all_addresses(family: IpFamily) -> IpNetwork {
     with_prefix(family.unspecified(), 0)
 }
 
-/// The inverse of [`IpFamily::address`].
+/// Converts an address to an integer. This is the inverse of [`IpFamily::address`].
 pub fn address_number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => address.to_bits().into(),
@@ -41,14 +41,15 @@ pub fn address_number(address: IpAddr) -> u128 {
     }
 }
 
-/// The fewest CIDRs that contain exactly the addresses numbered from `first` to `last`.
+/// The smallest set of CIDRs that covers exactly the range from `first` to `last`, inclusive. Both
+/// addresses are given as integers.
 pub fn networks_between(family: IpFamily, first: u128, last: u128) -> Vec<IpNetwork> {
     let bits = u32::from(family.bits());
     let mut networks = Vec::new();
     let mut next = Some(first);
     while let Some(start) = next.filter(|start| *start <= last) {
         let last_address = |host_bits: u32| start | host_mask(host_bits);
-        // The largest CIDR that can begin at `start`, and that ends within the range.
+        // Find the largest CIDR that begins at `start` and ends within the range.
         let mut host_bits = start.trailing_zeros().min(bits);
         while last_address(host_bits) > last {
             host_bits -= 1;

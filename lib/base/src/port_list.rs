@@ -1,16 +1,16 @@
-//! The ports that a network is limited to.
+//! Lists of allowed ports, which restrict the traffic between the containers of a network.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::Protocol;
 
-/// Lists are kept short, because each item adds a comparison for a container's packets, and a
-/// record that its node has to replicate.
+/// The maximum number of items in a list. Each item adds a comparison to the rules for a
+/// container's packets. It also adds a record that the container's node must replicate.
 const MAX_ITEMS: usize = 32;
 const MAX_QUOTED: usize = 40;
 
-/// Written as `5432`, `8000-8099` or `53/udp`.
+/// An inclusive range of ports for one protocol, written as `5432`, `8000-8099` or `53/udp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortRange {
     pub protocol: Protocol,
@@ -18,13 +18,14 @@ pub struct PortRange {
     pub last: u16,
 }
 
-/// Sorted ranges that neither overlap nor touch, so that equal sets of ports compare equal.
+/// A set of ports. The ranges are sorted, and overlapping or adjacent ranges are merged, so that
+/// equal sets compare equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortList(Vec<PortRange>);
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum InvalidPorts {
-    /// An invalid item, shortened if it is very long.
+    /// The text of an invalid item, truncated if it is very long.
     Item(String),
     TooMany(usize),
 }
@@ -67,7 +68,7 @@ impl PortList {
         ranges.any(|it| it.protocol == protocol && (it.first..=it.last).contains(&port))
     }
 
-    /// The ports in both lists, which may be none.
+    /// The ports that are in both lists. The result may be empty.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let overlaps = self.0.iter().flat_map(|own| {

@@ -96,8 +96,8 @@ fn setup(request: &Request) -> Result<Value> {
     precedence::mark(&mut conf);
     siblings::adapt(&runtime, &list, &mut conf);
     let servers = servers_of_user(&list, &conf)?;
-    // The daemon cannot reach a server on the container's loopback address, so it does not get a
-    // list that includes one.
+    // The daemon cannot reach a name server on the container's loopback address. If the list
+    // includes such a server, don't pass the list to the daemon.
     let has_own_server = servers.iter().any(IpAddr::is_loopback);
     if !servers.is_empty() && !has_own_server {
         let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
@@ -113,14 +113,15 @@ fn setup(request: &Request) -> Result<Value> {
         result.dns.nameservers = vec![server.clone()];
     }
     if has_own_server {
-        // podman applies `--dns` itself if no network returns a name server.
+        // Return no name server, so that podman applies `--dns` itself. It only does that if none
+        // of the container's networks returns one.
         result.dns.nameservers.clear();
     }
     Ok(status(&result))
 }
 
-/// The name servers given with `podman run --dns`. Empty unless the daemon is the container's name
-/// server, because podman otherwise applies the option itself.
+/// The name servers given with `podman run --dns`. If the daemon is not the container's name
+/// server, podman applies the option itself, so the result is empty.
 fn servers_of_user(list: &Conflist, conf: &RuntimeConf) -> Result<Vec<IpAddr>> {
     let first_plugin = list.plugins.first();
     if first_plugin.is_none_or(|plugin| plugin.string("networkSocket").is_none()) {

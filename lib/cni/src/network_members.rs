@@ -1,6 +1,8 @@
-//! The file in which the daemon lists the members of some networks. The Docker driver uses it to
-//! add routes to a container's peers. The `bridge` plugin uses it to block a container's access to
-//! a network that the container leaves while the daemon is stopped.
+//! The file in which the daemon lists the members of some networks. It has two uses:
+//!
+//! - The Docker driver adds routes to a container's peers.
+//! - If a container leaves a network while the daemon is stopped, the `bridge` plugin blocks the
+//!   container's access to that network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -105,10 +105,11 @@ impl Networks {
         Ok(Self::from_iter([(name.as_str(), access)]))
     }
 
-    /// Limits the networks to the value of the [`PORTS_OPTION`], if there is one.
+    /// Restricts the networks to the ports in `value`, which is the value of the [`PORTS_OPTION`].
+    /// If `value` is `None`, the networks are unchanged.
     ///
     /// # Errors
-    /// If the value is invalid, or if the network is the default one.
+    /// If the value is invalid, or if the set includes the default network.
     pub fn with_ports_option(self, value: Option<&String>) -> Result<Self, InvalidNetworks> {
         match value {
             Some(list) => self.limited(PortList::parse(list.split(','))?),
@@ -126,7 +127,8 @@ impl Networks {
         Ok(self)
     }
 
-    /// Gives each network the ports that `ports_of` returns for its name.
+    /// Sets each network's allowed ports to the list that `ports_of` returns for the network's
+    /// name.
     #[must_use]
     pub fn with_ports(mut self, ports_of: impl Fn(&str) -> Option<PortList>) -> Self {
         for (name, network) in &mut self.0 {
@@ -135,7 +137,7 @@ impl Networks {
         self
     }
 
-    /// The ports of a network; `None` if it is not limited.
+    /// The allowed ports of a network; `None` if the network allows all ports.
     pub fn ports(&self, name: &str) -> Option<&PortList> {
         self.0.get(name)?.ports.as_ref()
     }
@@ -201,8 +203,8 @@ impl Default for Networks {
     }
 }
 
-/// Collects networks that have no port limit and whose names are already validated. A network that
-/// appears more than once is internal if any occurrence is.
+/// Collects networks without port limits. The caller must have validated the names. If a network
+/// appears more than once and any occurrence is internal, the network is internal.
 impl<'a> FromIterator<(&'a str, Access)> for Networks {
     fn from_iter<I: IntoIterator<Item = (&'a str, Access)>>(networks: I) -> Self {
         let mut all = BTreeMap::new();

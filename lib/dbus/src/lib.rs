@@ -17,7 +17,8 @@ use zbus::{DynamicType, Message};
 const SOCKET: &str = "/run/dbus/system_bus_socket";
 /// Timeout for each read and write on the socket.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
-/// The length of the fixed part of a message's header, which gives the length of the rest.
+/// The length of the fixed-size start of a message's header. The size of the remaining message is
+/// computed from these bytes.
 const FIXED_HEADER_LENGTH: usize = 16;
 
 /// A method of an object on the bus.
@@ -46,7 +47,7 @@ pub enum Reply {
     Other,
     /// The service returned an error.
     Error {
-        /// May be empty.
+        /// The error's description, which may be empty.
         message: String,
     },
 }
@@ -191,8 +192,8 @@ mod tests {
 
     use super::*;
 
-    /// Makes a call on a fake bus, which first sends a signal and then the message that `answer`
-    /// builds.
+    /// Makes a method call on a fake bus. The bus first sends an unrelated signal, and then the
+    /// reply built by `answer`.
     fn reply(answer: impl Fn(&Message) -> zbus::Result<Message>) -> Reply {
         let (own, mut other) = UnixStream::pair().unwrap();
         let call = Message::method_call("/x", "Do").build(&()).unwrap();

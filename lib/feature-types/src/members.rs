@@ -33,16 +33,16 @@ pub struct Node {
     /// Public keys of the WireGuard devices; `None` if the node does not encrypt.
     #[serde(default)]
     pub tunnel_keys: Option<TunnelKeys>,
-    /// Whether the node accepts unencrypted traffic from its trusted networks. Not serialized,
-    /// because the signed format of a gossip record cannot gain a field. Each membership source
-    /// transmits the flag separately.
+    /// Whether the node accepts unencrypted traffic from its trusted networks. The field is not
+    /// serialized, because adding a field would break the signed format of gossip records. Instead,
+    /// each membership source transmits the flag separately.
     #[serde(skip)]
     pub is_trusting: bool,
 }
 
-/// A node's public WireGuard key, in the format of signed gossip records. Peers use only the first
-/// key. The second one differs from it while the node prepares to replace its key. `uses_second` is
-/// only set by daemons that have a second WireGuard device.
+/// A node's public WireGuard key, in the format of signed gossip records. Peers use only `keys[0]`.
+/// `keys[1]` is the next key while the node prepares a key rotation, and otherwise equals
+/// `keys[0]`. Only older releases set `uses_second`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TunnelKeys {
     pub keys: [[u8; 32]; 2],

@@ -1,10 +1,11 @@
 //! Reads YAML and JSON as kubectl does: [`load`] reads the bytes of a file, and [`parse`] decodes
 //! the documents in them.
 //!
-//! kubectl's parser is a port of libyaml, so `libyaml` accepts the same syntax. The serde crates
-//! on top of libyaml don't fit: they read `no` and `0443` as strings, and buffer a whole document
-//! before a limit can apply. Instead, `yaml` builds a tree of `node`s within the `limits`, and
-//! `scalar` gives unquoted values their YAML 1.1 types.
+//! kubectl's parser is a port of libyaml, so our `libyaml` module accepts the same syntax. We can't
+//! use the serde crates that wrap libyaml: they read `no` and `0443` as strings, and they buffer a
+//! whole document before we could enforce a limit. Instead, the `yaml` module builds a tree
+//! (`node`) while it enforces the `limits`, and `scalar` gives unquoted values their YAML 1.1
+//! types.
 
 mod error;
 mod json;
@@ -41,7 +42,7 @@ pub fn load(path: &Path) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// Parses YAML documents, or a sequence of JSON values such as jq prints. If a key is duplicated,
+/// Parses YAML documents, or a stream of JSON values like the output of jq. If a key is duplicated,
 /// the last value wins.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Value>, Error> {
     let text = decode(bytes)?;
@@ -51,8 +52,8 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Value>, Error> {
         Err(error) => error,
     };
     parse_yaml(&text).map_err(|error| match error {
-        // The YAML parser fails at the second of several JSON values, so report the JSON error if
-        // it is further down: that is the real mistake.
+        // The YAML parser rejects a stream of JSON values at the second value. If the JSON parser
+        // got further, the text is probably JSON, so report the JSON error.
         Error::Syntax(error) if error.line < json_error.line() => Error::Json(json_error),
         error => error,
     })
@@ -69,7 +70,7 @@ pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, Erro
     Ok(documents)
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes for redirected output.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. PowerShell writes redirected output as UTF-16.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, Error> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     if is_malformed {
@@ -79,6 +80,6 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, Error> {
         let line = 1 + valid.filter(|c| *c == '\n').count();
         return Err(Error::Encoding { line });
     }
-    // Each of several concatenated files can start with a byte order mark.
+    // If the text is a concatenation of files, each file may start with a byte order mark.
     Ok(text.replace("\n\u{feff}", "\n"))
 }

@@ -219,7 +219,7 @@ fn bearer_of_file(file: &Path) -> Result<Option<HeaderValue>, Problem> {
     bearer(&token)
 }
 
-/// The `Authorization` header for a token, without any surrounding whitespace.
+/// Builds the `Authorization` header for a bearer token. Whitespace around the token is trimmed.
 fn bearer(token: &str) -> Result<Option<HeaderValue>, Problem> {
     authorization("Bearer", token.trim())
 }

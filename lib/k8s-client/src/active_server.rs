@@ -99,8 +99,9 @@ impl ActiveServer {
     }
 }
 
-/// A reader that fails once the server is deactivated, which closes the connection. hyper has
-/// no API for closing an HTTP/2 connection with open streams, but it is always reading.
+/// A reader that returns an error once the server is deactivated. hyper has no API for closing an
+/// HTTP/2 connection with open streams. However, hyper always has a read pending, and closes the
+/// connection when that read fails.
 struct LimitedReader<R> {
     reader: R,
     deactivated: Fuse<BoxFuture<'static, ()>>,

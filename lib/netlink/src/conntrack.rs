@@ -99,7 +99,7 @@ pub struct Addresses {
     pub responder: IpAddr,
     /// Destination of the reply direction: the source after SNAT.
     pub reply_destination: IpAddr,
-    /// The protocol and the port of `destination`, if the protocol has ports.
+    /// The protocol and the destination port; `None` for a protocol without ports.
     pub port: Option<(base::Protocol, u16)>,
     /// Whether the entry is a TCP connection in the state `TIME_WAIT` or `CLOSE`.
     pub is_closed: bool,
@@ -325,8 +325,8 @@ pub(crate) fn parse_entry(
     Ok(Some(EntryKey(key)))
 }
 
-/// Parses only an entry's addresses, port and TCP state, because a table can have millions of
-/// entries. Returns `None` if the entry lacks a tuple.
+/// Parses an entry's addresses, port and TCP state. All other attributes are skipped for speed,
+/// because a table can have millions of entries. Returns `None` if the entry lacks a tuple.
 fn parse_addresses(payload: &[u8]) -> Result<Option<Addresses>> {
     const TCP_CONNTRACK_SYN_SENT: u8 = 1;
     const TCP_CONNTRACK_TIME_WAIT: u8 = 7;

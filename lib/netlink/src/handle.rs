@@ -122,7 +122,7 @@ impl Handle {
         tc::ingress_filters(&mut self.0, index)
     }
 
-    /// The filters for one direction of a link with `clsact`. Equivalent to
+    /// Lists the ingress or egress filters of a link's `clsact` qdisc. Equivalent to
     /// `tc filter show dev NAME ingress` or `egress`.
     pub fn clsact_filters(
         &mut self,
@@ -199,9 +199,9 @@ impl Handle {
         address::prefer_ipv4(&mut self.0, netns, link, own)
     }
 
-    /// Makes the link's IPv6 routes, except the default route, use its `own` address as the source.
-    /// [`Self::prefer_ipv4`] deprecates that address, so the kernel would otherwise prefer any
-    /// address that is added later, such as a virtual IP.
+    /// Sets the IPv6 address in `own` as the preferred source of the link's IPv6 routes, except the
+    /// default route. [`Self::prefer_ipv4`] deprecates that address. Without a preferred source,
+    /// the kernel would therefore pick any address that is added later, such as a virtual IP.
     pub fn pin_ipv6_source(&mut self, index: u32, own: &[IpAddr]) -> Result<()> {
         let routes = self.routes(RouteFilter::link(index))?;
         self.execute(address::pinned_routes(routes, own))
@@ -246,7 +246,7 @@ impl Handle {
         neighbour::list(&mut self.0, dev)
     }
 
-    /// The managed neighbours of a link.
+    /// Lists the link's managed neighbour entries, which the kernel keeps resolved by itself.
     pub fn managed_neighbours(&mut self, dev: u32) -> Result<Vec<ManagedNeighbour>> {
         neighbour::dump(&mut self.0, dev, ManagedNeighbour::of)
     }

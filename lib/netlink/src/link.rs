@@ -1,5 +1,5 @@
-//! Link properties, and changes that apply to any kind of link. [`NewLink`] creates the simple
-//! kinds; each other kind has its own file in `link/`.
+//! Link properties, and changes that apply to any kind of link. [`NewLink`] creates the kinds of
+//! links that have few settings. Every other kind has its own file in `link/`.
 
 mod bridge;
 mod change;

@@ -1,6 +1,5 @@
 //! Change notifications from the kernel. An [`Event`] only says that something changed; read the
-//! new
-//! state with a [`Handle`](crate::Handle).
+//! new state with a [`Handle`](crate::Handle).
 
 use std::os::fd::{AsFd, BorrowedFd};
 

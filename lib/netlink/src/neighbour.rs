@@ -77,7 +77,8 @@ pub(crate) fn list(socket: &mut Socket, dev: u32) -> Result<Vec<Neighbour>> {
     dump(socket, dev, permanent)
 }
 
-/// The entries of `dev` that `convert` accepts, IPv4 and IPv6.
+/// Lists the IPv4 and IPv6 neighbour entries of `dev`. Skips the entries for which `convert`
+/// returns `None`.
 pub(crate) fn dump<T>(
     socket: &mut Socket,
     dev: u32,

@@ -1,5 +1,5 @@
-//! Low-level access to the socket and to attributes. `foreign-rules` and the plugins use this to
-//! decode rules, and the data that the plugins store in set elements.
+//! Low-level access to the netlink socket and to attributes. `foreign-rules` and the plugins use
+//! this module to decode rules and to read the data that the plugins store in set elements.
 
 pub use netlink_sys::protocols::NETLINK_NETFILTER;
 

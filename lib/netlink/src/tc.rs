@@ -328,7 +328,7 @@ pub(crate) fn qdiscs(socket: &mut Socket) -> Result<Vec<Qdisc>> {
     })
 }
 
-/// The two lists of filters of a `clsact` queueing discipline: `TC_H_MIN_INGRESS` and
+/// Selects one of the two filter lists of a `clsact` qdisc. The values are `TC_H_MIN_INGRESS` and
 /// `TC_H_MIN_EGRESS`.
 #[derive(Clone, Copy, Debug)]
 pub enum Direction {

@@ -45,8 +45,8 @@ pub enum Kind {
     LaneProbe,
     /// The reply to a [`Kind::LaneProbe`], with the same format and length.
     LaneReply,
-    /// The reply to a [`key_query`]. The query's id follows, and then a byte that is 1 if the key
-    /// is known.
+    /// The reply to a [`key_query`]. The magic number is followed by the query's id, and then by a
+    /// byte that is 1 if the sender knows the key.
     KeyReply,
 }
 

@@ -1,10 +1,11 @@
-//! The daemon's configuration: a TOML file, overridden by environment variables, overridden by
-//! command line flags.
+//! The daemon's configuration. It has three sources: a TOML file, environment variables and command
+//! line flags. Each source overrides the previous ones.
 //!
-//! [`Config::load`] passes the file through `migration`. `sources` merges and deserializes the
-//! three sources, and `messages` explains any errors. `validate` then rejects values that the
-//! daemon cannot run with, and `mistakes` finds values that are accepted but cannot work as
-//! intended. The settings reference is generated from the fields' doc comments.
+//! [`Config::load`] first converts the file to the current format (`migration`). The `sources`
+//! module merges and deserializes the three sources, and `messages` explains any errors. `validate`
+//! then rejects values that the daemon cannot run with, and `mistakes` finds values that are
+//! accepted but cannot work as intended. The settings reference is generated from the fields' doc
+//! comments.
 
 mod api_servers;
 mod assignment;
@@ -78,9 +79,9 @@ pub struct Config {
     /// This node's name, which must be unique in the cluster. Default: the hostname; the node keeps
     /// its name if the hostname changes later.
     pub node_name: String,
-    /// How this node connects to the others: an interface, one of its addresses, or a range that
-    /// contains that address. Default: the interface with the address that they know this node by,
-    /// or else the interface of the default route.
+    /// The interface that leads to other nodes: its name, one of its addresses, or a range
+    /// containing that address. Default: the interface with the address that peers know this node
+    /// by, or else the default route's interface.
     pub underlay: Option<String>,
     /// The address at which other sites can reach this node if it is behind NAT: an IP address, a
     /// DNS name, `"auto"` or `"none"`; on Kubernetes, `"ExternalIP"`.
@@ -111,10 +112,10 @@ pub struct Config {
     pub vxlan_port: u16,
     /// Which unencrypted peers are reached without VXLAN.
     pub routing: Routing,
-    /// Which traffic between nodes WireGuard encrypts.
+    /// Which traffic between nodes is encrypted.
     pub encryption: Encryption,
-    /// Networks in which nodes talk to each other without encryption. Default: the private ranges;
-    /// on a VPN with other addresses, its ranges; with native routing, all addresses.
+    /// Networks in which nodes talk without encryption. Default: the private ranges; on a VPN with
+    /// non-private addresses, the VPN's ranges; with native routing, all addresses.
     pub trusted_networks: Option<Vec<IpNetwork>>,
     /// UDP port for WireGuard. Must be the same on all nodes.
     pub wireguard_port: u16,
@@ -126,8 +127,8 @@ pub struct Config {
     /// Destinations outside the cluster that are exempt from masquerading.
     pub masquerade_exclude: Vec<IpNetwork>,
     /// Networks outside the cluster that may reach containers directly; all others reach only
-    /// published ports. Default: none. On Kubernetes, all networks may if it is unset, or if it is
-    /// empty and `[bgp]` or native routing is in use.
+    /// published ports. Default: none. On Kubernetes, all networks have access if this is unset, or
+    /// is empty with `[bgp]` or native routing.
     pub direct_access: Option<Vec<IpNetwork>>,
     /// Maximum number of tracked connections per pod; new connections beyond it are dropped. 0
     /// disables the limit. Requires `masquerade`.
@@ -211,7 +212,7 @@ pub struct Config {
     /// Additional plugins for the conflist. Each is a table with `type` and that plugin's options.
     pub chained_plugins: Vec<ChainedPlugin>,
     /// `kubernetes`: whether NetworkPolicies are enforced. Default: `true`, unless another setting
-    /// excludes that.
+    /// conflicts.
     pub network_policy: bool,
     /// `network_policy`: the resolvers whose answers are trusted for `domainNames`, listed by the
     /// addresses that pods query. Default: the cluster's DNS Service and NodeLocal DNSCache.
@@ -258,8 +259,8 @@ pub struct Config {
     /// The ranges in `cluster_cidrs` that were discovered rather than configured.
     #[serde(skip)]
     pub discovered_cidrs: Vec<IpNetwork>,
-    /// Whether the node runs WireGuard although `encryption` is `"auto"`, because it is exposed or
-    /// a peer needs it.
+    /// Whether the node runs WireGuard with `encryption = "auto"`. It does if it is
+    /// [exposed](crate::trust), or if the traffic to some peer must be encrypted.
     #[serde(skip)]
     pub has_automatic_tunnels: bool,
 }
@@ -441,15 +442,15 @@ impl Config {
         Ok(config)
     }
 
-    /// The gossip keys and the passwords.
+    /// All secrets in the configuration: the gossip keys, and the etcd and BGP passwords.
     pub fn secrets(&self) -> impl Iterator<Item = &Secret> {
         let routers = self.bgp.iter().flat_map(|bgp| &bgp.peers);
         let passwords = routers.filter_map(|router| router.password.as_ref());
         self.keys.iter().chain(&self.etcd_password).chain(passwords)
     }
 
-    /// Like [`Config::load_text`], but neither adds what the daemon has discovered nor checks the
-    /// file's permissions.
+    /// Like [`Config::load_text`], but does not check the file's permissions, and does not add the
+    /// discovered CIDRs or set [`Self::has_automatic_tunnels`].
     pub fn parse(
         text: &str,
         file: &Path,
@@ -480,7 +481,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Turns `network_policy` on, unless a key that the operator has written excludes it.
+    /// Enables `network_policy` by default. If that would conflict with another setting, leaves it
+    /// disabled and adds a warning.
     fn default_to_policies(&mut self) {
         let is_valid_without = self.validate().is_ok();
         self.network_policy = true;

@@ -20,7 +20,7 @@ pub enum Guard {
     StatusRate,
     /// Connections to pods from networks that `direct_access` does not list.
     DirectAccess,
-    /// Packets for pods that would follow the default route out of the cluster.
+    /// Packets that are addressed to a pod, but would leave the cluster by the default route.
     DefaultRoute,
 }
 

@@ -4,9 +4,9 @@
 //! - [`config`]: the configuration, its validation, and the values derived from it
 //! - [`status`], [`socket`]: the documents and requests of the daemon's HTTP API
 //! - [`channel`]: the datagrams between nodes
-//! - [`ports`], [`state_files`]: the lists from which the manual is generated
+//! - [`ports`], [`state_files`]: lists of ports and files, from which the manual is generated
 //! - [`host`]: the local files that the configuration depends on
-//! - [`release`]: the oldest release that this one works with
+//! - [`release`]: the oldest release that is compatible with this one
 //! - the other modules: nodes, and the names of kernel objects
 
 #[macro_use]

@@ -16,12 +16,13 @@ pub const MULTICAST_DEVICE: &str = "vxlan.heddle-mc";
 pub const MULTICAST_VNI_BIT: u32 = 1 << 23;
 /// The first WireGuard device. The names of all WireGuard devices start with it.
 pub const TUNNEL: &str = "wg.heddle";
-/// The WireGuard devices: one for direct packets, and one for relayed packets that exists only when
-/// needed.
+/// The WireGuard devices. The first carries direct packets. The second carries relayed packets, and
+/// is only created when needed.
 pub const TUNNELS: [&str; 2] = [TUNNEL, "wg.heddle3"];
 /// Protocol number of our routes, nexthops and neighbours; not assigned in iproute2's `rt_protos`.
 pub const PROTOCOL: u8 = 176;
-/// Metric of the unreachable routes to the subnets that only encrypted packets may reach.
+/// Metric of the `unreachable` routes that keep packets for an encrypted peer's subnets from
+/// leaving unencrypted.
 pub const BARRIER_METRIC: u32 = 1 << 31;
 /// Metric of the unreachable routes to this node's pod CIDRs.
 pub const OWN_CIDR_METRIC: u32 = BARRIER_METRIC + 1;
@@ -42,10 +43,11 @@ pub const EGRESS_MARK_MASK: u32 = 0xff00_0000;
 /// An egress address's routing table number is this base plus its slot.
 const EGRESS_TABLES: u32 = 17_600;
 
-/// The packet mark bit for pods' packets to an encrypted peer's own address.
+/// The packet mark bit that sends a pod's packets through WireGuard if they are addressed to an
+/// encrypted peer's underlay address.
 pub const NODE_MARK: u32 = 0x1000;
-/// The routing table for the packets with [`NODE_MARK`]. It is the table of egress slot 0, which no
-/// egress address uses.
+/// The routing table for packets with [`NODE_MARK`]. It is the first of the tables that are
+/// reserved for egress addresses. No egress address uses that table.
 pub const NODE_TABLE: u32 = EGRESS_TABLES;
 /// kube-proxy's packet mark bit for a connection that needs source NAT.
 pub const MASQUERADE_MARK: u32 = 0x4000;

@@ -99,7 +99,7 @@ catalog! {
         used: "while the node has issued a valid token",
         reached_by: "new nodes",
     };
-    /// WireGuard. Relayed packets use the second port after it, but only inside the tunnel.
+    /// WireGuard. Relayed packets use this port plus 2, but only inside the tunnel.
     WIREGUARD = ReceivingPort {
         key: "wireguard_port",
         number: Number::SameOnAllNodes,

@@ -1,5 +1,5 @@
-//! The oldest release that this one supports: as a peer, as the local daemon that a command talks
-//! to, and as the release to upgrade from.
+//! The oldest supported release. The same limit applies to peers, to the local daemon that a
+//! command talks to, and to the release that an upgrade starts from.
 
 use semver::Version;
 
@@ -9,8 +9,8 @@ pub const OLDEST_SUPPORTED: Version = Version::new(0, 6, 0);
 /// Whether `version` is older than [`OLDEST_SUPPORTED`]. Pre-releases of that version count as
 /// older.
 ///
-/// Every release reports a semantic version. Any other text comes from a custom build of unknown
-/// age, which does not count as too old.
+/// Every release reports a semantic version. Any other string comes from a custom build whose age
+/// is unknown, so the result is false.
 pub fn is_too_old(version: &str) -> bool {
     Version::parse(version).is_ok_and(|version| version < OLDEST_SUPPORTED)
 }

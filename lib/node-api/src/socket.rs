@@ -8,7 +8,7 @@ pub mod reload;
 pub mod services;
 pub mod tokens;
 
-/// The first value of a parameter in the query of a request.
+/// The first value of the parameter `name` in a URL's query string.
 fn parameter(query: &str, name: &str) -> Option<String> {
     let (_, value) = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name)?;
     Some(value.into_owned())

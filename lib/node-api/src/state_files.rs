@@ -18,8 +18,8 @@ const fn file(name: &'static str) -> StateFile {
     StateFile { name }
 }
 
-/// Files that only earlier releases use. The daemon deletes them at startup on Kubernetes, and
-/// `heddle cleanup` does so everywhere.
+/// Files that only earlier releases use. `heddle cleanup` deletes them. On Kubernetes, the daemon
+/// also deletes them at startup.
 pub const OBSOLETE: [StateFile; 3] = [
     file("policy.json"),
     file("proxy.json"),
@@ -46,8 +46,8 @@ catalog! {
     TOKENS = file("tokens.json");
     /// With relays: the path to each peer that has needed one, so that a restart changes none.
     PATHS = file("paths.json");
-    /// The IPv6 addresses of the peers that are unreachable over IPv4, stored so that these peers
-    /// keep their paths across a restart.
+    /// The IPv6 addresses of the peers that are unreachable over IPv4, stored so that the daemon
+    /// still uses IPv6 for them after a restart.
     FALLBACKS = file("fallbacks.json");
     /// The addresses of the peers whose direct paths drop pod traffic, stored so that the daemon
     /// still avoids those paths after a restart.

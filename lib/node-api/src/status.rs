@@ -74,7 +74,7 @@ pub struct Status {
     pub mtu: Option<u32>,
     /// The path of the conflist, if it exists.
     pub conflist: Option<String>,
-    /// The state of WireGuard; null if this node runs none.
+    /// The state of WireGuard; null if it is not in use.
     pub encryption: Option<EncryptionState>,
     /// Where this node may send unencrypted packets. Omitted while it has no uplink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,14 +112,15 @@ impl Status {
             .map(|(name, _)| name)
     }
 
-    /// Whether this node encrypts the packets to all its peers, and to any future one.
+    /// Whether this node encrypts the traffic to all its current peers, and would do so for any new
+    /// peer.
     pub fn encrypts_everything(&self) -> bool {
         let trust = self.trust.as_ref();
         let is_exposed = trust.is_some_and(|trust| trust.exposure.is_some());
         is_exposed && self.encryption.is_some() && !self.peers.values().any(Peer::is_plain)
     }
 
-    /// Why this node runs no WireGuard although it needs it.
+    /// Why this node cannot start WireGuard although it needs encryption.
     pub fn tunnel_obstacle(&self) -> Option<&str> {
         self.trust.as_ref()?.obstacle.as_deref()
     }
@@ -129,7 +130,8 @@ impl Status {
         self.peers.values().filter_map(|peer| peer.endpoint)
     }
 
-    /// The peers whose traffic stays unencrypted until the first handshake.
+    /// The peers whose traffic stays unencrypted until the first WireGuard handshake, each with the
+    /// reason for the delay.
     pub fn pending_encryption(&self) -> impl Iterator<Item = (&String, PendingEncryption)> {
         let peers = self.peers.iter();
         peers.filter_map(|(name, peer)| Some((name, peer.pending_encryption?)))

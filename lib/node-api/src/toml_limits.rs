@@ -12,7 +12,7 @@ use toml_parser::lexer::TokenKind;
 pub struct TomlLimits {
     pub tables: usize,
     pub values: usize,
-    /// Whitespace also counts as tokens.
+    /// The maximum number of tokens, including whitespace tokens.
     pub tokens: usize,
 }
 

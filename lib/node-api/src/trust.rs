@@ -1,8 +1,8 @@
-//! Decides whether the traffic between two nodes may be unencrypted, or *plain*.
+//! Decides whether the traffic between two nodes may be *plain*, that is, unencrypted.
 //!
-//! A node is *trusting* if its settings and its own address allow plain traffic at all, and
-//! *exposed* otherwise. Each node publishes whether it is trusting, so that both ends of a pair
-//! reach the same result.
+//! A node is *trusting* if its settings and its own address allow any plain traffic. Otherwise the
+//! node is *exposed*, and must encrypt the traffic to all peers. Each node publishes whether it is
+//! trusting, so that two nodes reach the same decision about the traffic between them.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::Node;
 use crate::config::{Config, Encryption, PublicAddress, Routing};
 
-/// The private ranges of RFC 1918 and RFC 4193. 100.64.0.0/10 is left out, because a provider
-/// shares it among its customers.
+/// The private ranges of RFC 1918 and RFC 4193. The carrier-grade NAT range 100.64.0.0/10 is left
+/// out, because a provider shares it among its customers.
 const PRIVATE_RANGES: [(IpAddr, u8); 4] = [
     (IpAddr::V4(Ipv4Addr::new(10, 0, 0, 0)), 8),
     (IpAddr::V4(Ipv4Addr::new(172, 16, 0, 0)), 12),
@@ -55,8 +55,8 @@ pub enum EncryptionCause {
 }
 
 impl Trust {
-    /// `endpoints` are this node's underlay addresses, IPv4 first. `vpn_ranges` is empty unless the
-    /// uplink belongs to a VPN.
+    /// Determines where this node may send plain packets. `endpoints` are the node's underlay
+    /// addresses, IPv4 first. `vpn_ranges` is empty unless the uplink belongs to a VPN.
     pub fn new(config: &Config, endpoints: &[IpAddr], vpn_ranges: &[IpNetwork]) -> Self {
         let first = endpoints.first().copied();
         let networks = match &config.trusted_networks {
@@ -68,7 +68,7 @@ impl Trust {
         Self { networks, exposure }
     }
 
-    /// The trust of a node that may send plain packets to any address.
+    /// The value for a node that may send plain packets to any address.
     pub fn everywhere() -> Self {
         Self {
             networks: ALL_ADDRESSES.map(network).into(),
@@ -84,23 +84,25 @@ impl Trust {
         is_in(&self.networks, ip)
     }
 
-    /// Why the traffic to `peer` must be encrypted, or `None` if it is plain. `addresses` is `None`
-    /// if the nodes share no address family, so that no plain packet can pass between them anyway.
+    /// Why the traffic to `peer` must be encrypted, or `None` if it may be plain. Pass `None` for
+    /// `addresses` if the nodes have no address family in common. No plain packet can pass between
+    /// such nodes, so their addresses are not checked.
     pub fn encryption_cause(
         &self,
         peer: &Node,
         addresses: Option<AddressPair>,
     ) -> Option<EncryptionCause> {
-        // A peer without a key does not count as exposed: it cannot encrypt, and its release may be
-        // too old to publish `is_trusting`.
+        // A peer without a WireGuard key does not count as exposed. It cannot encrypt, and its
+        // release may be too old to publish `is_trusting`.
         let is_exposed = !peer.is_trusting && peer.tunnel_keys.is_some();
         self.exposure
             .or_else(|| self.path_cause(addresses?))
             .or(is_exposed.then_some(EncryptionCause::PeerIsExposed))
     }
 
-    /// Why a node with these `endpoints` needs WireGuard, judging only by its own exposure and the
-    /// addresses of its `peers`.
+    /// Why a node with these `endpoints` needs WireGuard. This only considers whether the node
+    /// itself is exposed and whether the addresses are trusted. It ignores whether the peers are
+    /// exposed.
     pub fn cause_among(
         &self,
         endpoints: &[IpAddr],
@@ -113,7 +115,8 @@ impl Trust {
         self.exposure.or_else(|| peers.find_map(cause))
     }
 
-    /// Why the traffic between these addresses must be encrypted, whoever the nodes are.
+    /// Why the traffic between these addresses must be encrypted; `None` if both are in trusted
+    /// networks.
     pub fn path_cause(&self, AddressPair { own, peer }: AddressPair) -> Option<EncryptionCause> {
         if self.covers(peer) {
             (!self.covers(own)).then_some(EncryptionCause::OwnAddress(own))
@@ -147,8 +150,8 @@ fn default_networks(
         return Trust::everywhere().networks;
     }
     let mut networks = Vec::from(PRIVATE_RANGES.map(network));
-    // A VPN with non-private addresses does not route the private ranges. Packets for them would
-    // travel outside the VPN, so don't trust them.
+    // If a VPN uses non-private addresses, packets for the private ranges would travel outside the
+    // VPN. Don't trust the private ranges in that case.
     if !vpn_ranges.is_empty() && first_address.is_some_and(|ip| !is_in(&networks, ip)) {
         networks.clear();
     }

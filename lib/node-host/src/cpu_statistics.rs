@@ -1,5 +1,5 @@
-//! The tables in `/proc/net/stat`, for which `procfs` has no reader: a line of column names, and a
-//! line of hexadecimal values for each CPU.
+//! Parses the tables in `/proc/net/stat`, which the `procfs` crate does not support. Each table has
+//! a line of column names, followed by one line of hexadecimal values per CPU.
 
 /// The values in the column `name`, one per CPU; none if the table lacks that column.
 pub fn column(table: &str, name: &str) -> impl Iterator<Item = u64> {

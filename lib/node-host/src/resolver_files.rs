@@ -61,8 +61,8 @@ pub fn servers_of_host() -> Vec<IpAddr> {
     servers
 }
 
-/// The name servers that this host's programs query. Like them, we treat an unreadable file as
-/// empty, which implies a loopback server.
+/// The name servers in the host's /etc/resolv.conf. Like the C library, we treat an unreadable file
+/// as empty, and an empty file selects the server on the loopback address.
 pub fn configured_servers() -> Vec<SocketAddr> {
     parse_servers(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }

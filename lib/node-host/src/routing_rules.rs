@@ -1,5 +1,5 @@
-//! Finds routing rules that divert packets from the main table, which holds Heddle's routes, and
-//! places Heddle's rules for marked packets ahead of them.
+//! Finds the routing rules that divert packets away from the main table, which holds Heddle's
+//! routes. Also places Heddle's own rules for marked packets ahead of those rules.
 
 use std::{cmp, fmt};
 
@@ -29,8 +29,8 @@ pub fn list(handle: &mut Handle) -> netlink::Result<Vec<DestinationRule>> {
     }
 }
 
-/// Picks a priority ahead of all rules that apply to every packet. wg-quick, for example, inserts
-/// its rules before any existing ones.
+/// Picks a priority that puts our rules ahead of other programs' rules for ordinary packets. A
+/// fixed priority is not enough: wg-quick, for example, inserts its rules before all existing ones.
 pub fn early_priority(handle: &mut Handle) -> netlink::Result<u32> {
     let earlier = list(handle)?
         .into_iter()
@@ -39,8 +39,8 @@ pub fn early_priority(handle: &mut Handle) -> netlink::Result<u32> {
     Ok(earlier.fold(PRIORITY, u32::min))
 }
 
-/// Our rules for marked packets that select one of these tables; none on a kernel without policy
-/// routing.
+/// Lists our rules for marked packets, limited to the routing tables for which `tables` returns
+/// true. The list is empty on a kernel without policy routing.
 pub fn mark_rules(handle: &mut Handle, tables: fn(u32) -> bool) -> netlink::Result<Vec<MarkRule>> {
     let mut rules = match handle.mark_rules() {
         Err(error) if error.is_unsupported() => Vec::new(),

@@ -5,13 +5,14 @@ use node_api::config::{PAGE_SOCKET, SOCKET};
 use crate::resolver_files::ChosenServers;
 use crate::volumes;
 
-/// Held by the running daemon.
+/// The lock file that the running daemon holds.
 pub const LOCK: &str = "lock";
-/// The durations of the plugins' calls.
+/// Records how long the calls to the CNI plugins took.
 pub const CNI_CALLS: &str = "cni-calls";
-/// The plugins' response to STATUS.
+/// The daemon writes the response to CNI STATUS here, for the plugins to return.
 pub const CNI_STATUS: &str = "cni-status";
-/// The socket of the process that holds the DNS sockets during a restart.
+/// The control socket of the helper process that keeps the DNS sockets open while the daemon
+/// restarts.
 pub const DNS_KEEPER: &str = "dns-keeper.sock";
 /// The pods whose NetworkPolicies are in force.
 pub const ADMITTED_PODS: &str = "pods.json";

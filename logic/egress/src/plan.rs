@@ -30,8 +30,8 @@ pub enum Placement {
     Held,
     /// It is in the LAN of the link with this index.
     OnLink(u32),
-    /// The node that holds it is, or may be, one to which this node must not send unencrypted
-    /// packets.
+    /// The traffic to the node that holds the address must be encrypted. Also used if this node
+    /// cannot rule that out.
     EncryptedHolder,
     /// It is in a LAN to which this node is not connected.
     OtherLan,

@@ -104,7 +104,7 @@ pub struct Reason {
     /// The ingress policy that allows or denies the connection, or else the policies that isolate
     /// the server without allowing the connection.
     pub ingress: Vec<Arc<str>>,
-    /// The guard that dropped the connection, or `no common network`, `internal network` or
-    /// `port not allowed`.
+    /// The name of the guard that dropped the connection. If network isolation dropped it, this is
+    /// the reason instead: `no common network`, `internal network` or `port not allowed`.
     pub guard: Option<Arc<str>>,
 }

@@ -1,6 +1,6 @@
-//! A serde adapter for appended fields. In the state file (JSON), such a field is serialized in
-//! place as usual. In a datagram (postcard), it is skipped and appended after the message instead.
-//! See [`crate::wire::Message::encode_with`].
+//! A serde adapter for fields whose position depends on the format. In the state file (JSON), such
+//! a field is serialized in place as usual. In a datagram (postcard), the field is skipped, and
+//! [`crate::wire::Message::encode_with`] appends it after the message instead.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

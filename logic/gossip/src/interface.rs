@@ -72,8 +72,9 @@ impl Settings {
     pub const QUARANTINE: Duration = Duration::from_secs(24 * 3600);
 }
 
-/// State that must survive a restart. The driver keeps it in one file, which it replaces atomically
-/// and with fsync, and calls [`PersistentState::migrate`] after reading it.
+/// State that must survive a restart. The driver stores it in one file, and replaces that file
+/// atomically and with fsync. After reading the file, the driver calls
+/// [`PersistentState::migrate`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PersistentState {
     /// The node's name. `None` before the first session.
@@ -226,8 +227,8 @@ pub enum Input {
     /// The names of the peers that the overlay's probes confirm to be up. Gossip slows down while
     /// this set matches the running peers.
     SetConfirmed(BTreeSet<String>),
-    /// This node's underlay addresses have changed, or [`Node::is_trusting`] has, which depends on
-    /// them.
+    /// This node's underlay addresses have changed, or its [`Node::is_trusting`] flag has. The flag
+    /// depends on the addresses.
     SetEndpoints {
         endpoints: Vec<IpAddr>,
         is_trusting: bool,
@@ -239,7 +240,7 @@ pub enum Input {
     /// Permanently remove the named node, even if it is running. Its slot is only granted again
     /// when no other slot is left.
     Forget(String),
-    /// Test whether the members that a newcomer would replace still answer. See
+    /// Check whether the members that a newcomer would replace are still responding. See
     /// [`crate::Machine::predecessor`].
     Examine(Newcomer),
     /// Let an examined newcomer replace the members that do not answer.

@@ -29,7 +29,7 @@
 //!   *attempt*, each *elector* *grants* it to one node at a time, and the grants of a majority make
 //!   that node its *owner*.
 //! - *quarantine*: how long an elector reserves a slot after the owner's last claim
-//! - *kept* grant: a grant that the elector has *promised* never to expire.
+//! - *kept* grant: a grant that never expires. The elector *promises* this to the owner.
 //! - *fenced* claim: a claim that hasn't been confirmed recently. New pods get no addresses from
 //!   its slot.
 //!

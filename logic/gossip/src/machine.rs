@@ -268,7 +268,7 @@ impl Machine {
         self.claim
     }
 
-    /// Whether new pods may get addresses of the held slot now.
+    /// Whether new pods may currently get addresses from this node's slot.
     pub fn may_assign_addresses(&self, now: Time) -> bool {
         !self.may_be_clone() && self.owner.may_assign_addresses(now.monotonic)
     }
@@ -283,8 +283,8 @@ impl Machine {
         self.outdated.dropped_datagrams()
     }
 
-    /// The sorted names of the nodes whose datagrams were recently dropped because their release is
-    /// too old, and that have been neither upgraded nor forgotten since.
+    /// The sorted names of the outdated nodes that have recently sent a datagram. A node is omitted
+    /// if it has since been upgraded or forgotten.
     pub fn outdated_peers(&self, now: Time) -> Vec<&str> {
         self.outdated.names(&self.roster, now)
     }

@@ -485,10 +485,10 @@ impl Owner {
         self.next_request = now + self.add_jitter(self.confirmation_pause());
     }
 
-    /// Updates `is_kept`. A claim becomes kept once a majority has promised, and stops being kept
-    /// as soon as one elector grants it without a promise, since that elector is configured to let
-    /// grants expire. Claims sent before `held_since` didn't request a promise, so their answers
-    /// don't count.
+    /// Updates `is_kept`. A claim becomes kept once a majority has promised. It stops being kept as
+    /// soon as one elector grants it without a promise, since that elector is configured to let
+    /// grants expire. Answers to claims sent before `held_since` are ignored, because those claims
+    /// didn't request a promise.
     fn update_promise(&mut self) {
         let is_promised = self.is_kept || self.answers.promises() >= self.majority();
         let is_kept = is_promised && !self.answers.lacks_promise(self.held_since);

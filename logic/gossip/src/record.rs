@@ -11,17 +11,19 @@ use crate::transit::{self, NodeId};
 /// Number of buckets into which records are hashed for comparison.
 pub const BUCKETS: usize = 64;
 
-/// The lowest accepted [`Record::version`]. A record can't gain a signed field, because peers would
-/// fail to decode it, so the version also shows what its node supports. A lower version marks an
-/// [outdated](Record::is_outdated) node, and every higher one is accepted.
+/// The lowest [`Record::version`] of a supported release. A lower version marks an
+/// [outdated](Record::is_outdated) node.
+///
+/// The version also tells which features a node supports. We can't add a signed field for that
+/// purpose, because older peers would fail to decode the record.
 pub const FIRST_VERSION: u32 = 1 << 28;
-/// From this version on, the lowest bit is [`Record::is_trusting`].
+/// From this version on, the version's lowest bit holds [`Record::is_trusting`].
 const FIRST_VERSION_WITH_TRUST: u32 = 1 << 29;
-/// How much each new version adds. A step of 2 leaves the lowest bit to [`Record::is_trusting`], so
-/// the version increases whichever way that bit changes.
+/// The increment between two versions of a record. It is 2 because the lowest bit holds
+/// [`Record::is_trusting`], and the version must increase even when that bit is cleared.
 pub const VERSION_STEP: u32 = 2;
-/// Below this version, a record's address says nothing about its [`Record::reach`]. State files may
-/// hold such records, and we can't migrate them, because they are signed.
+/// The first version in which a record's address determines its [`Record::reach`]. State files may
+/// still hold older records. We can't migrate those records, because they are signed.
 const FIRST_VERSION_WITH_REACH: u32 = 3 << 26;
 
 /// A node's published data with its version. Only the node itself creates and signs new versions.
@@ -69,8 +71,8 @@ impl Record {
         self.version < FIRST_VERSION
     }
 
-    /// See [`Node::is_trusting`]. A record carries this bit in its version, and leaves the field in
-    /// [`Record::node`] unset.
+    /// See [`Node::is_trusting`]. A record stores this flag in the lowest bit of its version. The
+    /// field of the same name in [`Record::node`] is left unset.
     pub fn is_trusting(&self) -> bool {
         self.version >= FIRST_VERSION_WITH_TRUST && self.version & 1 == 1
     }
@@ -191,7 +193,7 @@ fn fnv(parts: &[&[u8]]) -> u64 {
     for byte in parts.iter().copied().flatten() {
         hash = (hash ^ u64::from(*byte)).wrapping_mul(PRIME);
     }
-    // MurmurHash3's `fmix64` makes each part of the result depend on all input.
+    // Finish with MurmurHash3's `fmix64`, so that every output bit depends on every input bit.
     hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
     hash ^ (hash >> 33)

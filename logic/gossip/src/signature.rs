@@ -59,9 +59,9 @@ impl PrivateKey {
         Signature(key.sign(&purpose.message(content)).to_bytes())
     }
 
-    /// Encrypts or decrypts a secret of up to 64 bytes so that only this node and `peer` can read
-    /// it, by XORing it with a hash of their X25519 shared secret. Never use one `context` for two
-    /// secrets. The result isn't authenticated.
+    /// Encrypts or decrypts a secret of up to 64 bytes, so that only this node and `peer` can read
+    /// it. The secret is XORed with a hash of the two nodes' X25519 shared key. `context` acts as a
+    /// nonce: never reuse it for another secret. The result isn't authenticated.
     ///
     /// Returns `None` if the secret is too long, or if the peer's key is invalid or weak, like
     /// [`PublicKey::UNKNOWN`].
@@ -101,9 +101,9 @@ impl fmt::Debug for PrivateKey {
 pub struct PublicKey(#[serde(with = "hex_or_bytes")] [u8; 32]);
 
 impl PublicKey {
-    /// The placeholder for the key in a record or grant that was stored without one. It identifies
-    /// no node, and verifies no signature. Electors send such grants to each other in a handover,
-    /// so this value is part of the protocol.
+    /// The placeholder key for a record or grant that was stored without a key. It identifies no
+    /// node, and verifies no signature. Electors send such grants to each other in a handover, so
+    /// this value is part of the protocol.
     pub const UNKNOWN: Self = Self([0; 32]);
 
     pub fn is_known(self) -> bool {

@@ -4,8 +4,8 @@
 //! | message | summary or holders, for some messages | flags, for some messages |
 //! ```
 //! Postcard encodes neither names nor types, so the order of all fields and variants is part of the
-//! protocol. A new field has to be appended after the message, where a receiver that doesn't know
-//! it ignores it.
+//! protocol. A new field has to be appended after the message, because older receivers ignore
+//! trailing bytes.
 
 use std::net::SocketAddr;
 
@@ -88,7 +88,8 @@ pub enum Message {
     },
 }
 
-/// Lets the receiver detect that either node has missed a change.
+/// Appended to some messages, so that the receiver can detect whether it or the sender has missed a
+/// new list of electors or a removal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// The number of the sender's list of electors.
@@ -198,7 +199,7 @@ pub struct ClaimRequest {
     pub sent: u64,
     /// Configured address of the elector.
     pub elector: SocketAddr,
-    /// Appended after the message.
+    /// serde skips this field, because it is encoded as flags after the message.
     #[serde(skip)]
     pub terms: Terms,
 }
@@ -289,8 +290,8 @@ impl Message {
         }
     }
 
-    /// Encodes the message, followed by the appended fields: the holders or the sender's summary,
-    /// then the flags.
+    /// Encodes the message, followed by its appended fields. Depending on the kind of message,
+    /// these are the sender's summary or the seats' holders, and then any flags.
     pub fn encode_with(&self, summary: Summary) -> postcard::Result<Vec<u8>> {
         let mut bytes = self.encode()?;
         // `holders` and `flags` are also used for decoding, so they need a mutable message.
@@ -334,7 +335,7 @@ impl Message {
         Ok((message, summary))
     }
 
-    /// The appended flags. They come last in the datagram, in the order of this vector.
+    /// The message's boolean fields that are encoded at the end of the datagram, in wire order.
     fn flags(&mut self) -> Vec<&mut bool> {
         match self {
             Self::Claim(claim)
@@ -367,7 +368,7 @@ impl Message {
     }
 }
 
-/// Takes the next value from the bytes after a message. Not every message has one, so a
+/// Decodes the next appended value and advances `rest`. The sender may have omitted the value, so a
 /// decoding failure isn't an error: this value and all later ones get their defaults.
 fn take_appended<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> T {
     let (value, remaining) = postcard::take_from_bytes(rest).unwrap_or_default();

@@ -131,8 +131,8 @@ impl Index {
         if old.hash() != new.hash() {
             let mut removed = BTreeSet::from_iter(self.hashes(old.records_missing_in(new)));
             if !removed.is_empty() {
-                // Keep the hashes that a remaining record still needs: it may have the same name or
-                // suffix, or a colliding hash.
+                // Keep any hash that a remaining record still needs. That record may have the same
+                // name or suffix as a removed record, or a colliding hash.
                 for hash in self.hashes(new.records()) {
                     removed.remove(&hash);
                 }
@@ -147,7 +147,7 @@ impl Index {
         self.entries[position as usize] = entry;
     }
 
-    /// The hashes of the records' names, and of their suffixes that begin with a dot.
+    /// Hashes each record's name, and each suffix of the name that begins with a dot.
     fn hashes<'a>(&self, records: impl Iterator<Item = Record<'a>>) -> impl Iterator<Item = u32> {
         let keys = records.flat_map(|Record { name, .. }| {
             let suffixes = name.match_indices('.').map(|(dot, _)| &name[dot..]);
@@ -156,7 +156,7 @@ impl Index {
         keys.map(|key| self.hash(key))
     }
 
-    /// Whether a node that is down has this name.
+    /// Whether the name is in the hidden table of a node that is down or silent.
     pub fn is_hidden(&self, name: &str) -> bool {
         let mut hidden = self.all_candidates(name).filter(|entry| entry.is_hidden);
         hidden.any(|entry| entry.table.find(name).any(|it| entry.owns(it.address)))
@@ -166,8 +166,8 @@ impl Index {
         self.all_candidates(key).filter(|entry| !entry.is_hidden)
     }
 
-    /// The entries that may contain a name or suffix. Hashes can collide, so the caller has to
-    /// search their tables.
+    /// The tables that may contain a name or suffix, including hidden tables. Hashes can collide,
+    /// so the caller still has to search each table.
     fn all_candidates(&self, key: &str) -> impl Iterator<Item = &NodeTable> {
         let hash = self.hash(key);
         let keys = self.keys.range((hash, 0)..=(hash, u32::MAX));

@@ -1,14 +1,15 @@
 //! Expresses "a container reaches only the addresses in its networks" as pods and
 //! ClusterNetworkPolicies for the [`Compiler`].
 //!
-//! An address only becomes a pod if its container is in a non-default network. All other addresses
-//! in the cluster CIDRs are in the default network, even those that no daemon has seen. Pods on
-//! other nodes that are outside the default network share one chain, which stops local non-member
-//! addresses from reaching them. Both nodes therefore check each connection, and the number of
+//! An address only becomes a pod if its container is in a non-default network. Such an address is
+//! called a *member*. All other addresses in the cluster CIDRs are in the default network, even
+//! those that no daemon has seen.
+//!
+//! Remote pods that are outside the default network share one chain, which blocks connections to
+//! them from local non-members. Both nodes therefore check each connection, and the number of
 //! chains depends only on the local containers.
 //!
-//! A *member* is an address that becomes a pod. The *topology* holds the cluster's address ranges
-//! and its nodes' addresses.
+//! The *topology* holds the cluster's address ranges and its nodes' addresses.
 
 pub(crate) mod objects;
 
@@ -104,7 +105,8 @@ impl Isolation {
         self.compiler.rules()
     }
 
-    /// The allowed ports of each port-limited network that has a local member.
+    /// The allowed ports, by network. Only includes networks that restrict their ports and have a
+    /// local member.
     pub fn port_lists(&self) -> BTreeMap<String, PortList> {
         objects::port_lists(self.local.values())
     }

@@ -42,8 +42,8 @@ pub struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// `None` for a name or a malformed address. The type must be checked because a hostname can
-    /// look like an address.
+    /// The IP address; `None` if the entry is a name or is malformed. The entry's type must be
+    /// checked, because a hostname can look like an address.
     pub fn ip(&self) -> Option<IpAddr> {
         match self.kind.as_str() {
             "InternalIP" | "ExternalIP" => self.address.parse().ok(),

@@ -309,7 +309,7 @@ fn external_problem(
     if let Some(reason) = why_reserved(address, environment) {
         return Some(ServiceProblem::ReservedAddress(address, reason));
     }
-    // Only `externalIPs` are restricted to the allowed ranges: any user may choose one, whereas a
+    // Only `externalIPs` are restricted to the allowed ranges, because any user can set them. A
     // load balancer's address is assigned by a controller.
     if kind == FrontendKind::ExternalIp && !within(&environment.external_ip_ranges, address) {
         return Some(ServiceProblem::OutsideRanges(address));

@@ -134,7 +134,7 @@ pub struct Environment {
     pub announced: Vec<IpNetwork>,
     /// The addresses of all nodes.
     pub all_node_addresses: BTreeSet<IpAddr>,
-    /// The ranges in which `externalIPs` are served.
+    /// The allowed ranges for `externalIPs`. Addresses outside these ranges are not served.
     pub external_ip_ranges: Vec<IpNetwork>,
     /// The addresses at which this node reaches API servers. No Service may redirect them
     /// elsewhere.

@@ -100,7 +100,7 @@ impl Waiter {
                 LockMode::Shared => duplicate.lock_shared(),
                 LockMode::Exclusive => duplicate.lock(),
             };
-            // Sending fails only if the caller has given up.
+            // `send` only fails if the caller has stopped waiting for the lock.
             let _ = sender.send(outcome);
         })?;
         Ok(Self {

@@ -98,7 +98,7 @@ pub fn read_stream(stream: impl Read, limit: Limit, bytes: &mut Vec<u8>) -> io::
     Ok(())
 }
 
-/// Skips the byte order mark of UTF-8, if `bytes` starts with one.
+/// Strips a leading UTF-8 byte order mark, if there is one.
 fn without_utf8_mark(bytes: &[u8]) -> &[u8] {
     match Encoding::for_bom(bytes) {
         Some((encoding, length)) if encoding == UTF_8 => &bytes[length..],

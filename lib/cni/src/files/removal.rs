@@ -1,4 +1,4 @@
-//! Removes Heddle's files from a directory, and keeps what others have put there.
+//! Removes Heddle's files from a directory, and leaves all other files in place.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -6,8 +6,9 @@ use std::{fs, net};
 
 use super::is_missing;
 
-/// Removes the files of `directory` whose names `is_own` accepts, with their temporary and damaged
-/// copies, and then the directory if it is empty. Returns whether anything was removed.
+/// Removes each file in `directory` for whose name `is_own` returns true, along with the file's
+/// temporary and damaged copies. Then removes the directory if it is empty. Returns whether
+/// anything was removed.
 ///
 /// # Errors
 /// If the directory cannot be listed, or one of these files cannot be removed.
@@ -26,8 +27,8 @@ pub fn remove_own(directory: &Path, is_own: impl Fn(&str) -> bool) -> io::Result
     }
     match fs::remove_dir(directory) {
         Ok(()) => Ok(true),
-        // Keep a directory that still has other files, or that the administrator has made a mount
-        // point or a symlink.
+        // Keep the directory if it still contains other files, or if the administrator has made it
+        // a mount point or a symlink.
         Err(error)
             if matches!(
                 error.kind(),
@@ -45,7 +46,8 @@ pub fn belongs_to_leases(name: &str) -> bool {
     name.parse::<net::IpAddr>().is_ok() || name == "lock" || name.starts_with("last_reserved_ip.")
 }
 
-/// The name of the file that `name` is a temporary or damaged copy of, or else `name` itself.
+/// If `name` is a temporary or damaged copy of a file, returns the name of the original file.
+/// Otherwise returns `name`.
 fn original(name: &str) -> &str {
     let temporary = name
         .strip_prefix('.')

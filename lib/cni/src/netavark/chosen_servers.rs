@@ -1,8 +1,9 @@
-//! Finds the name servers given with `podman run --dns`. podman leaves them out of the container's
-//! resolv.conf if a driver returns a name server, and netavark does not pass them to drivers.
+//! Finds the name servers given with `podman run --dns`. If a network driver returns a name server,
+//! podman omits the `--dns` servers from the container's resolv.conf. netavark does not pass them
+//! to the driver either.
 //!
-//! `podman inspect` would wait for the lock that the calling podman holds, so the container's
-//! configuration is read from the database that podman has open.
+//! We can't run `podman inspect`: it would block on a lock that the calling podman process holds.
+//! Instead, we read the container's configuration from that process's database file.
 
 use std::fs;
 use std::io;
@@ -15,7 +16,7 @@ use serde::Deserialize;
 use super::sqlite;
 use crate::{Error, Result};
 
-/// The `CNI_ARGS` key whose value is the `--dns` servers, separated by commas.
+/// The `CNI_ARGS` key that carries the `--dns` servers, as a comma-separated list.
 pub const CHOSEN_SERVERS: &str = "HEDDLE_CHOSEN_SERVERS";
 const DATABASE: &str = "db.sql";
 
@@ -27,10 +28,10 @@ struct ContainerConfig {
     servers: Vec<IpAddr>,
 }
 
-/// The servers that the user has chosen for a container.
+/// Returns the `--dns` servers of a container.
 ///
 /// # Errors
-/// Code 7 if podman's command line has `--dns`, but its database cannot be read.
+/// Code 7 if podman's command line has `--dns`, but podman's database cannot be read.
 pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
     let Some(podman) = podman_process() else {
         return Ok(Vec::new());
@@ -39,8 +40,8 @@ pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
         return Ok(config.servers);
     }
     let command_line = fs::read(podman.join("cmdline")).unwrap_or_default();
-    // The container's own command may also have a `--dns` option, so only count one whose value is
-    // an IP address.
+    // The command that runs in the container may have a `--dns` option of its own, so ignore the
+    // option unless its value is an IP address.
     let command_line = String::from_utf8_lossy(&command_line).replace("--dns=", "--dns\0");
     let mut values = command_line.split("\0--dns\0").skip(1);
     if values.any(|rest| {
@@ -55,7 +56,7 @@ pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
     Ok(Vec::new())
 }
 
-/// The directory in `/proc` of the process that has run netavark.
+/// The `/proc` directory of our grandparent, the podman process that started netavark.
 fn podman_process() -> Option<PathBuf> {
     let status = fs::read_to_string(format!("/proc/{}/status", parent_id())).ok()?;
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
@@ -68,8 +69,8 @@ fn read_config(podman: &Path, id: &str) -> io::Result<Option<ContainerConfig>> {
     let Some(database) = descriptors.map(|entry| entry.path()).find(is_database) else {
         return Ok(None);
     };
-    // Several tables have a row that begins with the id and ends with a JSON object, so take the
-    // one that parses as this container's configuration.
+    // Several tables have a row that begins with the container's id and ends with a JSON object.
+    // Use the row whose JSON parses as this container's configuration.
     let parse = |row: &Vec<u8>| {
         let start = row.iter().position(|byte| *byte == b'{')?;
         let config: ContainerConfig = serde_json::from_slice(&row[start..]).ok()?;

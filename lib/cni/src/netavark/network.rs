@@ -13,8 +13,8 @@ use crate::{Error, Result, files, format_json, go_json, identity};
 
 /// The name of the driver, of its executable, and of the network that the installer creates.
 pub const DRIVER: &str = "heddle";
-/// The option that holds the network's cluster-wide name. A network without it maps to the
-/// default network.
+/// The option that holds the network's cluster-wide name. If the option is not set, the podman
+/// network maps to Heddle's default network.
 const NAME_OPTION: &str = "name";
 pub const CONFLIST_OPTION: &str = "conflist";
 /// The daemon's conflist, assuming the default `cni_conf_dir`.

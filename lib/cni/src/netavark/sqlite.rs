@@ -8,17 +8,19 @@ use std::path::Path;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
-/// The start of the byte range that SQLite's readers lock to keep writers from committing.
+/// The start of SQLite's shared lock range. A read lock on these bytes prevents writers from
+/// committing.
 const SHARED_LOCK_START: libc::off_t = 0x4000_0002;
 const SHARED_LOCK_LENGTH: libc::off_t = 510;
 const PAGE_SIZE_OFFSET: usize = 16;
-/// The page type, stored in a page's first byte, of a page that holds a table's rows.
+/// The type of a table's leaf pages, which hold the rows. A page's first byte is its type.
 const TABLE_LEAF: u8 = 13;
 const LEAF_HEADER: usize = 8;
 /// The smallest page that the format allows.
 const MIN_PAGE_SIZE: usize = 512;
 
-/// The concatenated values of each row, in any table, whose first value begins with `key`.
+/// Searches all tables for rows whose first column begins with `key`. Returns each matching row as
+/// the concatenation of its column values.
 pub fn rows_starting_with(path: &Path, key: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let mut file = File::open(path)?;
     let lock = libc::flock {
@@ -47,9 +49,11 @@ fn find_rows(database: &[u8], key: &[u8]) -> Vec<Vec<u8>> {
     rows
 }
 
-/// Returns the values of the row in `cell`, if they begin with `key`. A cell holds the record's
-/// length, the row id, the start of the record, and the number of the overflow page on which the
-/// record continues. A record's header begins with its own length.
+/// Returns the concatenated column values of the row in `cell`, if they begin with `key`.
+///
+/// A cell consists of the record's length, the row id and the first part of the record. If the
+/// record does not fit, the number of its first overflow page follows. The record starts with a
+/// header, whose first field is the header's length.
 fn read_row(pages: &[&[u8]], cell: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     let (length, rest) = varint(cell)?;
     let (_, rest) = varint(rest)?;
@@ -89,7 +93,7 @@ fn local_length(length: usize, page_size: usize) -> usize {
     }
 }
 
-/// A big-endian number.
+/// Reads a big-endian integer of `length` bytes at `offset`.
 fn number(bytes: &[u8], offset: usize, length: usize) -> Option<usize> {
     let digits = bytes.get(offset..offset + length)?.iter();
     Some(digits.fold(0, |number, byte| number << 8 | usize::from(*byte)))
@@ -111,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    /// Written by SQLite 3.40 with pages of 512 bytes. It has rows `(idN, "x" * N)`.
+    /// A database written by SQLite 3.40, with 512-byte pages. Its rows are `(idN, "x" * N)`.
     const DATABASE: &[u8] = include_bytes!("rows.sqlite");
 
     #[test]

@@ -1,7 +1,7 @@
-//! Deserializes results of all versions: `prevResult`, the output of a delegate, and cached
-//! results.
+//! Deserializes CNI results of any version. They come from `prevResult`, from a delegated plugin's
+//! output, or from the cache.
 //!
-//! The JSON is first read into the layout of its version, and then converted to an [`AddResult`].
+//! The JSON is first parsed into version-specific types, and then converted to an [`AddResult`].
 
 use std::net::IpAddr;
 

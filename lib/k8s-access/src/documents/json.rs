@@ -8,8 +8,8 @@ use serde_json::{Deserializer, Value};
 
 use super::limits::{Limit, Size};
 
-/// Checks the text against the limits. Stops at the first syntax error, and leaves it to [`parse`]
-/// to report.
+/// Checks the text against the limits. A syntax error ends the check but is not returned, because
+/// [`parse`] reports it.
 pub fn check_limits(text: &str) -> Result<(), Limit> {
     let mut meter = Meter::default();
     let mut values = Deserializer::from_str(text);
@@ -17,7 +17,8 @@ pub fn check_limits(text: &str) -> Result<(), Limit> {
     meter.exceeded.map_or(Ok(()), Err)
 }
 
-/// Checks the syntax in a first pass, to avoid building a tree for text that turns out to be YAML.
+/// Parses all values. A first pass only checks the syntax, so that no tree is built for text that
+/// turns out to be YAML.
 pub fn parse(text: &str) -> serde_json::Result<Vec<Value>> {
     for skipped in Deserializer::from_str(text).into_iter::<IgnoredAny>() {
         skipped?;

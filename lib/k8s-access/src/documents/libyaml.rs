@@ -1,4 +1,4 @@
-//! A safe interface to the event parser of `libyaml-rs`, which keeps the C library's API.
+//! A safe wrapper around the event parser of `libyaml-rs`, which has the same API as the C library.
 //!
 //! `libyaml-safer` 0.3 would need no unsafe code, but it panics on valid input such as `[!a, b]`.
 
@@ -28,7 +28,7 @@ pub enum EventKind {
     Scalar {
         text: String,
         tag: Option<String>,
-        /// Written without quotes, and not as a block.
+        /// Whether the scalar is in YAML's plain style: neither quoted nor a block scalar.
         is_plain: bool,
     },
     Alias(String),
@@ -39,7 +39,8 @@ pub enum EventKind {
 }
 
 pub struct Parser<'text> {
-    /// A leaked `Box`: the parser points to itself, so it must not move or be borrowed mutably.
+    /// The parser, in a leaked `Box`. It contains a pointer to itself, so it must not be moved or
+    /// mutably borrowed.
     raw: *mut sys::yaml_parser_t,
     text: &'text str,
 }
@@ -61,8 +62,8 @@ impl<'text> Parser<'text> {
     pub fn next_event(&mut self) -> Result<Event, SyntaxError> {
         loop {
             let mut raw = MaybeUninit::uninit();
-            // SAFETY: the parser is initialised. On success it fills in the event, which is
-            // copied before it is freed.
+            // SAFETY: the parser is initialised. On success it fills in the event, and we copy the
+            // event before we free it.
             let event = unsafe {
                 if sys::yaml_parser_parse(self.raw, raw.as_mut_ptr()).fail {
                     return Err(self.error());
@@ -88,7 +89,8 @@ impl<'text> Parser<'text> {
         if let Some(context) = context {
             problem = format!("{problem} {context} in line {}", line(parser.context_mark));
         }
-        // The parser's message doesn't name the character, and a tab is invisible.
+        // libyaml's message doesn't name the offending character. Point out a tab, because the user
+        // can't see it.
         if self.text.as_bytes().get(parser.problem_mark.index as usize) == Some(&b'\t') {
             problem.push_str(": use spaces instead of tabs");
         }
@@ -113,7 +115,7 @@ impl Drop for Parser<'_> {
     }
 }
 
-/// Returns `None` for the events between documents.
+/// Copies a libyaml event into an owned [`Event`]. Returns `None` for stream and document markers.
 ///
 /// # Safety
 /// `event` must come from `yaml_parser_parse`, and must not have been freed.

@@ -1,7 +1,7 @@
 //! Limits on the contents of a file, which bound the memory needed to parse it.
 //! `docs/reference/files.md` lists them.
 
-/// Enough for all objects of a large chart, with their CustomResourceDefinitions.
+/// Enough for all objects of a large Helm chart, including its CustomResourceDefinitions.
 pub const MAX_BYTES: usize = 16 << 20;
 /// Keys, lists and mappings also count as values.
 pub const MAX_VALUES: usize = 750_000;
@@ -9,10 +9,10 @@ pub const MAX_VALUES: usize = 750_000;
 /// bytes even if it has only one key.
 pub const MAX_COLLECTIONS: usize = 150_000;
 pub const MAX_DEPTH: usize = 100;
-/// Counts each anchor, and each value that an alias repeats.
+/// Each anchor counts towards this limit, and so does each value that an alias expands to.
 pub const MAX_ALIASED_VALUES: usize = 100_000;
-/// libyaml's time is quadratic in the number of `%TAG` directives, and it copies a directive's
-/// prefix into every tag that uses it.
+/// Limits the total size of the `%TAG` directives. libyaml's run time is quadratic in their number,
+/// and libyaml copies a directive's prefix into every tag that uses the directive.
 const MAX_TAG_DIRECTIVE_BYTES: usize = 1024;
 
 /// The limit that a file exceeds.
@@ -73,7 +73,8 @@ impl Size {
         }
     }
 
-    /// Adds `part`, whose innermost list or mapping is nested `depth` levels deep.
+    /// Adds `part` to this size and checks the limits. `depth` is the nesting depth of the
+    /// innermost list or mapping in `part`.
     pub fn add(&mut self, part: Self, depth: usize) -> Result<(), Limit> {
         self.values += part.values;
         self.collections += part.collections;
@@ -89,7 +90,7 @@ impl Size {
         }
     }
 
-    /// The growth since the earlier size `start`.
+    /// How much this size has grown since it was `start`.
     pub fn since(self, start: Self) -> Self {
         Self {
             values: self.values - start.values,

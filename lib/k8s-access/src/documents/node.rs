@@ -1,7 +1,7 @@
 //! A YAML document as a tree, and its conversion to Rust types.
 //!
-//! The target type decides how a scalar is read, so `name: 2027` can fill a string. A field that is
-//! `null` counts as absent, as in Go.
+//! The target type decides how a scalar is read, so `name: 2027` is valid for a string field. A
+//! field that is `null` counts as absent, as in Go.
 
 use std::fmt::Display;
 use std::rc::Rc;
@@ -28,7 +28,7 @@ pub enum Content {
     Mapping(Rc<[(Rc<str>, Node)]>),
 }
 
-/// A value that doesn't have the type of its field.
+/// The error for a value whose type does not match its field.
 #[derive(Debug, thiserror::Error)]
 #[error("{}{problem}", place.as_deref().unwrap_or_default())]
 pub struct Mismatch {
@@ -62,7 +62,7 @@ impl Node {
         })
     }
 
-    /// The number of levels of lists and mappings.
+    /// The nesting depth of the lists and mappings in this node; 0 for a scalar.
     pub fn depth(&self) -> usize {
         let below = match &self.content {
             Content::Plain(_) | Content::String(_) => return 0,
@@ -77,7 +77,7 @@ impl Node {
     }
 }
 
-/// A node and its key. A list item has the key of its list.
+/// A node with its key, which is used in error messages. A list item uses the key of its list.
 #[derive(Clone, Copy)]
 struct Field<'a> {
     key: Option<&'a str>,

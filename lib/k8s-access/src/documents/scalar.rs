@@ -22,8 +22,8 @@ pub fn resolve(text: &str) -> Option<Value> {
     }
 }
 
-/// A leading zero means octal, so 0443 is 291. 08080 is not octal, and is left to be read as a
-/// float, like any integer above 64 bits.
+/// Parses an integer. A leading zero means octal, so 0443 is 291. Returns `None` for invalid octal
+/// such as 08080, and for integers that exceed 64 bits. The caller then parses those as floats.
 fn integer(text: &str) -> Option<Number> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (radix, digits) = match unsigned.as_bytes() {

@@ -19,7 +19,7 @@ fn exceeded(text: &str) -> Option<Limit> {
     }
 }
 
-/// A flow list, which is valid JSON if the item is.
+/// Builds `[item,item,…]`. If `item` is valid JSON, the list is both YAML and JSON.
 fn list(item: &str, count: usize) -> String {
     format!("[{}]", vec![item; count].join(","))
 }

@@ -21,7 +21,7 @@ pub struct Reader<'text> {
     anchors: HashMap<String, (Node, Size)>,
     /// The size of all documents so far.
     total: Size,
-    /// The part of `total` that is due to aliases.
+    /// The part of `total` that comes from expanding aliases.
     aliased: Size,
 }
 
@@ -40,8 +40,8 @@ impl<'text> Reader<'text> {
         self.next_node(0)
     }
 
-    /// Reads the next node, which is nested in `depth` lists and mappings. Returns `None` at the
-    /// end of the enclosing list, mapping or text.
+    /// Reads the next node. `depth` is the number of lists and mappings that enclose the node.
+    /// Returns `None` at the end of the enclosing list or mapping, or of the text.
     fn next_node(&mut self, depth: usize) -> Result<Option<Node>, Error> {
         let event = self.parser.next_event()?;
         let line = event.line;
@@ -101,7 +101,8 @@ impl<'text> Reader<'text> {
         Ok(Content::List(items.into()))
     }
 
-    /// If a key is repeated, the last value wins, even if it comes from a merge key (`<<`).
+    /// Reads a mapping. If a key is repeated, the last value wins, even if that value comes from a
+    /// merge key (`<<`).
     fn mapping(&mut self, depth: usize) -> Result<Content, Error> {
         self.total.add(Size::COLLECTION, depth)?;
         let mut entries = BTreeMap::new();
@@ -118,7 +119,7 @@ impl<'text> Reader<'text> {
     }
 }
 
-/// A scalar with an unknown tag is a string.
+/// Interprets a scalar that has an explicit tag. If the tag is unknown, the scalar is a string.
 fn tagged(text: &str, tag: &str, line: usize) -> Result<Content, Error> {
     match tag.strip_prefix(STANDARD_TAGS) {
         Some("null" | "bool" | "int" | "float" | "merge") => Ok(Content::Plain(text.into())),
@@ -146,7 +147,8 @@ fn merge(source: &Node, entries: &mut BTreeMap<Rc<str>, Node>) -> Result<(), Err
     Ok(())
 }
 
-/// kubectl resolves a key like a value and then prints it: `on` becomes `true`, `1.0` becomes `1`.
+/// Converts a mapping's key to a string. Like kubectl, we first resolve the key's type and then
+/// print the result, so `on` becomes `true` and `1.0` becomes `1`.
 fn json_key(key: Node) -> Result<Rc<str>, Error> {
     match key.content {
         Content::Plain(text) => Ok(match scalar::resolve(&text) {

@@ -41,7 +41,8 @@ impl Kubeconfig {
     /// credential files.
     ///
     /// # Errors
-    /// If the context leads to no server, or its certificate authorities cannot be read.
+    /// If the current context or its server is missing, or if the certificate authorities cannot be
+    /// read.
     pub fn select(&self) -> Result<Config, Problem> {
         let context = self.context().ok_or_else(|| {
             self.missing_context()

@@ -48,7 +48,7 @@ pub fn set_mtu(index: u32, mtu: u32) -> Request {
     set(index, LinkAttribute::Mtu(mtu), "set the MTU of")
 }
 
-/// Adds a link to a VRF or bridge, or removes it. Equivalent to
+/// Attaches a link to a VRF or bridge, or detaches it if `master` is `None`. Equivalent to
 /// `ip link set dev NAME master MASTER` or `ip link set dev NAME nomaster`.
 pub fn set_master(index: u32, master: Option<u32>) -> Request {
     // The index 0 means no master.

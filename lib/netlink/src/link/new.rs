@@ -33,30 +33,30 @@ impl NewLink<'_> {
         self.request("dummy", InfoKind::Dummy, None)
     }
 
-    /// Equivalent to `ip link add NAME mtu BYTES type ifb`: a link to which packets are redirected
-    /// only to be queued.
+    /// Equivalent to `ip link add NAME mtu BYTES type ifb`. An IFB device exists only to queue the
+    /// packets that are redirected to it.
     pub fn ifb(&self) -> Request {
         self.request("ifb", InfoKind::Ifb, None)
     }
 
-    /// Equivalent to `ip link add link BELOW name NAME netns NS mtu BYTES type ipvlan mode MODE`.
+    /// Equivalent to `ip link add link PARENT name NAME netns NS mtu BYTES type ipvlan mode MODE`.
     /// The link inherits its parent's MAC.
     pub fn ipvlan(&self, mode: IpVlanMode) -> Request {
         let data = InfoData::IpVlan(vec![InfoIpVlan::Mode(mode)]);
         self.request("ipvlan", InfoKind::IpVlan, Some(data))
     }
 
-    /// Equivalent to `ip link add link BELOW name NAME netns NS address MAC mtu BYTES type macvlan
-    /// mode MODE bcqueuelen N`. `broadcast_queue` is in packets (Linux 5.11); `None` for the
-    /// kernel's default, 1000.
+    /// Equivalent to `ip link add link PARENT name NAME netns NS address MAC mtu BYTES type macvlan
+    /// mode MODE bcqueuelen N`. `broadcast_queue` is the queue's length in packets (Linux 5.11).
+    /// `None` selects the kernel's default of 1000.
     pub fn macvlan(&self, mode: MacVlanMode, broadcast_queue: Option<u32>) -> Request {
         let mut data = vec![InfoMacVlan::Mode(mode)];
         data.extend(broadcast_queue.map(InfoMacVlan::BcQueueLen));
         self.request("macvlan", InfoKind::MacVlan, Some(InfoData::MacVlan(data)))
     }
 
-    /// Equivalent to `ip link add link BELOW name NAME netns NS mtu BYTES type vlan id ID`, with an
-    /// id of 0–4094. The link inherits its parent's MAC. For the VLANs of a bridge port see
+    /// Equivalent to `ip link add link PARENT name NAME netns NS mtu BYTES type vlan id ID`, with
+    /// an id of 0–4094. The link inherits its parent's MAC. For the VLANs of a bridge port, see
     /// [`super::PortVlan`].
     pub fn vlan(&self, id: u16) -> Request {
         let data = InfoData::Vlan(vec![InfoVlan::Id(id)]);

@@ -27,7 +27,7 @@ pub struct BridgePort<'a> {
     pub hairpin: Option<bool>,
     /// Do not forward frames between this port and other isolated ports.
     pub isolated: Option<bool>,
-    /// Copy unicast frames for unknown MACs to this port.
+    /// Whether the bridge floods unicast frames with an unknown destination MAC to this port.
     pub flood: Option<bool>,
 }
 

@@ -46,7 +46,7 @@ pub fn route_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
     replace_routes(handle, existing, wanted)
 }
 
-/// Like [`route_peers`], but keeps the routes to other peers.
+/// Like [`route_peers`], but does not delete existing routes to peers that are not in `wanted`.
 pub fn add_peers(handle: &mut Handle, wanted: &PeerRoutes) -> Result<bool> {
     replace_routes(handle, Vec::new(), wanted)
 }

@@ -1,4 +1,5 @@
-//! Managed neighbours, which the kernel keeps probing even without traffic (Linux 5.16).
+//! Managed neighbour entries (Linux 5.16). The kernel keeps probing such a neighbour even if there
+//! is no traffic to it.
 
 use std::net::IpAddr;
 
@@ -21,8 +22,9 @@ pub struct ManagedNeighbour {
 }
 
 impl ManagedNeighbour {
-    /// Adds the entry, or makes an existing one managed. An existing entry keeps its MAC, but stops
-    /// being permanent. Equivalent to `ip neighbour replace IP dev NAME managed protocol P`.
+    /// Adds the entry, or converts an existing entry to a managed one. A converted entry keeps its
+    /// MAC, but loses its permanent state. Equivalent to
+    /// `ip neighbour replace IP dev NAME managed protocol P`.
     pub fn replace(&self) -> Request {
         let mut message = message(self.dev, self.ip, NeighbourState::None);
         message.attributes.extend([

@@ -539,8 +539,8 @@ fn is_in_set(set: &str) -> Step {
     .into()
 }
 
-/// Adds the loaded key to a dynamic set, or refreshes its element. `more_fields` holds additional,
-/// already encoded attributes of the expression.
+/// Adds the key in the first register to a dynamic set, or refreshes the element if it exists.
+/// `more_fields` holds any further attributes of the expression, already encoded.
 fn update_set(set: &str, more_fields: &[u8]) -> Step {
     let mut fields = text_attribute(NFTA_DYNSET_SET_NAME, set);
     fields.extend(attribute(
@@ -573,8 +573,8 @@ fn encode_step(name: &str, fields: &[(u16, u32)]) -> Step {
     Step::new(name, data)
 }
 
-/// NAT to the address in the first register. `ports` holds the attributes that select the port: the
-/// registers with the port range, or flags.
+/// Builds a NAT statement that translates to the address in the first register. `ports` holds the
+/// attributes that select the port: either the registers that contain the port range, or flags.
 fn nat(kind: u32, family: IpFamily, ports: &[(u16, u32)]) -> Step {
     let address = [
         (NFTA_NAT_TYPE, kind),

@@ -78,8 +78,8 @@ pub(crate) fn parse_handle(payload: &[u8]) -> Result<RuleHandle> {
 }
 
 impl RuleHandle {
-    /// Records what one expression says about the rule. Only `immediate` (a verdict or a constant),
-    /// `cmp`, `counter` and the `comment` match of `iptables` count.
+    /// Copies the relevant data of one expression into `self`. All expressions are ignored except
+    /// `immediate` (a verdict or a constant), `cmp`, `counter` and iptables' `comment` match.
     fn record_expression(&mut self, expression: &[u8]) {
         let fields = find_attribute(expression, NFTA_EXPR_DATA);
         match text(find_attribute(expression, NFTA_EXPR_NAME)).as_str() {

@@ -186,9 +186,9 @@ impl Type {
         }
     }
 
-    /// The `nft` program's id for this type: the ids of its parts, six bits each, with the first
-    /// part in the highest bits. The kernel does not interpret the id, but `nft` needs it to list
-    /// the set.
+    /// The id by which the `nft` program knows this type. It concatenates the ids of the type's
+    /// parts, six bits each, with the first part in the highest bits. The kernel does not interpret
+    /// the id, but `nft` needs it to list the set.
     fn number(self) -> u32 {
         let parts = self.parts().iter();
         parts.fold(0, |number, part| (number << 6) | *part as u32)
@@ -230,7 +230,7 @@ impl Type {
     }
 }
 
-/// A part of a [`Type`]. The discriminant is the `nft` program's id for it.
+/// One component of a [`Type`]. The discriminant is the component's type id in the `nft` program.
 #[derive(Clone, Copy)]
 enum Part {
     /// An `integer` of 16 bytes.

@@ -128,7 +128,7 @@ impl Transaction {
         self.add_chain_with_comment(chain, None);
     }
 
-    /// Adds a chain, and appends rules without comments to it.
+    /// Adds a chain and appends the rules to it. The rules get no comments.
     pub fn add_chain_with_rules(&mut self, name: &str, hook: Option<Hook>, rules: Vec<Expr>) {
         self.add_chain(&Chain { name, hook });
         for rule in rules {

@@ -71,8 +71,8 @@ fn is_selected(route: &Route, filter: &RouteFilter) -> bool {
     has_table && has_link && has_protocol
 }
 
-/// Looks up the route to `destination`, with a further `condition` such as a link or a mark;
-/// `None` if the destination is unreachable.
+/// Looks up the route to `destination`. `condition` is an optional extra input to the lookup, such
+/// as a link or a mark. Returns `None` if the destination is unreachable.
 pub(crate) fn lookup(
     socket: &mut Socket,
     destination: IpAddr,

@@ -65,7 +65,7 @@ impl RouteFilter {
         }
     }
 
-    /// The routes through a link, in all tables.
+    /// Selects the routes through a link, in all tables.
     pub fn link(index: u32) -> Self {
         Self {
             dev: Some(index),

@@ -2,8 +2,8 @@
 //! new key.
 //!
 //! A key query is a [summary query](super::summary) whose padding starts with the public key. A
-//! daemon that is too old for key queries therefore replies with its summary, which at least shows
-//! that it is running.
+//! daemon that is too old to support key queries therefore replies with its summary. That reply at
+//! least shows that the daemon is running.
 
 use super::{HEADER_LENGTH, Kind, summary};
 
@@ -22,7 +22,8 @@ pub fn query(id: u64, key: &[u8; 32]) -> Vec<u8> {
     bytes
 }
 
-/// The key in a query. `None` if the datagram is anything else, such as a plain summary query.
+/// Extracts the public key from a key query. Returns `None` for any other datagram, including an
+/// ordinary summary query.
 pub fn queried_key(bytes: &[u8]) -> Option<[u8; 32]> {
     let (_, padding) = Kind::SummaryQuery.split(bytes)?;
     padding.first_chunk().copied().filter(|key| *key != [0; 32])
@@ -32,7 +33,8 @@ pub fn reply(id: u64, is_known: bool) -> Vec<u8> {
     [Kind::KeyReply.header(id), vec![is_known.into()]].concat()
 }
 
-/// The id and the meaning of a response. `None` if the datagram is anything else.
+/// Parses the response to a key query into the query's id and the answer. Returns `None` for any
+/// other datagram.
 pub fn answer(bytes: &[u8]) -> Option<(u64, Answer)> {
     if let Some((id, _)) = Kind::SummaryReply.split(bytes) {
         return Some((id, Answer::Unsupported));

@@ -6,9 +6,9 @@
 //! pod. A response is never longer than its query, so that it cannot be used to amplify a flood
 //! with a forged source address.
 //!
-//! Queries are not encrypted, because nodes share a key only with gossip; an observer learns no
-//! more than a ping would reveal. Receivers ignore trailing bytes, so a field can be appended
-//! as long as zero means "absent". Any other change requires a new kind of query.
+//! Queries are not encrypted, because nodes only have a shared key if they use gossip. An observer
+//! learns no more than a ping would reveal. Receivers ignore trailing bytes, so a field can be
+//! appended as long as zero means "absent". Any other change requires a new kind of query.
 
 use std::net::IpAddr;
 
@@ -26,7 +26,7 @@ pub struct PathQuery {
     pub dst: IpAddr,
     /// Whether it arrives through VXLAN, not directly on the underlay.
     pub is_vxlan: bool,
-    /// The destination port of a TCP packet.
+    /// The destination port, if the traced packet is TCP.
     pub tcp_port: Option<u16>,
 }
 
@@ -50,7 +50,8 @@ pub struct PathReply {
     /// Whether Heddle has a route back to the source. True for sources outside the peers' pod
     /// CIDRs.
     pub has_return_route: bool,
-    /// Always true, because 0.6.0's `heddle trace` skips its port test if this is false.
+    /// Always true. The field exists for `heddle trace` of 0.6.0, which skips its port test if the
+    /// value is false.
     pub ignores_port_probes: bool,
 }
 

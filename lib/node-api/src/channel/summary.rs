@@ -1,9 +1,11 @@
 //! Summaries: `heddle cluster` on one node asks every other node's daemon for its state.
 //!
-//! Like [path queries](super::path_query), they use the UDP port of the probes. The daemon responds
-//! only to addresses of known nodes, and a response is never longer than its query. Later versions
-//! may add fields to a [`Summary`]: unknown fields are ignored. A new field must be optional, or a
-//! node that is too old would look silent instead of being reported with its version.
+//! Like [path queries](super::path_query), summary queries use the UDP port of the probes. The
+//! daemon responds only to addresses of known nodes, and a response is never longer than its query.
+//!
+//! Later releases may add fields to a [`Summary`], because receivers ignore unknown fields. A new
+//! field must be optional. Otherwise an old node's summary would fail to parse, and that node would
+//! be reported as silent instead of with its version.
 
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +33,7 @@ pub struct Summary {
     pub unreachable: Vec<String>,
     /// The node's first problem.
     pub problem: Option<String>,
-    /// Which peers' packets do not reach the node.
+    /// The peers whose packets do not reach the node.
     pub losses: Losses,
     /// The node's values for the settings that should be the same on all nodes. Omitted if the
     /// response had no space for them, or if the node's release is too old.

@@ -1,11 +1,12 @@
-//! Conditions on a configuration. They are data, so that the Helm chart can evaluate them too.
+//! Conditions on a configuration. They are expressed as data rather than code, so that the Helm
+//! chart can evaluate them too.
 
 use serde::Serialize;
 use serde_json::Value;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Condition {
-    /// A key such as `vni` or `bgp.asn` passes the test.
+    /// Holds if the value of a key, such as `vni` or `bgp.asn`, passes the test.
     Key(&'static str, ValueTest),
     Any(&'static [Condition]),
     All(&'static [Condition]),
@@ -15,21 +16,23 @@ pub enum Condition {
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "camelCase", tag = "test", content = "with")]
 pub enum ValueTest {
-    /// It is this word or boolean.
+    /// The value equals this string or boolean.
     Is(&'static str),
-    /// It is set to something else.
+    /// The key is set, and its value differs from this string or boolean.
     IsNot(&'static str),
-    /// It is set, and not an empty list.
+    /// The key is set, and its value is not an empty list.
     IsSet,
     IsEmptyList,
-    /// In a list of tables, one leaves this inner list empty.
+    /// The value is a list of tables, and in at least one table this key is unset or an empty list.
     EntryLacks(&'static str),
-    /// In a list of tables, none has this key with this value, which is the key's default.
+    /// The value is a list of tables, and no table has the given key (first field) with the given
+    /// value (second field). The given value must be that key's default.
     NoEntryHas(&'static str, &'static str),
 }
 
 impl Condition {
-    /// The key by which a serialized configuration meets the condition, if it does.
+    /// Evaluates the condition on a serialized configuration. Returns the key that satisfies the
+    /// condition, or `None` if the condition does not hold.
     pub(super) fn matching_key(&self, config: &Value) -> Option<&'static str> {
         match self {
             Self::Key(key, test) => {

@@ -48,8 +48,8 @@ impl Config {
         self.routing == Routing::Native || self.bgp.is_some()
     }
 
-    /// Whether the guard `default_route` applies. With native routing, the default route may be the
-    /// way to other nodes' pods.
+    /// Whether the `default_route` guard is active. It is off with native routing, where packets
+    /// for other nodes' pods may have to follow the default route.
     pub fn guards_default_route(&self) -> bool {
         self.routing != Routing::Native
             && !self.cluster_cidrs.is_empty()
@@ -66,15 +66,16 @@ impl Config {
         Some(listed.copied().map(subnet_of).collect())
     }
 
-    /// Whether `direct_access` is missing, or lists no client although routers deliver packets to
-    /// the pods.
+    /// Whether the operator has not said who may reach the pods directly. That is the case if
+    /// `direct_access` is unset. It is also the case if the list is empty although the underlay's
+    /// routers have routes to the pods.
     pub fn leaves_access_unstated(&self) -> bool {
         let listed = self.direct_access.as_ref();
         listed.is_none_or(|listed| listed.is_empty() && self.is_routed())
     }
 
-    /// Whether the node reaches other nodes' pods from an address in its own pod CIDR on every
-    /// path, so that their firewalls need to admit only the cluster CIDRs.
+    /// Whether the node always uses a source address in its own pod CIDR when it connects to other
+    /// nodes' pods. If so, the other nodes' firewalls only need to allow the cluster CIDRs.
     pub fn has_overlay_source(&self) -> bool {
         self.membership != MembershipKind::Kubernetes || self.direct_access.is_some()
     }

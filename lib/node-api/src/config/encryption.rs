@@ -1,4 +1,4 @@
-//! The setting `encryption`, and whether the node runs WireGuard.
+//! The `encryption` setting, and the decision whether the node runs WireGuard.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,14 +16,15 @@ pub enum Encryption {
     Required,
 }
 
-/// How much a configuration encrypts, least first. Nodes exchange it as the value of `encryption`,
-/// because every supported release reads these words.
+/// How much traffic a configuration encrypts, in ascending order. Nodes send this level to each
+/// other in place of the value of `encryption`, because every supported release understands these
+/// names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EncryptionLevel {
-    /// `"auto"`, with some trusted networks.
+    /// `encryption` is `"auto"`, and some networks are trusted.
     Off,
-    /// `"auto"`, with none.
+    /// `encryption` is `"auto"`, and no network is trusted.
     Preferred,
     Required,
 }
@@ -37,7 +38,7 @@ impl EncryptionLevel {
         }
     }
 
-    /// The level in a table of settings, if it has one.
+    /// Reads the level from the `encryption` key of a table of settings.
     pub fn in_settings(settings: &toml::Table) -> Option<Self> {
         settings.get("encryption")?.clone().try_into().ok()
     }
@@ -77,8 +78,11 @@ impl Config {
         self.has_tunnels().then_some(self.wireguard_port)
     }
 
-    /// The setting, if any, that keeps this node from starting WireGuard. Multicast and egress
-    /// addresses need unencrypted pairs, so tunnels would end them on a node that is not trusting.
+    /// The setting, if any, that keeps this node from starting WireGuard.
+    ///
+    /// Multicast and egress addresses only work between nodes whose traffic is unencrypted. A node
+    /// that is not [trusting](crate::trust) would encrypt all its traffic, so these two features
+    /// are obstacles only if `is_trusting` is false.
     pub fn tunnel_obstacle(&self, is_trusting: bool) -> Option<TunnelObstacle> {
         let port = self.wireguard_port;
         let other_ports = [
@@ -101,10 +105,11 @@ impl Config {
         }
     }
 
-    /// Sets [`Self::has_automatic_tunnels`] as far as the settings and the daemon's marker tell.
+    /// Sets [`Self::has_automatic_tunnels`] from the settings and from the file
+    /// [`WIREGUARD_IN_USE`], which the daemon creates when it starts WireGuard.
     pub(super) fn add_automatic_tunnels(&mut self) {
         self.has_automatic_tunnels = if WIREGUARD_IN_USE.path(&self.state_dir).exists() {
-            // Tunnels that are in use stay, even if multicast has been enabled since.
+            // Keep tunnels that are already in use, even if multicast was enabled afterwards.
             self.tunnel_obstacle(true).is_none()
         } else {
             configured_exposure(self).is_some() && self.tunnel_obstacle(false).is_none()

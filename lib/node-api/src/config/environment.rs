@@ -1,5 +1,5 @@
-//! The `HEDDLE_<KEY>` variables, which override the file. Their values are written as in TOML, but
-//! text needs no quotes: `[10.0.0.0/8, fd00::/8]` is a list of two strings.
+//! The `HEDDLE_<KEY>` environment variables, which override the configuration file. Their values
+//! use TOML syntax, but strings need no quotes: `[10.0.0.0/8, fd00::/8]` is a list of two strings.
 
 use std::env;
 use std::ffi::OsString;
@@ -10,12 +10,13 @@ use super::{migration, schema};
 
 pub(super) struct Variable {
     pub name: String,
-    /// The top-level key that it sets.
+    /// The top-level key that the variable sets.
     pub key: String,
     pub value: Value,
 }
 
-/// The variables of this process that set a key. Heddle's other binaries use the prefix too.
+/// The environment variables that override a setting. Unknown `HEDDLE_` variables are ignored,
+/// because Heddle's other binaries use the same prefix.
 pub(super) fn variables() -> Vec<Variable> {
     env::vars_os().filter_map(Variable::new).collect()
 }
@@ -42,8 +43,8 @@ fn parse(text: &str) -> Value {
         Some('"') => text.parse().ok(),
         Some('[') => text.parse().ok().or_else(|| parse_list(text)),
         Some('{') => text.parse().ok().or_else(|| parse_table(text)),
-        // Accept only integers and booleans: TOML would read a name such as 1e3 or 2030-01-01 as a
-        // float or a date.
+        // Treat anything but an integer or a boolean as a string. A TOML parser would read a name
+        // such as 1e3 or 2030-01-01 as a float or a date.
         _ => match text.parse() {
             Ok(number) => Some(Value::Integer(number)),
             Err(_) => text.parse().ok().map(Value::Boolean),
@@ -66,7 +67,7 @@ fn parse_table(text: &str) -> Option<Value> {
     Some(table.into())
 }
 
-/// Splits at the commas outside quotes and brackets.
+/// Splits `text` at each comma that is not inside double quotes, brackets or braces.
 fn items(text: &str) -> impl Iterator<Item = &str> {
     let mut depth = 0;
     let mut is_quoted = false;

@@ -18,9 +18,10 @@ pub struct Exclusion {
     pub setting: Setting,
     /// The condition that it cannot be combined with.
     pub excludes: Setting,
-    /// `{key}` stands for the key that meets `excludes`.
+    /// The error message. The placeholder `{key}` is replaced by the key that satisfies `excludes`.
     cause: &'static str,
-    /// The chart shows it too, with Helm's names for the quoted keys.
+    /// How to resolve the conflict. The Helm chart shows this text too, but replaces the quoted
+    /// keys with the names of its own values.
     pub remedy: &'static str,
 }
 
@@ -332,7 +333,7 @@ const RELIES_ON_SOURCES: Setting = Setting {
 };
 
 impl Config {
-    /// The exclusions whose two settings this configuration combines.
+    /// The exclusions that this configuration violates.
     pub fn violated_exclusions(&self) -> impl Iterator<Item = &'static Exclusion> + use<> {
         let values = self.values();
         EXCLUSIONS.iter().filter(move |exclusion| {
@@ -355,7 +356,8 @@ impl Config {
         Err(invalid(exclusion.key, cause, exclusion.remedy))
     }
 
-    /// Only a path that is not UTF-8 cannot be serialized, and [`Config::parse`] rejects that.
+    /// The configuration as JSON, for evaluating conditions. Serialization only fails for a path
+    /// that is not UTF-8, and [`Config::parse`] rejects such paths.
     fn values(&self) -> Value {
         serde_json::to_value(self).unwrap_or_default()
     }
@@ -368,7 +370,8 @@ mod tests {
     use super::*;
     use crate::config::schema::{Step, accepts};
 
-    /// The compiler cannot check the names in a condition.
+    /// Checks that a condition's keys and values exist. They are strings, so the compiler cannot
+    /// catch a typo.
     fn assert_can_hold(condition: &Condition) {
         let (key, test) = match *condition {
             Key(key, test) => (key, test),

@@ -8,14 +8,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const AUTO: &str = "auto";
 
-/// Whether eBPF programs forward connections of pods past the bridge and netfilter: `"auto"`,
+/// Whether eBPF programs forward pod connections, bypassing the bridge and netfilter: `"auto"`,
 /// `true` or `false`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FastPath {
     /// Where the kernel and the capabilities of the daemon allow it.
     Auto,
-    /// As `Auto`, but also past XDP programs and ebtables-legacy. The daemon logs a warning where
-    /// the fast path is not possible.
+    /// Like `Auto`, but the fast path also bypasses XDP programs and ebtables-legacy. If the fast
+    /// path is unavailable, the daemon logs a warning.
     On,
     /// Never.
     Off,

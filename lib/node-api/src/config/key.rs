@@ -28,7 +28,7 @@ impl SettingKey {
         Self { tables, name }
     }
 
-    /// A top-level key, even if `name` has dots.
+    /// Creates a top-level key. Dots in `name` are not treated as separators.
     pub(super) fn named(name: &str) -> Self {
         Self {
             tables: Vec::new(),
@@ -36,7 +36,7 @@ impl SettingKey {
         }
     }
 
-    /// All settings. A table is followed by its keys.
+    /// The keys of all settings. Each table is followed by the keys inside it.
     pub fn all() -> Vec<Self> {
         let mut keys = Vec::new();
         for name in schema::keys_of(&[]) {
@@ -59,7 +59,7 @@ impl SettingKey {
         table.get(&self.name)
     }
 
-    /// The environment variable of this process that overrides this setting, if there is one.
+    /// The name of the environment variable that overrides this setting, if such a variable is set.
     pub fn overriding_variable(&self) -> Option<String> {
         let mut variables = environment::variables().into_iter();
         let variable = variables.find(|variable| variable.key == self.top_level())?;

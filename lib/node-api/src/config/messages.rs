@@ -1,5 +1,6 @@
-//! Errors about the configuration's file, syntax and types: the `toml` crate's message, with the
-//! line, the key and an example. They never quote a line, since it may contain a secret.
+//! Error messages for a configuration file that is unreadable, has a syntax error, or has a value
+//! of the wrong type. They extend the `toml` crate's message with the line number, the key and an
+//! example. They never quote a line of the file, since it may contain a secret.
 
 use std::io;
 use std::path::Path;
@@ -48,14 +49,15 @@ pub(super) fn check_size(text: &str, file: &Path) -> Result<(), Problem> {
 
 pub(super) fn parse_toml(text: &str, file: &Path) -> Result<Table, Problem> {
     let document = Deserializer::parse(text).map_err(|error| syntax_error(&error, text, file))?;
-    // Only an oversized number can fail here. The crate's message would quote it, and it may be a
-    // secret, so use our own message.
+    // The only possible error here is a number that is too large. The `toml` crate's message would
+    // quote the number, which may be a secret, so use our own message.
     Table::deserialize(document)
         .map_err(|error| not_toml("the number is too large", &error, text, file))
 }
 
 pub(super) fn syntax_error(error: &Error, text: &str, file: &Path) -> Problem {
-    // Name a non-ASCII character by its code point, because an editor may not show it.
+    // Report a non-ASCII character by its code point, because the character may be invisible in an
+    // editor.
     let rest = error.span().and_then(|span| text.get(span.start..));
     let message = match rest.and_then(|rest| rest.chars().next()) {
         Some(found) if !found.is_ascii() => {
@@ -98,7 +100,8 @@ pub(super) enum Origin<'a> {
     Variable(&'a str),
 }
 
-/// An unknown key, a missing key or an invalid value at `path`. `written` has all values.
+/// Describes an unknown key, a missing key or an invalid value at `path`. `written` is the whole
+/// configuration, as the operator wrote it.
 pub(super) fn value_error(
     error: &Error,
     path: &[Step],
@@ -132,14 +135,15 @@ pub(super) fn value_error(
         let remedy = format!("write a whole number from 0 to {maximum}, without quotes");
         return Problem::new(subject, printable(&cause)).with_remedy(remedy);
     }
-    // serde's message quotes a scalar value, so omit it for a secret. It does not quote the content
-    // of a table or a list.
+    // serde's message quotes scalar values, so omit the message if the value is a secret. Tables
+    // and lists are safe, because serde does not quote their contents.
     let cause = if is_secret {
         cause
     } else {
         format!("{cause}: {}", error.message())
     };
-    // Give no example for a table that lacks a key: the example would only be the table's header.
+    // If a required key is missing from a table, give no example, because the example would only
+    // show the table's header.
     let is_incomplete = value.is_object() && !schema::keys_of(path).is_empty();
     let example = example(&key).filter(|_| !is_incomplete);
     Problem {
@@ -149,7 +153,7 @@ pub(super) fn value_error(
     }
 }
 
-/// The problem if the table that `path` leads to does not have its last key.
+/// Returns a problem if the last step of `path` is not a known key of the enclosing table.
 pub(super) fn unknown_key(subject: &str, path: &[Step]) -> Option<Problem> {
     let (Step::Key(key), table) = path.split_last()? else {
         return None;
@@ -178,7 +182,7 @@ pub(super) fn unknown_key(subject: &str, path: &[Step]) -> Option<Problem> {
     Some(Problem::new(subject, cause).with_remedy(remedy))
 }
 
-/// The keys of a path, as in `bgp.peers.asn`.
+/// Joins the keys of a path with dots and omits the list indexes, as in `bgp.peers.asn`.
 pub(super) fn dotted(path: &[Step]) -> String {
     let mut keys = path.iter().filter_map(|step| match step {
         Step::Key(key) => Some(key),
@@ -211,8 +215,8 @@ pub fn shorten(mut problem: Problem) -> Problem {
     problem
 }
 
-/// The line in `conf/heddle.toml` that sets this dotted key. Secrets and some lists of ranges get a
-/// hard-coded example instead.
+/// An example line for a dotted key, taken from `conf/heddle.toml`. Secrets and some lists of
+/// ranges get a hard-coded example instead.
 fn example(dotted: &str) -> Option<String> {
     let key = dotted.rsplit('.').next()?;
     match key {

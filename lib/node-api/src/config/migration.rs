@@ -1,12 +1,12 @@
-//! Migrates a `heddle.toml` that an earlier release wrote, when the file is read. Every line keeps
-//! its number and its comment, so errors point into the file on disk, and an edit can save the
-//! result.
+//! Converts a `heddle.toml` from an earlier release to the current format while the file is read.
+//! Every line keeps its number and its comment. Line numbers in errors therefore match the file on
+//! disk, and a command that edits the file can save the converted text.
 //!
-//! - 0.1.0 had other names for two keys and for two values. They remain valid in the environment,
-//!   and `heddle config check` prints them for the scripts that read its output.
-//! - `heddle join` of 0.4.0 did not mark a `node_name` that it had generated.
+//! - 0.1.0 had other names for two keys and for two values. The former names remain valid in
+//!   environment variables, and `heddle config check` prints them for scripts that read its output.
+//! - `heddle join` of 0.4.0 did not add a comment to mark a generated `node_name`.
 //! - Up to 0.6.0, `encryption` could be `"off"` or `"preferred"`. These values stay in the file,
-//!   because that release cannot read `"auto"`: see [`encryption_overrides`].
+//!   because 0.6.0 could not read `"auto"` after a rollback. See [`encryption_overrides`].
 
 use std::path::Path;
 
@@ -25,10 +25,11 @@ pub const RENAMED_KEYS: [(&str, &str); 2] = [("peers", "electors"), ("direct_rou
 pub const RENAMED_ROUTINGS: [(&str, &str); 2] = [("never", "vxlan"), ("always", "native")];
 const ROUTING: &str = "routing";
 
-/// Returns `text` in today's format.
+/// Returns `text` in the current format.
 ///
 /// # Errors
-/// If it is too large, is not TOML, or gives a key different values under its two names.
+/// If the text is too large, is not TOML, or sets a key's former and current names to different
+/// values.
 pub(super) fn migrate(text: &str, file: &Path) -> Result<String, Problem> {
     check_size(text, file)?;
     let mut text = text.to_owned();
@@ -51,9 +52,11 @@ pub(super) fn migrate(text: &str, file: &Path) -> Result<String, Problem> {
     Ok(text)
 }
 
-/// The settings, as TOML, that a former value of `encryption` stands for. `written` has the merged
-/// values of all sources. With `"preferred"`, a LAN was encrypted too, and it stays so until the
-/// operator lists trusted networks.
+/// Translates a former value of `encryption` into the equivalent current settings, as TOML.
+/// `written` holds the merged values of all sources.
+///
+/// `"preferred"` also encrypted the traffic within a LAN. To preserve that, no network is trusted
+/// unless the operator sets `trusted_networks`.
 pub(super) fn encryption_overrides(written: &serde_json::Value) -> Option<&'static str> {
     match written["encryption"].as_str()? {
         "preferred" if written["trusted_networks"].is_null() => {
@@ -64,7 +67,9 @@ pub(super) fn encryption_overrides(written: &serde_json::Value) -> Option<&'stat
     }
 }
 
-/// Saved output of `heddle config check` has both names. The former one then becomes a comment.
+/// Renames the key `former` to `key`. A file that was saved from the output of
+/// `heddle config check` has both names. In that case, the line with the former name is commented
+/// out.
 fn rename(text: &mut String, former: &str, key: &str, file: &Path) -> Result<(), Problem> {
     let Some(assignment) = Assignment::find(text, former) else {
         return Ok(());
@@ -82,7 +87,8 @@ fn rename(text: &mut String, former: &str, key: &str, file: &Path) -> Result<(),
     Ok(())
 }
 
-/// Whether the node is in a gossip cluster under its hostname plus a suffix.
+/// Whether the node belongs to a gossip cluster, and `node_name` is the hostname plus a numeric
+/// suffix.
 fn has_suffixed_host_name(table: &Table) -> bool {
     stem_of_generated_name(table).is_some_and(|stem| stem == host_name())
         && has_own(table, "electors")
@@ -101,8 +107,8 @@ pub(super) fn current_value(key: &str, value: &Value) -> Value {
 }
 
 impl Config {
-    /// The output of `heddle config check`: all keys, also under their former names. Secrets are
-    /// redacted.
+    /// The output of `heddle config check`. It has all keys, and repeats the renamed keys under
+    /// their former names. Secrets are redacted.
     ///
     /// # Errors
     /// If a path is not UTF-8.

@@ -50,7 +50,7 @@ impl Config {
         }
     }
 
-    /// Checks a value that is, or looks like, an address or a range.
+    /// Checks `underlay` if it is an address or a range, or looks like a mistyped one.
     fn check_underlay(&self) -> Result<(), Problem> {
         let Some(value) = &self.underlay else {
             return Ok(());
@@ -153,7 +153,8 @@ impl Config {
         Ok(())
     }
 
-    /// Whether the daemon can start WireGuard, as far as the settings alone demand that.
+    /// Checks that `wireguard_port` is valid. If a setting forces all traffic to be encrypted, also
+    /// checks that no other setting keeps WireGuard from starting.
     fn check_tunnels(&self) -> Result<(), Problem> {
         if self.wireguard_port == 0 {
             let cause = "0 is not a valid port";
@@ -356,7 +357,8 @@ fn not_absolute(key: &str, path: &Path) -> Problem {
     )
 }
 
-/// Whether a range can contain an address that other hosts reach. 0.0.0.0/0 and ::/0 can.
+/// Whether a range can contain an address at which other hosts reach a node. True for 0.0.0.0/0 and
+/// ::/0.
 fn has_node_addresses(network: IpNetwork) -> bool {
     let ip = network.ip();
     let is_link_local = match ip {

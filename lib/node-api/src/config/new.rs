@@ -29,7 +29,8 @@ pub(super) fn new_key() -> io::Result<String> {
     Ok(BASE64_STANDARD.encode(key))
 }
 
-/// Whether a file has a membership source other than gossip, or electors other than the example's.
+/// Whether the file configures a cluster: either `membership` is not gossip, or `electors` differs
+/// from the example's placeholders.
 pub(super) fn names_cluster(file: &Table) -> bool {
     has_own(file, "membership") || has_own(file, "electors")
 }

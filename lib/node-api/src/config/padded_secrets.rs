@@ -1,5 +1,6 @@
-//! Warnings about secrets with whitespace at either end. Such a secret is used as written, because
-//! a cluster may already run with it, and no output shows it.
+//! Warns about secrets with leading or trailing whitespace. Secrets are never printed, so the
+//! operator would not notice the whitespace otherwise. We don't trim it, because a running cluster
+//! may already use the secret as written.
 
 use super::validate::invalid;
 use super::{Config, Secret};

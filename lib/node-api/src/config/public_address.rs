@@ -18,8 +18,8 @@ use crate::trust::Trust;
 use crate::view::is_host;
 use crate::{Problem, overlap};
 
-/// The offset of the port for relayed packets from `wireguard_port`. Peers compute the port with
-/// it, so it must not change between releases.
+/// The port for relayed packets is `wireguard_port` plus this offset. Peers compute the port in the
+/// same way, so the offset must not change between releases.
 pub const RELAYED_PORT_OFFSET: u16 = 2;
 
 /// Where hosts of other sites reach a node behind NAT.
@@ -94,8 +94,9 @@ impl Config {
         is_in_use.then(|| self.wireguard_port + RELAYED_PORT_OFFSET)
     }
 
-    /// Whether nodes with this configuration can use relays once they have tunnels. A configuration
-    /// that uses the relayed port or the transit addresses for something else is still valid.
+    /// Whether nodes with this configuration can use relays once they run WireGuard. If the relayed
+    /// port or the transit addresses are used for something else, the configuration is still valid,
+    /// but relays are unavailable.
     pub fn supports_relays(&self) -> bool {
         let others = [
             self.vxlan_port,
@@ -112,7 +113,7 @@ impl Config {
                 .any(|range| overlap(*range, TRANSIT_PREFIX))
     }
 
-    /// The UDP ports that a router at `public` has to forward to this node.
+    /// The UDP ports that a NAT router with the address `public` must forward to this node.
     pub fn public_ports(&self, public: IpAddr) -> Vec<u16> {
         let may_be_plain = Trust::new(self, &[public], &[]).is_trusting();
         let mut ports = vec![self.gossip_port];

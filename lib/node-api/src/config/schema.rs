@@ -1,7 +1,8 @@
-//! Which keys exist, and which values they take. The answers come from a sample configuration that
-//! has every table and every secret.
+//! Tells which keys exist and which values they accept, by inspecting a sample configuration. The
+//! sample includes every optional table and every secret.
 //!
-//! A *path* consists of keys and of indexes into lists, as in `bgp`, `peers`, `1`, `asn`.
+//! A *path* locates a value by a sequence of keys and list indexes, such as `bgp`, `peers`, `1`,
+//! `asn`.
 
 use std::sync::LazyLock;
 
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Config, REDACTED};
 
-/// In JSON, an unset key is still present.
+/// The sample configuration. It is stored as JSON because JSON keeps unset keys, as `null`.
 static SAMPLE: LazyLock<Value> = LazyLock::new(|| {
     let required = json!({
         "keys": [""],
@@ -32,15 +33,16 @@ pub(super) enum Step<'a> {
     Index(usize),
 }
 
-/// The keys of the table at `path`. Empty if that is no table, or a table that takes any key.
+/// The keys of the table at `path`. Empty if the value at `path` is not a table, or if the table
+/// accepts arbitrary keys.
 pub(super) fn keys_of(path: &[Step]) -> Vec<&'static str> {
     let table = SAMPLE.pointer(&pointer(path)).and_then(Value::as_object);
     let keys = table.into_iter().flat_map(|table| table.keys());
     keys.map(String::as_str).collect()
 }
 
-/// Whether the setting at `path` is a secret or contains one. A path that goes deeper than any
-/// setting counts as its last known part.
+/// Whether the setting at `path` is a secret or contains one. If `path` is not in the sample, its
+/// longest known prefix is checked instead.
 pub(super) fn has_secret(path: &[Step]) -> bool {
     let mut prefixes = (0..=path.len()).rev().map(|length| &path[..length]);
     let setting = prefixes.find_map(|prefix| SAMPLE.pointer(&pointer(prefix)));
@@ -60,7 +62,7 @@ pub(super) fn accepts(path: &[Step], value: impl Serialize) -> bool {
     Config::deserialize(sample).is_ok()
 }
 
-/// The largest value of the setting at `path`, if its type is a whole number.
+/// The maximum value of the setting at `path`; `None` unless the setting is an integer.
 pub(super) fn maximum(path: &[Step]) -> Option<u64> {
     let maximums = [
         i64::MAX as u64,
@@ -71,7 +73,8 @@ pub(super) fn maximum(path: &[Step]) -> Option<u64> {
     maximums.into_iter().find(|maximum| accepts(path, maximum))
 }
 
-/// A JSON pointer into the sample, whose first item stands for all items of a list.
+/// Converts `path` to a JSON pointer into the sample. Every list index becomes 0, because a list's
+/// first item represents all its items.
 fn pointer(path: &[Step]) -> String {
     let part = |step: &Step| match step {
         Step::Key(key) => format!("/{}", key.replace('~', "~0").replace('/', "~1")),

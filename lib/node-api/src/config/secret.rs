@@ -12,7 +12,8 @@ pub const REDACTED: &str = "(redacted)";
 pub struct Secret(String);
 
 impl Secret {
-    /// A shorter secret cannot be searched for, because it occurs in other text by chance.
+    /// The minimum length of a secret that we search for in files and reports. A shorter secret
+    /// would match unrelated text by chance.
     pub const RECOGNIZABLE_LENGTH: usize = 8;
 
     pub fn reveal(&self) -> &str {

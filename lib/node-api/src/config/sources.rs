@@ -15,7 +15,8 @@ use super::migration::encryption_overrides;
 use super::schema::Step;
 use crate::Problem;
 
-/// Returns the configuration, and its values as they were written.
+/// Returns the parsed configuration, and the merged values as the operator wrote them, without
+/// defaults.
 pub(super) fn merge(
     text: &str,
     file: &Path,
@@ -32,7 +33,8 @@ pub(super) fn merge(
         .map_err(|error| Problem::new("the environment", error.message()))?;
     overlay(merged.get_mut(), overrides.into_inner());
 
-    // Ignore an error here: deserializing the configuration below also fails, and reports it.
+    // Ignore an error here. The same error occurs when the configuration is deserialized below, and
+    // is reported there.
     let written = Value::deserialize(Deserializer::from(merged.clone())).unwrap_or_default();
     if let Some(current) = encryption_overrides(&written) {
         let current = DeTable::parse(current)
@@ -52,7 +54,7 @@ pub(super) fn merge(
     }
 }
 
-/// Tables are merged key by key; all other values are replaced.
+/// Applies `overrides` to `base`. Tables are merged key by key; all other values are replaced.
 fn overlay<'a>(base: &mut DeTable<'a>, overrides: DeTable<'a>) {
     for (key, value) in overrides {
         let old = base.get_mut(&key).map(|old| old.get_mut());

@@ -91,11 +91,11 @@ impl ConfigText {
         self.set(&values)
     }
 
-    /// Sets top-level keys. Each replaces its existing line or, failing that, its commented-out
-    /// example.
+    /// Sets top-level keys. If the file already sets a key, that line is changed. Otherwise the new
+    /// value replaces the key's commented-out example, if there is one.
     ///
     /// # Errors
-    /// If the new text would not have these values.
+    /// If parsing the edited text would not yield these values.
     pub fn set(&mut self, values: &Table) -> Result<(), Problem> {
         for (key, value) in values {
             if self.table.get(key) == Some(value) {
@@ -151,7 +151,8 @@ impl ConfigText {
         Ok(())
     }
 
-    /// Makes the first `#key =` line set the key, so that a new value ends up below its description.
+    /// Uncomments the first `#key =` line, so that the new value ends up below the comment that
+    /// describes the key.
     fn uncomment_example(&mut self, key: &str) {
         let comment = format!("#{key} =");
         let mut lines: Vec<&str> = self.text.split_inclusive('\n').collect();
@@ -159,7 +160,7 @@ impl ConfigText {
             return;
         };
         *line = &line[1..];
-        // The key may be set already, or the line may belong to a table.
+        // Discard the change if the key was already set, or if the line belongs to a nested table.
         if let Ok(changed) = Self::new(&self.path, lines.concat())
             && !self.table.contains_key(key)
             && changed.table.contains_key(key)

@@ -63,8 +63,8 @@ pub struct NameSelection {
     pub name: String,
     /// `None` for all addresses of the name on this node.
     pub address: Option<IpAddr>,
-    /// Whether an added name belongs to the container that holds the address, and is removed when
-    /// that container's lease ends.
+    /// Whether an added name is tied to the container that has the address. Such a name is removed
+    /// when the container's lease ends.
     pub ends_with_lease: bool,
 }
 

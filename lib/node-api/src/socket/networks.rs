@@ -6,8 +6,8 @@ use std::net::IpAddr;
 pub use cni::admission::PATH;
 use serde::{Deserialize, Serialize};
 
-/// `GET` with `/SOURCE/DESTINATION` returns why the node refuses such a connection, or `null`. The
-/// query string gives the port, as in `?53/udp`.
+/// `GET` on this path plus `/SOURCE/DESTINATION` returns the reason why the node would refuse a
+/// connection between these addresses, or `null`. The query string gives the port, as in `?53/udp`.
 pub const REFUSAL_PATH: &str = "/networks/refusal";
 
 /// A network that a container uses.
@@ -33,8 +33,8 @@ pub struct ListedContainer {
     pub addresses: Vec<IpAddr>,
     /// Whether the container's runtime has declared the network internal.
     pub internal: bool,
-    /// The ports to which the container's runtime has limited the network, such as `5432`,
-    /// `8000-8099` or `53/udp`. Absent if all are allowed.
+    /// The network's allowed ports, as set in the container's runtime, such as `5432`, `8000-8099`
+    /// or `53/udp`. Absent if all ports are allowed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<Vec<String>>,
 }

@@ -43,18 +43,18 @@ pub struct Peer {
     /// Why packets to this peer must be encrypted. Omitted if both nodes trust the path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption_reason: Option<String>,
-    /// Set while the pair stays unencrypted until its first handshake: what that is waiting for.
+    /// What delays the first WireGuard handshake, while traffic to the peer is still unencrypted.
     /// Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_encryption: Option<PendingEncryption>,
-    /// Set if the pair needs encryption and has no path, because a node has no WireGuard key.
-    /// Omitted otherwise.
+    /// Which node lacks a WireGuard key, if that leaves the peer without a path. Omitted otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_key: Option<PendingEncryption>,
     /// Whether the peer publishes a WireGuard key. Omitted if it does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_wireguard_key: bool,
-    /// Whether the pair is moving to or from WireGuard. Events are derived from it.
+    /// Whether the traffic to this peer is switching to or from WireGuard. Only used to generate
+    /// events.
     #[serde(skip)]
     pub is_in_handover: bool,
     /// Whether the peer is hidden: behind NAT, and unable to accept incoming connections.
@@ -73,12 +73,12 @@ pub struct Peer {
     pub has_had_ipv6: Option<bool>,
 }
 
-/// What keeps a pair from using WireGuard.
+/// Why two nodes cannot use WireGuard yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum PendingEncryption {
-    /// This node runs no WireGuard.
+    /// WireGuard is off on this node.
     OwnKey,
     /// The peer publishes no key.
     PeerKey,

@@ -35,9 +35,9 @@ pub struct EncryptionState {
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum EncryptionMode {
-    /// None: `encryption` is `"auto"`, and the node runs no WireGuard.
+    /// None: `encryption` is `"auto"`, and WireGuard is not in use.
     Off,
-    /// The traffic to the peers that need it: `encryption` is `"auto"`.
+    /// Only traffic that needs encryption: `encryption` is `"auto"`.
     Preferred,
     /// All: `encryption` is `"required"`.
     Required,
@@ -60,9 +60,9 @@ pub struct TrustState {
     /// The value of `trusted_networks`, or its default on this node.
     #[cfg_attr(feature = "schemas", schemars(with = "Vec<String>"))]
     pub networks: Vec<IpNetwork>,
-    /// Why the traffic to every peer must be encrypted; null if that depends on the peer.
+    /// Why the traffic to all peers must be encrypted; null if it is decided per peer.
     pub exposure: Option<String>,
-    /// Why this node runs no WireGuard although it needs it; null otherwise.
+    /// Why this node cannot start WireGuard although it must; null otherwise.
     pub obstacle: Option<String>,
 }
 

@@ -50,7 +50,7 @@ impl About {
     pub const ADDRESSES: Self = Self::new("addresses");
     /// The paths to peers.
     pub const PATHS: Self = Self::new("paths");
-    /// Pairs that need encryption, but stay unencrypted until their first handshake.
+    /// Peers that need encryption, but stay unencrypted until the first WireGuard handshake.
     pub const HANDSHAKES: Self = Self::new("handshakes");
 
     /// Defines a subject. Once released, its word must not change.

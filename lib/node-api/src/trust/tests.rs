@@ -11,7 +11,8 @@ struct Host {
     has_key: bool,
 }
 
-/// `endpoints` are the host's addresses. Traffic to the other host uses the last one.
+/// Builds a host with the addresses in `endpoints`. Its traffic to the other host uses the last
+/// address.
 fn host(endpoints: &[&str], settings: &str, vpn_ranges: &[&str]) -> Host {
     let config: Config = toml::from_str(settings).unwrap();
     let endpoints: Vec<IpAddr> = endpoints.iter().map(|ip| ip.parse().unwrap()).collect();
@@ -202,7 +203,7 @@ const RANGES: [&str; 6] = [
     "::/0",
 ];
 
-/// The settings that decide which networks a node trusts.
+/// Generates the settings that decide which networks a node trusts.
 fn lists() -> impl Strategy<Value = String> {
     prop_oneof![
         Just(String::new()),
@@ -239,8 +240,8 @@ proptest! {
         prop_assert_eq!(sends_plain(&a, &b), sends_plain(&b, &a));
     }
 
-    /// Two nodes with different lists may disagree, but a node only sends plain packets if both
-    /// nodes are trusting and its own list covers both addresses.
+    /// Two nodes with different `trusted_networks` may disagree. Even so, a node only sends plain
+    /// packets if both nodes are trusting and the sender's list covers both addresses.
     #[test]
     fn different_lists_send_nothing_plain_to_an_exposed_node_or_an_untrusted_address(
         a in lists().prop_flat_map(hosts),

@@ -69,9 +69,9 @@ impl Machine {
         }
     }
 
-    /// Sends this node's record directly to every known node, after a restart or a new WireGuard
-    /// key. They can't reach its pods until they have that key, and gossip would take several
-    /// rounds to deliver it.
+    /// Sends this node's record directly to every known node. Called after a restart or a change of
+    /// the WireGuard key. Peers can't reach this node's pods until they have the key, and gossip
+    /// would take several rounds to deliver it.
     pub(super) fn send_tunnel_keys(&mut self) {
         if self.roster.own().node.tunnel_keys.is_none() {
             return;

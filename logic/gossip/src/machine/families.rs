@@ -66,10 +66,11 @@ impl Machine {
         // `addresses` omits seats that are vacant or have an unknown holder. The proposal would
         // then shorten the list.
         let are_all_seats_taken = addresses.len() == list.addresses.len();
-        // The newcomer needs to reach a majority. If this node replaces a single elector, it is the
-        // majority. If it takes one seat out of three, it must also relay to the other electors,
-        // which requires WireGuard. A trusting node starts WireGuard on demand when a newcomer has
-        // no private address, so it can relay too.
+        // The newcomer needs to reach a majority of the electors. If this node replaces the only
+        // elector, it forms the majority by itself. If it takes one seat out of three, it must also
+        // relay the newcomer's packets to the other electors, which requires WireGuard. A trusting
+        // node (see `Node::is_trusting`) may not run WireGuard yet, but starts it for a newcomer
+        // without a private address.
         let is_outsider = newcomer.address.is_none_or(|ip| !is_private(ip));
         let can_relay = own.node.tunnel_keys.is_some() || (own.is_trusting() && is_outsider);
         let would_help = addresses.len() == 1 || can_relay;

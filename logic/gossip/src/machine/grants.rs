@@ -86,8 +86,9 @@ impl Machine {
         !is_granted && !is_published && (self.is_reserved(claim, key) || self.comes_last(claim))
     }
 
-    /// Whether another member publishes the slot as its own. This elector may be missing that grant
-    /// if its disk was restored from a backup. Always false if grants are configured to expire.
+    /// Whether another member publishes the claimed slot as its own. This elector may lack that
+    /// member's grant if the elector's disk was restored from a backup. Always false if grants are
+    /// configured to expire.
     fn is_reserved(&self, claim: &ClaimRequest, key: PublicKey) -> bool {
         let is_other_owner = |record: &Record| record.slot == Some(claim.slot) && record.key != key;
         self.settings.keeps_slots && self.roster.member_records().any(is_other_owner)
@@ -129,8 +130,8 @@ pub(super) fn owned_slots<'a>(
     let not_removed = records.filter(|record| !removals.contains(record.key));
     let published = not_removed.filter_map(|record| {
         let usage = if record.forgotten {
-            // The owner was forgotten, but no removal is known for it. Removals are numbered from
-            // 1, so this slot sorts before all other slots that were taken away.
+            // The owner was forgotten, but we know of no removal for it. Removals are numbered from
+            // 1, so 0 sorts this slot before all other slots that were taken away.
             SlotUse::TakenAway(0)
         } else if let Some((Liveness::Alive, _)) = swim.state(name_hash(&record.node.name)) {
             SlotUse::Alive

@@ -20,8 +20,8 @@ impl Machine {
         self.conflicts.verdict(&self.swim, &self.owner)
     }
 
-    /// Whether this node's state came from a process at another address that may still be running.
-    /// If so, the claim must not be used.
+    /// Whether this node may be a clone: its state file was written at another address, where the
+    /// original may still be running. If so, this node must not use its claim.
     pub fn may_be_clone(&self) -> bool {
         self.conflicts.is_on_probation()
     }

@@ -133,14 +133,14 @@ impl Machine {
         }
     }
 
-    /// Requests a signed answer from the node itself.
+    /// Pings the known node with this name. Its signed answer proves that it is still running.
     fn request_answer(&mut self, name: &str, now: Time) {
         let Some(known) = self.roster.known_record(name) else {
             return;
         };
         let to = known.address;
-        // Put the transit address in the ping, so that the node only answers, and doesn't record
-        // the address as a sighting.
+        // The receiver would record an unfamiliar address in the ping as a sighting. Use its
+        // transit address to avoid that.
         let transit_address = SocketAddr::new(known.id().address(Lane::ANY), to.port());
         let ping = self.ping(known.id(), transit_address, now);
         self.send(to, &ping);

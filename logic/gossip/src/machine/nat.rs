@@ -127,8 +127,9 @@ impl Machine {
         self.roster.mark_all_outdated();
     }
 
-    /// Pings a digest's source address, unless that's where the sender is expected to be. `record`
-    /// is the sender's own record from the digest. Sources inside a tunnel need no test.
+    /// Pings the source address of a digest, unless the sender is already expected at that address.
+    /// `record` is the sender's own record from the digest. Transit addresses are not tested,
+    /// because they only exist inside a tunnel.
     pub(super) fn test_source(&mut self, record: &Record, sender: &Sender, now: Time) {
         let source = sender.address;
         if self.is_expected_source(record, sender) || is_transit(source) {

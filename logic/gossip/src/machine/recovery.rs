@@ -32,7 +32,8 @@ pub(super) struct Recovery {
 }
 
 impl Machine {
-    /// Checks that the nodes at these addresses can form a forced list: they are all running.
+    /// Checks that the nodes at these addresses can form a forced list. All of them must be
+    /// running.
     pub fn check_forced_electors(&self, addresses: &[SocketAddr]) -> Result<(), Refusal> {
         let absent = self.seats().check_candidates(addresses)?;
         if absent.is_empty() {
@@ -116,8 +117,8 @@ impl Machine {
                 // will be newer than this grant.
                 attempt: 0,
                 key: record.key,
-                // Mark the grant as kept, because an absent owner may be relying on the lost
-                // electors' promise. An outdated owner never got a promise.
+                // Mark the grant as kept, because an absent owner may rely on a promise from the
+                // lost electors. An outdated owner never got a promise.
                 is_kept: self.settings.keeps_slots && !record.is_outdated(),
             })
         };

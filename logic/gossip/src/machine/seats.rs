@@ -95,8 +95,9 @@ impl Machine {
         }
     }
 
-    /// Call this before storing a new version of a peer's record. If the peer's key or address
-    /// changes, binds the seats first, while the old record still identifies the holder.
+    /// Call this before storing a new version of a peer's record. If the new version has a
+    /// different key or address, this binds the seats while the old record can still identify their
+    /// holders.
     pub(super) fn follow_holder(&mut self, record: &Record) {
         let Some(known) = self.roster.known_record(&record.node.name) else {
             return;

@@ -1,9 +1,9 @@
 //! Recognizes the senders whose release is too old to gossip with.
 //!
-//! A sender's release shows only in the record of its current session. An outdated record that a
-//! peer relays, or that the state file holds, doesn't make that peer or a later session of the
-//! record's node outdated. Such a record is stored like any other, so that the node's slot stays
-//! reserved.
+//! Only the record of a sender's current session tells which release the sender runs. A peer that
+//! merely relays an outdated record is not outdated itself. Nor does an outdated record from an
+//! earlier session count against its node, which may have been upgraded since. Outdated records are
+//! stored like any others, so that their nodes' slots stay reserved.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,8 +14,9 @@ use crate::interface::Time;
 use crate::record::Record;
 use crate::wire::Message;
 
-/// How long a node stays listed after its last datagram. Its datagrams can be far apart, because an
-/// outdated node considers this node down, and contacts only a few down nodes at a time.
+/// How long a node is reported as outdated after its last datagram. The datagrams can be far apart,
+/// because the outdated node considers this node down, and contacts only a few down nodes at a
+/// time.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
@@ -27,13 +28,13 @@ pub struct OutdatedPeers {
 #[derive(Debug)]
 struct OutdatedSession {
     session: u64,
-    /// When its last datagram arrived, on the monotonic clock.
+    /// When the session's last datagram arrived, on the monotonic clock.
     heard: Duration,
 }
 
 impl OutdatedPeers {
-    /// Whether the sender is outdated, according to its record in the message, its stored record,
-    /// or an earlier message of its session.
+    /// Whether the sender is outdated. The evidence is the sender's own record, either in the
+    /// message or in the roster, or an earlier message from the same session.
     pub fn is_outdated(&self, sender: &Sender, message: &Message, roster: &Roster) -> bool {
         let is_noted = self
             .by_name
@@ -49,7 +50,8 @@ impl OutdatedPeers {
         is_noted || records.filter(is_of_sender).any(Record::is_outdated)
     }
 
-    /// Records that a datagram was dropped. Returns whether its sender is newly listed.
+    /// Records that a datagram from an outdated node was dropped. Returns true if the sender was
+    /// not already being reported as outdated.
     pub fn note_datagram(&mut self, sender: &Sender, now: Time) -> bool {
         self.dropped_datagrams += 1;
         self.by_name.retain(|_, noted| noted.is_recent(now));

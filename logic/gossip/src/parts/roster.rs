@@ -117,8 +117,8 @@ impl Roster {
         record.map_or(sender.address, |record| record.address)
     }
 
-    /// Whether another installation has taken the grant owner's name. Comparing keys isn't enough,
-    /// because the grant's key may be unknown.
+    /// Whether another installation has taken over the name of the grant's owner. The instances are
+    /// compared as well as the keys, because the grant's key may be unknown.
     pub fn has_lost_name(&self, grant: &Grant) -> bool {
         self.known_record(&grant.owner)
             .is_some_and(|record| record.key != grant.key && record.instance != grant.instance)
@@ -269,8 +269,9 @@ impl Roster {
             return (Liveness::Suspect, Duration::ZERO);
         };
         match swim.state(name_hash(name)) {
-            // A peer that still gossips with an outdated node may report it as running. Treat that
-            // node as down, so that it gets neither a seat nor a new key.
+            // A peer that still gossips with an outdated node may report that node as running.
+            // Treat the outdated node as down, so that it gets neither a seat nor a new encryption
+            // key.
             Some((_, since)) if record.is_outdated() => (Liveness::Down, since),
             Some(detected) => detected,
             None => (Liveness::Down, now.monotonic),

@@ -1,4 +1,4 @@
-//! The state files that the releases have written.
+//! Tests that the state files of earlier releases are migrated correctly.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ fn read(file: &Path) -> PersistentState {
     serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
 }
 
-/// Whether `whole` has every value of `part`.
+/// Whether every value in `part` is also in `whole`, at the same position.
 fn contains(whole: &Value, part: &Value) -> bool {
     match part {
         Value::Object(fields) => fields.iter().all(|(key, part)| contains(&whole[key], part)),

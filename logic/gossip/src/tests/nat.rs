@@ -1,4 +1,5 @@
-//! The pings that find a path to a hidden node, and the size of a list of electors in a datagram.
+//! Tests the pings that find a path to a hidden node. Also tests that a list of electors fits in a
+//! datagram.
 
 use super::*;
 use crate::election::{Ballot, ElectorList, Holders, Proposal, Request};

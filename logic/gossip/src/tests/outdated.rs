@@ -25,7 +25,7 @@ fn record_with_version(version: u32) -> Record {
     record
 }
 
-/// Sends the messages to node 0 from node 6's [`SESSION`].
+/// Sends the messages from node 6 to node 0, with the session number [`SESSION`].
 fn send_in_session(net: &mut Net, messages: &[Message]) {
     let keys = [Key::from_secret(b"k")];
     let mut seal = seal::Seal::new(&keys, "test", "node-6".into(), private_key(6));

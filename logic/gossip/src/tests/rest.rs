@@ -11,8 +11,8 @@ fn confirm(net: &mut Net, node: u8) {
     net.command(node, input);
 }
 
-/// A cluster whose first `resting` nodes rest. The others get no confirmations from the overlay's
-/// probes, so they gossip at the full rate.
+/// Builds a cluster in which the first `resting` nodes are idle and rest between rounds. The other
+/// nodes get no confirmations from the overlay's probes, so they gossip at the full rate.
 fn settled(resting: u8) -> Net {
     let mut net = Net::new();
     (0..NODES).for_each(|node| net.start(node, &["k"]));

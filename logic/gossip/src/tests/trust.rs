@@ -1,4 +1,4 @@
-//! The bit of a record's version that marks a trusting node.
+//! Tests the `is_trusting` flag, which a record carries in the lowest bit of its version.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! The bytes that the previous release sends and expects. If one of these tests fails, a rolling
-//! upgrade would split the cluster.
+//! Compares our encoding with the bytes that the previous release sends and expects. If one of
+//! these tests fails, a rolling upgrade would split the cluster.
 
 use super::*;
 use crate::election::{Ballot, ElectorList, Holders, Page, Proposal, Reply, Request};

@@ -1,7 +1,7 @@
-//! Runs in which slots do not expire. Some nodes are configured with expiry at first, commands
-//! change the electors, and hosts are cut off for many quarantine periods. Then electors are
-//! reinstalled while an owner is absent. There are fewer slots than nodes, so another node takes a
-//! lost slot at once.
+//! Simulates clusters in which slots do not expire. Some nodes start out configured to let grants
+//! expire, commands change the electors, and hosts are cut off for many quarantine periods. Then
+//! electors are reinstalled while an owner is absent. There are fewer slots than nodes, so if an
+//! owner loses its slot, another node takes the slot at once.
 
 use std::time::Duration;
 

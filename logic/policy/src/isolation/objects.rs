@@ -1,12 +1,13 @@
 //! The pods and policies for the members of networks.
 //!
 //! Each [`Member`] becomes a pod whose labels say where it runs and which networks it is in.
-//! Policies in the `Admin` tier select on these labels. A denying policy's priority determines the
-//! reason that is reported for a refusal.
+//! Policies in the `Admin` tier select pods by these labels. When a policy denies a connection, the
+//! policy's priority determines which reason is reported.
 //!
-//! As a source, an address is in all its container's networks, because the container's routes may
-//! choose any of its addresses. As a destination, it is only in the networks to which its interface
-//! is *attached*. An address is *closed* if its interface is not attached to the default network.
+//! A source address counts as being in all networks of its container, because the container's
+//! routes may choose any of the container's addresses. A destination address is only in the
+//! networks to which its own interface is *attached*. An address is *closed* if its interface is
+//! not attached to the default network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,7 +28,8 @@ use crate::spec::LabelSelector;
 
 /// Refusal reason for traffic between containers, or from a client outside the cluster.
 pub const NO_COMMON_NETWORK: &str = "no common network";
-/// Replaces [`NO_COMMON_NETWORK`] in reports if the common networks are limited to other ports.
+/// Refusal reason if the two ends have networks in common, but none of those networks allows the
+/// port.
 pub const PORT_NOT_ALLOWED: &str = "port not allowed";
 /// Refusal reason for a client whose networks are all internal.
 pub const INTERNAL_NETWORK: &str = "internal network";
@@ -55,17 +57,17 @@ pub struct Member {
     pub attached: Vec<String>,
     /// Whether the interface is in the default network too.
     pub is_attached_to_default: bool,
-    /// The allowed ports of each `attached` network that limits them. Ignored unless the member is
-    /// local.
+    /// The allowed ports of each network in `attached` that restricts its ports. Ignored unless the
+    /// member is local.
     pub ports: BTreeMap<String, PortList>,
     /// Whether all its networks are internal.
     pub is_internal: bool,
     /// Whether it runs on the node that the rules are for.
     pub is_local: bool,
-    /// For a local address: the nodes that haven't acknowledged its networks. Our view of those
-    /// nodes' containers may be out of date too, so traffic between them and this address is
-    /// denied. Only *closed* addresses need this, because two addresses in the default network may
-    /// always talk.
+    /// For a local address: the nodes that haven't acknowledged the address's networks. Our view of
+    /// those nodes' containers may be out of date too, so traffic between those containers and this
+    /// address is denied. Only *closed* addresses need this, because two addresses in the default
+    /// network may always communicate.
     pub unaware_nodes: BTreeSet<String>,
 }
 
@@ -171,7 +173,8 @@ pub fn policies<'a>(
     let lists = port_lists(local.clone());
     let unaware_nodes: BTreeSet<&String> = local.flat_map(|member| &member.unaware_nodes).collect();
     let mut all = fixed_policies(&topology.cluster_cidrs);
-    // A closed address is cut off from the nodes that have not acknowledged its networks.
+    // Deny traffic between a closed address and the nodes that have not acknowledged the address's
+    // networks.
     for node in unaware_nodes {
         if let Some(cidrs) = topology.node_cidrs.get(node)
             && !cidrs.is_empty()
@@ -188,7 +191,7 @@ pub fn policies<'a>(
             ));
         }
     }
-    // The containers of a network reach the addresses that are attached to it.
+    // Allow each network's containers to reach the addresses that are attached to that network.
     for network in networks {
         let ranges = lists.get(network).map(PortList::ranges);
         // Add no rule if the network allows no ports: a rule with an empty port list would allow
@@ -220,8 +223,8 @@ pub fn policies<'a>(
     all
 }
 
-/// The allowed ports of each port-limited network, on a node with these members. Where the members'
-/// lists differ, only the ports in all of them are allowed.
+/// The allowed ports of each network that restricts its ports, according to the `local` members. If
+/// the members' lists for a network differ, only their intersection is allowed.
 pub fn port_lists<'a>(local: impl Iterator<Item = &'a Member>) -> BTreeMap<String, PortList> {
     let mut lists = BTreeMap::<String, PortList>::new();
     for (network, list) in local.flat_map(|member| &member.ports) {
@@ -294,8 +297,9 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
             "Accept",
             Peers::both_directions(pods(&[LOCAL])),
         ),
-        // Being in the default network gives no access to closed addresses, and a container outside
-        // the default network gets no access to addresses in it.
+        // The next two policies separate the default network from the others. Membership in the
+        // default network gives no access to closed addresses. A container outside the default
+        // network has no access to the default network's addresses.
         policy(
             Priority::NoCommonNetwork,
             &format!("{NO_COMMON_NETWORK} with the destination"),
@@ -310,7 +314,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
             "Deny",
             Peers::ingress(pods(&[WITHOUT_DEFAULT])),
         ),
-        // A closed address accepts nothing else.
+        // Deny all other traffic to a closed address.
         policy(
             Priority::NoCommonNetwork,
             CLOSED,
@@ -318,7 +322,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
             "Deny",
             Peers::ingress(everything_except(&[])),
         ),
-        // A container outside the default network reaches nothing else in the cluster.
+        // Deny all other traffic into the cluster from a container outside the default network.
         policy(
             Priority::NoCommonNetwork,
             NO_COMMON_NETWORK,
@@ -363,8 +367,8 @@ fn node_label(name: &str) -> String {
     format!("{UNACKNOWLEDGED} by {name}")
 }
 
-/// A policy for the pods with all labels in `subject`. It has one rule for each direction that has
-/// peers.
+/// Builds a policy for the pods that have all the labels in `subject`. The policy has an ingress
+/// rule, an egress rule or both, depending on the directions in `peers`.
 fn policy(
     priority: Priority,
     name: &str,

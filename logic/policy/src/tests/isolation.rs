@@ -13,9 +13,9 @@ use crate::isolation::{
 };
 use crate::{Decision, Direction, Labels};
 
-/// An address's networks are a bit mask. The lower four bits are those of its own interface: bit 0
-/// is the default network, and bit 3 an internal one. The upper four bits are the networks of the
-/// container's other interfaces.
+/// The tests represent an address's networks as a bit mask. The lower four bits are the networks of
+/// the address's own interface: bit 0 is the default network, and bit 3 is an internal network. The
+/// upper four bits are the networks of the container's other interfaces.
 const DEFAULT: u8 = 1;
 const INTERNAL: u8 = 8;
 const HOST: [u8; 4] = [10, 32, 1, 1];

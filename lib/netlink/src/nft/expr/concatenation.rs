@@ -90,7 +90,7 @@ impl KeyPart {
 pub struct Concatenation {
     family: IpFamily,
     parts: Vec<KeyPart>,
-    /// Whether the key is for a table of the family `bridge`.
+    /// Whether the key is used in a table of the `bridge` family.
     is_in_frame: bool,
 }
 

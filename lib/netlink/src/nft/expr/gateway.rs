@@ -68,7 +68,7 @@ impl Expr {
         ]))
     }
 
-    /// `snat to ADDRESS fully-random`: does not keep the source port.
+    /// `snat to ADDRESS fully-random`, which also randomizes the source port.
     pub fn snat_randomly_to(address: IpAddr) -> Self {
         const NFTA_NAT_FLAGS: u16 = 7;
         let family = IpFamily::of(address);

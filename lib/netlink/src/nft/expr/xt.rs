@@ -17,7 +17,7 @@ use crate::netfilter::{
     XT_CONNTRACK_STATE,
 };
 
-/// Bits of `state_mask` in `struct xt_conntrack_mtinfo3`.
+/// The bits for RELATED and ESTABLISHED in the `state_mask` of `struct xt_conntrack_mtinfo3`.
 const RELATED_ESTABLISHED: u16 = (1 << 1) | (1 << 2);
 const DNAT: u16 = 1 << 7;
 

@@ -72,7 +72,7 @@ fn with(text: &str, key: &SettingKey, mut value: Value) -> Option<String> {
     match table.get_mut(&key.name) {
         Some(Item::Value(old)) => {
             *value.decor_mut() = old.decor().clone();
-            // A mark (a comment added by `heddle join`) applies to the old value, so remove it.
+            // A mark (a comment added by `heddle join`) only applies to the old value, so drop it.
             let comment = old.decor().suffix().and_then(|suffix| suffix.as_str());
             let unmarked = MARKS.iter().find_map(|mark| comment?.strip_suffix(mark));
             if let Some(unmarked) = unmarked {
