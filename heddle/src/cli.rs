@@ -2,9 +2,9 @@
 //!
 //! clap parses the arguments into a [`Command`], whose `run` method loads the configuration and
 //! calls that command's module. Most modules request a document from the daemon's socket or the
-//! `diagnosis` crate, and print it with [`Format::print`]. Their `text` functions render it for a
-//! terminal that is `columns` wide. The commands that change the host are in the `host-setup`
-//! crate, with their options.
+//! `diagnosis` crate, and print it with [`Format::print`]. A module's `text` function renders the
+//! document for a terminal that is `columns` wide. The `host-setup` crate implements the commands
+//! that change the host, and defines their options.
 //!
 //! The doc comments of the types that derive clap's traits are the help texts.
 

@@ -1,6 +1,6 @@
-//! `heddle`: the node daemon and the commands that operate it. When invoked as `kubectl-heddle`, it
-//! acts as a kubectl plugin. It is also the `SSH_ASKPASS` program of the ssh clients that
-//! `heddle provision` starts.
+//! `heddle`: the node daemon and the commands that operate it. When invoked as `kubectl-heddle`,
+//! the binary acts as a kubectl plugin. `heddle provision` also makes its ssh clients run this
+//! binary as their `SSH_ASKPASS` program.
 
 mod cli;
 #[cfg(test)]

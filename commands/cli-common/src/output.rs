@@ -290,7 +290,7 @@ pub fn label(severity: Severity) -> &'static str {
     }
 }
 
-/// The word for whether a node is ready.
+/// The wording that all commands use for a node's readiness.
 pub fn readiness(is_ready: bool) -> &'static str {
     if is_ready { "ready" } else { "not ready" }
 }

@@ -38,8 +38,8 @@ pub fn check(config: &Config) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes Docker's network and what the daemon created on this node. Returns a line for each
-/// object that was removed or restored.
+/// Removes Heddle's network from Docker, and everything that the daemon created on this node.
+/// Returns a line of output for each object that was removed or restored.
 pub(crate) async fn remove_daemon_objects(settings: &Settings) -> Result<Vec<String>> {
     let config = settings.load_optional()?;
     check_daemon_stopped(&config).await?;
@@ -70,7 +70,7 @@ pub async fn stop_unused_driver(settings: &Settings, config: &Config) {
     }
 }
 
-/// Fails if the daemon runs, since it would undo a cleanup.
+/// Fails if the daemon is running, because it would recreate what a cleanup removes.
 pub(crate) async fn check_daemon_stopped(config: &Config) -> Result<()> {
     if api::is_daemon_running(config).await {
         return Err(Failure::new(

@@ -1,9 +1,11 @@
-//! The work of `heddle config`.
+//! Implements `heddle config`.
 //!
 //! - `file`: reads or creates the file
 //! - `check`: validates a configuration
-//! - `change`: `set` and `unset`; `reload` applies the change, and `advice` and `effects` explain it
-//! - `encryption`: what `change` checks and explains about WireGuard
+//! - `change`: implements `set` and `unset`
+//! - `reload`: makes the running daemon apply a change
+//! - `advice`, `effects`: tell the operator about the consequences of a change
+//! - `encryption`: checks and explains changes that affect WireGuard
 
 mod advice;
 mod change;

@@ -1,5 +1,5 @@
-//! `heddle differences`: compares this host with the command line of `heddle provision`, and
-//! changes nothing.
+//! `heddle differences`: reports how this host differs from the state that the options of
+//! `heddle provision` describe. It changes nothing.
 
 use cli_common::output::Result;
 use diagnosis::api;
@@ -12,8 +12,10 @@ use crate::settings::Settings;
 use crate::systemd::{DOCKER_DRIVER, Unit};
 use crate::{config, firewall, install, location, process};
 
+/// Compares this host with `wanted`.
+///
 /// # Errors
-/// If a setting or a network would be refused.
+/// Fails if a wanted setting or network would be refused, or if the host cannot be inspected.
 pub async fn find(wanted: &Description, settings: &Settings) -> Result<Differences> {
     let mut differences = Differences::default();
     let is_node = settings.read_text()?.names_cluster();
@@ -28,8 +30,8 @@ pub async fn find(wanted: &Description, settings: &Settings) -> Result<Differenc
             networks::check_supported(&new_config.map_or_else(|| settings.load(), Ok)?)?;
         }
         let mut runtimes = Runtimes::find()?;
-        // A request could start a stopped runtime through socket activation, so don't ask it: count
-        // all wanted networks as missing.
+        // Querying a stopped runtime could start it through socket activation. Skip the query, and
+        // count all wanted networks as missing from that runtime.
         let stopped = runtimes.usable.extract_if(.., |it| !it.is_running());
         let mut missing = Vec::from_iter(stopped.cartesian_product(&wanted.networks));
         missing.extend(runtimes.missing(&wanted.networks).await?);
@@ -65,8 +67,8 @@ async fn is_run_outside_unit(config: &Config, unit: Unit) -> Result<bool> {
 /// state of heddle.service.
 fn repairs(settings: &Settings, unit: Unit) -> Result<Vec<String>> {
     let mut repairs = Vec::new();
-    // Check the files only if this build is the installed one. Otherwise, the upgrade replaces them
-    // anyway.
+    // If another build is installed, `heddle provision` upgrades the host, which replaces the files
+    // anyway. So check the files only if the installed binary is this build.
     let installed = location::installed_or_packaged_binary();
     if let Some(installed) = installed.filter(|path| process::is_this_binary(path)) {
         let missing = install::missing_files(settings, &installed)?;

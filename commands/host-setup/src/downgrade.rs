@@ -1,6 +1,6 @@
 //! `heddle downgrade`: returns this host to an older release, for `heddle provision --downgrade`.
-//! The older binary does the installation, but this binary runs the checks, because only it knows
-//! which features the older release lacks.
+//! The older binary does the installation. The checks run in this newer binary, because only the
+//! newer release knows which features the older one lacks.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -59,8 +59,9 @@ impl Downgrade {
         let installed = env::current_exe()?;
         let previous = Previous::of(&installed);
         previous.save(&installed, &location::installed_plugins()?)?;
-        // Don't reload the running daemon with this text: without `trusted_networks`, it would fall
-        // back to the default list, and might trust other networks.
+        // Write the file, but don't reload the running daemon. The new text has no
+        // `trusted_networks`, so that daemon would fall back to the default list, and might stop
+        // encrypting some traffic.
         if text.reveal() != old_text.reveal() {
             text.write_keeping_permissions()?;
             let path = settings.config.display();
@@ -83,14 +84,14 @@ impl Downgrade {
                 "the older daemon does not start, so the newer binaries run again: see `journalctl -u heddle`",
             ));
         } else if opens_firewall {
-            // The older release uses a second port for WireGuard, so have its `init` open the
-            // firewall.
+            // The older release uses a second port for WireGuard. Run the older binary's `init` to
+            // open that port in the firewall.
             let init = ["init", "--no-token", "--no-install", &wait];
             has_succeeded &= run(&self.binary, &init)?;
         }
         previous.remove();
         remove_killed_programs(&config).await;
-        // The older binary has printed the cause.
+        // If the older binary failed, it has already printed the error.
         Ok(exit_code(has_succeeded))
     }
 
@@ -111,8 +112,8 @@ impl Downgrade {
     }
 }
 
-/// Finds a network that is limited to certain ports, and that is defined in one of this host's
-/// runtimes or has a container on this host.
+/// Returns the name of a network that allows only certain ports, if this host has one. Looks at the
+/// networks defined in this host's runtimes, and at the networks of this host's containers.
 async fn network_with_ports(config: &Config) -> Result<Option<String>> {
     for runtime in Runtimes::find()?.usable {
         if !runtime.is_running() {
@@ -136,8 +137,9 @@ async fn network_with_ports(config: &Config) -> Result<Option<String>> {
     Ok(listed.into_iter().find(has_ports).map(|it| it.name))
 }
 
-/// Translates the settings for the older release, which encrypts the traffic to either all peers or
-/// none, and admits all outsiders unless `direct_access` says otherwise.
+/// Translates the settings for the older release, which differs in two ways. It encrypts the
+/// traffic either to all peers or to none. It also lets any machine outside the cluster connect to
+/// containers, unless `direct_access` restricts that.
 fn for_older_release(text: &ConfigText, config: &Config) -> Result<ConfigText> {
     let mut text = text.clone();
     match config.encryption_level() {
@@ -151,7 +153,8 @@ fn for_older_release(text: &ConfigText, config: &Config) -> Result<ConfigText> {
     }
     text.unset(TRUSTED_NETWORKS)?;
     if outsiders::is_closing(config) && !config.cluster_cidrs.is_empty() {
-        // An empty list would admit everyone with BGP or native routing.
+        // With BGP or native routing, the older release takes an empty `direct_access` to allow
+        // everyone, so list the cluster's own ranges instead.
         let cluster = config.cluster_cidrs.iter().join(",");
         text.assign(&SettingKey::new(DIRECT_ACCESS), &cluster)?;
     }

@@ -1,4 +1,5 @@
-//! The configuration of a host that is in no cluster yet, and the checks before it is written.
+//! Builds the configuration for a host that is not in a cluster yet, and checks the configuration
+//! before it is written.
 
 use std::net::IpAddr;
 
@@ -25,21 +26,22 @@ pub const DIRECT_ACCESS: &str = "direct_access";
 pub const AUTOMATIC_ELECTORS: &str = "automatic_electors";
 pub const PREFER_IPV4: &str = "prefer_ipv4";
 
-/// Stands in for the cluster CIDRs while they are unknown, because a configuration without any
-/// cannot be parsed.
+/// A configuration without `cluster_cidrs` cannot be parsed, so we use this range until the real
+/// ones are known.
 const PLACEHOLDER_CIDR: &str = "10.32.0.0/12";
 
 /// A configuration that doesn't have the cluster's settings yet.
 #[derive(Clone)]
 pub struct Draft {
     text: ConfigText,
-    /// The name that the daemon will use.
+    /// The node name that the daemon will use.
     pub node_name: String,
-    /// Whether the operator has said how other nodes reach this host.
+    /// Whether the operator has set `underlay` or `public_address`.
     has_chosen_path: bool,
-    /// Whether the operator has given `trusted_networks`, so that the cluster's list is ignored.
+    /// Whether the operator has given `trusted_networks`. If so, the cluster's list is ignored.
     has_chosen_networks: bool,
-    /// The underlay addresses, if the uplink can be determined without knowing an elector.
+    /// This host's underlay addresses. An error if the uplink cannot be determined without an
+    /// elector's address.
     pub endpoints: std::result::Result<Vec<IpAddr>, Problem>,
 }
 
@@ -64,8 +66,9 @@ impl Draft {
         })
     }
 
-    /// Makes a VPN the `underlay` if the cluster is reachable only over it, unless the operator has
-    /// set `underlay` or `public_address`. Returns a remark for the operator.
+    /// Sets `underlay` to the VPN if the cluster is reachable only over that VPN. Does nothing if
+    /// the operator has set `underlay` or `public_address`. Returns a message for the operator, if
+    /// any.
     pub fn consider_vpn(&mut self, vpn: &VpnToIssuer) -> Result<Option<String>> {
         if self.has_chosen_path {
             return Ok(None);
@@ -96,8 +99,8 @@ impl Draft {
         if self.has_chosen_networks {
             values.remove(TRUSTED_NETWORKS);
         }
-        // This level is the default, so leave it out. `encryption = "off"` in the file would be
-        // misleading, since traffic outside trusted networks is still encrypted.
+        // The level `Off` is the default, so leave the key out. `encryption = "off"` in the file
+        // would be misleading, since traffic outside trusted networks is still encrypted.
         if EncryptionLevel::in_settings(&values) == Some(EncryptionLevel::Off) {
             values.remove(ENCRYPTION);
             text.unset(ENCRYPTION)?;
@@ -124,7 +127,8 @@ impl Draft {
     }
 }
 
-/// The settings of a host that is in no cluster, such as its name and its uplink.
+/// Parses the host-specific settings, such as `node_name` and `underlay`, on a host that is not in
+/// a cluster. The cluster-wide settings in the result are placeholders.
 pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config> {
     text.forget_cluster()?;
     let mut values = Table::try_from(settings)?;
@@ -134,15 +138,15 @@ pub fn host_settings(mut text: ConfigText, settings: &Settings) -> Result<Config
     // we don't know yet.
     text.unset(PUBLIC_ADDRESS)?;
     let mut local = text.parse(host_addresses).map_err(Failure::configuration)?;
-    // The electors influence the choice of the uplink, but these are only the example's
-    // placeholders.
+    // The electors' addresses influence the choice of the uplink. The text has only the example's
+    // placeholder electors, so drop them.
     local.electors.clear();
     Ok(local)
 }
 
-/// Sets `trusted_networks` in `text` from `--trusted-network`, or else from
-/// `HEDDLE_TRUSTED_NETWORKS` if heddle.service would not inherit that variable. Returns whether the
-/// operator has given the option or the variable.
+/// Sets `trusted_networks` in `text` from `--trusted-network`. Without that option, it copies
+/// `HEDDLE_TRUSTED_NETWORKS` instead, but only if heddle.service will run the daemon and would not
+/// inherit the variable. Returns whether the operator has given the option or the variable.
 pub fn set_trusted_networks(
     text: &mut ConfigText,
     settings: &Settings,
@@ -188,7 +192,8 @@ pub fn is_written_by_setup(key: &str) -> bool {
         || matches!(key, "node_name" | "underlay")
 }
 
-/// Fails if a host whose configuration names no cluster still has the state of a node.
+/// Fails if the state directory still holds a node's identity. Call this only if the configuration
+/// names no cluster.
 pub fn check_no_node_state(local: &Config, settings: &Settings) -> Result<()> {
     if StoredIdentity::load(&local.state_dir).is_some() {
         return Err(Failure::new(format!(
@@ -200,8 +205,8 @@ pub fn check_no_node_state(local: &Config, settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Fails if another program is using one of the daemon's ports. At the next boot the daemon would
-/// bind it first, and that program would fail.
+/// Fails if another program is using one of the daemon's ports. Otherwise, the daemon would bind
+/// the port first at the next boot, and break that program.
 pub async fn check_ports_free(config: &Config) -> std::result::Result<(), Problem> {
     if is_daemon_running(config).await {
         return Ok(());
@@ -221,9 +226,9 @@ pub fn set_public_address(
     text.set(&values)
 }
 
-/// On a host that is already a node, fails if an option differs from the configuration file. This
-/// checks the options that `init` and `join` share; the caller passes any mismatch among its own
-/// options in `differing_option`.
+/// Fails if a command-line option differs from the configuration file of a host that is already a
+/// node. This function compares only the options that `init` and `join` share. If one of the
+/// caller's own options differs, the caller passes its name as `differing_option`.
 pub fn check_options_match_file(
     settings: &Settings,
     start: &SetupOptions,

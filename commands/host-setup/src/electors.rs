@@ -1,10 +1,11 @@
-//! Changes the electors. The local daemon spreads the change by gossip, and is polled until the
-//! change is complete.
+//! Changes the electors. The local daemon spreads the change by gossip, and we poll the daemon
+//! until the change is complete.
 //!
-//! The electors vote on which node gets which pod CIDR, and a *grant* is an elector's consent.
-//! When the elector list changes, the new electors copy the grants in a *handover*. A list is
-//! *automatic* if the nodes choose it themselves. Its `number` changes with every update, and
-//! encodes how many forced and ordinary changes there have been; `count_changes` decodes it.
+//! The electors vote on which node gets which pod CIDR. A *grant* is an elector's approval of such
+//! an assignment. When the elector list changes, the new electors copy the grants from the old ones
+//! in a *handover*. A list is *automatic* if the nodes choose the electors themselves. The list's
+//! `number` changes with every update. It encodes how many forced and ordinary changes there have
+//! been, and `count_changes` decodes it.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -33,8 +34,8 @@ pub async fn change(config: &Config, path: &str) -> Result<ElectorsStatus> {
         Ok(after) => return Ok(after),
         Err(failure) => failure,
     };
-    // If the nodes were choosing electors automatically at the same time, wait for them to finish
-    // and retry once.
+    // The request may have collided with an automatic change of the electors. In that case, wait
+    // for the automatic change to finish, and retry once.
     match status(config).await {
         Ok(after) if was_automatic_change_running(&before, &after) => {
             let settled = wait_for_handover(config).await?;
@@ -79,7 +80,8 @@ async fn wait_for_handover(config: &Config) -> Result<ElectorsStatus> {
 async fn propose(config: &Config, path: &str, before: &ElectorsStatus) -> Result<ElectorsStatus> {
     let wanted: Vec<SocketAddr> = call(config, Method::POST, path).await?;
     let status = wait_for_handover(config).await?;
-    // The forced-change counter shows whether force was actually used.
+    // A request with `--force` may not have needed force. Warn only if the count of forced changes
+    // has gone up.
     let (forced_before, _) = count_changes(before.number);
     let (forced_after, _) = count_changes(status.number);
     if forced_after > forced_before {

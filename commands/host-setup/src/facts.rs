@@ -19,7 +19,7 @@ use crate::upgrade::outsiders;
 use crate::upgrade::tunnels::local_obstacle;
 use crate::{VERSION, draft, location, old_release, process, ranges};
 
-/// The container runtimes, each with the program that shows that it is installed.
+/// Each container runtime's name, and the program that we look for in `PATH` to detect it.
 const RUNTIMES: [(&str, &str); 5] = [
     ("docker", "dockerd"),
     ("podman", "podman"),
@@ -39,8 +39,8 @@ pub async fn gather(settings: &Settings) -> Result<Facts> {
     let unit = Unit::find("heddle")?;
     let installed = installed();
     let daemon = daemon(&config, installed.as_ref()).await;
-    // Skip this check if a daemon is running: a Kubernetes node also has state but no configuration
-    // file, which is in the daemon's pod.
+    // Skip this check if a daemon is running. On Kubernetes, the configuration file is in the
+    // daemon's pod, so a healthy node has state but no file.
     if !is_configured && daemon.is_none() {
         draft::check_no_node_state(&config, settings)?;
     }
@@ -121,7 +121,8 @@ fn runtimes() -> Vec<String> {
 
 async fn daemon(config: &Config, installed: Option<&Installed>) -> Option<Daemon> {
     let version = client::daemon_version(&config.run_dir).await.ok()?;
-    // The full status of an unsupported release may be unreadable.
+    // We may be unable to parse the full status of an unsupported release, so fall back to an empty
+    // status.
     let status = api::status(config).await.unwrap_or_default();
     let process = client::daemon_process(&config.run_dir).await;
     let pending = status.pending_encryption();

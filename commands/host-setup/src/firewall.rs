@@ -1,12 +1,12 @@
-//! Opens what a node needs in ufw and firewalld, using their native rules, and closes it again.
-//! Both keep the rules across reloads and reboots. We recognise our rules by a mark, so we need no
-//! other state and never change an administrator's rule.
+//! Adds the rules that a node needs to ufw and firewalld, and removes them again. Both firewalls
+//! keep the rules across reloads and reboots. We mark our rules, with a comment in ufw and with a
+//! priority in firewalld. So we need no state of our own, and never change an administrator's rule.
 //!
-//! An *opening* describes packets that the firewall has to accept: those to ports of this host, or
-//! the forwarded ones of a cluster CIDR. The mark is a comment in ufw, and a priority in firewalld.
+//! An *opening* describes packets that the firewall has to accept: either packets to this host's
+//! ports, or packets forwarded from or to a cluster CIDR.
 //!
-//! A cluster that runs over a VPN opens its ports only on the VPN. Ports that we already opened to
-//! everyone stay open, because a node may depend on them.
+//! If the cluster runs over a VPN, we open the ports only on the VPN. But if we have already opened
+//! them to everyone, they stay open, because another node may depend on that.
 
 mod firewalld;
 mod ufw;
@@ -41,8 +41,8 @@ pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> 
     Ok(())
 }
 
-/// Opens the ports for other nodes' hosts, and restricts nothing, so that an upgrade that rolls
-/// back has nothing to undo.
+/// Opens the ports that other nodes connect to. It neither removes rules nor adds restrictive ones,
+/// so the firewall needs no changes if the upgrade is rolled back.
 pub fn open_before_upgrade(config: &Config, status: &Status) -> Result<()> {
     let vpn = vpn_interfaces(&mut Handle::new()?, config, Some(status))?;
     let mut ports = openings(config);
@@ -76,9 +76,10 @@ fn with_remedy(error: Failure) -> Failure {
     ))
 }
 
-/// The name of the firewall that blocks the cluster's traffic because our rules are missing. A
-/// firewall with none of our rules is managed by the administrator, so it is reported only if it
-/// certainly blocks traffic between nodes or between containers.
+/// Returns the name of the firewall if it blocks the cluster's traffic because our rules are
+/// missing. If a firewall has none of our rules, we assume that the administrator manages it. Such
+/// a firewall is reported only if it is certain to block traffic between nodes or between
+/// containers.
 pub fn closed_firewall(config: &Config, status: Option<&Status>) -> Result<Option<&'static str>> {
     let mut found = blockades(config, status)?;
     if !found.is_empty() && !has_rules()? {
@@ -95,8 +96,8 @@ pub fn closed_firewall(config: &Config, status: Option<&Status>) -> Result<Optio
     Ok(is_closed.then_some("ufw"))
 }
 
-/// The UDP port after `wireguard_port`, which only a daemon of the previous release uses. `None` if
-/// it is among the `needed` ports, and so must stay open.
+/// The UDP port `wireguard_port + 1`, which the previous release used for WireGuard. Returns `None`
+/// if that port is also among the `needed` ports, and so must stay open.
 fn retired_port(config: &Config, needed: &[Opening]) -> Option<u16> {
     let port = config.wireguard_port.checked_add(1)?;
     let is_needed = needed
@@ -120,8 +121,8 @@ fn leaves_vpn_rules_behind(old: &Config, new: &Config) -> Result<bool> {
     let mut route = Handle::new()?;
     let old_vpn = vpn_interfaces(&mut route, old, None)?;
     let leaves_vpn = old_vpn.is_some() && old_vpn != vpn_interfaces(&mut route, new, None)?;
-    // Only our rules for the old VPN become outdated. If we have none, the ports are already open,
-    // or the administrator manages them.
+    // Leaving the VPN affects only the rules that we restricted to that VPN. If we have no such
+    // rules, either the ports are open on all interfaces, or the administrator manages them.
     Ok(leaves_vpn && has_vpn_rules()?)
 }
 
@@ -130,7 +131,7 @@ pub fn has_rules() -> Result<bool> {
     Ok(ufw::has_rule(|_| true)? || firewalld::has_rule(|_| true)?)
 }
 
-/// Whether we have opened ports only for a VPN in an active firewall.
+/// Whether one of our rules in an active firewall is restricted to a VPN.
 fn has_vpn_rules() -> Result<bool> {
     Ok(ufw::has_vpn_rules()? || firewalld::has_vpn_rules()?)
 }

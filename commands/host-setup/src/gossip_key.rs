@@ -1,5 +1,5 @@
-//! Replaces the gossip key on all nodes. The local daemon does the work, and is polled until every
-//! node has confirmed.
+//! Replaces the gossip key on all nodes. The local daemon does the work, and we poll it until every
+//! node has confirmed the new key.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ const ROTATION: &str = "/gossip-key/rotation";
 pub(crate) async fn expel(config: &Config, node: &str) -> Result<()> {
     call::<()>(config, Method::POST, &format!("/expel/{node}")).await?;
     print(&format!("{node} is removed from the cluster"))?;
-    // Rotate twice: the first rotation may only finish an interrupted one, whose key the node
-    // knows.
+    // Rotate twice. The first request may merely finish an interrupted rotation, and the expelled
+    // node knows that rotation's key.
     for _ in 0..2 {
         if let Err(failure) = rotate(config, AbsentNodes::Defer).await {
             print_error(&format!(
@@ -34,7 +34,7 @@ pub(crate) async fn expel(config: &Config, node: &str) -> Result<()> {
 }
 
 /// Rotates the gossip key, and waits for all nodes to confirm. The daemon keeps the progress only
-/// in memory, so seeing `Idle` after we start means that it restarted.
+/// in memory, so if it reports `Idle` after we have started the rotation, the daemon has restarted.
 pub async fn rotate(config: &Config, absent: AbsentNodes) -> Result<()> {
     let query = match absent {
         AbsentNodes::Wait => "",

@@ -1,4 +1,4 @@
-//! `heddle init`: the first node of a cluster.
+//! `heddle init`: creates a cluster with this host as its first node.
 
 mod invitation;
 mod private_token;
@@ -28,7 +28,7 @@ use crate::summary::Summary;
 use crate::verbosity::Verbosity;
 use crate::{token, tunnels};
 
-/// How long the token in the invitation is valid.
+/// The lifetime of the join token that `heddle init` prints.
 const TOKEN_SECONDS: u32 = 24 * 3600;
 
 #[derive(Debug, Args)]
@@ -104,7 +104,7 @@ impl Init {
         let has_ranges = !self.cidrs.is_empty() || text.has_own("cluster_cidrs");
         let draft = Draft::new(text, settings, &self.start)?;
         let mut electors = draft.endpoints.clone()?;
-        // The first address identifies this host.
+        // This host is the only elector, and its first address is enough to identify it.
         electors.truncate(1);
         values.insert("electors".into(), string_array(&electors));
         if !has_ranges {
@@ -128,8 +128,8 @@ impl Init {
         }
         let (text, config) = draft.complete(&values).map_err(Failure::configuration)?;
         check_ports_free(&config).await?;
-        // This only checks that a name in `public_address` resolves. There is no earlier address to
-        // prefer.
+        // Check that a DNS name in `public_address` resolves. We discard the address, so we pass no
+        // preferred one.
         resolve_reach(&config, None)
             .await
             .map_err(Failure::configuration)?;
@@ -139,8 +139,8 @@ impl Init {
         })
     }
 
-    /// The settings for a new cluster: the options, plus defaults for keys that `text` lacks or
-    /// leaves at the example's value.
+    /// The settings for a new cluster, taken from the command-line options. Also adds the defaults
+    /// of `heddle init` for keys that the operator has not set in `text`.
     fn cluster_values(&self, text: &ConfigText) -> Table {
         let mut values = Table::new();
         if !self.cidrs.is_empty() {
@@ -163,8 +163,8 @@ impl Init {
         values
     }
 
-    /// The first option that contradicts an existing configuration, and would be ignored because
-    /// the file is kept.
+    /// The first option that contradicts the existing configuration. A rerun keeps the
+    /// configuration file, so such an option would have no effect.
     fn differing_option(&self, config: &Config) -> Option<&'static str> {
         if self
             .cidrs
@@ -186,7 +186,7 @@ impl Init {
     }
 }
 
-/// Adds what the operator should know before other hosts join.
+/// Adds to `summary` what the operator should know before other hosts join.
 fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary) -> Result<()> {
     // Ignore a missing uplink here. The daemon reports that problem itself.
     let uplink = inspect::uplink(&mut Handle::new()?, config).ok();

@@ -69,8 +69,8 @@ impl Install {
             old_release::check_before_install(settings).await?;
         }
         let options = self.options(settings, documents)?;
-        // The installer removes only files. What the daemon created on the node is removed first,
-        // and only if the daemon's directory has the manifest of an installation.
+        // The installer removes only files, so first remove what the daemon created on the node. Do
+        // that only if Heddle installed the daemon, as a manifest in the daemon's directory shows.
         let removes_daemon = options.uninstall
             && !options.dry_run
             && options
@@ -82,8 +82,8 @@ impl Install {
                 print(&line)?;
             }
         }
-        // Hold back the installer's next step: it applies only to a host in a cluster, and must be
-        // printed last.
+        // Don't print the installer's advice to configure or restart the daemon yet. That advice
+        // applies only to a host in a cluster, and must be printed last.
         let mut step_of_node = None;
         run_installer(&options, |notice| {
             let is_step = matches!(notice, Notice::ConfigureDaemon | Notice::RestartDaemon);
@@ -101,7 +101,8 @@ impl Install {
     fn options(self, settings: &Settings, documents: Documents) -> Result<Options> {
         let prefix = self.prefix.as_deref().unwrap_or(location::default_prefix());
         let prefix = installer::resolve(prefix)?;
-        // A removal includes the daemon, unless it is limited to one plugin directory.
+        // `--uninstall` also removes the daemon, unless `--bin-dir` limits it to one plugin
+        // directory.
         let with_daemon = self.daemon || (self.uninstall && self.bin_dir.is_none());
         Ok(Options {
             from: self.from.or_else(node::plugins_of_installed_program),
@@ -172,8 +173,8 @@ pub fn replace_node(
         );
     }
     install_and_summarise(&options, verbosity)?;
-    // Also update plugins left in directories that no detected runtime uses. A failure there must
-    // not block the upgrade.
+    // Also update our plugins in directories that none of the detected runtimes uses. A failure
+    // there must not block the upgrade.
     if let Err(error) = installer::update_leftover_plugins(&options, &mut |_notice| ()) {
         print_error(&format!("warning: {error}"));
     }
@@ -189,7 +190,8 @@ pub fn replace_node(
     Ok(())
 }
 
-/// Runs the installer, and prints its problems and one line for all changes.
+/// Runs the installer, and prints its warnings and a one-line summary of the changes. With
+/// `--verbose`, also prints each change.
 fn install_and_summarise(options: &Options, verbosity: Verbosity) -> Result<()> {
     let mut has_changed = false;
     run_installer(options, |notice| match notice {
@@ -210,7 +212,8 @@ fn install_and_summarise(options: &Options, verbosity: Verbosity) -> Result<()> 
 
 /// Runs the installer, and prints the notices that `is_printed` selects.
 pub fn run_installer(options: &Options, mut is_printed: impl FnMut(&Notice) -> bool) -> Result<()> {
-    // A failure to print must not interrupt the installation, so return the first one at the end.
+    // A failure to print must not interrupt the installation, so remember the first print error and
+    // return it at the end.
     let mut output = Ok(());
     installer::run(options, &mut |notice| {
         if output.is_ok() && is_printed(notice) {
@@ -220,8 +223,9 @@ pub fn run_installer(options: &Options, mut is_printed: impl FnMut(&Notice) -> b
     output
 }
 
-/// The path of the daemon's conflist, or `None` (the default path) if the configuration is invalid.
-/// An invalid configuration must not block the installation, because the new version may accept it.
+/// The path of the daemon's conflist. If the configuration is invalid, returns `None`, and the
+/// installer uses the default path. An invalid configuration must not block the installation,
+/// because the new version may accept it.
 fn conflist(settings: &Settings) -> Option<PathBuf> {
     let config = settings.load_optional().ok()?;
     Some(config.conflist_path())

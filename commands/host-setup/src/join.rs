@@ -1,11 +1,12 @@
 //! `heddle join`: adds this host to an existing cluster.
 //!
-//! The *issuer* is the node that created the token. Its answer, the *admission*, contains the
-//! cluster's settings and the number of running nodes. To *dial back*, the issuer sends datagrams
-//! to this host's ports, which shows whether other nodes can open connections to it.
+//! The *issuer* is the node that created the token. It answers a join request with an *admission*,
+//! which contains the cluster's settings and the number of running nodes. The issuer can also *dial
+//! back*: it sends datagrams to this host's ports, to test whether other nodes can open connections
+//! to this host.
 //!
-//! A host that has never been a node continues in `first_join`, and any other in `rejoin`. Both
-//! adjust the issuer's answer in `admission`.
+//! `first_join` handles a host whose configuration names no cluster, and `rejoin` handles all other
+//! hosts. Both use the `admission` module to adjust the issuer's answer.
 
 mod admission;
 mod first_join;
@@ -19,7 +20,8 @@ use crate::install::Documents;
 use crate::launch::{Launcher, SetupOptions};
 use crate::settings::Settings;
 
-/// Makes this host a node of the token's cluster, or repairs it if it already is one.
+/// Makes this host a node of the token's cluster. If the host is already a node, repairs it if
+/// necessary.
 pub async fn join(
     token: &Token,
     settings: &Settings,

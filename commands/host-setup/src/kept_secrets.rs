@@ -9,14 +9,16 @@ use cni::files;
 use node_api::config::{Config, Secret};
 use overlay_daemon::inspect::applied_keys;
 
-/// A node's secrets, and the directories in which an operator would keep a copy of its files.
+/// A node's secrets, and the directories to search for them. An operator may have left a backup of
+/// the node's files in these directories.
 pub struct KeptSecrets {
     secrets: Vec<String>,
     directories: BTreeSet<PathBuf>,
 }
 
 impl KeptSecrets {
-    /// Collects the secrets, so call this before the node's state is removed.
+    /// Reads the secrets from the configuration and the node's state. Call this before the state is
+    /// removed.
     pub fn new(config: &Config, file: &Path) -> Self {
         // If the state is damaged, search only for the secrets in the configuration.
         let rotated = applied_keys(config).unwrap_or_default();

@@ -62,7 +62,8 @@ pub struct Launcher<'a> {
 }
 
 impl<'a> Launcher<'a> {
-    /// Fails if the installation would be refused, so call this before the first change.
+    /// Fails if Heddle must not be installed on this host. Call this before making any change, so
+    /// that a refusal leaves the host untouched.
     pub async fn new(
         options: &'a SetupOptions,
         settings: &'a Settings,
@@ -79,7 +80,7 @@ impl<'a> Launcher<'a> {
         })
     }
 
-    /// Opens what the configuration needs in the host's firewall, unless `--no-firewall` is given.
+    /// Adds the firewall rules that the configuration needs, unless `--no-firewall` is given.
     pub async fn open_firewall(&self, config: &Config) -> Result<()> {
         if self.options.no_firewall {
             return Ok(());
@@ -129,9 +130,9 @@ impl<'a> Launcher<'a> {
         }
         let config = settings.load()?;
         if new.is_some() {
-            // The initial gossip state records how the node entered its cluster. If the
-            // configuration lists a joined node's address as an elector, that entry refers to an
-            // earlier node at the same address.
+            // Record in the initial gossip state how the node entered its cluster. A node that
+            // joins with a token is not an elector, even if `electors` lists its address: that
+            // entry refers to an earlier node with the same address.
             let arrival = match role {
                 Role::First => Arrival::Configured,
                 Role::Joining(_) => Arrival::Joined,
@@ -175,7 +176,8 @@ impl<'a> Launcher<'a> {
     }
 }
 
-/// Adds the likely cause if SELinux is in the way: the journal only says "Permission denied".
+/// If the binary has the wrong SELinux label, adds that as the likely cause of the failure. The
+/// journal only says "Permission denied".
 fn explain_failed_start(failure: Failure) -> Failure {
     let Some(binary) = MislabelledBinary::find() else {
         return failure;
@@ -188,7 +190,8 @@ fn explain_failed_start(failure: Failure) -> Failure {
     ))
 }
 
-/// Warns if Docker is the snap, or if its containers need an extra option to resolve cluster names.
+/// Returns a warning if Docker is installed as a snap, and another if Docker's containers need an
+/// extra option to resolve the cluster's names.
 fn warnings(config: &Config, pod_cidrs: &[IpNetwork]) -> Vec<String> {
     let mut warnings = Vec::new();
     if uses_docker_snap() {
@@ -229,7 +232,8 @@ fn manual_driver_start(settings: &Settings) -> Option<String> {
     ))
 }
 
-/// The `--config` option, with a leading space, if another command needs it to find this file.
+/// The `--config` option for a suggested command, with a leading space. Empty if the configuration
+/// file has the default path.
 fn config_option(settings: &Settings) -> String {
     if settings.config == Path::new(UNIT_CONFIG) {
         String::new()

@@ -23,11 +23,12 @@ use crate::{cleanup, electors, firewall, service};
 /// How long the daemon gets to notify its peers.
 const FAREWELL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often an elector repeats its request to resign. One request may not be enough, because the
-/// proposed successors may be leaving too.
+/// The interval at which an elector repeats its request to resign. One request may not be enough,
+/// because the nodes proposed as replacements may be leaving too.
 const RESIGNATION_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a node that is still needed as an elector waits for another node to leave or take over.
-/// By then, any proposal that names this node as an elector has expired.
+/// If this node cannot leave because it is still needed as an elector, it waits this long for
+/// another node to leave or to take over. After this time, any proposal that names this node as an
+/// elector has expired.
 const PATIENCE: Duration = Duration::from_secs(12);
 
 const OTHER_SERVICE_MANAGER: &str = "note: if a service manager runs Heddle, stop and disable \
@@ -43,7 +44,8 @@ pub struct Leave {
     /// would lose their quorum
     #[arg(long)]
     pub(crate) force: bool,
-    /// `heddle uninstall` gives its own advice.
+    /// Set by `heddle uninstall`, which prints its own advice on service managers and leftover
+    /// secrets.
     #[arg(skip)]
     pub(crate) is_uninstalling: bool,
 }
@@ -59,8 +61,8 @@ impl Leave {
         check_can_leave(&config)?;
         let secrets = KeptSecrets::new(&config, &settings.config);
         let is_released = match tell_peers(&config).await {
-            // With --force, the node leaves without telling its peers. The last line says how to
-            // release its CIDRs.
+            // With --force, the node leaves even if it cannot tell its peers. The last line of
+            // output then says how to release the node's CIDRs.
             Err(_) if self.force => false,
             Err(failure) => return Err(self.with_way_out(failure)),
             Ok(is_released) => is_released,
@@ -72,8 +74,8 @@ impl Leave {
         if let Err(error) = docker_driver::remove(&config).await {
             print_error(&format!("warning: {error}"));
         }
-        // `clean_node` would close the firewall too, but we don't print what it removes, and want
-        // to report these rules.
+        // `clean_node` below would also remove the firewall rules, but we discard its report.
+        // Remove the rules here, so that we can tell the operator.
         for rules in firewall::close(&config)? {
             print(&format!("removed {rules}"))?;
         }
@@ -101,8 +103,8 @@ impl Leave {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Adds the advice to use `--force`, because the daemon's own remedies only work while other
-    /// nodes are running.
+    /// Appends the advice to use `--force`, because the remedies in the daemon's error work only
+    /// while other nodes are running.
     fn with_way_out(&self, failure: Failure) -> Failure {
         let command = if self.is_uninstalling {
             "uninstall"
@@ -125,9 +127,9 @@ fn check_can_leave(config: &Config) -> Result<()> {
     cleanup::check_no_containers(config, "leave")
 }
 
-/// Has the daemon tell its peers that this node is leaving, after trying to hand over its elector
-/// role if it has one. Returns true if no further command is needed to release the node CIDRs, i.e.
-/// if a peer is reachable or there are none.
+/// Asks the daemon to tell its peers that this node is leaving. If the node is an elector, first
+/// tries to hand that role over. Returns true if a peer is reachable, or if there are no peers.
+/// Otherwise, the operator has to release this node's CIDRs with `heddle forget`.
 async fn tell_peers(config: &Config) -> Result<bool> {
     if !api::is_daemon_running(config).await {
         return Err(Failure::unavailable(
@@ -142,8 +144,8 @@ async fn tell_peers(config: &Config) -> Result<bool> {
     Ok(peers.is_empty() || peers.values().any(|peer| !is_lost(peer.state)))
 }
 
-/// Repeats the request to leave for as long as the cluster keeps changing, as it does when several
-/// hosts leave at once.
+/// Asks the daemon to leave the cluster. If the daemon refuses, retries for as long as the electors
+/// or the number of peers keep changing, which happens when several hosts leave at once.
 async fn retire(config: &Config) -> Result<()> {
     let request = |route| api::call::<()>(config, Method::POST, route);
     let mut known_state = None;
@@ -152,7 +154,8 @@ async fn retire(config: &Config) -> Result<()> {
     loop {
         let peers = api::status(config).await?.peers.len();
         let Ok(list) = electors::status(config).await else {
-            // Gossip hasn't started. The daemon's refusal will tell the operator what to do.
+            // Gossip hasn't started. Send the request anyway, because the daemon's error tells the
+            // operator what to do.
             return request("/leave").await;
         };
         let is_handover = list.change == ChangeState::Handover;

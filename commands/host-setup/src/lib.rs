@@ -5,7 +5,13 @@
 //!
 //! *Tunnels* are the node's WireGuard devices. A node is *exposed* if it must encrypt the traffic
 //! to all peers (see `node_api::trust`). The *tunnel marker* is a state file that makes the daemon
-//! start with tunnels. *The unit* is heddle.service.
+//! start with tunnels. *The unit* is heddle.service. The *uplink* is the interface through which a
+//! node reaches the other nodes. *Electors* are the nodes that vote on which node gets which pod
+//! CIDR. A token's *issuer* is the node that created the token.
+//!
+//! *The example* is conf/heddle.toml, the template for a new configuration file. A configuration
+//! *names a cluster* if its `membership` or `electors` differs from the example's, as is the case
+//! after `heddle init` or `heddle join`.
 //!
 //! # Layout
 //! In reading order. A module uses only those above it.
@@ -33,6 +39,7 @@
 //! Later in a node's life:
 //! - [`networks`]: creates networks in Docker and podman
 //! - `upgrade`, `downgrade`: replace the binaries
+//! - `kept_secrets`: finds leftover files that contain a cluster secret
 //! - `leave`, `uninstall`: undo `init` and `join`
 //! - [`facts`], [`differences`]: describe the host for `heddle provision`
 

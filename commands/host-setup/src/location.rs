@@ -7,11 +7,13 @@ use cli_common::output::Result;
 
 use crate::systemd::UNIT_DIRECTORY;
 
-/// The binaries of the Debian and RPM packages, which also contain the units.
+/// Where the Debian and RPM packages install the binaries. The packages also provide the systemd
+/// units.
 const PACKAGED_PROGRAM: &str = "/usr/bin/heddle";
 const PACKAGED_PLUGINS: &str = "/usr/lib/heddle/heddle-cni";
 
-/// `/usr/local`, or `/opt` if that is read-only.
+/// The default installation prefix. This is `/usr/local` or `/opt`, whichever already has an
+/// installation. On a new host, `/opt` is used only if `/usr/local` is read-only.
 pub fn default_prefix() -> &'static Path {
     installer::prefix_for("bin")
 }
@@ -37,13 +39,14 @@ pub fn installed_binary() -> Option<PathBuf> {
     Some(prefix.join("bin/heddle"))
 }
 
-/// Like [`installed_binary`], but also finds the package's. On a host that has both, the unit in
-/// /etc overrides the package's.
+/// Like [`installed_binary`], but falls back to the Debian or RPM package's binary. If a host has
+/// both, the installed binary is the one that runs, because its unit in /etc overrides the
+/// package's unit.
 pub fn installed_or_packaged_binary() -> Option<PathBuf> {
     installed_binary().or_else(|| has_package().then(|| PACKAGED_PROGRAM.into()))
 }
 
-/// The prefix under which `binary` was installed; `None` if it was not.
+/// The prefix under which `binary` was installed. `None` if Heddle did not install `binary`.
 pub fn prefix(binary: &Path) -> Option<&Path> {
     let bin = binary.parent()?;
     if !bin.ends_with("bin") || !installer::is_installed(bin) {
@@ -52,8 +55,9 @@ pub fn prefix(binary: &Path) -> Option<&Path> {
     bin.parent()
 }
 
-/// Finds the `heddle-cni` that belongs to `binary`: the package's, the one next to it (as in an
-/// archive), or else the installed one.
+/// Finds the `heddle-cni` that belongs to `binary`. For a packaged `binary`, this is the package's
+/// `heddle-cni`. Otherwise, looks next to `binary`, as in a release archive, and then in the plugin
+/// directories.
 pub fn plugins(binary: &Path) -> Result<PathBuf> {
     if is_packaged(binary) {
         return Ok(PACKAGED_PLUGINS.into());
@@ -74,7 +78,7 @@ pub fn installed_plugins() -> Result<PathBuf> {
 /// it always records the prefix.
 fn binary_of_unit() -> Option<PathBuf> {
     let unit = fs::read_to_string(Path::new(UNIT_DIRECTORY).join("heddle.service")).ok()?;
-    // The operator may have added options.
+    // The operator may have added options to the command, so take only its first word.
     let command = unit
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart="))?;

@@ -52,7 +52,8 @@ pub async fn create(wanted: &[WantedNetwork], settings: &Settings) -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if no container could start on a user-defined network.
+/// Fails unless `names` and `source_check` are on. Without them, no container could start on a
+/// user-defined network.
 pub fn check_supported(config: &Config) -> Result<()> {
     if !config.names || !config.source_check {
         return Err(Failure::configuration(cni::admission::UNAVAILABLE));
@@ -64,7 +65,7 @@ pub fn check_supported(config: &Config) -> Result<()> {
 #[derive(Debug, Default)]
 pub struct Runtimes {
     pub usable: Vec<Runtime>,
-    /// A sentence for each installed runtime that gets no networks.
+    /// For each installed runtime in which we cannot create networks, a message that says why.
     pub skipped: Vec<String>,
 }
 
@@ -98,7 +99,8 @@ impl Runtimes {
     /// The networks that each runtime lacks.
     ///
     /// # Errors
-    /// If a runtime has a different network with one of the names.
+    /// Fails if a runtime already has a network with a wanted name but another driver or other
+    /// options, or if a runtime's networks cannot be listed.
     pub async fn missing<'a>(
         &self,
         wanted: &'a [WantedNetwork],
@@ -133,8 +135,8 @@ impl Runtime {
         matches!(self, Self::Podman) || docker_driver::is_docker_running()
     }
 
-    /// The runtime's networks by name, each with its Heddle definition, or `None` if it uses
-    /// another driver.
+    /// Lists the runtime's networks. Each entry has the network's name and its Heddle definition.
+    /// The definition is `None` if the network uses another driver.
     pub async fn networks(self) -> Result<Vec<(String, Option<Networks>)>> {
         let listed = match self {
             Self::Docker => docker_driver::list_networks().await.map_err(Failure::new),

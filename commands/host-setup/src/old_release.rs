@@ -1,5 +1,6 @@
-//! Recognises a host whose containers were connected by a release that is no longer supported.
-//! This release does not know that release's kernel objects, so it must not take them over.
+//! Detects running containers that were connected by an unsupported older release. This release
+//! does not understand the older release's kernel objects, so it must not be installed on such a
+//! host.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ use node_api::release::{OLDEST_SUPPORTED, is_too_old};
 use crate::location;
 use crate::settings::Settings;
 
-/// How the alias of a container's host interface starts.
+/// The prefix of the alias that Heddle gives to the host end of a container's veth pair.
 const ALIAS_PREFIX: &str = "heddle/";
 
 /// The error for a host that runs containers under an unsupported release. Holds that release's
@@ -23,7 +24,7 @@ const ALIAS_PREFIX: &str = "heddle/";
 )]
 pub struct TooOld(pub String);
 
-/// Fails if installing the daemon would replace an unsupported release under running containers.
+/// Fails if the host has an unsupported release, and containers are running on Heddle's network.
 pub async fn check_before_install(settings: &Settings) -> Result<()> {
     // An invalid configuration must not block the installation, because the new version may accept
     // it.
@@ -42,13 +43,14 @@ pub async fn check_before_install(settings: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// `None` if the binary is missing or damaged.
+/// The version of a Heddle binary. `None` if the binary is missing or damaged.
 pub fn version_of(binary: &Path) -> Option<String> {
     installer::version_of(binary).ok()
 }
 
-/// The version of the installed plugins. After `cargo install` on a host whose daemon is stopped,
-/// only the plugins still show which release connected the containers.
+/// The version of the installed plugins. `cargo install` replaces the `heddle` binary but not the
+/// installed plugins. If the daemon is stopped too, only the plugins still show which release
+/// connected the containers.
 pub fn plugins_version() -> Option<String> {
     version_of(&location::installed_plugins().ok()?)
 }
@@ -59,8 +61,8 @@ pub fn has_containers(config: &Config) -> Result<bool> {
     Ok(has_container_link(&links, &config.bridge))
 }
 
-/// Looks for Heddle's veth devices, because they disappear with their container, whereas a lease or
-/// an ifb device can be left behind.
+/// Whether one of `links` is a container's veth device. A veth device disappears with its
+/// container, so it is better evidence than a lease or an ifb device, which can be left behind.
 fn has_container_link(links: &[Link], bridge_name: &str) -> bool {
     let bridge = links.iter().find(|link| link.name == bridge_name);
     let is_port = |link: &Link| bridge.is_some_and(|bridge| link.master == Some(bridge.index));

@@ -1,5 +1,5 @@
-//! Inspects the daemon's process, for the commands that replace or remove its binary, and runs the
-//! host's tools.
+//! Inspects the daemon's process, and runs the host's tools. The commands that replace or remove
+//! the daemon's binary need to know how the daemon runs.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -20,13 +20,15 @@ const POD_VARIABLE: &str = "KUBERNETES_SERVICE_HOST";
 /// The PID of the running daemon, if any.
 ///
 /// # Errors
-/// If it runs in a Kubernetes pod or outside this PID namespace, where other tools manage it.
+/// Fails if the daemon runs in a Kubernetes pod or outside this PID namespace, because other tools
+/// manage such a daemon.
 pub async fn host_daemon(config: &Config) -> Result<Option<Pid>> {
     match client::daemon_process(&config.run_dir).await {
         Some(process) if is_in_pod(process) => Err(Failure::new(
             "this node's daemon runs in a Kubernetes pod: use Helm or kubectl to upgrade or remove Heddle",
         )),
-        // Ask again, because the daemon may have started in between.
+        // We got no PID, yet the daemon is running. It may have started between the two calls, so
+        // ask for the PID again.
         None if is_daemon_running(config).await => {
             let process = client::daemon_process(&config.run_dir).await;
             process.map(Some).ok_or_else(|| {
@@ -39,7 +41,8 @@ pub async fn host_daemon(config: &Config) -> Result<Option<Pid>> {
     }
 }
 
-/// The path of a process's binary in `/proc`, which stays readable after the file is replaced.
+/// The `/proc/PID/exe` link of a process. The running binary stays readable through this link even
+/// after its file is replaced.
 pub fn binary(process: Pid) -> PathBuf {
     format!("/proc/{process}/exe").into()
 }
@@ -51,7 +54,7 @@ pub fn runs_this_binary(process: Pid) -> bool {
 /// Whether `path` is the same build as the running binary. Different builds can have the same
 /// version number, so this compares the contents.
 pub fn is_this_binary(path: &Path) -> bool {
-    // The link stays valid after an installation has replaced the file.
+    // /proc/self/exe still leads to the running binary after an installation has replaced the file.
     have_same_content(path, Path::new("/proc/self/exe"))
 }
 
@@ -61,7 +64,8 @@ pub fn have_same_content(one: &Path, other: &Path) -> bool {
         || matches!((fs::read(one), fs::read(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// Runs a tool, and returns its output. If it fails, the error is the first line of its message.
+/// Runs a tool, and returns its stdout. If the tool fails, the error is the first line of its
+/// stderr.
 pub fn output_of(command: &mut Command) -> Result<String> {
     let output = command.output()?;
     if !output.status.success() {

@@ -1,4 +1,4 @@
-//! Finds address ranges for a new cluster that this host does not use.
+//! Chooses address ranges for a new cluster, avoiding the ranges that this host already uses.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
@@ -15,8 +15,8 @@ use overlay_daemon::inspect::{self, Vpn};
 /// Kubernetes (10.96, 10.244).
 const PRIVATE_RANGES: [u8; 11] = [32, 48, 64, 112, 128, 144, 160, 176, 192, 208, 224];
 const PRIVATE_PREFIX: u8 = 12;
-/// For hosts with a route to all of 10.0.0.0/8: a part of the shared address space (RFC 6598), and
-/// the range for benchmarks (RFC 2544).
+/// Fallbacks for hosts on which no candidate in 10.0.0.0/8 is free: a part of the shared address
+/// space (RFC 6598), and the range for benchmarks (RFC 2544).
 const OTHER_RANGES: [(Ipv4Addr, u8); 2] = [
     (Ipv4Addr::new(100, 96, 0, 0), 12),
     (Ipv4Addr::new(198, 18, 0, 0), 15),
@@ -24,17 +24,18 @@ const OTHER_RANGES: [(Ipv4Addr, u8); 2] = [
 /// Second 16-bit groups of the IPv6 candidates, fd00:32::/48 to fd00:ff::/48.
 const IPV6_RANGES: RangeInclusive<u16> = 0x32..=0xff;
 const IPV6_PREFIX: u8 = 48;
-/// Routes with a shorter prefix count as default routes, such as the `0.0.0.0/1` and `128.0.0.0/1`
-/// that VPNs add.
+/// A route with a shorter prefix than this counts as a default route, and is ignored. Examples are
+/// the `0.0.0.0/1` and `128.0.0.0/1` routes that VPNs add.
 const MIN_ROUTE_PREFIX: u8 = 8;
 
-/// Picks an IPv4 range, and an IPv6 range if the host has IPv6, that overlap neither a route in any
-/// table nor an address that the host uses. Heddle's own routes (protocol `PROTOCOL`) are ignored.
+/// Picks a free IPv4 range, and also a free IPv6 range if the host has IPv6. A range is free if it
+/// overlaps no route in any table, no VPN's range, and no address that the host uses. Heddle's own
+/// routes (protocol `PROTOCOL`) are ignored.
 pub fn free_ranges() -> Result<Vec<IpNetwork>> {
     let mut handle = Handle::new()?;
     let routes = handle.routes(RouteFilter::default())?;
-    // Avoid a VPN's whole range: Tailscale has routes only for its peers, but drops packets from
-    // any address in its range that arrive on other interfaces.
+    // Avoid a VPN's whole range. Tailscale adds routes only for its peers, but it drops every
+    // packet that arrives on another interface with a source address in its range.
     let vpns = Vpn::all(&mut handle)?;
     let foreign = routes
         .iter()
@@ -60,8 +61,8 @@ pub fn free_ranges() -> Result<Vec<IpNetwork>> {
     Ok(ranges)
 }
 
-/// The first IPv4 candidate and the first IPv6 candidate that overlap none of the routes, default
-/// routes aside.
+/// Returns the first candidate of each address family that overlaps none of `routes`. Default
+/// routes are ignored.
 fn first_free(routes: &[IpNetwork]) -> (Option<IpNetwork>, Option<IpNetwork>) {
     let is_free = |range: &IpNetwork| {
         !routes

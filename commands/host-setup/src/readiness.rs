@@ -1,10 +1,11 @@
-//! The end of `heddle init` and `heddle join`: waits until the node is ready and packets pass, and
-//! names the cause if they do not.
+//! The last step of `heddle init` and `heddle join`: waits until the node is ready and can exchange
+//! packets with its peers. If that doesn't happen, reports the cause.
 //!
-//! A *blockade* is a chain of this host's firewall that refuses packets of the cluster. It is
-//! *certain* unless a rule that cannot be evaluated may accept them. It *separates nodes* if it
-//! refuses the UDP datagrams between the hosts, and *separates containers* if it refuses to forward
-//! their packets.
+//! A *blockade* is a chain in this host's firewall that drops or rejects cluster traffic. A
+//! blockade is *certain* if the packets are sure to be refused. It is uncertain if the chain has a
+//! rule that we cannot evaluate and that might accept them. A blockade *separates nodes* if it
+//! refuses the UDP datagrams between the hosts. It *separates containers* if it refuses to forward
+//! the containers' packets.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,7 @@ use crate::summary::{COMMAND_INDENT, Summary};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the command waits for further peers after it has reached the first one.
 const LATE_PEERS: Duration = Duration::from_secs(3);
-/// How many unreached peers are named.
+/// The maximum number of unreached peers to warn about.
 const LISTED_PEERS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,8 +108,9 @@ fn why_not_ready(config: &Config, status: &Status, role: Role, timeout: Duration
         .first()
         .map_or("run `heddle doctor`", String::as_str);
     let failure = format!("not ready after {} s: {cause}", timeout.as_secs());
-    // The issuer just answered over TCP and sent its keys, and NAT or unreadable gossip would cause
-    // warnings. So a node with neither peers nor warnings isn't receiving any gossip.
+    // The issuer has just answered over TCP and sent the gossip keys. If the problem were NAT, or
+    // gossip that this node cannot decrypt, the status would have a warning. So if the node has
+    // neither peers nor warnings, no gossip is arriving at all.
     let is_gossip_lost = matches!(role, Role::Joining(1..))
         && status.underlay.is_some()
         && status.pod_cidrs.is_empty()
@@ -123,8 +125,9 @@ fn why_not_ready(config: &Config, status: &Status, role: Role, timeout: Duration
     )
 }
 
-/// The message for a joining node that is ready, but lacks connectivity. `None` if the command
-/// succeeds: it is enough to reach one peer, unless the firewall of this host is in the way.
+/// The error message for a joining node that is ready but lacks connectivity, or `None` if the join
+/// counts as successful. Reaching one peer is enough for success, unless this host's own firewall
+/// blocks the cluster's traffic.
 fn why_peers_are_unreached(
     config: &Config,
     status: &Status,
@@ -143,8 +146,8 @@ fn why_peers_are_unreached(
     }
     let (name, peer) = status.peers.iter().find(|(_, peer)| !is_reached(peer))?;
     let reaches_none = !status.peers.values().any(is_reached);
-    // A node that can use relays works with closed ports, so blame its firewall only if it reaches
-    // no peer at all.
+    // A node that can use relays works even if its own ports are closed. Blame such a node's
+    // firewall only if the node reaches no peer at all.
     if (reaches_none || needs_open_ports(config, status))
         && let Some(cause) = own_firewall_cause(blockades, Blockade::separates_nodes)
     {
@@ -160,8 +163,8 @@ fn why_peers_are_unreached(
     None
 }
 
-/// Names the first chain of this host that certainly refuses packets, among the blockades that
-/// `is_relevant` selects.
+/// Finds the first blockade that is certain and for which `is_relevant` is true. Returns a message
+/// that names the blockade's chain.
 fn own_firewall_cause(
     blockades: &[Blockade],
     is_relevant: fn(&Blockade) -> bool,
@@ -175,7 +178,8 @@ fn own_firewall_cause(
     ))
 }
 
-/// Advice for when a peer's gossip arrives but probes through its tunnel don't.
+/// If a peer's gossip arrives but the probes over the data path don't, returns the advice to open
+/// that path's UDP port.
 fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
     let port = peer.path.port(config)?;
     let is_blocked = config.membership == MembershipKind::Gossip
@@ -184,14 +188,16 @@ fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
     is_blocked.then(|| format!("; its gossip arrives, so allow UDP port {port} between the nodes"))
 }
 
-/// Whether this node must accept incoming connections. A node that can use relays may open all
-/// connections itself, but only if it is exposed: unencrypted paths need open ports.
+/// Whether this node must accept incoming connections. A node can do without them only if it can
+/// use relays and is exposed. A node that is not exposed may have unencrypted paths, which need
+/// open ports.
 fn needs_open_ports(config: &Config, status: &Status) -> bool {
     let trust = status.trust.as_ref();
     config.relayed_port().is_none() || trust.is_some_and(|trust| trust.exposure.is_none())
 }
 
-/// The chains of this host that refuse what the node needs.
+/// The chains in this host's firewall that refuse traffic that the node needs. If the rules cannot
+/// be read, prints a warning and returns no chains.
 pub fn find_blockades(config: &Config, status: Option<&Status>) -> Vec<Blockade> {
     let mut found = match blockades(config, status) {
         Ok(found) => found,
@@ -210,7 +216,8 @@ pub fn find_blockades(config: &Config, status: Option<&Status>) -> Vec<Blockade>
     found
 }
 
-/// A summary with a warning for each blockade, and the rules that would accept its packets.
+/// Builds a summary with a warning for each blockade. Each warning is followed by the commands that
+/// would allow the blocked traffic.
 pub fn warn_of(config: &Config, blockades: &[Blockade]) -> Summary {
     let mut summary = Summary::default();
     for blockade in blockades {
@@ -266,8 +273,8 @@ fn is_complete(status: &Status, role: Role) -> bool {
     }
 }
 
-/// Whether all peers are lost, and the firewall of this host certainly refuses their packets.
-/// Waiting does not help then.
+/// Whether the node reaches no peer, and this host's firewall is certain to refuse the peers'
+/// packets. In that case, waiting longer does not help.
 fn is_cut_off_by_own_firewall(config: &Config, status: &Status) -> bool {
     let is_lost = |peer: &Peer| {
         let receives_nothing = peer.received_ipv4 == Some(Received::None)
@@ -283,8 +290,8 @@ fn is_cut_off_by_own_firewall(config: &Config, status: &Status) -> bool {
         .is_ok_and(|found| own_firewall_cause(&found, Blockade::separates_nodes).is_some())
 }
 
-/// Whether packets pass in both directions: the peer answers this node's probes, and its own probes
-/// arrive. A firewall that accepts only replies would drop the latter.
+/// Whether packets pass in both directions: the peer answers this node's probes, and the peer's own
+/// probes arrive here. The second check catches a local firewall that accepts only replies.
 fn is_reached(peer: &Peer) -> bool {
     let arrives = |received| matches!(received, Some(Received::All | Received::Small));
     // Both fields are `None` if the nodes have no address family in common.

@@ -4,11 +4,11 @@
 use cli_common::output::{Result, UNLIMITED_COLUMNS, print, terminal_columns, wrapped};
 use itertools::Itertools;
 
-/// Marks a line for the operator to copy, which is therefore never wrapped.
+/// The indent for a command that the operator may copy. A line with this indent is never wrapped.
 pub const COMMAND_INDENT: &str = "    ";
 
-/// Each entry has one or more lines. Fixed texts are written to fit 80 columns, because piped
-/// output, which scripts search, isn't wrapped.
+/// The output in its three sections. Each entry has one or more lines. Piped output isn't wrapped,
+/// because scripts search it, so write fixed texts to fit in 80 columns.
 #[derive(Debug, Default)]
 pub struct Summary {
     pub result: Vec<String>,

@@ -14,21 +14,21 @@ use crate::settings::{Settings, UNIT_CONFIG};
 
 pub const UNIT_DIRECTORY: &str = "/etc/systemd/system";
 pub const DOCKER_DRIVER: &str = "heddle-docker.service";
-/// In the order in which they are stopped.
+/// Heddle's units, in the order in which they are stopped.
 const UNITS: [&str; 3] = [DOCKER_DRIVER, "heddle.service", "heddle-early.service"];
 /// systemd's default limit for starting or stopping a service.
 const JOB_TIMEOUT: Duration = Duration::from_secs(90);
-/// A service that has run for this long is not crashing.
+/// If a service has run for this long, we assume that it is not in a crash loop.
 const STABLE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The state of a service. One that does not exist counts as stopped.
+/// The state of a systemd unit. A unit that does not exist counts as stopped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unit {
     /// Whether the service is running, or systemd is trying to start it.
     pub is_started: bool,
     pub process: Option<Pid>,
-    /// Whether its unit file exists, but is not enabled.
+    /// Whether the unit file exists but is not enabled.
     pub is_disabled: bool,
     pub is_masked: bool,
     /// How many times systemd has restarted the service after an exit; 0 if the latest start was
@@ -105,7 +105,8 @@ pub fn stop_docker_driver(settings: &Settings) {
     }
 }
 
-/// Whether systemd manages this host, and its unit uses this configuration.
+/// Whether this host runs systemd, and `settings` selects the configuration file that
+/// heddle.service uses.
 pub fn has_unit(settings: &Settings) -> bool {
     installer::has_systemd() && settings.config == Path::new(UNIT_CONFIG)
 }
@@ -116,8 +117,8 @@ pub fn sets_variable(name: &str) -> bool {
     query(&["show-environment"]).is_ok_and(|all| all.lines().any(|line| line.starts_with(&prefix)))
 }
 
-/// The journal's messages from and about heddle.service since `start`, narrowed by journalctl's
-/// `options`. Empty if the journal cannot be read.
+/// The journal entries for heddle.service since `start`. `options` are further arguments for
+/// journalctl. Returns an empty string if the journal cannot be read.
 #[allow(
     clippy::disallowed_methods,
     reason = "only journalctl reads the journal"

@@ -5,7 +5,7 @@ use diagnosis::api;
 use hyper::Method;
 use node_api::config::Config;
 
-/// In the request for a token, this number of uses means any number.
+/// The use count that requests a token with unlimited uses.
 const UNLIMITED_USES: u16 = 0;
 
 /// Asks the daemon for a token that is valid for `seconds`, and admits at most `uses` hosts.

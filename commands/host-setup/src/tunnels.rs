@@ -30,8 +30,10 @@ pub fn is_exposed(config: &Config) -> bool {
     uplink.is_some_and(|uplink| !trust(config, &uplink).is_trusting())
 }
 
-/// Sets `has_automatic_tunnels` if this host is exposed and no setting rules out WireGuard, as the
-/// daemon will. Returns the uplink, whose MTU depends on whether there are tunnels.
+/// Predicts whether the daemon will start tunnels because this host is exposed, and sets
+/// `has_automatic_tunnels` if so. The daemon does that unless a setting rules out WireGuard.
+/// Returns the uplink as the daemon will see it, since its MTU depends on whether there are
+/// tunnels.
 pub fn anticipate(config: &mut Config) -> Result<Uplink, Problem> {
     let mut handle = Handle::new()?;
     let uplink = inspect::uplink(&mut handle, config)?;
@@ -42,8 +44,8 @@ pub fn anticipate(config: &mut Config) -> Result<Uplink, Problem> {
     inspect::uplink(&mut handle, config)
 }
 
-/// Fails if this host cannot start WireGuard, which it needs because of `cause`. The check loads
-/// WireGuard's kernel module.
+/// Fails if this host cannot start WireGuard. The error message gives `cause` as the reason why
+/// WireGuard is needed. As a side effect, the check loads WireGuard's kernel module.
 pub fn check_possible(
     config: &Config,
     trust: &Trust,

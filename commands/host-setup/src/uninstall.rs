@@ -1,6 +1,6 @@
 //! `heddle uninstall`: leaves the cluster, and removes the services, binaries and configuration.
 //!
-//! The binary goes last, so that an interrupted command can be repeated.
+//! The binary is removed last, so that an interrupted command can be run again.
 
 use std::fs;
 use std::path::Path;
@@ -79,8 +79,9 @@ impl Uninstall {
             // `leave` reports failures as `Err`, so its exit code can be ignored.
             let _ = leave.run(settings).await?;
         }
-        // Don't go on if another service manager runs the daemon: it would restart the daemon, and
-        // no binary would be left to clean up after that.
+        // Stop here if another service manager runs the daemon. That manager would restart the
+        // daemon, which would recreate its devices and rules. Once the binary is removed, nothing
+        // could clean them up.
         if has_other_manager {
             return Err(Failure::unavailable(
                 "Heddle is still installed, because heddle.service does not run the daemon: stop and disable `heddle daemon` and `heddle docker` yourself, then run this command again",
@@ -114,8 +115,8 @@ impl Uninstall {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Removes the configuration file, unless it has the operator's own settings, of which it may
-    /// be the only copy.
+    /// Removes the configuration file. If the file has settings that the operator added, it is
+    /// kept, because it may be their only copy.
     fn remove_configuration(&self, path: &Path, text: &ConfigText) -> Result<()> {
         if let Some(key) = text.own_keys().find(|key| !is_written_by_setup(key)) {
             return print(&format!(
@@ -140,7 +141,7 @@ impl Uninstall {
     }
 }
 
-/// Fails if a package manager or the operator has put the daemon on this host.
+/// Fails if the daemon was installed from a package or by hand, rather than by `heddle` itself.
 fn check_installed_by_heddle(binary: Option<&Path>, has_daemon: bool) -> Result<()> {
     if location::has_package() {
         return Err(Failure::new(
@@ -155,8 +156,8 @@ fn check_installed_by_heddle(binary: Option<&Path>, has_daemon: bool) -> Result<
     Ok(())
 }
 
-/// Fails if the daemon is in a cluster although this configuration names none. The node would
-/// vanish without leaving it.
+/// Fails if the running daemon has peers although this configuration names no cluster. Uninstalling
+/// would then remove the node without telling its peers.
 async fn check_no_peers(config: &Config, settings: &Settings) -> Result<()> {
     let status = api::status(config).await;
     if status.is_ok_and(|status| !status.peers.is_empty()) {
@@ -190,7 +191,8 @@ fn check_removal(config: &Config, options: &Options) -> Result<bool> {
     }
 }
 
-/// The manual step that removes a node from a cluster it can't leave by itself.
+/// With static or etcd membership, a node can't remove itself from the cluster. Returns the step
+/// that the operator has to take instead.
 fn departure_step(config: &Config) -> Option<String> {
     let node = &config.node_name;
     match config.membership {

@@ -1,15 +1,16 @@
-//! `heddle upgrade`: replaces the installed binaries with this one and its plugins, and restarts
-//! the services.
+//! `heddle upgrade`: replaces the installed `heddle` with the running binary, replaces the plugins,
+//! and restarts the services.
 //!
-//! `survey` gathers the host's facts, `plan` decides from them what to do, and this file does it.
-//! The command can therefore be killed and repeated. Only the `baseline` (whether the node was
-//! ready, and which peers it reached) cannot be observed after the restart, so it is saved before
-//! the first change.
+//! `survey` gathers facts about the host, `plan` decides what to do, and this file carries out the
+//! plan. Every run starts from the host's actual state, so the command can be killed and run again.
+//! The one exception is the *baseline*: whether the node was ready before the upgrade, and which
+//! peers it reached. The baseline cannot be observed after the restart, so `baseline` saves it
+//! before the binaries are replaced.
 //!
-//! `tunnels` checks that the node can encrypt where it must, and `networks` saves the
-//! `trusted_networks` that the operator may give instead. `outsiders` finds the clients that the
-//! new daemon would refuse. `restart` starts the new daemon, and rolls back to the binaries in
-//! `previous` if that fails.
+//! `tunnels` checks that the node can start WireGuard if it will need it. The operator can avoid
+//! that need with `--trusted-network`, and `networks` saves that list. `outsiders` finds clients
+//! outside the cluster that the new daemon would refuse. `restart` starts the new daemon. If the
+//! new daemon doesn't work, `restart` rolls back to the binaries that `previous` has saved.
 
 mod baseline;
 mod networks;
@@ -120,9 +121,9 @@ impl Upgrade {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Validates the configuration, checks that no outside client would be locked out and that the
-    /// needed tunnels can start, and then opens their port. Does nothing if the host isn't in a
-    /// cluster.
+    /// Prepares a node for the upgrade. Validates the configuration, and checks that no client
+    /// outside the cluster would be locked out. If the node will need WireGuard, checks that
+    /// WireGuard can start, and opens its port. Does nothing if the host isn't in a cluster.
     async fn prepare(&self, settings: &Settings, networks: Option<&NewNetworks>) -> Result<()> {
         if !settings.read_text()?.names_cluster() {
             return Ok(());
@@ -136,23 +137,24 @@ impl Upgrade {
             return Err(Failure::new(format!("cannot upgrade: {clients}")));
         }
         let mut needs_rules = false;
-        // If the old daemon's status has `trust`, it already encrypts the same traffic as the new
-        // one will, unless `trusted_networks` is changing.
+        // A daemon that reports `trust` in its status already supports `trusted_networks`. Unless
+        // that list is changing, the new daemon will encrypt the same traffic as the old one.
         let has_same_trust =
             networks.is_none() && status.as_ref().is_some_and(|status| status.trust.is_some());
         if !has_same_trust && config.encryption != Encryption::Required {
             if let Some(networks) = networks {
                 config = networks.configuration(settings)?;
             }
-            // A loaded configuration gets this flag from the tunnel marker, which the new daemon
-            // hasn't written yet, so set it here.
+            // `has_automatic_tunnels` normally comes from the tunnel marker. The new daemon hasn't
+            // written the marker yet, so set the flag here.
             config.has_automatic_tunnels |= tunnels::check(&config, status.as_ref())?;
             needs_rules = config.has_tunnels() || config.public_address.is_some();
         }
         // If the firewall has none of our rules, the administrator manages it, so leave it alone.
         if needs_rules && !self.no_firewall && firewall::has_rules()? {
             match status.filter(|_| outsiders::is_closing(&config)) {
-                // `restrict_firewall` does the rest.
+                // Only open ports here. `restrict_firewall` updates the other rules after the
+                // upgrade.
                 Some(status) => firewall::open_before_upgrade(&config, &status)?,
                 None => firewall::open(&config).await?,
             }
@@ -160,8 +162,9 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Adapts the firewall to a daemon that refuses outsiders by default. The previous release
-    /// needs the old rules, so this must wait until the upgrade can no longer roll back.
+    /// Updates our firewall rules for the new daemon, which by default refuses connections to
+    /// containers from outside the cluster. The previous release needs the old rules, so call this
+    /// only when a rollback is ruled out.
     fn restrict_firewall(&self, settings: &Settings, status: &Status) -> Result<()> {
         if self.no_firewall || !settings.read_text()?.names_cluster() {
             return Ok(());
@@ -170,7 +173,7 @@ impl Upgrade {
         if !outsiders::is_closing(&config) || !firewall::has_rules()? {
             return Ok(());
         }
-        // The daemon may not have started the tunnels that the peers will need.
+        // The node may need tunnels that the daemon hasn't started yet. Keep their port open.
         config.has_automatic_tunnels |= matches!(tunnels::check(&config, Some(status)), Ok(true));
         firewall::update_after_upgrade(&config, status)
     }
@@ -247,7 +250,8 @@ impl Upgrade {
             baseline.peers.clear();
         }
         let outcome = baseline.wait(config, self.timeout()).await;
-        // Ask right away: the socket is briefly closed if a peer's upgrade makes the daemon reload.
+        // Look up the daemon's PID right away, while the daemon is known to respond. A peer's
+        // upgrade can make the daemon reload at any time, which briefly closes its socket.
         let daemon = process::host_daemon(config).await;
         // Restart the Docker driver before checking the outcome: it must run the same binary as the
         // daemon even if the node has lost its peers.
@@ -265,14 +269,15 @@ impl Upgrade {
     }
 }
 
-/// The reasons why `heddle upgrade` would refuse this node. `heddle config check` prints them,
-/// because a package upgrade bypasses `heddle upgrade` and its checks.
+/// Returns the reasons why `heddle upgrade` would refuse to upgrade this node.
+/// `heddle config check` prints them, because upgrading the Debian or RPM package bypasses
+/// `heddle upgrade` and its checks.
 pub async fn upgrade_warnings(config: &Config) -> Vec<String> {
     let Ok(status) = api::status(config).await else {
         return Vec::new();
     };
-    // If the daemon's status has `trust`, it already has this binary's defaults for encryption and
-    // `direct_access`, so there is nothing to warn about.
+    // A daemon that reports `trust` in its status is recent enough to have this binary's defaults
+    // for encryption and `direct_access`, so there is nothing to warn about.
     if status.trust.is_some() {
         return Vec::new();
     }
@@ -316,8 +321,9 @@ fn restart_request() -> Failure {
     ))
 }
 
-/// Restarts the Docker driver if it runs another binary. heddle.service restarts it too, but only
-/// when the service starts, and without waiting for it.
+/// Restarts the Docker driver if the driver is running a different binary than this one.
+/// heddle.service also restarts the driver, but only when heddle.service itself starts, and it
+/// doesn't wait for the driver to come up.
 fn restart_outdated_driver() -> Result<()> {
     let driver = Unit::find(systemd::DOCKER_DRIVER)?.process;
     if driver.is_some_and(|driver| !runs_this_binary(driver)) {

@@ -15,11 +15,11 @@ use super::prefix::{USUAL_PREFIX, prefix_for};
 use super::program::{self, Program};
 use super::runtimes::{Directories, find_in_path, resolve};
 
-/// The directory of the drivers' manifest, and of the plugins that podman's driver runs. Relative
-/// to the installation prefix.
+/// The directory that holds the drivers' manifest and the plugins for podman's driver, relative to
+/// the installation prefix.
 pub const DIR: &str = "libexec/heddle";
-/// The directory in which podman finds drivers, relative to the installation prefix. Under
-/// `/usr/local`, it is the first of podman's default `netavark_plugin_dirs`.
+/// The directory in which podman finds drivers, relative to the installation prefix. With the
+/// prefix `/usr/local`, this directory is the first of podman's default `netavark_plugin_dirs`.
 const NETAVARK_DIR: &str = "libexec/netavark";
 /// If the prefix is not `/usr/local`, we write this file to add [`NETAVARK_DIR`] to
 /// `netavark_plugin_dirs` (containers.conf(5)).

@@ -10,14 +10,15 @@ pub fn missing_features() -> Option<Vec<Feature>> {
     features::missing(&[VETH, BRIDGE, VXLAN, MASQUERADE, CONNTRACK, FIB, COUNTER])
 }
 
-/// What to do if the running kernel lacks a feature.
+/// The advice to print if the running kernel lacks `feature`.
 pub fn feature_remedy(feature: &Feature) -> String {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     remedy_on_kernel(feature, release.trim())
 }
 
 fn remedy_on_kernel(feature: &Feature, release: &str) -> String {
-    // Ubuntu's kernel for the Raspberry Pi ships the module separately, so modprobe would fail.
+    // On the Raspberry Pi, Ubuntu ships the vxlan module in a separate package, so the usual advice
+    // to run modprobe would fail.
     if *feature == VXLAN && release.ends_with("-raspi") {
         return "run `apt install linux-modules-extra-raspi`, and reboot".to_owned();
     }

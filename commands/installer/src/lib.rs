@@ -84,8 +84,9 @@ pub fn run(options: &Options, report: Report) -> Result<()> {
     }
     let program = Program::read(options.from.as_deref())?;
     for mut directories in runtimes::directories(options)? {
-        // A node doesn't need Docker's or podman's plugin directory, so if a directory is
-        // read-only, use the default one instead of failing.
+        // When we install a node, a runtime's plugin directory is optional, because the node works
+        // without Docker's or podman's. If such a directory is read-only, use the default directory
+        // instead of failing.
         let is_optional = options.daemon_dir.is_some() && options.bin_dir.is_none();
         let bin = &directories.bin;
         if is_optional && prefix::is_read_only(bin) && !bin.join(program::NAME).exists() {

@@ -28,7 +28,8 @@ const LEASES: &str = "/var/lib/cni/networks/heddle";
 const LEASE_INDEX: &str = "/var/lib/cni/networks/.heddle/heddle";
 /// The names of the containers that have these leases.
 const LEASE_NAMES: &str = "/var/lib/cni/networks/.heddle/.names/heddle";
-/// The addresses that this network's containers had before (`ipam/src/host_local/conf.rs`).
+/// Where the IPAM plugin remembers which address each of this network's containers last had
+/// (`ipam/src/host_local/conf.rs`).
 const LEASE_MEMORY: &str = "/var/lib/cni/heddle-addresses/heddle";
 /// Container runtimes and plugins create these directories when they need them.
 const SHARED_DIRS: [&str; 6] = [

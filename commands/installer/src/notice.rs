@@ -29,8 +29,8 @@ pub enum Notice {
     Unchanged(PathBuf, Option<PathBuf>),
     /// These files belong to other programs, and `--replace` was not given.
     Skipped(Files),
-    /// This runtime won't find some skipped plugins, because the other programs' copies are not in
-    /// its search path.
+    /// This runtime won't find some plugins. We skipped them because another program has installed
+    /// them, but that program's directory is not in this runtime's search path.
     Lacking(&'static str),
     /// The file was modified after its installation, so it is not removed, and neither is the
     /// backup.

@@ -21,8 +21,8 @@ pub struct Options {
     pub daemon_files: Vec<NewFile>,
     /// Whether to replace other programs' files that have the same names.
     pub replace: bool,
-    /// Whether to leave existing files with standard names alone. Each is a copy of the binary, so
-    /// comparing them takes most of a dry run's time.
+    /// Whether to skip existing files that have a standard plugin name, such as `bridge`. Each such
+    /// file is a full copy of the binary, so comparing them would take most of a dry run's time.
     pub keeps_standard_names: bool,
     /// Whether to report the changes without making them.
     pub dry_run: bool,

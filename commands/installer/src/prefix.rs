@@ -1,4 +1,4 @@
-//! The directory below which Heddle installs its own programs.
+//! Chooses the installation prefix, under which Heddle installs its own programs.
 
 use std::path::{Path, PathBuf};
 
@@ -7,10 +7,12 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use super::manifest;
 
 pub const USUAL_PREFIX: &str = "/usr/local";
-/// `/opt` is for systems with a read-only `/usr`, such as Flatcar.
+/// The possible prefixes, in order of preference. `/opt` is for systems with a read-only `/usr`,
+/// such as Flatcar.
 pub const PREFIXES: [&str; 2] = [USUAL_PREFIX, "/opt"];
 
-/// The prefix whose subdirectory `dir` has an installation, or else the first writable one.
+/// Returns the prefix that already has an installation in its subdirectory `dir`. If no prefix has
+/// one, returns the first writable prefix, or `/usr/local` if both are read-only.
 pub fn prefix_for(dir: &str) -> &'static Path {
     let prefixes = PREFIXES.map(Path::new);
     let used = prefixes.iter().find(|it| is_installed(&it.join(dir)));

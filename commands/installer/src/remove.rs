@@ -85,8 +85,9 @@ fn remove_listed(
     Ok(())
 }
 
-/// Removes an installed file, or replaces it with its backup. Returns no change if the file is gone
-/// and has no backup, or if it was modified since its installation, which is reported at once.
+/// Removes an installed file, or restores its backup if it has one. Returns `None` if neither the
+/// file nor a backup exists. If the file was modified after its installation, keeps it, reports
+/// that, and also returns `None`.
 fn remove_or_restore(
     path: &Path,
     manifest: &Manifest,

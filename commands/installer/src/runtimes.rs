@@ -190,7 +190,8 @@ pub fn bin_dirs(options: &Options) -> Result<BTreeSet<PathBuf>> {
     found.chain(known).map(|dir| resolve(&dir)).collect()
 }
 
-/// For each runtime that searches `bin`, its name and the directories that it searches afterwards.
+/// Lists the runtimes whose plugin search path includes `bin`. Each entry has the runtime's name,
+/// and the directories that come after `bin` in its search path.
 pub fn searched_after(bin: &Path) -> Result<Vec<(&'static str, Vec<PathBuf>)>> {
     let mut runtimes = configured_runtimes()?;
     if runtimes.is_empty() && is_in_path("containerd") {

@@ -67,7 +67,7 @@ impl ConfigCommand {
     }
 }
 
-/// Pairs up the arguments of `heddle config set`.
+/// Parses the `KEY VALUE` pairs of `heddle config set`. A value of `-` is read from standard input.
 fn assignments(pairs: &[String]) -> Result<Vec<Edit>> {
     if !pairs.len().is_multiple_of(2) {
         return Err(Failure::usage(

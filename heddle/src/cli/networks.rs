@@ -1,4 +1,5 @@
-//! `heddle networks`: lists the networks of all nodes with their containers, or creates some here.
+//! `heddle networks`: lists the networks of all nodes with their containers, or creates networks on
+//! this host.
 
 use std::process::ExitCode;
 

@@ -7,8 +7,8 @@ use cli_common::output::{Format, Result, exit_code, round_trip, table, wrapped_l
 use itertools::Itertools;
 use node_api::status::{Peer, PeerState, Status};
 
-/// The maximum number of peers that `heddle status` lists. More would push its verdict off a
-/// 24-line terminal.
+/// The maximum number of peers that `heddle status` lists. With more, the output would not fit a
+/// 24-line terminal, and the line with the node's overall state would scroll out of view.
 pub const MAX_LISTED_PEERS: usize = 10;
 
 pub fn nodes(status: &Status, format: Format) -> Result {
@@ -48,7 +48,8 @@ pub fn brief_text(status: &Status, columns: usize) -> String {
     table(columns, &rows) + &reasons(status, columns)
 }
 
-/// Why peers are not established, lose IPv6, await encryption, or need a relay.
+/// The lines below the peer table. They explain why a peer is not established, why its IPv6 packets
+/// are lost, why its traffic is not encrypted yet, or why it needs a relay.
 fn reasons(status: &Status, columns: usize) -> String {
     let mut text = String::new();
     for (name, peer) in &status.peers {

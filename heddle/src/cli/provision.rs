@@ -26,8 +26,8 @@ pub fn run(mut options: Options, settings: &Settings) -> Result {
     provision::run(&options, &read_binaries(&options)?)
 }
 
-/// Reads `HEDDLE_TRUSTED_NETWORKS` here, because ssh would not pass the variable on to the hosts.
-/// This machine's own configuration file is ignored.
+/// Reads `HEDDLE_TRUSTED_NETWORKS` from the local environment, because ssh would not pass the
+/// variable on to the remote hosts. This machine's own configuration file is ignored.
 fn networks_of_environment(settings: &Settings) -> Result<Option<Vec<IpNetwork>>> {
     let Some(variable) = SettingKey::new("trusted_networks").overriding_variable() else {
         return Ok(None);
@@ -43,8 +43,8 @@ fn networks_of_environment(settings: &Settings) -> Result<Option<Vec<IpNetwork>>
     Ok(config.trusted_networks)
 }
 
-/// The binaries in the `--binaries` directories, followed by this machine's own. A downgrade leaves
-/// out the latter, since it needs an older release.
+/// Reads the binaries in the `--binaries` directories, followed by this machine's own binaries. A
+/// downgrade needs an older release, so it uses only the `--binaries` directories.
 fn read_binaries(options: &Options) -> Result<Vec<Binaries>> {
     let mut all = Vec::new();
     for directory in &options.binaries {

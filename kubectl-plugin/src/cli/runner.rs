@@ -89,7 +89,8 @@ impl<'a> Runner<'a> {
         self.has_printed.take()
     }
 
-    /// Appends `--columns` with the terminal width minus `indent`.
+    /// If the terminal width is known, appends `--columns` so that the remote command wraps its
+    /// output to fit. `indent` is the width of the prefix that we add to each line.
     fn with_columns(&self, arguments: &[String], indent: usize) -> Vec<String> {
         let mut arguments = arguments.to_vec();
         if let Some(columns) = self.columns {

@@ -1,7 +1,8 @@
 //! Writes suggested policies as commented YAML.
 //!
 //! A suggestion contains the policies that would allow a namespace's recorded connections (flows).
-//! Its `basis` says how long the nodes have been recording and how complete the records are.
+//! The suggestion's `basis` says how long the nodes have been recording, and how complete the
+//! records are.
 
 use base::escape;
 use flows::Suggestion;
@@ -81,7 +82,8 @@ fn document(kind: PolicyKind, subject: &str, policy: &impl Serialize) -> Result<
     ))
 }
 
-/// Keeps `domainNames` on one line with its names, as in the manual, so that `grep` finds them.
+/// Serializes a value so that each `domainNames` key and its list are on one line, as in the
+/// manual. A `grep` for the key then shows the names too.
 struct Styled<'a>(&'a Value);
 
 impl Serialize for Styled<'_> {
@@ -114,8 +116,8 @@ fn comment(text: &str) -> String {
     textwrap::fill(&printable(text), options)
 }
 
-/// Escapes control characters, and the characters that are line breaks in YAML 1.1 or that YAML
-/// forbids.
+/// Escapes the characters that must not appear in a YAML comment: control characters, the Unicode
+/// line breaks of YAML 1.1, and the code points that YAML forbids.
 fn printable(text: &str) -> String {
     let mut printable = escape(text).into_owned();
     for character in ['\u{2028}', '\u{2029}', '\u{feff}', '\u{fffe}', '\u{ffff}'] {

@@ -8,7 +8,7 @@ pub fn is_needed_everywhere(key: &SettingKey) -> bool {
     CLUSTER_KEYS.contains(&key.top_level()) || key.top_level() == "trusted_networks"
 }
 
-/// Whether a joining host takes the value from its cluster.
+/// Whether `heddle join` copies this setting from the cluster to the joining host.
 pub fn is_inherited(key: &SettingKey) -> bool {
     is_needed_everywhere(key) || matches!(key.top_level(), "direct_access" | "prefer_ipv4")
 }

@@ -27,7 +27,8 @@ use crate::settings::{Settings, UNIT_CONFIG};
 use crate::tunnels::{self, ENCRYPTION, TRUSTED_NETWORKS};
 use crate::{VERSION, firewall};
 
-/// A setting with its new value as entered; `None` removes the setting.
+/// A setting's key, and its new value as the operator typed it. A value of `None` removes the
+/// setting.
 pub type Edit = (SettingKey, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default, Args)]
@@ -48,8 +49,9 @@ pub async fn change(edits: Vec<Edit>, options: ChangeOptions, settings: &Setting
     Change { edits, options }.apply(settings).await
 }
 
-/// A dry run of [`change`] for those `wanted` settings whose values differ in the file or in the
-/// running daemon. Returns the resulting configuration, and the settings that would change.
+/// A dry run of [`change`]. Skips each `wanted` setting that already has its value both in the file
+/// and in the running daemon. Returns the resulting configuration, and the settings that would
+/// change.
 pub async fn preview(
     wanted: &[Setting],
     settings: &Settings,
@@ -124,8 +126,8 @@ impl Change {
         }
         if is_of_this_node {
             for config in old.iter_mut().chain([&mut new]) {
-                // This fails without an uplink. The firewall rules then depend only on the settings
-                // and the tunnel marker.
+                // `anticipate` fails if the host has no uplink. Ignore that error: the firewall
+                // rules are then derived from the settings and the tunnel marker alone.
                 let _ = tunnels::anticipate(config);
             }
         }
@@ -185,8 +187,8 @@ impl Change {
 
     fn edit(&self, old: &ConfigText) -> Result<ConfigText> {
         let mut text = old.clone();
-        // "preferred" means that no network is trusted, but a `trusted_networks` list in the file
-        // would override that, so remove the list.
+        // The legacy value `encryption = "preferred"` means that no network is trusted. A
+        // `trusted_networks` list in the file would override that, so remove the list.
         if self.former_encryption() == Some(EncryptionLevel::Preferred) {
             text.unset(TRUSTED_NETWORKS)?;
         }
@@ -220,7 +222,8 @@ impl Change {
         Ok(())
     }
 
-    /// Applies the file if a daemon is running, and returns a line that says whether that worked.
+    /// Makes the running daemon, if any, load the file. Returns a line of output that says whether
+    /// the change has taken effect.
     async fn reload(
         &self,
         daemon: Option<RunningDaemon>,
@@ -240,7 +243,8 @@ impl Change {
         }
     }
 
-    /// Returns a line that says whether the daemon's settings have the new values.
+    /// Returns a line of output that says whether the daemon uses the new values. `applied` holds
+    /// the daemon's settings.
     fn compare(&self, new: &Config, applied: &Table) -> Result<&'static str> {
         let wanted = Table::try_from(new)?;
         if self
@@ -265,8 +269,8 @@ impl Change {
         Ok(())
     }
 
-    /// Prints the daemon's warnings on the subjects that the changed keys affect. A valid value may
-    /// still not work on this host, e.g. a port that another program holds.
+    /// Prints the daemon's warnings that relate to the changed keys. A valid value may still not
+    /// work on this host: for example, another program may be using the port.
     async fn print_daemon_warnings(&self, new: &Config) {
         let Ok(status) = api::status(new).await else {
             return;
@@ -315,8 +319,8 @@ fn is_applied(key: &SettingKey, new: &Config, wanted: &Table, applied: &Table) -
     has_level || key.find(wanted) == key.find(applied)
 }
 
-/// The subject of the daemon's warnings about this setting. Subjects never change once released, so
-/// they also match the warnings of a daemon of another version.
+/// The subject under which the daemon files its warnings about this setting. Subjects are stable
+/// across releases, so this also works with a daemon of another version.
 fn warning_subject(key: &SettingKey) -> Option<About> {
     match key.to_string().as_str() {
         "cluster_cidrs" => Some(About::ADDRESSES),
@@ -338,8 +342,9 @@ async fn undo(old_text: &ConfigText, firewall_config: Option<&Config>) -> Result
     Ok(())
 }
 
-/// Whether this host's daemon, which is stopped, will read `file` when it starts. If the default
-/// configuration file defines a cluster, we assume that any other file is meant for another host.
+/// Whether this host's stopped daemon will read `file` when it starts. If the default configuration
+/// file names a cluster, we assume that any other file is meant for another host. Otherwise, we
+/// assume so only if the state directory holds no node identity.
 fn is_node_file(file: &Path, config: &Config) -> bool {
     let unit_file = Path::new(UNIT_CONFIG);
     if ConfigText::read(unit_file).is_ok_and(|text| text.names_cluster()) {
@@ -367,7 +372,8 @@ fn lock(file: &Path) -> Result<File> {
     })
 }
 
-/// Fails for a change that a reload would refuse, or that needs tunnels which cannot start.
+/// Fails if the daemon would refuse to reload the new configuration, or if the change requires
+/// WireGuard and this node cannot start WireGuard.
 async fn check_safe_to_apply(
     daemon: Option<&RunningDaemon>,
     old: Option<&Config>,

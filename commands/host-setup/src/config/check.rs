@@ -1,5 +1,5 @@
-//! Validates a configuration beyond parsing it: the files that it refers to, and whether the
-//! running daemon would reload it.
+//! Checks on a configuration that go beyond parsing: whether the referenced files are valid, and
+//! whether the running daemon would agree to reload it.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use node_api::config::Config;
 use node_api::socket::reload::{CHECK_RELOAD, ReloadVerdict};
 use overlay_daemon::commands::check_membership_files;
 
-/// Returns the warnings, or the first error. An edit that the running daemon would refuse is an
-/// error too.
+/// Validates the configuration, and returns its warnings. Fails on the first error, or if the
+/// running daemon would refuse to reload the file at `path`.
 pub async fn validate(config: &Config, path: &Path) -> Result<Vec<Problem>> {
     config.check_mistakes().map_err(Failure::configuration)?;
     let mut warnings = check_files(config)?;
@@ -38,9 +38,11 @@ pub fn check_files(config: &Config) -> Result<Vec<Problem>> {
     Ok(warnings)
 }
 
-/// Why the daemon using this file would refuse to reload it. `None` if it wouldn't refuse, or if no
-/// daemon uses the file. Also tries the default `run_dir`, where the daemon still listens if
-/// `run_dir` itself is the setting that changed.
+/// Asks the daemon whether it would reload the file at `path`, and returns the reason if it would
+/// refuse. Returns `None` if the daemon would accept the file, or if no daemon uses the file.
+///
+/// If `run_dir` itself was edited, the daemon still listens in the old directory, so this also
+/// tries the default `run_dir`.
 pub async fn reload_refusal(
     config: &Config,
     path: &Path,
@@ -60,7 +62,8 @@ pub async fn reload_refusal(
     Ok(None)
 }
 
-/// A path that can't be resolved, such as a pipe, is never the daemon's file.
+/// Whether `path` is the daemon's configuration file. False for a path that can't be resolved, such
+/// as a pipe.
 pub fn is_daemons_file(path: &Path, verdict: &ReloadVerdict) -> bool {
     path.canonicalize().is_ok_and(|path| path == verdict.file)
 }

@@ -1,4 +1,4 @@
-//! Warnings for the removal of a setting that turns a feature on, or is stricter than its default.
+//! Warns when removing a setting turns a feature off or falls back to a less strict default.
 
 use node_api::config::{Config, EncryptionLevel, MembershipKind, SettingKey};
 

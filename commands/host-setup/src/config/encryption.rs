@@ -34,8 +34,8 @@ pub fn meaning(level: EncryptionLevel, new: &Config) -> String {
     format!("\"{}\" means \"auto\" {effect}", level.word())
 }
 
-/// Fails if the change makes this node need WireGuard, and the node cannot start it. If the old
-/// configuration has the same problem, the change is allowed.
+/// Fails if the new configuration needs WireGuard and this node cannot start WireGuard. If the old
+/// configuration also fails this check, the change is allowed.
 pub async fn check_change(old: &Config, new: &Config) -> Result<()> {
     // Without a running daemon the peers are unknown, so only this node's own addresses are
     // checked.

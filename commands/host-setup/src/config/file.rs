@@ -1,4 +1,4 @@
-//! Reads or creates the configuration file, also on a host that is in no cluster yet.
+//! Reads or creates the configuration file. Both work even if the host is not in a cluster yet.
 
 use std::fs;
 use std::io::{self, ErrorKind, Write};
@@ -23,8 +23,9 @@ pub fn effective(settings: &Settings) -> Result<Config> {
         .map_err(Failure::configuration)
 }
 
-/// Fails on Kubernetes: both in Heddle's pod and on the node itself, which has the daemon's state
-/// directory but no configuration file.
+/// Fails if Kubernetes manages this node's settings. The command may be running in Heddle's pod, or
+/// directly on the node. The node has no configuration file, so we recognise it by a file in the
+/// daemon's state directory.
 pub fn check_not_kubernetes(settings: &Settings, text: &ConfigText) -> Result<()> {
     let has_state = state_files::KUBERNETES
         .path(&Config::default().state_dir)

@@ -1,4 +1,4 @@
-//! Asks the running daemon to check a new configuration, and applies it.
+//! Asks the running daemon to check a new configuration, and then to load it.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the socket may refuse connections during a reload. A stopped daemon's stale socket also
 /// refuses them, so after this long we assume that no daemon is running.
 const RELOAD_GAP: Duration = Duration::from_secs(2);
-/// Warn if the node isn't ready again after this long.
+/// How long a node may take to become ready again after a change before we print a warning. Also
+/// how long we retry a request that a reloading daemon fails or rejects.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The daemon that uses the file being changed.
@@ -104,8 +105,8 @@ impl RunningDaemon {
     }
 }
 
-/// Like [`ask`], but waits out a reload, which is still in progress when `systemctl reload`
-/// returns.
+/// Like [`ask`], but retries while the daemon is reloading. A reload may still be in progress after
+/// `systemctl reload` has returned.
 async fn ask_across_reload(
     run_dir: &Path,
     text: &ConfigText,
@@ -144,9 +145,9 @@ async fn status(run_dir: &Path) -> Option<Status> {
     client::get(run_dir, "/status").await.ok()
 }
 
-/// Waits until the daemon has applied `text`, and returns its settings, or `None` after
-/// [`START_TIMEOUT`]. If the node was ready before the change, also waits up to [`READY_TIMEOUT`]
-/// for it to be ready again, and warns if it isn't.
+/// Waits until the daemon has applied `text`, and returns the daemon's settings. Returns `None` if
+/// that takes longer than [`START_TIMEOUT`]. If the node was ready before the change, also waits up
+/// to [`READY_TIMEOUT`] for the node to be ready again, and warns if it isn't.
 async fn await_start(run_dir: &Path, text: &ConfigText, was_ready: bool) -> Option<Table> {
     let start = Instant::now();
     while start.elapsed() < START_TIMEOUT {

@@ -1,7 +1,8 @@
 //! Opens and closes ports in firewalld, over D-Bus (firewalld.dbus(5)). Each change is made in the
 //! running and in the permanent configuration, so that no reload is needed.
 //!
-//! We recognise our rich rules by their priority. Zone sources can't carry such a mark.
+//! We recognise our rich rules by their priority. A zone's sources have no priority, so we can't
+//! mark the sources that we add.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,9 +28,12 @@ const ROOT: &str = "/org/fedoraproject/FirewallD1";
 
 /// Adds the missing rules and sources if firewalld runs.
 ///
-/// Ports are opened with rich rules in the uplink's zone. With `vpn` interfaces, they are opened in
-/// the zone of each, but only on the VPN's addresses. Forwarding is allowed by adding the cluster
-/// CIDR as a source of the trusted zone, so call [`restrict_trusted_zone`] first.
+/// Ports are opened with rich rules in the uplink's zone. If `vpn` lists interfaces, the rules are
+/// also added to the zones of those interfaces. The rules then match only packets to the VPN's
+/// addresses, unless we have already opened the ports to everyone.
+///
+/// To allow forwarding, this adds the cluster CIDRs as sources of the trusted zone. That zone also
+/// accepts packets to all of the host's ports, so call [`restrict_trusted_zone`] first.
 pub(super) fn open(
     config: &Config,
     needed: &[Opening],
@@ -60,9 +64,9 @@ pub(super) fn open(
                 let rules = port_rules(*protocol, ports, destinations.as_deref());
                 (&port_zones, ZoneItem::RichRule, rules)
             }
-            // Ports for the cluster's own ranges are already open through the trusted zone.
-            // `Access` would need a reload of firewalld, so we only print its commands for the
-            // operator.
+            // The trusted zone's rules already open the ports that the cluster CIDRs need. Applying
+            // an `Access` opening would require reloading firewalld, so we leave that to the
+            // operator, and print the commands elsewhere.
             Opening::Ports { .. } | Opening::Access { .. } => continue,
         };
         let restriction = match (opening, &destinations) {
@@ -108,8 +112,8 @@ pub(super) fn has_rule(matches: fn(&str) -> bool) -> Result<bool> {
     Ok(rules.iter().any(|(_, rule)| matches(rule)))
 }
 
-/// The addresses that other nodes send to. VPN addresses are widened to the VPN's ranges, so that
-/// the rules still match if the VPN assigns new ones.
+/// This host's addresses to which other nodes send. A VPN address is replaced with the VPN's whole
+/// range, so that the rules still match if the VPN assigns a new address.
 fn vpn_destinations(uplink: &Uplink) -> Vec<IpNetwork> {
     let others = uplink.endpoints.iter().filter(|ip| !uplink.is_in_vpn(**ip));
     let ranges = uplink.vpn_ranges.iter().copied();
@@ -119,7 +123,8 @@ fn vpn_destinations(uplink: &Uplink) -> Vec<IpNetwork> {
         .collect()
 }
 
-/// The rules that open ports to other nodes, on `destinations` or else on all addresses.
+/// The rich rules that open `ports` to other nodes. If `destinations` is given, the rules match
+/// only packets to those addresses.
 fn port_rules(
     protocol: Protocol,
     ports: &[u16],
@@ -135,8 +140,9 @@ fn port_rules(
     rules
 }
 
-/// If firewalld runs, adds the [`trusted_rules`], and removes any left from an earlier
-/// configuration or node CIDR.
+/// If firewalld runs, adds the [`trusted_rules`], which limit the host ports that the cluster's
+/// containers can reach. Also removes such rules if they were made for an earlier configuration or
+/// node CIDR.
 pub(super) fn restrict_trusted_zone(
     config: &Config,
     own_cidrs: &[IpNetwork],
@@ -167,8 +173,8 @@ pub(super) fn restrict_trusted_zone(
     Ok(())
 }
 
-/// Removes our rich rules from all zones and, if there were any, our sources too. Returns whether
-/// there were any.
+/// Removes our rich rules from all zones, and the cluster CIDRs from the trusted zone's sources. If
+/// we have no rich rules, changes nothing and returns false.
 pub(super) fn close(needed: &[Opening]) -> Result<bool> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         warn_about_stored_rules();
@@ -193,7 +199,7 @@ pub(super) fn close(needed: &[Opening]) -> Result<bool> {
     Ok(true)
 }
 
-/// Whether a source of a zone is one of the ranges that [`open`] adds for `needed`.
+/// Whether the zone source `source` is one of the ranges that [`open`] adds for `needed`.
 fn is_forwarded_range(source: &str, needed: &[Opening]) -> bool {
     needed.iter().any(|opening| match opening {
         Opening::Forwarding(range) => range.to_string() == source,
@@ -261,8 +267,8 @@ impl Firewalld {
         Ok(is_running.then_some(Self(bus)))
     }
 
-    /// The name of the zone of an interface: the one to which it is assigned, or else the default
-    /// zone.
+    /// The name of the zone to which the interface is assigned, or of the default zone if the
+    /// interface is unassigned.
     fn zone_of(&mut self, interface: &str) -> Result<String> {
         let reply = self.call(ROOT, ".zone", "getZoneOfInterface", &interface)?;
         let zone = reply_string(reply);
@@ -338,8 +344,8 @@ impl Firewalld {
         Ok(())
     }
 
-    /// Calls a method of a zone. A running zone is named in the first argument; a permanent one is
-    /// an object of its own.
+    /// Calls a D-Bus method on a zone. A running zone is selected by passing its name as the first
+    /// argument, whereas a permanent zone has its own D-Bus object.
     fn call_zone(&mut self, zone: &Zone, member: &str, value: &str) -> Result<Reply> {
         match zone {
             Zone::Running(name) => self.call(ROOT, ".zone", member, &(name, value)),
@@ -347,8 +353,8 @@ impl Firewalld {
         }
     }
 
-    /// Calls a method of firewalld. `interface` is the part of the interface's name after
-    /// [`SERVICE`].
+    /// Calls a D-Bus method of firewalld. `interface` is appended to [`SERVICE`] to form the name
+    /// of the D-Bus interface.
     fn call(
         &mut self,
         path: &str,

@@ -15,8 +15,8 @@ use crate::process::output_of;
 /// rule if a new one differs only in its action or comment.
 const ACTIONS: [&str; 4] = ["allow", "deny", "reject", "limit"];
 
-/// If ufw is enabled, adds the missing rules. With `vpn` interfaces, the ports for other nodes are
-/// opened only on those.
+/// If ufw is enabled, adds the missing rules. If `vpn` lists interfaces, the ports for other nodes
+/// are opened only on those interfaces, unless we have already opened the ports to everyone.
 pub(super) fn open(needed: &[Opening], vpn: Option<&[String]>, report: Report) -> Result<()> {
     if !is_enabled()? {
         return Ok(());
@@ -35,8 +35,8 @@ pub(super) fn open(needed: &[Opening], vpn: Option<&[String]>, report: Report) -
     Ok(())
 }
 
-/// If ufw is enabled, deletes our forwarding rules that are no longer needed. Old ports stay open:
-/// the daemon may use them until it has reloaded its configuration.
+/// If ufw is enabled, deletes our forwarding rules that are not in `needed`. Rules for unneeded
+/// ports are kept, because the daemon may use those ports until it has reloaded its configuration.
 pub(super) fn close_unneeded_routes(needed: &[Opening], vpn: Option<&[String]>) -> Result<()> {
     if !is_enabled()? {
         return Ok(());
@@ -72,16 +72,17 @@ fn wanted_rules(needed: &[Opening], vpn: Option<&[String]>, added: &str) -> Resu
         .collect())
 }
 
-/// The `wanted` rules that ufw lacks. An existing rule for the same packets counts as present
-/// whatever its action, because adding ours would replace the administrator's.
+/// The `wanted` rules that ufw lacks. If an existing rule matches the same packets, the wanted rule
+/// counts as present even if the actions differ. Adding our rule would replace the administrator's.
 fn missing<'a>(wanted: &'a [String], added: &str) -> Vec<&'a String> {
     let existing: Vec<_> = listed(added).map(|(rule, _)| packets_of(rule)).collect();
     let is_missing = |rule: &&String| !existing.contains(&packets_of(rule));
     wanted.iter().filter(is_missing).collect()
 }
 
-/// If ufw is enabled, deletes our rules that open this UDP port. A rule can list several ports, so
-/// call [`open`] first to give the others a new rule.
+/// If ufw is enabled, deletes our rules that open this UDP port. A deleted rule may also have
+/// opened other ports, so call [`open`] first, which adds a new rule for the ports that are still
+/// needed.
 pub(super) fn close_udp_port(port: u16) -> Result<()> {
     if !is_enabled()? {
         return Ok(());
@@ -138,8 +139,8 @@ fn own_rules(added: &str) -> Vec<&str> {
         .collect()
 }
 
-/// Whether one of our rules opens ports to everybody on all interfaces. ufw prints only those in
-/// its short syntax, such as `allow 7946/tcp`.
+/// Whether one of our rules opens ports to everybody on all interfaces. We recognise such a rule by
+/// its short syntax, such as `allow 7946/tcp`, which ufw uses for no other rules.
 fn has_unrestricted_ports(added: &str) -> bool {
     own_rules(added)
         .iter()
@@ -164,8 +165,8 @@ fn listed(output: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     })
 }
 
-/// The words of a rule that select its packets: all except its action and the options `log` and
-/// `log-all`.
+/// The words that say which packets a rule matches. These are all words except the action and the
+/// options `log` and `log-all`.
 fn packets_of(rule: &str) -> Vec<&str> {
     let words = rule.split_whitespace();
     words
@@ -192,8 +193,8 @@ fn is_enabled() -> Result<bool> {
     Ok(is_set("/etc/ufw/ufw.conf", "ENABLED")? && is_installed()?)
 }
 
-/// Whether both ufw's rule files and its binary exist. A package removed without `purge` leaves its
-/// files in /etc.
+/// Whether both ufw's binary and its rule files exist. The files alone prove nothing, because
+/// removing the package without `purge` leaves them in /etc.
 fn is_installed() -> Result<bool> {
     if installer::find_in_path("ufw").is_none() {
         return Ok(false);

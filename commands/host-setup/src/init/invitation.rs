@@ -1,4 +1,5 @@
-//! The commands for joining other hosts, which `heddle init` prints last.
+//! Builds the *invitation*, which `heddle init` prints last: the commands that other hosts run to
+//! join the cluster.
 
 use std::env;
 use std::net::Ipv4Addr;
@@ -11,7 +12,7 @@ use node_api::config::{Config, Encryption, PublicAddress};
 use crate::install::next_step::{RELEASE_URL, sudo};
 use crate::summary::COMMAND_INDENT;
 
-/// `repository` in the workspace's `Cargo.toml`. Empty if the project has no public address.
+/// `repository` in the workspace's `Cargo.toml`. Empty if the project has no public URL.
 const REPOSITORY: &str = env!("CARGO_PKG_REPOSITORY");
 
 /// Where a host without Heddle gets the binaries.
@@ -54,7 +55,8 @@ pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> Strin
     );
     let public = match config.public_address {
         Some(PublicAddress::Address(ip)) => ip,
-        // A DNS name may resolve to any address, so use a placeholder outside the private ranges.
+        // `public_ports` needs an IP address, and a DNS name may resolve to any. Use a placeholder
+        // outside the private ranges.
         Some(PublicAddress::Name(_)) => Ipv4Addr::UNSPECIFIED.into(),
         _ => return text,
     };
@@ -72,7 +74,8 @@ fn ports_between_nodes(config: &Config, is_exposed: bool) -> String {
     if is_exposed {
         config.encryption = Encryption::Required;
     }
-    // Only openings without `from` are for other nodes. The rest are for pod addresses.
+    // An opening without `from` is for traffic from other nodes. The other openings are for traffic
+    // from or to containers, so skip them.
     openings(&config)
         .into_iter()
         .filter_map(|opening| match opening {
@@ -113,8 +116,9 @@ impl BinarySource {
         }
     }
 
-    /// The running binary, and the `heddle-cni` next to it or in a plugin directory. The paths are
-    /// only advice for the operator, so we guess any that can't be found.
+    /// The paths of the running binary and of its `heddle-cni`, which is next to it or in a plugin
+    /// directory. The paths are only printed as advice, so we guess a path if the file can't be
+    /// found.
     fn on_this_host() -> Self {
         let heddle = env::current_exe().unwrap_or_else(|_| "heddle".into());
         let beside = heddle.with_file_name("heddle-cni");
@@ -126,7 +130,7 @@ impl BinarySource {
     }
 }
 
-/// The invitation. `sudo` is empty or `"sudo "`.
+/// Formats the invitation. `sudo` is empty or `"sudo "`.
 ///
 /// The token is piped from `echo`, a shell builtin, so that it never appears in a process's
 /// arguments. The script is passed to `sh` as an argument to keep stdin free for the token.

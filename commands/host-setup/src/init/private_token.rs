@@ -1,5 +1,5 @@
-//! Warns that hosts in other networks can't use a token that has only private addresses. Clouds are
-//! detected from local files, without querying a metadata service.
+//! Warns if a token contains only private addresses, because hosts in other networks then can't use
+//! it to join. Clouds are detected from local files, without querying a metadata service.
 
 use std::fs;
 use std::net::IpAddr;
@@ -9,10 +9,11 @@ use overlay_daemon::commands::is_private;
 
 use crate::verbosity::Verbosity;
 
-/// What the firmware says about the machine.
+/// The sysfs directory with the firmware's DMI data.
 const FIRMWARE: &str = "/sys/class/dmi/id";
-/// Clouds whose servers often have only a private address, each with a file in [`FIRMWARE`] and the
-/// text to look for in it. Azure's tag is the same on all of its machines.
+/// Clouds whose servers often have only a private address. Each entry has the cloud's name, a file
+/// in [`FIRMWARE`], and the text in that file that identifies the cloud. Azure uses the same asset
+/// tag on all of its machines.
 const CLOUDS: [(&str, &str, &str); 10] = [
     ("AWS", "sys_vendor", "Amazon EC2"),
     ("AWS", "bios_version", "amazon"),

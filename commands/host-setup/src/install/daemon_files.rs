@@ -1,4 +1,5 @@
-//! The files of the daemon, which `heddle install --daemon` installs.
+//! The files that `heddle install --daemon` installs: binary, units, configuration and
+//! documentation.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -20,17 +21,18 @@ const UNITS: [(&str, &str); 2] = [
         include_str!("../../../../conf/heddle-early.service"),
     ),
 ];
-/// The Docker driver's unit, which is installed only if Docker is.
+/// The Docker driver's unit. It is installed only on hosts that have Docker.
 const DOCKER_UNIT: (&str, &str) = (
     "heddle-docker.service",
     include_str!("../../../../conf/heddle-docker.service"),
 );
-/// The binary's path in the unit templates, which is replaced with the real one on installation.
+/// The binary's path as written in the unit templates. The installation replaces it with the actual
+/// path.
 const UNIT_PROGRAM: &str = "/usr/local/bin/heddle";
 
-/// Generates the completion scripts and man pages, each with its path below the installation
-/// prefix. The `heddle` crate supplies this function, because it defines the command-line
-/// interface.
+/// A function that generates the completion scripts and man pages, each with its path relative to
+/// the installation prefix. The `heddle` crate supplies the function, because that crate defines
+/// the command-line interface.
 pub type Documents = fn() -> io::Result<Vec<(PathBuf, Vec<u8>)>>;
 
 /// Lists the daemon's files, starting with the running binary. An existing configuration is left

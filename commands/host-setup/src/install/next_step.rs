@@ -6,14 +6,15 @@ use std::path::Path;
 use installer::Options;
 use node_api::config::ConfigText;
 
-/// The variable holding the URL that `install.sh` downloads from. The script sets it for the
-/// command that it runs.
+/// The environment variable with the URL from which `install.sh` downloads the release. The script
+/// sets this variable when it runs `heddle`.
 pub const RELEASE_URL: &str = "HEDDLE_RELEASE_URL";
 
-/// Suggests the next step on a new host. `None` if the host is already a node, or the plugins were
-/// installed for the caller's own configuration.
+/// Suggests the next step on a new host. Returns `None` if the host is already a node, or after an
+/// uninstallation. Also returns `None` if only the plugins were installed, with `--bin-dir`, since
+/// the operator then has their own network configuration.
 pub fn for_new_host(options: &Options, config: &Path) -> Option<String> {
-    // Don't suggest `heddle init` if the file cannot be read, because it would fail.
+    // If the file cannot be read, `heddle init` would fail, so don't suggest that command.
     let is_new = ConfigText::read(config).is_ok_and(|text| !text.names_cluster());
     if options.uninstall || !is_new {
         return None;
@@ -24,7 +25,8 @@ pub fn for_new_host(options: &Options, config: &Path) -> Option<String> {
         None if options.with_conf => {
             return Some("next: start a container in the network \"heddle\"".to_owned());
         }
-        // The script deletes the binary it downloaded, so we can't suggest running that.
+        // `install.sh` deletes the downloaded binary when it exits, so we can't suggest running
+        // that binary.
         None if env::var_os(RELEASE_URL).is_some() => {
             return Some(
                 "next: to connect hosts, run install.sh with `init` or `join TOKEN`".to_owned(),
@@ -42,8 +44,8 @@ pub fn for_new_host(options: &Options, config: &Path) -> Option<String> {
     ))
 }
 
-/// A note for when the shell won't find the installed binary. On RHEL, sudo doesn't search
-/// /usr/local/bin.
+/// Returns a note for the operator if `heddle` in `PATH` is not the binary in `bin`. This happens
+/// on RHEL, where sudo doesn't search /usr/local/bin.
 pub fn path_note(bin: &Path) -> Option<String> {
     if is_in_path(&bin.join("heddle")) {
         return None;
@@ -54,7 +56,8 @@ pub fn path_note(bin: &Path) -> Option<String> {
     ))
 }
 
-/// The prefix that this user needs to run a command as root.
+/// The prefix for suggested commands: `"sudo "` if this command was run with sudo, and otherwise
+/// empty.
 pub fn sudo() -> &'static str {
     if env::var_os("SUDO_USER").is_some() {
         "sudo "

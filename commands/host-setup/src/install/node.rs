@@ -10,10 +10,11 @@ use super::daemon_files::{Documents, daemon_files, units};
 use crate::location::{self, is_packaged, plugins};
 use crate::settings::UNIT_CONFIG;
 
-/// The options for `init` and `join`. A packaged binary installs only the plugins; any other also
-/// installs the daemon.
+/// The installer options for `init` and `join`. If this binary comes from a Debian or RPM package,
+/// only the plugins are installed. Otherwise, the daemon is installed too.
 pub fn options(documents: Documents) -> Result<Options> {
-    // The path is unknown only without /proc, and then `daemon_files` fails with a message.
+    // `current_exe` fails only if /proc is not mounted. In that case `daemon_files` fails too, and
+    // reports the error.
     let program = env::current_exe().unwrap_or_default();
     if is_packaged(&program) {
         return Ok(Options {
@@ -44,8 +45,8 @@ pub fn options_of_check(installed: &Path) -> Result<Options> {
     Ok(options)
 }
 
-/// The options that install `plugins`, and this binary as the daemon. The configuration file is
-/// left out.
+/// The installer options for installing `plugins`, and for installing this binary as the daemon.
+/// They leave out the configuration file.
 pub fn options_for(prefix: &Path, plugins: PathBuf, documents: Documents) -> Result<Options> {
     let prefix = installer::resolve(prefix)?;
     let mut daemon_files = daemon_files(&prefix, documents)?;
@@ -58,7 +59,9 @@ pub fn options_for(prefix: &Path, plugins: PathBuf, documents: Documents) -> Res
     })
 }
 
-/// If the running binary is an installed one, finds its `heddle-cni`, which won't be next to it.
+/// Finds the `heddle-cni` that was installed with the running binary. The installer's default is to
+/// look next to the running binary, but an installation puts the two in different directories.
+/// Returns `None` if the running binary is not an installed one.
 pub fn plugins_of_installed_program() -> Option<PathBuf> {
     let program = env::current_exe().ok()?;
     if !is_packaged(&program) && !installer::is_installed(program.parent()?) {

@@ -1,5 +1,5 @@
-//! Adjusts the node name and the encryption that a host is admitted with, on its first join or a
-//! later one.
+//! Applies the node name and checks the encryption settings in the issuer's admission. Used by both
+//! `first_join` and `rejoin`.
 
 use std::env;
 
@@ -21,13 +21,14 @@ pub fn is_host_name(text: &ConfigText, settings: &Settings) -> bool {
         && env::var_os("HEDDLE_NODE_NAME").is_none()
 }
 
-/// Stores the name that the issuer assigned if it differs from the requested one, and tells the
-/// operator if this host was renamed or replaces a node.
+/// If the issuer assigned a different name than we requested, adds that name to the admission's
+/// settings. Tells the operator if this host was renamed or replaces a node.
 pub fn accept_name(host: &Introduction, admission: &mut Admission) -> Result<()> {
     let wanted = &host.node_name;
     let name = &admission.node_name;
     if name != wanted {
-        // The other host may never have become a node, in which case `heddle forget` won't know it.
+        // Don't suggest `heddle forget`: the other host may never have become a node, and that
+        // command would then not know the name.
         print(&format!(
             "another host is named {wanted}, or has just tried to join under that name\n\
              this host joins as {name}\n\
@@ -60,8 +61,9 @@ pub fn check_tunnels(
     Ok(need)
 }
 
-/// Keeps the issuer's encryption settings in `admission` only if they strengthen this host's, since
-/// the issuer's may be out of date.
+/// Removes the issuer's encryption settings from `admission`, unless they are stronger than this
+/// host's. The issuer's settings may be out of date, so they must not weaken this host's
+/// encryption.
 pub fn keep_encryption(own: &Config, admission: &mut Admission) {
     let is_member = admission.admitted_as == Some(AdmittedAs::Member);
     for warning in drop_weaker_settings(own, is_member, &mut admission.settings) {
@@ -69,8 +71,9 @@ pub fn keep_encryption(own: &Config, admission: &mut Admission) {
     }
 }
 
-/// Removes the encryption settings that this host must not adopt. Returns a warning for each
-/// removed setting that differs from this host's.
+/// Removes from the issuer's `settings` the encryption settings that this host must not adopt.
+/// Returns a warning if the issuer's `trusted_networks` is dropped and differs from this host's,
+/// and another if the issuer encrypts less.
 fn drop_weaker_settings(own: &Config, is_member: bool, settings: &mut Table) -> Vec<String> {
     let mut warnings = Vec::new();
     let own_level = own.encryption_level();
@@ -97,7 +100,8 @@ fn drop_weaker_settings(own: &Config, is_member: bool, settings: &mut Table) -> 
             "the token's issuer encrypts less, but this host keeps its stronger setting: fix the issuer or, if its setting is right, run {remedy}"
         ));
     }
-    // "preferred" would have no effect, because the file's `trusted_networks` takes precedence.
+    // If this host's file has `trusted_networks`, that list overrides the issuer's "preferred", so
+    // adopting "preferred" would have no effect.
     let is_overridden = offered == EncryptionLevel::Preferred && own_list.is_some();
     if offered <= own_level || is_overridden {
         settings.remove(ENCRYPTION);

@@ -1,4 +1,4 @@
-//! `heddle join` on a host that has never been a node.
+//! `heddle join` on a host that is not in a cluster, or whose previous `join` did not finish.
 
 use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::doctor::check_kernel_usable;
@@ -16,12 +16,13 @@ use crate::readiness::Role;
 use crate::systemd::has_unit;
 use crate::{firewall, service};
 
-/// Wait until the node knows this many peers, if the cluster has that many.
+/// `heddle join` waits until the node knows this many peers, or all running nodes if there are
+/// fewer.
 const AWAITED_PEERS: usize = 2;
 
-/// Joins a host that has never been a node. `attempt` is the configuration from an earlier,
-/// unfinished `join`. Returns false if that configuration is unchanged, and its daemon was left
-/// alone.
+/// Joins this host to the cluster as a new node. `attempt` is the configuration from an earlier,
+/// unfinished `join`, if any. Returns false if this call changed nothing, which happens if the new
+/// configuration equals `attempt` and heddle.service does not run the daemon.
 pub async fn join_as_new(
     token: &Token,
     text: ConfigText,
@@ -69,8 +70,8 @@ pub async fn join_as_new(
     if is_host_name {
         text.mark_name_as_generated();
     }
-    // This only checks that a name in `public_address` resolves. There is no earlier address to
-    // prefer.
+    // Check that a DNS name in `public_address` resolves. We discard the address, so we pass no
+    // preferred one.
     resolve_reach(&config, None).await.map_err(unsuitable)?;
     match attempt {
         // The configuration is unchanged, so don't stop the daemon: without the unit, nothing would
@@ -103,8 +104,9 @@ pub async fn join_as_new(
     Ok(true)
 }
 
-/// Whether the traffic to the issuer needs WireGuard, judging by a preview of the admission, which
-/// doesn't use up the token. Fails if this host cannot start the tunnels that it would need.
+/// Whether the traffic to the issuer needs WireGuard. To find out, this requests a preview of the
+/// admission, which doesn't count as a use of the token. Fails if this host would need WireGuard
+/// but cannot start it.
 async fn preview_tunnels(token: &Token, mut draft: Draft) -> Result<bool> {
     let Some(preview) = preview_admission(token).await? else {
         return Ok(false);
@@ -117,7 +119,8 @@ async fn preview_tunnels(token: &Token, mut draft: Draft) -> Result<bool> {
     Ok(matches!(need, Some(TunnelNeed::Issuer(_))))
 }
 
-/// Tells the operator how other nodes reach this host, if that was detected.
+/// A message that tells the operator how other nodes reach this host, according to the detected
+/// `address`.
 fn reachability_remark(address: &PublicAddress, admission: &Admission) -> Option<&'static str> {
     let is_by_ipv6 = admission.is_by_global_ipv6();
     match address {
@@ -135,16 +138,17 @@ fn reachability_remark(address: &PublicAddress, admission: &Admission) -> Option
     }
 }
 
-/// Closes the firewall again, so that a join that fails before it has written the configuration
-/// leaves nothing open.
+/// Removes our firewall rules. Called if the join fails before the configuration is written, so
+/// that no ports stay open.
 fn close_firewall(config: &Config) {
     if let Err(error) = firewall::close(config) {
         print_error(&format!("warning: {error}"));
     }
 }
 
-/// Builds the error for a host that can't run with the cluster's configuration. The usual remedy
-/// for `cluster_cidrs` is replaced, since the cluster's ranges are already fixed.
+/// Builds the error for a host that can't run with the cluster's configuration. A joining host
+/// cannot change `cluster_cidrs`, so a problem with that setting gets a different remedy than
+/// usual.
 fn unsuitable(mut problem: Problem) -> Failure {
     if problem.subject == "\"cluster_cidrs\"" {
         problem.remedy = Some(

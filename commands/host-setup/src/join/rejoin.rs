@@ -1,5 +1,5 @@
-//! `heddle join` on a host that is already configured for a cluster: either a rerun, or the repair
-//! of a node that can't come back by itself.
+//! `heddle join` on a host that is already configured for a cluster. The operator is either
+//! rerunning the command, or repairing a node that can't reconnect to the cluster by itself.
 
 use cli_common::output::{Failure, Result, print, print_error};
 use itertools::Itertools;
@@ -25,8 +25,8 @@ use crate::service;
 use crate::settings::Settings;
 use crate::tunnels::{self, ENCRYPTION};
 
-/// Settings that a member doesn't take from the issuer. Changing `electors` in the file would be
-/// treated as a manual change of the electors.
+/// Settings that an existing member doesn't copy from the issuer. `electors` is among them because
+/// the daemon would take an edit of that key as the operator's request to change the electors.
 const OWN_SETTINGS: [&str; 5] = [
     "electors",
     "network",
@@ -35,7 +35,9 @@ const OWN_SETTINGS: [&str; 5] = [
     PREFER_IPV4,
 ];
 
-/// Starts the daemon. If the node then doesn't work, contacts the issuer and adopts its settings.
+/// Starts the daemon with the existing configuration. If the node then doesn't work, repairs it
+/// with the issuer's settings. If the node's state or gossip key shows that it cannot work, goes
+/// straight to the repair.
 pub async fn run(token: &Token, text: ConfigText, launcher: &Launcher<'_>) -> Result<()> {
     let settings = launcher.settings;
     let config = settings.load()?;
@@ -80,13 +82,13 @@ pub async fn run(token: &Token, text: ConfigText, launcher: &Launcher<'_>) -> Re
     first.map(drop)
 }
 
-/// Whether no peer is unreachable or failed. Reaching some peers proves nothing, because nodes with
-/// the same outdated settings still reach each other.
+/// Whether the node works, meaning that no peer is unreachable or failed. It is not enough to reach
+/// some peers, because nodes with the same outdated settings still reach each other.
 fn works(status: &Status) -> bool {
     missed_peers(status) == 0
 }
 
-/// Whether at least as many peers are established as are unreachable or failed.
+/// Whether the established peers are at least as many as the unreachable and failed peers together.
 fn reaches_most(status: &Status) -> bool {
     status.established_peers().count() >= missed_peers(status)
 }
@@ -99,7 +101,9 @@ fn missed_peers(status: &Status) -> usize {
         .count()
 }
 
-/// Discards the issuer's settings except a stronger `encryption`, and prints how to adopt them.
+/// Discards the issuer's settings from `values`, and prints the command with which the operator can
+/// adopt each one. Keeps `encryption`, which is in `values` only if it is stronger than this
+/// host's.
 fn decline_differences(values: &mut Table) {
     for (key, value) in values.iter().filter(|(key, _)| *key != ENCRYPTION) {
         let value = value.to_string().replace('\'', r"'\''");
@@ -115,13 +119,14 @@ struct Repair<'a> {
     launcher: &'a Launcher<'a>,
     config: &'a Config,
     has_gossip_key: bool,
-    /// Whether to keep this node's settings. Set if the node reaches most peers, since the issuer
-    /// may then be the one that is out of date.
+    /// Whether to keep this node's settings. True if the node reaches most peers, because the
+    /// outdated settings may then be the issuer's.
     keeps_settings: bool,
 }
 
 impl Repair<'_> {
-    /// Asks the issuer, and restarts the daemon with its answer. Returns false if nothing differs.
+    /// Requests an admission from the issuer, and restarts the daemon with the admission's
+    /// settings. Returns false if there was nothing to change.
     async fn run(&self, mut text: ConfigText) -> Result<bool> {
         let Self {
             token,
@@ -205,7 +210,7 @@ impl Repair<'_> {
         Ok(true)
     }
 
-    /// Keeps only those of the issuer's settings that a member needs to adopt.
+    /// Reduces the issuer's settings in `values` to those that an existing member needs to adopt.
     fn keep_differences(&self, values: &mut Table) -> Result<()> {
         let own = Table::try_from(self.config)?;
         values.retain(|key, value| match key {
@@ -216,12 +221,13 @@ impl Repair<'_> {
     }
 }
 
-/// Whether the token's cluster has one of this node's gossip keys, configured or active.
+/// Whether the token belongs to a cluster that uses one of this node's gossip keys. Tries both the
+/// keys in use and the keys in the configuration file.
 fn has_key_of(token: &Token, config: &Config) -> bool {
-    // Damaged state yields no keys; the join will replace it.
+    // If the stored state is damaged, go on without its keys. The join will replace that state.
     let applied = applied_keys(config).unwrap_or_default();
-    // Also try the keys in the file: even after a rotation, they match the token with which this
-    // node joined.
+    // Also try the keys in the file. After a key rotation, they still match the token with which
+    // this node joined.
     let keys = config.keys.iter().map(Secret::reveal);
     token.is_for_cluster_with(keys.chain(applied.iter().map(|key| key.reveal())))
 }

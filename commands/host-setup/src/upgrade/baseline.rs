@@ -1,4 +1,5 @@
-//! A node's readiness and reachable peers before an upgrade, which it must regain afterwards.
+//! The *baseline* records whether a node was ready before an upgrade, and which peers it reached.
+//! The upgrade succeeds only once the node meets its baseline again.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,8 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of lost peers to list in the error message.
 const LISTED_PEERS: usize = 5;
 
-/// Stored in a file from an upgrade's first change until it succeeds. Otherwise a rerun would
-/// assume that peers lost in the upgrade had been down all along.
+/// The baseline is saved to a file before the binaries are replaced, and the file is removed when
+/// the upgrade succeeds. Without the file, a rerun would assume that the peers lost in the upgrade
+/// had been down all along.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Baseline {
     pub ready: bool,
@@ -30,7 +32,7 @@ pub struct Baseline {
 }
 
 impl Baseline {
-    /// The baseline of an unfinished upgrade.
+    /// Loads the baseline that an unfinished upgrade has saved, if any.
     pub fn load(config: &Config) -> Result<Option<Self>> {
         let path = UPGRADE.path(&config.state_dir);
         files::read_json(&path, Limit::Large).map_err(|error| {
@@ -77,7 +79,8 @@ impl Baseline {
         self.peers.extend(other.peers.iter().cloned());
     }
 
-    /// Returns the first status that meets the baseline.
+    /// Polls the daemon until its status meets the baseline, and returns that status. Fails after
+    /// `timeout`.
     pub async fn wait(&self, config: &Config, timeout: Duration) -> Result<Status> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -98,7 +101,8 @@ impl Baseline {
         }
     }
 
-    /// What the node lacks, with the remedy; `None` if it meets the baseline.
+    /// A message that says how the node falls short of the baseline, and what to do about it.
+    /// `None` if the node meets the baseline.
     fn shortfall(&self, status: &Status) -> Option<String> {
         let node = &status.node;
         if self.ready && !status.ready {
@@ -123,8 +127,8 @@ impl Baseline {
     }
 }
 
-/// Whether the daemon will reload itself to start WireGuard. The upgrade waits for that reload,
-/// because a peer that is reachable before it may not be afterwards.
+/// Whether the daemon is about to reload itself to start WireGuard. The upgrade waits for the
+/// reload, because the switch to WireGuard may make a peer unreachable.
 fn is_about_to_reload(status: &Status) -> bool {
     let mut peers = status.peers.values();
     status.ready
@@ -191,7 +195,8 @@ mod tests {
             assert!(shortfall.starts_with("n1 no longer reaches n2: "));
         }
 
-        // A second attempt starts from the broken node, and keeps the first one's requirements.
+        // A second upgrade attempt starts from the broken node, but must still meet the first
+        // attempt's baseline.
         let broken = status(true, &[("n2", Down)]);
         baseline.extend(&Baseline::of(&broken));
         assert!(baseline.shortfall(&broken).is_some());

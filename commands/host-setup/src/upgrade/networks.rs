@@ -28,9 +28,9 @@ impl NewNetworks {
         }
     }
 
-    /// The list from `HEDDLE_TRUSTED_NETWORKS` in this command's environment. The upgrade's checks
-    /// use that list, so it must be saved for the new daemon. `None` if the daemon has the variable
-    /// too, or is stopped.
+    /// Returns the list from `HEDDLE_TRUSTED_NETWORKS` if the variable is set for this command but
+    /// not for the running daemon. The upgrade's checks use that list, so it must be saved in the
+    /// file for the new daemon to use too. Returns `None` if the daemon is stopped.
     pub async fn of_environment(config: &Config) -> Option<Self> {
         let variable = SettingKey::new(TRUSTED_NETWORKS).overriding_variable()?;
         let daemon = client::daemon_process(&config.run_dir).await?;
@@ -41,7 +41,7 @@ impl NewNetworks {
         config.trusted_networks.as_deref().map(Self::new)
     }
 
-    /// The configuration after [`Self::store`].
+    /// The configuration that would result from [`Self::store`]. Writes nothing.
     pub fn configuration(&self, settings: &Settings) -> Result<Config> {
         self.edited_text(settings)?
             .load_with_placeholders(settings, host_addresses)
@@ -55,7 +55,8 @@ impl NewNetworks {
         print(&format!("saved: {TRUSTED_NETWORKS} = {}", self.value))
     }
 
-    /// Runs `heddle config set`, for a daemon that knows the key.
+    /// Applies the list as `heddle config set` does. The running daemon must already support
+    /// `trusted_networks`.
     pub async fn apply(&self, settings: &Settings, no_firewall: bool) -> Result<()> {
         let edit = (SettingKey::new(TRUSTED_NETWORKS), Some(self.value.clone()));
         let options = ChangeOptions {

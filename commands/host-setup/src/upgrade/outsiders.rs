@@ -1,5 +1,6 @@
-//! Finds *outsiders*: machines outside the cluster that connect to unpublished container ports. If
-//! `direct_access` does not say who may do that, the new daemon would refuse them.
+//! Finds *outsiders*: machines outside the cluster that connect to unpublished container ports.
+//! Unless `direct_access` is set, the previous release allows these connections, but the new daemon
+//! refuses them.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -33,7 +34,8 @@ pub fn find(config: &Config, status: &Status) -> Option<UnlistedClients> {
     // If conntrack is unavailable, there are no connections to report.
     let mut handle = conntrack::Handle::new().ok()?;
     let visited = handle.visit_open(is_wanted, |connection| {
-        // Ignore protocols without ports: a ping doesn't show that anything depends on the access.
+        // Ignore protocols without ports, such as ICMP. A ping doesn't show that an application
+        // depends on reaching the container.
         if connection.ports.is_some() {
             clients.insert(connection.addresses.initiator);
         }
@@ -45,14 +47,16 @@ pub fn find(config: &Config, status: &Status) -> Option<UnlistedClients> {
     })
 }
 
-/// Whether the new daemon refuses outsiders although the operator has not asked for that.
+/// Whether the new daemon will refuse outsiders merely by default, without the operator having
+/// chosen that in `direct_access`.
 pub fn is_closing(config: &Config) -> bool {
     config.leaves_access_unstated()
         && config.admitted_networks().is_some()
         && !config.disabled_guards.contains(&Guard::DirectAccess)
 }
 
-/// Whether a machine outside the cluster has connected to a container's own address.
+/// Whether a connection comes from outside the cluster and goes directly to a container's address,
+/// rather than through a published port (DNAT).
 fn enters_directly(addresses: &Addresses, ranges: &[IpNetwork], nodes: &BTreeSet<IpAddr>) -> bool {
     let is_in_cluster = |address| {
         let mut ranges = ranges.iter().chain([&transit::PREFIX]);

@@ -13,13 +13,14 @@ use super::baseline::Baseline;
 use crate::VERSION;
 use crate::old_release::TooOld;
 
-/// An unfinished upgrade's baseline is ignored after this long, unless the same binary is retrying
-/// that upgrade.
+/// The baseline of an unfinished upgrade expires after this long. It does not expire if the
+/// unfinished upgrade was to this same binary.
 const BASELINE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Default)]
 pub struct Facts {
-    /// `None` unless Heddle itself has installed the daemon.
+    /// The installed `heddle` binary. `None` if there is none, or if it was installed from a
+    /// package or by hand.
     pub installed: Option<Installed>,
     pub has_package: bool,
     pub plugins_version: Option<String>,
@@ -53,7 +54,7 @@ pub struct Daemon {
     pub members: Option<BTreeSet<String>>,
 }
 
-/// An upgrade that was interrupted, or failed its check.
+/// An upgrade that was interrupted, or after which the node did not meet its baseline.
 #[derive(Debug, Default)]
 pub struct Unfinished {
     pub baseline: Baseline,
@@ -62,7 +63,7 @@ pub struct Unfinished {
 
 #[derive(Debug)]
 pub enum Plan {
-    /// This binary and its plugins are in place, and the daemon runs it.
+    /// This binary and its plugins are already installed, and the daemon is running this binary.
     Unchanged,
     Install(Installation),
 }
@@ -70,12 +71,14 @@ pub enum Plan {
 #[derive(Debug)]
 pub struct Installation {
     pub replaces: Installed,
-    /// False if the configuration has already been in use with this binary.
+    /// Whether to validate the configuration first. False if this binary is already installed and
+    /// running as the daemon.
     pub checks_configuration: bool,
     pub daemon: DaemonStep,
 }
 
-/// What happens to the daemon after the installation, and the baseline that it must then meet.
+/// What to do with the daemon after the installation. A variant's `Baseline` is what the node must
+/// meet afterwards.
 #[derive(Debug)]
 pub enum DaemonStep {
     LeaveStopped,
@@ -84,14 +87,15 @@ pub enum DaemonStep {
     /// The daemon already runs this binary, but the upgrade that started it is unfinished.
     Verify(Baseline),
     Restart(Baseline),
-    /// Restart a daemon that keeps crashing. It has no status, so only the saved baseline applies.
+    /// Restart a daemon that keeps crashing or hangs. Such a daemon reports no status, so the only
+    /// baseline is the one that an unfinished upgrade may have saved.
     Revive(Baseline),
     /// The daemon runs outside heddle.service, so the operator must restart it: if we stopped it,
     /// it might stay down.
     AskForRestart(Baseline),
 }
 
-/// Why the upgrade makes no changes.
+/// Why the upgrade is refused. A refused upgrade changes nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
     #[error("Heddle was installed from a package: install the new package with apt-get or rpm")]
@@ -106,7 +110,8 @@ pub enum Refusal {
     TooOld(TooOld),
 }
 
-/// `may_downgrade` is the option `--force`.
+/// Decides what the upgrade does on a host with these `facts`. `may_downgrade` is true with
+/// `--force`.
 pub fn plan(facts: &Facts, may_downgrade: bool) -> Result<Plan, Refusal> {
     let daemon = facts.daemon.as_ref();
     let runs_this_binary = daemon.is_some_and(|daemon| daemon.is_this_binary);
@@ -159,9 +164,10 @@ fn daemon_step(facts: &Facts, installed: &Installed) -> DaemonStep {
         if facts.is_unit_started {
             return DaemonStep::Revive(saved.unwrap_or_default());
         }
-        // systemd restarts a failing daemon forever, so a stopped unit was stopped on purpose. A
-        // daemon outside the unit may instead have failed to start after an unfinished upgrade, so
-        // ask the operator to restart it.
+        // systemd restarts a failing daemon forever, so if the unit is stopped, the operator
+        // stopped it on purpose. That does not hold for a daemon that ran outside the unit before
+        // an unfinished upgrade. Such a daemon may have failed to start, so ask the operator to
+        // restart it.
         let saved = saved.filter(|saved| saved.is_outside_unit);
         return saved.map_or(DaemonStep::LeaveStopped, DaemonStep::AskForRestart);
     };

@@ -17,8 +17,8 @@ use crate::process::{have_same_content, output_of};
 /// and `/tmp` are often mounted with noexec.
 const DIRECTORY: &str = ".heddle-previous";
 
-/// Copies of the daemon and the plugins that ran before the upgrade. They outlast an interrupted
-/// upgrade, so that the next attempt can return to them too.
+/// Copies of the daemon and the plugins that ran before the upgrade. If the upgrade is interrupted,
+/// the copies stay, so that the next attempt can also roll back to them.
 pub struct Previous {
     prefix: PathBuf,
     directory: PathBuf,
@@ -40,8 +40,8 @@ impl Previous {
 
     /// Saves the running `daemon` and the `plugins`.
     pub fn save(&self, daemon: &Path, plugins: &Path) -> Result<()> {
-        // Keep existing copies of this daemon: an interrupted upgrade saved them, and may have
-        // replaced the installed plugins since.
+        // If we already have a copy of this daemon, an interrupted upgrade saved it. That upgrade
+        // may have replaced the installed plugins since, so keep the existing copies.
         if have_same_content(daemon, &self.heddle()) {
             return Ok(());
         }
@@ -59,7 +59,7 @@ impl Previous {
         })
     }
 
-    /// Installs the copies, together with the units and the man pages of their release.
+    /// Reinstalls the saved binaries, together with the units and man pages of their release.
     #[allow(
         clippy::disallowed_methods,
         reason = "only the previous binary has the files of its release"
@@ -80,8 +80,9 @@ impl Previous {
     }
 }
 
-/// Makes a hard link, which is enough because the installer replaces files instead of writing to
-/// them. Falls back to copying if the file is deleted or on another file system.
+/// Saves a binary as a hard link. A link is enough, because the installer replaces files instead of
+/// writing to them. If the file has been deleted or is on another file system, copies its content
+/// instead.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     let path = from.canonicalize().ok();
     if path.is_some_and(|path| is_same_file(&path, from) && fs::hard_link(path, to).is_ok()) {

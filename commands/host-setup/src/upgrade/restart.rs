@@ -1,5 +1,5 @@
-//! Restarts heddle.service with the new binaries, and returns to the previous ones if their daemon
-//! does not work.
+//! Restarts heddle.service with the new binaries, and rolls back to the previous binaries if the
+//! new daemon does not work.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -13,8 +13,8 @@ use super::baseline::Baseline;
 use super::previous::Previous;
 use crate::systemd::{Unit, daemon_log, systemctl};
 
-/// How long a new daemon must stay up to count as working. Many faults appear only once it handles
-/// packets.
+/// How long a new daemon must stay up to count as working. Many faults appear only once the daemon
+/// handles packets.
 const PROBATION: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -29,8 +29,9 @@ pub struct Restart<'a> {
 }
 
 impl Restart<'_> {
-    /// Restarts the daemon. Unless it stays up and is as ready as the old one, rolls back to the
-    /// previous binaries, if there are any, and fails with the new daemon's error.
+    /// Restarts the daemon. The new daemon must stay up, and must become ready if the old daemon
+    /// was ready. Otherwise, this rolls back to the previous binaries if they were saved, and
+    /// returns an error that says what went wrong.
     pub async fn run(&self) -> Result<()> {
         let start = SystemTime::now();
         let Err(symptom) = self.start_daemon().await else {
@@ -64,10 +65,12 @@ impl Restart<'_> {
         }))
     }
 
-    /// Restarts the service, and watches its daemon. An error's text is worded to follow "the
-    /// daemon", as in "does not start".
+    /// Restarts heddle.service, and watches the daemon for at least [`PROBATION`]. The caller puts
+    /// a subject such as "the new daemon" before the error message, so the messages read like "does
+    /// not start".
     async fn start_daemon(&self) -> Result<()> {
-        // Unlike a stop and a start, a restart keeps the DNS sockets that systemd holds.
+        // systemd keeps the daemon's DNS sockets open across `restart`, but would close them on
+        // `stop`.
         systemctl(&["restart", "heddle"]).map_err(|_| Failure::new("does not start"))?;
         let start = Instant::now();
         // Reset systemd's restart counter, so that it counts only this daemon's crashes. A reload
@@ -103,7 +106,7 @@ impl Restart<'_> {
         })
     }
 
-    /// Returns to the previous binaries.
+    /// Rolls back: reinstalls the previous binaries and configuration, and restarts the daemon.
     pub async fn go_back(&self) -> Result<()> {
         self.install_previous()?;
         self.start_previous().await
@@ -126,8 +129,8 @@ impl Restart<'_> {
     }
 }
 
-/// Detaches the eBPF programs that a newer daemon left behind if it was killed. A failure is only
-/// printed, because the leftover programs merely keep connections on the slow path.
+/// If a newer daemon was killed, detaches the eBPF programs that it left behind. A failure is
+/// printed but not returned, because the leftover programs only keep connections on the slow path.
 pub async fn remove_killed_programs(config: &Config) {
     let daemon = client::daemon_process(&config.run_dir).await;
     let daemon = daemon.map(|process| process.as_raw().cast_unsigned());

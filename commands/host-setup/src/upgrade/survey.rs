@@ -43,8 +43,8 @@ pub async fn survey(config: &Config) -> Result<Facts> {
                 version: VERSION.to_owned(),
                 ..Daemon::default()
             };
-            // Ignore a daemon that does not respond yet: verifying the unfinished upgrade waits for
-            // it later.
+            // It is fine if the daemon does not respond yet. The upgrade waits for the daemon
+            // later, when it verifies the baseline.
             if unfinished.is_some()
                 && let Ok(status) = settled_status(&config.run_dir).await
             {
@@ -93,7 +93,7 @@ fn installed(path: PathBuf) -> Result<Installed> {
     })
 }
 
-/// Describes a daemon that runs another binary.
+/// Gathers the facts about a daemon that runs a different binary than this one.
 async fn other_daemon(config: &Config, process: Pid, unit: Unit) -> Result<Daemon> {
     let version = client::daemon_version(&config.run_dir).await;
     let mut daemon = Daemon {
@@ -123,7 +123,9 @@ fn members(status: &Status) -> Option<BTreeSet<String>> {
     status.ready.then(|| status.peers.keys().cloned().collect())
 }
 
-/// The `heddle-cni` to install. A new one is required unless this binary is already installed.
+/// Finds the `heddle-cni` to install. It must be next to the running binary, and have the same
+/// version. If there is no such file and the running binary is already installed, returns the
+/// installed `heddle-cni`.
 fn new_plugins(is_installed: bool) -> Result<PathBuf> {
     let binary = env::current_exe()?;
     let beside = binary.with_file_name("heddle-cni");

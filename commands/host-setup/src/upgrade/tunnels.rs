@@ -10,11 +10,11 @@ use provision::MissingTunnels;
 
 use crate::tunnels::trust;
 
-/// Returns whether a node with this configuration needs tunnels. `status` is that of the running
-/// daemon, which knows the peers.
+/// Returns whether a node with this configuration needs tunnels. `status` comes from the running
+/// daemon, and supplies the peers' addresses.
 ///
 /// # Errors
-/// If it needs them, and could not start them.
+/// Fails if the node needs tunnels but could not start them, or if a netlink request fails.
 pub fn check(config: &Config, status: Option<&Status>) -> Result<bool> {
     let mut handle = Handle::new()?;
     // Skip the check if there is no uplink. The daemon reports that problem itself.
@@ -33,7 +33,9 @@ pub fn check(config: &Config, status: Option<&Status>) -> Result<bool> {
     Ok(true)
 }
 
-/// What keeps this node from starting WireGuard even if its kernel has it, with the remedy.
+/// Checks whether a setting, a port in use or a small MTU would keep this node from starting
+/// WireGuard, and returns a description of the problem. It does not check whether the kernel
+/// supports WireGuard.
 pub fn local_obstacle(handle: &mut Handle, config: &Config) -> Result<Option<String>> {
     if handle
         .links()?
@@ -51,8 +53,8 @@ pub fn local_obstacle(handle: &mut Handle, config: &Config) -> Result<Option<Str
             problem.cause
         )));
     }
-    // Check the MTU as if the node were exposed, because its containers would then get the tunnels'
-    // smaller MTU.
+    // Check the MTU as if the node were exposed. That is the worst case, because an exposed node's
+    // containers get the tunnels' smaller MTU.
     let exposed = Config {
         has_automatic_tunnels: true,
         trusted_networks: Some(Vec::new()),

@@ -35,8 +35,8 @@ pub fn sentence(status: &Status) -> String {
     format!("traffic to {peers} is encrypted; the rest {protection}")
 }
 
-/// The lines of `--verbose`: the trusted networks, and the peers grouped by the reason for which
-/// they are encrypted or plain.
+/// The encryption details that `--verbose` adds: the trusted networks, and why the traffic to each
+/// peer is or is not encrypted. Peers with the same reason share a line.
 pub fn reasons(status: &Status) -> Vec<(&'static str, String)> {
     let Some(trust) = &status.trust else {
         return Vec::new();
@@ -65,8 +65,8 @@ pub fn reasons(status: &Status) -> Vec<(&'static str, String)> {
     lines
 }
 
-/// A peer's label ("encrypted" or "plain") and the reason for it; `None` if no packets are sent to
-/// the peer.
+/// Returns "encrypted" or "plain" for the traffic to a peer, together with the reason. `None` if no
+/// packets are sent to the peer.
 fn reason(peer: &Peer) -> Option<(&'static str, String)> {
     let is_encrypted = peer.tunnel.is_some();
     Some(match &peer.encryption_reason {

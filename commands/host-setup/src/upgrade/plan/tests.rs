@@ -96,7 +96,7 @@ fn reaching(peers: &str) -> Baseline {
     }
 }
 
-/// The plan as text.
+/// Plans an upgrade for a host with these `traits`, and formats the plan or the refusal as text.
 fn planned(traits: &str) -> Result<String, String> {
     let plan = plan(&host(traits), traits.contains("force"));
     let Plan::Install(installation) = plan.map_err(|refusal| refusal.to_string())? else {
@@ -155,7 +155,7 @@ fn repeated_upgrade_still_requires_the_lost_peers() {
         ("saved=n2 long-ago upgraded reaches=", "verify ready n2"),
         ("saved=n2 upgraded unready", "verify ready n2"),
         ("saved=n2 upgraded crashing", "check, revive ready n2"),
-        // A downgrade from the binaries that lost the peer.
+        // A newer version lost the peer n2, and the operator is downgrading from that version.
         (
             "saved=n2 force running=99.0.0 reaches=",
             "check, restart ready n2",
@@ -208,7 +208,7 @@ fn unsupported_release_is_upgraded_only_without_containers() {
         "installed=0.0.9 running=0.0.9 plugins=0.0.9",
         "installed=0.0.9 force",
         "installed=0.0.9 stopped",
-        // After `cargo install`.
+        // After `cargo install`, the binary is new, and only the daemon or the plugins are old.
         "new-binary running=0.0.9",
         "new-binary plugins=0.0.9 stopped",
     ] {
