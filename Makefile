@@ -9,7 +9,7 @@ TOOLS   := $(CURDIR)/target/tools
 export PATH := $(TOOLS):$(PATH):/usr/local/bin:/usr/sbin:/sbin
 # Huge pages save rustc most of its page faults.
 export MALLOC_CONF ?= thp:always,metadata_thp:always
-# The commit of the last release, 0.6.0, from which the tests upgrade and with which the benchmark compares.
+# The commit of the last release, 0.6.0. The tests upgrade from this release, and the benchmark compares against it.
 PREVIOUS := d0feab5c
 # The checks of the machine come before the builds. Cargo itself uses all processors.
 .NOTPARALLEL:

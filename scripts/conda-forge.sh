@@ -1,9 +1,9 @@
 #!/bin/sh
 # Usage: scripts/conda-forge.sh DIRECTORY PACKAGE...
-# Puts the programs of packages from conda-forge into a directory: those that Debian does not have. They need no conda and no library but
-# glibc. podman also needs those of Debian's podman, and searches netavark and a newer libseccomp in ../lib: its DIRECTORY must end with
-# /bin, like that of go, whose other files go to ../go. CONDA_FORGE selects a mirror.
-# PACKAGE@MAJOR is a second version of a package: kubernetes-helm@4 is installed as helm4.
+# Downloads programs that Debian lacks from conda-forge into DIRECTORY. They run without conda, and need no library other than glibc.
+# The exception is podman: it needs the same libraries as Debian's podman, and looks for netavark and a newer libseccomp in ../lib.
+# For podman, DIRECTORY must therefore end with /bin. The same goes for Go, whose other files are put in ../go.
+# PACKAGE@MAJOR selects a second version of a package: kubernetes-helm@4 is installed as helm4. Set CONDA_FORGE to use a mirror.
 set -eu
 : "${CONDA_FORGE:=https://conda.anaconda.org/conda-forge}"
 

@@ -1,13 +1,13 @@
 #!/bin/sh
-# Creates the systems for the tests of the packages.
-# `tests/fresh.sh package`, run by `make test-package`, installs and removes the release there.
-# `tests/fresh.sh systemd`, run by `make test-systemd`, creates the system that the machines of the suite `systemd` boot.
-# `tests/fresh.sh publishing`, run by `make test-publishing`, creates a copy of that system with the programs that download a release.
-# `tests/fresh.sh runtimes`, run by `make test-runtimes`, creates a copy of that system with Docker, podman 5 and Nomad, and a copy of
-# this one with the current Docker, Compose and systemd-resolved.
-# `tests/fresh.sh firewalls`, run by `make test-firewalls`, creates a copy of the last one with ufw, firewalld and Quadlet.
-# `tests/fresh.sh examples`, run by `make test-runtimes`, creates another copy with the programs for the images in tests/stand-ins.
-# `tests/fresh.sh ssh`, run by `make test-provision`, creates another copy with OpenSSH, ufw and Redis.
+# Creates the Debian root file systems on which the packages are tested. The argument selects one:
+#   package     (make test-package)     a fresh system, in which the release is installed and removed
+#   systemd     (make test-systemd)     the system that the machines of the `systemd` suite boot
+#   publishing  (make test-publishing)  `systemd` plus the programs that download a release
+#   runtimes    (make test-runtimes)    `systemd` plus Docker, podman 5 and Nomad. Also creates `compose`, which is `runtimes` plus the
+#                                       current Docker, Compose and systemd-resolved.
+#   firewalls   (make test-firewalls)   `compose` plus ufw, firewalld and Quadlet
+#   examples    (make test-runtimes)    `compose` plus the programs for the images in tests/stand-ins
+#   ssh         (make test-provision)   `compose` plus OpenSSH, ufw and Redis
 # shellcheck source=tests/debian.sh
 . "$(dirname "$0")/debian.sh"
 

@@ -17,8 +17,8 @@
 //!   - `allocate`: selection of the addresses for an attachment
 //!   - `store`: the leases of a network, protected by a lock
 //!   - `lease`, `lock`, `index`: the files of the store
-//!   - `names`, `name_sources`: the DNS names of leases, and where runtimes pass them
-//!   - `memory`: the addresses that containers had before
+//!   - `names`, `name_sources`: the DNS names of leases, and how each runtime passes those names
+//!   - `memory`: each container's previous addresses, so that it gets them again
 //! - `static_addresses`: the plugin [`Static`]
 //! - `requests`: keys of the configuration that both plugins use
 

@@ -50,7 +50,7 @@ pub struct RawRange {
 /// calling plugin.
 pub const KNOWN_ARGS: &[&str] = &["IP", "GATEWAY", "MAC"];
 
-/// The plugin's own settings, from the `ipam` key.
+/// Parses the plugin's own settings, which are under the `ipam` key.
 pub fn parse_ipam<T: DeserializeOwned>(call: &Call) -> Result<T> {
     let ipam: Option<T> = call.conf.parse_key(&["ipam"])?;
     ipam.ok_or_else(|| Error::invalid_config("IPAM config missing 'ipam' key"))

@@ -1,9 +1,10 @@
-//! Cuts off a running container from a network that it leaves while the daemon is stopped.
+//! Cuts a running container off from a network if it leaves that network while the daemon is
+//! stopped.
 //!
-//! The daemon's rules let each of a container's addresses send to all the container's networks, and
-//! only the daemon can rewrite them. Until it does, a separate nftables table drops what the
-//! remaining interfaces send to the former network. The daemon deletes that table once its own
-//! rules are current.
+//! The daemon's rules allow a container to send to any of its networks from any of its addresses,
+//! and only the daemon can rewrite those rules. So DEL adds a separate nftables table, which drops
+//! packets from the container's remaining interfaces to the former network. The daemon deletes that
+//! table once it has updated its own rules.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -33,13 +34,15 @@ const PATIENCE: Duration = Duration::from_millis(200);
 #[derive(Debug, PartialEq)]
 struct LostAccess {
     lost: Vec<IpNetwork>,
-    /// Exceptions to `lost`.
+    /// Addresses within `lost` that stay reachable.
     kept: BTreeSet<IpAddr>,
 }
 
-/// Blocks the network of the attachment that DEL removes, if its container has other attachments
-/// and the daemon does not respond. Must run before the leases are released, because their removal
-/// is what makes a daemon delete the table.
+/// Blocks the container's access to the network that this DEL removes it from. Does nothing if the
+/// container has no other attachments, or if the daemon responds.
+///
+/// Call this before releasing the leases, because their removal is what prompts the daemon to
+/// delete the table.
 pub(crate) fn block_former_network(call: &Call) -> Result<()> {
     let Some(socket) = call.conf.raw()["networkSocket"].as_str().map(Path::new) else {
         return Ok(());
@@ -47,7 +50,7 @@ pub(crate) fn block_former_network(call: &Call) -> Result<()> {
     let run_dir = socket.with_file_name("");
     // The file exists only while a local container has interfaces in different networks.
     let file = run_dir.join(network_members::FILE);
-    // Any response shows that the daemon runs.
+    // Any response shows that the daemon is running.
     if !file.exists() || daemon::post(socket, "/healthz", &Value::Null, PATIENCE).is_ok() {
         return Ok(());
     }
@@ -131,7 +134,8 @@ impl LostAccess {
         Self { lost, kept }
     }
 
-    /// Adds `chain`, and sends the frames from `ports` through it.
+    /// Adds `chain`, which drops packets to the lost destinations, and sends the frames from
+    /// `ports` through it.
     fn add(&self, transaction: &mut Transaction, chain: &str, ports: &BTreeSet<String>) {
         transaction.add_table();
         transaction.add_base_chain(BASE_CHAIN, Hook::BRIDGE_PREROUTING);

@@ -62,8 +62,8 @@ impl Plugin for Firewall {
         if conf.policy.is_none() && cni::is_gained_plugin(call, RulePlugin::Firewall.name()) {
             return Ok(());
         }
-        // Check only this interface's addresses. Those of other interfaces may come from a later
-        // plugin, so ADD may not have seen them.
+        // Check only this interface's addresses. A later plugin in the chain may have added the
+        // other interfaces' addresses, in which case our ADD never saw them.
         let addresses = interface_addresses(call, previous);
         let mut nft = rules::open()?;
         check_forwarding(&mut nft, call, &conf, &addresses)?;

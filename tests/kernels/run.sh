@@ -43,7 +43,7 @@ run_suites() {
     [ -n "$SUITES" ] || { "$@"; return; }
     result=0
     for suite in $SUITES; do
-        # The cases of the first three need the whole processor, those of the fourth change the kernel.
+        # Run these suites on one thread: missing_modules changes the kernel, and the other three need the whole CPU.
         case ${suite%%::*} in auto_encryption | encryption | relays | missing_modules) threads=1 ;; *) threads=2 ;; esac
         case $suite in *::*) pattern=$suite ;; *) pattern=$suite::$FOCUS ;; esac
         HEDDLE_SUITES=$pattern "$@" --test-threads $threads || result=1

@@ -106,8 +106,9 @@ fn built(variable: &str, name: &str) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// The profile directory, such as `target/debug`, that contains the running executable. The
-/// executable's depth in it depends on cargo's version, so we search upwards for cargo's lock file.
+/// The profile directory, such as `target/debug`, that contains the running executable. How deeply
+/// the executable is nested there depends on cargo's version, so we search upwards for cargo's lock
+/// file.
 pub(crate) fn profile_directory() -> Result<PathBuf> {
     let executable = env::current_exe().context("cannot find the running executable")?;
     let mut directories = executable.ancestors();

@@ -32,7 +32,7 @@
 //! - [`chain`], [`whole_chain`], [`leases`]: a chained plugin, the chain of a cluster, many leases
 //! - [`overlay`], `busy`, [`shipped`], [`drill`]: nodes with a daemon, their load, its
 //!   capabilities, diagnosis of injected faults
-//! - [`trust`]: the addresses between which the daemons do not encrypt
+//! - [`trust`]: the `trusted_networks` setting, which decides what the daemons encrypt
 //! - [`probe`], [`failure`]: packets between namespaces, and why they do not arrive
 //! - [`inspect`], [`snapshot`]: the state of a namespace, read by `ip`, `tc` and `nft`
 //! - [`podman`], [`kubernetes`], [`ipvs`], [`oci`]: container runtimes, a Kubernetes cluster, its

@@ -61,10 +61,12 @@ pub struct Placed {
 }
 
 impl Member {
-    /// A node with host number `host` on switch `switch`. Its `heddle.toml` has the node's name,
-    /// [`CLUSTER`] and `config`. The daemon is not started. The node trusts all addresses, unless
-    /// `config` contains `trusted_networks` or `"preferred"`. On Kubernetes, `network_policy` is
-    /// false unless `config` mentions it, because most cases create no Pod objects for their pods.
+    /// Creates a node with host number `host` on switch `switch`, without starting its daemon. Its
+    /// `heddle.toml` contains the node's name, [`CLUSTER`] and `config`.
+    ///
+    /// The node trusts all addresses, unless `config` contains `trusted_networks` or `"preferred"`.
+    /// Most cases create no Pod objects for their pods, so on Kubernetes `network_policy` is false
+    /// unless `config` mentions it.
     pub fn new(fabric: &Fabric, name: &str, switch: u8, host: u8, config: &str) -> Result<Member> {
         let node = Node::new(name)?;
         node.space().set_trust(Trust::for_config(config));

@@ -95,7 +95,7 @@ impl Space {
         &self.name
     }
 
-    /// Applies to the commands and daemons that are created afterwards.
+    /// Sets the [`Trust`] for commands and daemons that are created after this call.
     pub fn set_trust(&self, trust: Trust) {
         *self.trust.lock().unwrap() = trust;
     }

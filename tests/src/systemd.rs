@@ -67,8 +67,8 @@ impl Machine {
         Machine::with_trust(variable, Trust::default(), fabric, name, (switch, host))
     }
 
-    /// Like [`Machine::with_system`], with the [`Trust`] that its services and login sessions get.
-    /// `port` is the switch and the host number.
+    /// Like [`Machine::with_system`], but also sets the [`Trust`] for the machine's services and
+    /// login sessions. `port` is the pair of switch number and host number.
     pub fn with_trust(
         variable: &str,
         trust: Trust,

@@ -1,6 +1,7 @@
-//! The setting `trusted_networks` in the lab. Most fabrics have public addresses, and many kernels
-//! lack WireGuard, so an environment variable makes the programs trust all addresses. We use a
-//! variable because the previous release ignores it, but would reject the key in `heddle.toml`.
+//! Controls the `trusted_networks` setting in the lab. Most fabrics have public addresses, which
+//! Heddle would encrypt, but many kernels lack WireGuard. So by default, an environment variable
+//! makes Heddle trust all addresses. We use a variable because the previous release ignores it,
+//! whereas the same key in `heddle.toml` would be rejected.
 
 pub const VARIABLE: &str = "HEDDLE_TRUSTED_NETWORKS";
 /// The value of [`VARIABLE`] in the lab.
@@ -17,8 +18,8 @@ pub enum Trust {
 }
 
 impl Trust {
-    /// `AsConfigured` if `config` determines the trusted networks itself, so that [`VARIABLE`] does
-    /// not override it.
+    /// Returns `AsConfigured` if `config` itself determines the trusted networks, so that
+    /// [`VARIABLE`] does not override them.
     pub(crate) fn for_config(config: &str) -> Trust {
         match config.contains("trusted_networks") || config.contains("\"preferred\"") {
             true => Trust::AsConfigured,
@@ -26,7 +27,7 @@ impl Trust {
         }
     }
 
-    /// The value of [`VARIABLE`].
+    /// The value to give [`VARIABLE`], or `None` to leave it unset.
     pub(crate) fn value(self) -> Option<&'static str> {
         (self == Trust::Everything).then_some(EVERYTHING)
     }

@@ -41,7 +41,7 @@ for image in busybox $images; do
             --change 'CMD ["caddy", "run", "--config", "/etc/caddy/Caddyfile", "--adapter", "caddyfile"]'
         ;;
     debian:*)
-        # It already has the packages that the Dockerfiles install.
+        # Preinstall the packages that the Dockerfiles ask for, and make apt-get a no-op.
         add /usr/lib/postgresql/15/bin/psql keepalived curl
         printf '#!/bin/sh\n' | install /dev/stdin $root/usr/bin/apt-get
         import "$image"

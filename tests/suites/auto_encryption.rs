@@ -1,6 +1,6 @@
-//! `encryption = "auto"` with the default `trusted_networks`: plain (unencrypted) packets pass only
-//! between private addresses, and between nodes set up by the previous release until their first
-//! WireGuard handshake.
+//! Tests `encryption = "auto"` with the default `trusted_networks`. Plain (unencrypted) packets may
+//! only pass between private addresses. The exception is a pair of nodes that the previous release
+//! set up: they stay plain until their first WireGuard handshake.
 mod forgery;
 mod mixed;
 mod plain;
@@ -27,7 +27,7 @@ pub fn cases() -> Vec<Case> {
     ]
 }
 
-/// Waits until each named peer is established on this path.
+/// Waits until each peer in `paths` is established and uses the path given for it.
 fn wait_for_paths(member: &Member, paths: &[(&str, &str)]) -> Result {
     member.wait_for(&format!("paths {paths:?}"), |status| {
         paths.iter().all(|(name, path)| {

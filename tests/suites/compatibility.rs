@@ -1,6 +1,7 @@
-//! The promises of `RELEASING.md`: what the previous release offered keeps working, and the files
-//! that any release stored can still be read. Most cases compare today's programs with the
-//! recordings in `tests/fixtures/releases`; the others run the programs of the previous release.
+//! Tests the compatibility promises in `RELEASING.md`: every feature of the previous release keeps
+//! working, and files written by any release can still be read. Most cases compare the current
+//! build with the recordings in `tests/fixtures/releases`. The others run the previous release's
+//! binaries.
 
 mod configurations;
 mod docker_networks;

@@ -1,5 +1,6 @@
-//! The default settings leak nothing and give no wrong answers. A setup that relied on a default of
-//! the previous release works again after following the changelog's upgrade instructions.
+//! Checks that the default settings leak nothing and give no wrong answers. If a setup relied on a
+//! default of the previous release, following the changelog's upgrade instructions must make it
+//! work again.
 
 mod files;
 mod isolation;
@@ -44,7 +45,7 @@ fn start_previous(cluster: &mut Cluster) -> Result {
     crate::host::start(cluster)
 }
 
-/// Restarts a daemon with today's programs, after applying the sed script `edit` to `heddle.toml`.
+/// Applies the sed script `edit` to `heddle.toml`, and restarts the daemon with the current build.
 fn upgrade(member: &mut Member, edit: &str) -> Result {
     member.stop(false)?;
     Programs::current()?.install(member)?;

@@ -62,7 +62,8 @@ fn busy_connections_use_the_fast_path() -> Result {
     Ok(())
 }
 
-/// After the kill, the first packet that the client's node sees arrives on its WireGuard device.
+/// After the daemons are killed, the server sends first, so the first packet that the client's node
+/// sees arrives on its WireGuard device.
 fn short_connections_are_young_and_outlive_the_daemons() -> Result {
     let (mut cluster, pods) = start_pair(&format!("{REQUIRED}\nfast_path = true"))?;
     let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;

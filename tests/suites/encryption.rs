@@ -1,5 +1,5 @@
-//! WireGuard between three nodes: no unencrypted packet with the address of a pod is on the
-//! underlay, whatever fails, and no packet is lost when encryption is enabled.
+//! Tests WireGuard between three nodes. Whatever fails, no unencrypted packet with a pod's address
+//! may appear on the underlay. Enabling encryption must not lose any packets.
 pub mod changes;
 mod faults;
 mod kubernetes;

@@ -165,7 +165,8 @@ fn missing_values_are_accepted() -> Result {
     expect_equal(&objects, &rendered("")?)
 }
 
-/// An old default image from `--reuse-values` is replaced, but an image that the user chose stays.
+/// If `--reuse-values` carries over an old chart's default image, that image is replaced. An image
+/// that the user chose is kept.
 fn reused_default_image_is_migrated() -> Result {
     const IMAGE: &str = "localhost/heddle:0.3.0";
     let reused = rendered(&format!("--set enabled=null,image={IMAGE}"))?;

@@ -187,8 +187,8 @@ fn lose_tunnels(member: &Member) -> Result {
     .map(drop)
 }
 
-/// The address on `wg.heddle` that begins with `start`; the last in sort order if there are
-/// several.
+/// Returns the address on `wg.heddle` that begins with `start`. If there are several, returns the
+/// last one in sort order.
 fn address_on_tunnel(space: &Space, start: &str) -> Result<IpAddr> {
     let found = addresses(space, "wg.heddle")?
         .into_iter()

@@ -1,5 +1,5 @@
-//! Chooses an attachment's addresses, one from each range set: the requested address if there is
-//! one, otherwise the container's previous one, otherwise the next free one.
+//! Chooses an attachment's addresses, one from each range set. The order of preference is the
+//! requested address, the container's previous address, and the next free address.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -14,7 +14,8 @@ use super::store::Store;
 /// Number of addresses to try before reading the whole directory to find a free one.
 const MAX_PROBES: usize = 16;
 
-/// The remembered addresses: this container's own, and those of all containers.
+/// The addresses that containers had before: `own` are this container's, and `all` has the records
+/// of every container.
 struct Previous<'a> {
     own: &'a [IpAddr],
     all: &'a Memory,
@@ -166,10 +167,10 @@ fn allocate_requested(
     )))
 }
 
-/// Leases an address in range set number `index`: the container's previous address, or else the
-/// next free one that is not remembered for any container. If there is none, reclaims the leases of
-/// pods that no longer exist and tries again. The last resort is the remembered address that has
-/// been unused for longest.
+/// Leases an address in range set number `index`. We prefer the container's previous address, and
+/// then the next free address that is not remembered for any container. If neither is available, we
+/// reclaim the leases of pods that no longer exist and look again. As a last resort, we take the
+/// remembered address that has been unused the longest.
 fn allocate_dynamic(
     store: &mut Store,
     set: &RangeSet,

@@ -12,8 +12,9 @@ use serde::Deserialize;
 use super::range::{Range, RangeSet};
 use crate::requests::{KNOWN_ARGS, RawRange, Requests, parse_ipam};
 
-/// The `CNI_ARGS` key by which the Docker driver names a container's [holder](super::holder). The
-/// value is empty if the driver doesn't know the container yet.
+/// The `CNI_ARGS` key in which the Docker driver passes a container's [holder](super::holder), the
+/// identity under which its addresses are remembered. The value is empty if the driver doesn't know
+/// yet which container the call is for.
 pub const HOLDER_ARG: &str = "HEDDLE_HOLDER";
 
 /// The default `dataDir`, same as the reference plugin's.
@@ -139,7 +140,7 @@ impl DataDir {
     }
 }
 
-/// The lease directory of a network without `dataDir`.
+/// The directory in which a network's leases are stored if `dataDir` is not set.
 pub fn default_directory(network: &str) -> PathBuf {
     Path::new(DEFAULT_DATA_DIR).join(network)
 }
@@ -157,8 +158,8 @@ pub fn names_directory(leases: &Path) -> PathBuf {
     all_networks.join(leases.file_name().unwrap_or_default())
 }
 
-/// The directory that stores the previous addresses of a network's containers. It is outside the
-/// default data directory, which podman's packages empty at every boot.
+/// The directory that stores the previous addresses of a network's containers. podman's packages
+/// empty the default data directory at every boot, so this directory is kept outside it.
 pub fn memory_directory(leases: &Path) -> PathBuf {
     match leases.strip_prefix(DEFAULT_DATA_DIR) {
         Ok(network) => Path::new(MEMORY_DIRECTORY).join(network),

@@ -69,8 +69,8 @@ fn holder(path: &Path) -> Option<i32> {
     find_holder(&procfs::locks().ok()?, file.dev(), file.ino())
 }
 
-/// The PID that holds the lock on this file. `/proc/locks` lists the holder before the waiters, so
-/// the first match is the holder.
+/// Finds the PID that holds the lock on the file with this device and inode. `/proc/locks` lists
+/// the holder before the waiters, so the first match is the holder.
 fn find_holder(locks: &[Lock], device: u64, inode: u64) -> Option<i32> {
     let with_inode = || locks.iter().filter(|lock| lock.inode == inode);
     let exact = with_inode().find(|lock| makedev(lock.devmaj.into(), lock.devmin.into()) == device);

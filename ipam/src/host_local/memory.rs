@@ -1,12 +1,12 @@
-//! Remembers which addresses each container had last, so that it gets them again.
+//! Remembers each container's last addresses, so that it gets the same ones at its next start.
 //!
-//! A container is identified by its *holder*: a string made of its runtime, its networks and its
-//! name. Container ids would not work, because Compose and Quadlets recreate containers. A record
-//! is not a lease: when a range has no other free address, the address of the least recently used
-//! record goes to another container.
+//! Compose and Quadlets recreate containers, so container ids are not stable. Instead, we identify
+//! a container by a *holder* string, made of its runtime, its networks and its name. A *record*
+//! maps a holder to its addresses. Unlike a lease, a record does not reserve them: when a range has
+//! no other free address, the address of the least recently used record goes to another container.
 //!
-//! The file is protected by the lease lock. Each line is a record,
-//! `HOLDER ADDRESS,... [MAC [fixed]]`, and the most recently used one comes last.
+//! The records are stored in one file, which is protected by the lock on the lease directory. Each
+//! line has the form `HOLDER ADDRESS,... [MAC [fixed]]`. The most recently used record comes last.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -23,8 +23,8 @@ use super::{lease, lock};
 
 const FILE: &str = "previous";
 const FIXED: &str = "fixed";
-/// Limits the file's size in ranges that never fill up. Records with a leased address are kept even
-/// beyond this limit.
+/// Limits the number of records, which would otherwise grow without bound in a range that never
+/// fills up. Records whose address is currently leased are kept even beyond this limit.
 const MAX_RECORDS: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,8 +48,8 @@ pub struct MemoryFile {
     path: PathBuf,
 }
 
-/// The holder for the container `name`. With an empty name, this is the prefix of all holders in
-/// these networks.
+/// Builds the holder string for the container `name`. If `name` is empty, the result is the prefix
+/// shared by all holders with this runtime and these networks.
 pub fn holder(runtime: &str, networks: &Networks, name: &str) -> String {
     format!(
         "{runtime}/{}/{name}",
@@ -58,7 +58,7 @@ pub fn holder(runtime: &str, networks: &Networks, name: &str) -> String {
 }
 
 /// The holder for an ADD from Docker or podman; `None` for other runtimes. We recognise podman by
-/// `aliases`, which only it passes.
+/// `runtimeConfig.aliases`, which no other runtime passes.
 pub(super) fn holder_of(call: &Call, networks: &Networks) -> Option<String> {
     let is_podman = call.conf.raw()["runtimeConfig"]["aliases"].is_object();
     let name = call.args.value("K8S_POD_NAME").filter(|_| is_podman);
@@ -82,8 +82,8 @@ impl Memory {
         self.0.iter().flat_map(|it| &it.addresses).copied()
     }
 
-    /// Adds `new` as the most recent record, and removes those with the same holder or any of its
-    /// addresses.
+    /// Adds `new` as the most recent record, and removes any record that shares its holder or one
+    /// of its addresses.
     pub fn insert(&mut self, new: Record) {
         self.forget(&new.addresses);
         self.0.retain(|record| record.holder != new.holder);
@@ -92,15 +92,18 @@ impl Memory {
         }
     }
 
-    /// Records an ADD that has leased `leased`. Addresses that the user has `requested` are not
-    /// recorded, so that they never pass to another container by mistake. The exception is a
-    /// request for addresses already in the holder's record, which `podman network reload` makes.
+    /// Records that an ADD has leased the addresses in `leased`.
+    ///
+    /// Addresses that the user explicitly `requested` are left out, so that they never pass to
+    /// another container by mistake. However, a requested address that is already in the holder's
+    /// record stays there, because `podman network reload` requests the container's current
+    /// addresses.
     pub fn record_add(&mut self, holder: Option<&str>, leased: &[IpAddr], requested: &[IpAddr]) {
         let former = holder.and_then(|holder| self.get(holder)).cloned();
         let mut record = former.unwrap_or_default();
-        // If a nameless container takes a remembered address, give it a placeholder record.
-        // Otherwise that address would be the only one without a record, and every later nameless
-        // container would get it.
+        // If a container without a holder takes a remembered address, give the address a
+        // placeholder record. Otherwise it would be the only address without a record, and every
+        // later container without a holder would get it.
         let displaces = self.0.iter().any(|record| record.has_any(leased));
         let nameless = leased
             .first()
@@ -152,7 +155,7 @@ impl Record {
 }
 
 impl MemoryFile {
-    /// `leases` is the network's lease directory.
+    /// Locates the file for the network whose lease directory is `leases`.
     pub fn new(leases: &Path) -> Self {
         Self {
             leases: leases.to_owned(),
@@ -170,15 +173,16 @@ impl MemoryFile {
         self.change_locked(change)
     }
 
-    /// Reads the records; the caller holds the lock. An unreadable file or line is ignored, which
-    /// only costs containers their previous addresses.
+    /// Reads the records. The caller must hold the lock. An unreadable file or line is ignored: at
+    /// worst, containers don't get their previous addresses back.
     pub(super) fn read(&self) -> Memory {
         let bytes = files::read_own(&self.path).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         Memory(text.lines().filter_map(Record::parse).collect())
     }
 
-    /// Writes the records if `change` alters them. The caller holds the lock.
+    /// Applies `change` to the records, and writes them back if they differ. The caller must hold
+    /// the lock.
     pub(super) fn change_locked<T>(&self, change: impl FnOnce(&mut Memory) -> T) -> io::Result<T> {
         let stored = self.read();
         let mut memory = stored.clone();

@@ -7,10 +7,11 @@ use cni::Call;
 use cni::netavark::CHOSEN_SERVERS;
 use serde_json::Value;
 
-/// The Nomad namespace whose jobs also get names without the namespace suffix, which clients
-/// outside Nomad can resolve.
+/// Nomad's default namespace. Its jobs also get short names, without the namespace suffix, so that
+/// clients outside Nomad can resolve them.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// The maximum number of names per address. Further names are ignored, which the daemon reports.
+/// The maximum number of names per address. Any further names are ignored, and the daemon reports
+/// this.
 pub const MAX_NAMES: usize = 16;
 /// The maximum length of a name. Leaves room for the domain within RFC 1035's limit of 253 bytes.
 const MAX_LENGTH: usize = 128;
@@ -29,8 +30,8 @@ pub fn of_call(call: &Call) -> Vec<String> {
         let namespace = arg("NOMAD_NAMESPACE");
         let of_group = arg("NOMAD_GROUP_NAME").map(|group| format!("{group}.{job}"));
         for name in of_group.into_iter().chain([job.to_owned()]) {
-            // Jobs in other namespaces get no short name: the DNS server appends the client's
-            // namespace when it resolves one.
+            // Only jobs in the default namespace get a short name. The other jobs don't need one,
+            // because the DNS server appends the client's namespace to a short name in a query.
             if namespace.is_none_or(|namespace| namespace == DEFAULT_NAMESPACE) {
                 names.push(name.clone());
             }
@@ -74,7 +75,8 @@ pub fn normalise<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
     valid
 }
 
-/// How many of `names` were dropped by [`normalise`], whose result is `stored`.
+/// Counts how many of `names` were dropped by [`normalise`]. `stored` is what that function
+/// returned.
 pub fn count_ignored(names: &[String], stored: &[String]) -> usize {
     let is_ignored = |name: &&String| convert(name).is_none_or(|it| !stored.contains(&it));
     names

@@ -1,10 +1,10 @@
 //! Stores each lease's DNS names and networks (`storeNames`): one file per address, in a directory
 //! that the reference plugin doesn't read.
 //!
-//! A file contains the boot id, the names and the lease's owner. It is valid only while the boot id
-//! and the owner still match, so names neither outlive a lease that another program removes nor
-//! pass to the address's next owner. The other details are stored among the names, as words with a
-//! leading dot.
+//! A file contains the boot id, the names and the lease's owner. The file is valid only while its
+//! boot id and owner are still current. So if another program removes the lease, the names expire
+//! with it, and the address's next owner does not inherit them. All other details, such as the
+//! networks, are stored in the list of names, as words with a leading dot.
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
@@ -23,8 +23,8 @@ use super::lock;
 use super::name_sources::{count_ignored, normalise, parse_addresses};
 
 const NETWORKS: &str = ".networks=";
-/// The networks with their allowed ports. This is a separate word because 0.6.0 cannot parse ports,
-/// and must still be able to read [`NETWORKS`].
+/// Introduces the word that lists the networks with their allowed ports. Release 0.6.0 must still
+/// be able to read [`NETWORKS`] but cannot parse ports, so the ports have a word of their own.
 const PORTS: &str = ".ports=";
 const CONTAINER: &str = ".container=";
 const IGNORED: &str = ".ignored=";
@@ -47,10 +47,10 @@ pub struct LeaseDetails {
     pub names: Vec<String>,
     /// How many of the runtime's names were ignored because they are invalid or exceed the limit.
     pub ignored_names: usize,
-    /// The networks of this attachment. The container's other attachments may be in more.
+    /// The networks of this attachment. The container's other attachments may be in other networks.
     pub networks: Networks,
-    /// A one-word id shared by all of the container's attachments. It equals the owner's container
-    /// id, except with Docker.
+    /// An id that is shared by all of the container's attachments, and contains no whitespace.
+    /// Except with Docker, it is the same as the container id in `owner`.
     pub container: String,
     pub owner: Owner,
     pub lookups: Lookups,
@@ -61,7 +61,7 @@ pub struct LeaseDetails {
 pub struct Lookups {
     /// The namespace of a Nomad job, unless it is the default one.
     pub namespace: Option<String>,
-    /// The servers for names outside the cluster, if the user has chosen any.
+    /// The DNS servers that the user has chosen for resolving names outside the cluster, if any.
     pub servers: Vec<IpAddr>,
 }
 

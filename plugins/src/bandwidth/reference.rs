@@ -23,9 +23,9 @@ pub fn check(host: &mut Handle, call: &Call, link: &Link) -> Result<()> {
     )
 }
 
-/// Removes the reference plugin's `ifb` devices that neither belong to a valid attachment nor
-/// receive redirected packets from a veth. The second condition protects pods in other networks,
-/// since a device's name doesn't reveal its network.
+/// Removes the reference plugin's stale `ifb` devices. A device is stale if it belongs to no valid
+/// attachment and no veth redirects packets to it. A device's name doesn't reveal its network, so
+/// the second condition is needed to protect the pods of other networks.
 pub fn gc(host: &mut Handle, links: &[Link], call: &Call) -> Result<()> {
     let valid_names: Vec<_> = stale::valid_attachments(call)
         .iter()

@@ -122,8 +122,8 @@ fn conflict(link: &Link) -> Error {
 /// Creates the `ifb` device, still down, and keeps the kernel from giving it an IPv6 link-local
 /// address.
 fn create_ifb(host: &mut Handle, name: &str, mtu: u32) -> Result<Link> {
-    // It starts out down, because adding a queueing discipline to a link that is up costs an RCU
-    // grace period.
+    // Leave the device down for now, because adding a qdisc to a link that is up costs an RCU grace
+    // period.
     let new = NewLink {
         name,
         mtu: Some(mtu),

@@ -1,9 +1,9 @@
 //! Keeps the bridge from flooding one pod's unicast frames to the other pods.
 //!
-//! A bridge forgets the port of a silent MAC after five minutes, and then floods the frames for
-//! that MAC to all ports. The source check ties a pod to one MAC, so the pod gets a static FDB
-//! entry instead, and unicast flooding is turned off on its port. A pod that may use other MACs
-//! still needs flooding.
+//! After five minutes without traffic from a MAC, a bridge forgets which port the MAC is on, and
+//! floods the frames for it to all ports. If the source check ties a pod to one MAC, we avoid this:
+//! we *pin* the MAC with a static FDB entry, and turn off unicast flooding on the pod's port. A pod
+//! that may use other MACs still needs flooding.
 
 use cni::{Call, Result, identity};
 use netlink::{Handle, Mac, Request, link, pin_to_port};
@@ -15,13 +15,14 @@ use crate::shared::error::kernel;
 use crate::shared::host_links::HostLinks;
 use crate::shared::source_check;
 
-/// Whether the pod is tied to one MAC, so that its port on Heddle's own bridge needs no flooding.
+/// Whether the pod is tied to one MAC. If so, and if Heddle created the bridge, the pod's port
+/// needs no flooding.
 pub fn is_unneeded(conf: &BridgeConf) -> bool {
     conf.source_check.is_some() && !conf.exemption.is_unchecked && conf.exemption.macs.is_empty()
 }
 
-/// Adds the static FDB entry of a new pod. If the source check is not in force, as on a kernel that
-/// lacks support for it, also turns flooding back on for the port.
+/// Adds the static FDB entry for a new pod. `is_checked` says whether the source check is in force,
+/// which the kernel may not support. If it is not, this also turns flooding back on for the port.
 pub fn pin(host: &mut Handle, port: &str, index: u32, mac: Mac, is_checked: bool) -> Result<()> {
     let mut requests = vec![pin_to_port(mac, index)];
     if !is_checked {
@@ -30,7 +31,7 @@ pub fn pin(host: &mut Handle, port: &str, index: u32, mac: Mac, is_checked: bool
     host.execute(requests).map_err(kernel)
 }
 
-/// Turns unicast flooding on or off for a port.
+/// Builds the request that turns unicast flooding on or off for a port.
 fn request(port: &str, flood: bool) -> Request {
     let settings = link::BridgePort {
         flood: Some(flood),
@@ -39,7 +40,8 @@ fn request(port: &str, flood: bool) -> Request {
     settings.request(port)
 }
 
-/// Pins the MAC of a recorded ADD and turns off flooding on its port, if the ADD did not do so.
+/// Pins a running pod's MAC and turns off flooding on its port, if its ADD left flooding on. `call`
+/// is the record of that ADD.
 ///
 /// # Errors
 /// If the record is invalid, or the kernel refuses the change.
@@ -56,7 +58,7 @@ pub fn stop(host: &mut Handle, call: &Call, links: &HostLinks) -> Result<()> {
     if !source_check::is_unavailable() {
         requests.push(request(&port.name, false));
     }
-    // The pod may just have been deleted.
+    // Ignore a missing port, because the pod may just have been deleted.
     host.execute_ignoring(requests, netlink::Error::is_not_found)
         .map_err(kernel)
 }

@@ -8,9 +8,9 @@ use crate::shared::rules::{self, LazyHandle};
 use crate::shared::source_check::{self, PodSources, PortOptions};
 use crate::shared::undo::Undo;
 
-/// Adds the configured guards, which drop frames from the pod unless their source is in `sources`.
-/// `options` is called only if the source check is enabled. Returns whether the source check is in
-/// force.
+/// Adds the MAC spoof check and the source check, if they are configured. They drop the pod's
+/// frames unless the source address is in `sources`. `options` is called only if the source check
+/// is enabled. Returns whether the source check is in force.
 pub fn add<'a>(
     nft: &mut LazyHandle,
     call: &'a Call,

@@ -42,11 +42,13 @@ pub fn requested(call: &Call, conf: &BridgeConf) -> Result<Networks> {
     }
 }
 
-/// An interface whose routes yield to those of the container's other interfaces.
+/// A container interface whose routes have a lower priority than those of the container's other
+/// interfaces.
 pub struct Additional {
     interface: AdditionalInterface,
-    /// The routes to the current members of its networks. They make the container connect from this
-    /// interface's address, which is the only one that those members can connect back to.
+    /// Routes to the current members of this interface's networks. With these routes, the container
+    /// uses this interface's address as the source when it connects to a member. The members cannot
+    /// connect back to any of its other addresses.
     peers: PeerRoutes,
 }
 
@@ -111,8 +113,8 @@ pub fn admit(
     if !earlier.is_empty()
         && let Some(directory) = socket.parent()
     {
-        // Ignore a read error: without these routes, the container still reaches the members from
-        // its first address.
+        // Ignore a read error. Without these routes the container still reaches the members, but
+        // uses its first address as the source.
         let members = network_members::read(directory).unwrap_or_default();
         for peer in networks
             .names()

@@ -45,7 +45,7 @@ pub fn veth_settings(
 /// A new port of the bridge.
 pub struct NewPort {
     pub veth: VethPair,
-    /// The port's interface index, if the pod's MAC gets a static FDB entry.
+    /// The port's interface index. Set only if the pod's MAC is to get a static FDB entry.
     pub pinned_index: Option<u32>,
 }
 

@@ -1,9 +1,9 @@
-//! Restores the rules of all running pods after another program removes or changes them, as happens
-//! on a firewall reload. Also removes the rules of pods that no longer exist, which a saved ruleset
-//! can bring back. Used by the daemon and by `heddle-cni repair`.
+//! Restores the rules of all running pods after another program has removed or changed them, for
+//! example during a firewall reload. Also removes the rules of pods that no longer exist; loading a
+//! saved ruleset can bring such rules back. Used by the daemon and by `heddle-cni repair`.
 //!
-//! Each plugin reconstructs its rules from the ADD records. Comparing them with the kernel's state
-//! yields one transaction per table.
+//! Each plugin reconstructs its rules from the ADD records. We compare the result with the kernel's
+//! state, and apply the differences in one transaction per table.
 
 use std::collections::HashSet;
 
@@ -103,7 +103,8 @@ fn repair_table(
     })
 }
 
-/// Turns off unicast flooding on the bridge ports of running pods whose ADD left it on.
+/// Turns off unicast flooding on the bridge ports of running pods, where ADD left it on and the pod
+/// doesn't need it.
 pub fn bridge_ports() -> Outcome {
     let mut outcome = Outcome::default();
     if let Err(error) = repair_bridge_ports(&mut outcome) {
@@ -116,7 +117,7 @@ fn repair_bridge_ports(outcome: &mut Outcome) -> Result<()> {
     let Attachments { links, records, .. } = Attachments::read()?;
     let mut host = netlink::Handle::new().map_err(kernel)?;
     for record in records.iter().filter(|it| it.kind == RulePlugin::Bridge) {
-        // Skip a record that cannot be read: the repair of the nftables tables reports it.
+        // Skip unreadable records. They are already reported when the nftables tables are repaired.
         if let Ok(Some(call)) = record.read()
             && let Err(error) = bridge::stop_flooding(&mut host, &call, &links)
         {

@@ -111,7 +111,7 @@ enum FillOutcome {
     Exists,
 }
 
-/// Fills the transaction with the plan, and with the shared objects that are missing.
+/// Adds the plan's objects to the transaction, along with any shared objects that are missing.
 fn fill(
     nft: &mut Handle,
     transaction: &mut Transaction,
@@ -158,8 +158,8 @@ fn fill(
     Ok(FillOutcome::Added)
 }
 
-/// Whether a chain that all pods share exists. If it is missing, pins the transaction to the
-/// current generation, because a concurrent transaction might create it.
+/// Whether the chain `name`, which all pods share, exists. If it is missing, another call might
+/// create it concurrently, so this makes the transaction require the current generation.
 fn has_shared_chain(
     nft: &mut Handle,
     transaction: &mut Transaction,

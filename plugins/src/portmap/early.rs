@@ -27,8 +27,8 @@ const DNS_PORT: u16 = 53;
 const PODMAN_BRIDGE_PREFIX: &str = "podman";
 /// Our Docker driver starts its container ids with this prefix.
 const DOCKER_ID_PREFIX: &str = "docker-";
-/// The [`EARLY_PORTS`] value for a call without early ports. We record it explicitly, because a
-/// repair by 0.6.0 guesses whether the ports are early if the record has no value.
+/// The [`EARLY_PORTS`] value for a call without early ports. If a record has no value, the repair
+/// code of release 0.6.0 guesses whether its ports are early, so we record this value explicitly.
 const EARLY_NONE: &str = "none";
 
 /// Which ports the caller wants to be early.
@@ -68,8 +68,8 @@ impl EarlyPorts {
 }
 
 /// Decides which of an ADD's ports are early, and returns the `CNI_ARGS` to record. If the caller
-/// left the decision to us, it is added to those arguments, because a repair cannot enter the
-/// container to decide again.
+/// left the decision to us, we add our decision to the recorded arguments, because a repair cannot
+/// enter the container's namespace to decide again.
 pub fn decide(call: &Call) -> (EarlyPorts, Cow<'_, str>) {
     if !is_undecided(call) {
         return (EarlyPorts::of(call), call.args.raw().into());

@@ -39,9 +39,9 @@ pub const MASQUERADE: &str = "hostports_masquerade";
 pub const LOCALNET_LINKS: &str = "hostport_devices";
 /// Base chain for [early](super::early) ports. If it exists, all objects for such ports exist.
 pub const EARLY_PREROUTING: &str = "portmap-early-prerouting";
-/// The set of DNS ports that podman containers publish on all addresses. With podman's
-/// `dns_bind_port`, netavark redirects this port on its bridges to its own DNS server, and those
-/// queries must reach netavark's rule first.
+/// The set of DNS ports that podman containers publish on all addresses. If podman's
+/// `dns_bind_port` is set, netavark redirects port 53 on its bridges to its own DNS server. Our
+/// early rules use this set to skip those queries, so that netavark's rule still gets them.
 pub const PODMAN_DNS: &str = "hostport_podman_dns";
 
 const LOCALNET_GUARD: &str = "hostports_guard";
@@ -206,8 +206,8 @@ fn add_ipvs_sets(transaction: &mut Transaction) {
     transaction.add_set(ipv6, Type::Ipv6Service);
 }
 
-/// Deletes what [`create`] created, and all other objects for host ports. `chains` are all chains
-/// of the table.
+/// Deletes everything that [`create`] created, and all other objects for host ports. `chains` must
+/// list every chain in the table.
 pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
     let mut sets: Vec<_> = PORT_MAPS
         .iter()

@@ -1,8 +1,9 @@
 //! The desired content of one of the plugins' tables, and the transaction that restores it.
 //!
 //! Each feature adds its attachments' objects to a [`Contents`], using the same functions as its
-//! ADD. The table may also contain *undescribed* elements, whose attachment has no record: its ADD
-//! is still running, or could not save one. Those are kept as long as their attachment exists.
+//! ADD. An attachment has no record while its ADD is still running, or if the ADD could not save
+//! one. We call the elements of such an attachment *undescribed*, and keep them as long as the
+//! attachment exists.
 
 use std::collections::{HashMap, HashSet};
 

@@ -85,8 +85,8 @@ pub fn ignore_existing(result: netlink::Result<()>) -> Result<()> {
     }
 }
 
-/// Treats a concurrent change of the ruleset as success. For cleanups, which can be left to the
-/// call that made that change.
+/// Treats a failure caused by a concurrent change of the ruleset as success. Use this for cleanups,
+/// which can be left to the call that changed the ruleset.
 pub fn ignore_concurrent_change(result: netlink::Result<()>) -> Result<()> {
     match result {
         Err(error) if !error.is_concurrent_change() => Err(kernel(error)),
@@ -99,7 +99,7 @@ pub fn ignore_concurrent_change(result: netlink::Result<()>) -> Result<()> {
 pub struct Failures(pub Vec<Error>);
 
 impl Failures {
-    /// Records the step's error, or returns its value.
+    /// Returns the step's value if it succeeded. Otherwise records its error and returns `None`.
     pub fn record<T>(&mut self, step: Result<T>) -> Option<T> {
         step.map_err(|error| self.0.push(error)).ok()
     }

@@ -261,7 +261,7 @@ fn first_gateway(result: &AddResult, family_of: IpAddr) -> Option<IpAddr> {
         .find(|gateway| same_family(*gateway, family_of))
 }
 
-/// A link of the host as an entry of the result's `interfaces`.
+/// Builds the entry for a host-side link in the CNI result's `interfaces` list.
 pub fn host_entry(name: &str, mac: Option<Mac>, mtu: Option<u32>) -> Interface {
     Interface {
         name: name.to_owned(),

@@ -13,11 +13,12 @@ use crate::shared::ipam::Ipam;
 /// seen on the link, and a digest of the machine's ids.
 const FIRST_MACS: &str = "/var/lib/cni/heddle-parents";
 
-/// Derives the MAC from the attachment. `host_mac` belongs to `link`, which leads to the LAN.
+/// Derives the pod's MAC from the attachment. `link` is the host's link to the LAN, and `host_mac`
+/// is that link's MAC.
 ///
 /// A container ID that is based on a name can recur on another host, so for such IDs we mix in
-/// `host_mac`. The exception is a pod that may use DHCP, through the IPAM plugin or its own client,
-/// because a reservation on the DHCP server depends on its MAC.
+/// `host_mac`. We don't do this for a pod that may use DHCP, through either the IPAM plugin or its
+/// own client, because the DHCP server may have a reservation for the pod's MAC.
 pub fn derive(call: &Call, ipam: Option<&Ipam>, link: &str, host_mac: Option<Mac>) -> Mac {
     let may_repeat = !is_random_id(&call.attachment.container_id);
     let may_use_dhcp = ipam.is_none_or(Ipam::needs_interface);
@@ -30,8 +31,9 @@ pub fn derive(call: &Call, ipam: Option<&Ipam>, link: &str, host_mac: Option<Mac
     Mac::from(identity::mac(&call.attachment, &end))
 }
 
-/// A MAC that identifies the link across reboots: its permanent MAC, or else the first one that we
-/// saw on it, since the link may get a random MAC at each boot.
+/// Returns a MAC that identifies the link across reboots. This is the link's permanent MAC if it
+/// has one. Otherwise the link may get a random MAC at each boot, so we use the first one that we
+/// saw.
 fn lasting_mac(link: &str, current: Mac) -> String {
     let current = current.to_string();
     let read = |path: &Path| {
@@ -40,8 +42,8 @@ fn lasting_mac(link: &str, current: Mac) -> String {
             .trim()
             .to_owned()
     };
-    // Compare the address too, because `/sys` may show another network namespace. Type 0 is
-    // `NET_ADDR_PERM`.
+    // An `addr_assign_type` of 0 is `NET_ADDR_PERM`. `/sys` may belong to another network
+    // namespace, so compare the address too, to be sure that it shows the same link.
     let device = Path::new("/sys/class/net").join(link);
     if read(&device.join("address")) == current && read(&device.join("addr_assign_type")) == "0" {
         return current;

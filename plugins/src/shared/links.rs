@@ -14,7 +14,7 @@ use crate::shared::link_removal;
 /// takes microseconds, but can take seconds when many pods start at once.
 pub const WORKER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The alias that marks the attachment's links, by which DEL and GC recognise them.
+/// The alias to set on the attachment's links, so that DEL and GC can recognise them.
 pub fn alias(call: &Call) -> String {
     identity::label(&call.conf.name, &call.attachment, identity::ALIAS_MAX)
 }

@@ -72,9 +72,10 @@ pub fn delete_rules(
     .map_err(kernel)
 }
 
-/// Deletes a network's per-container chains in the `nat` tables that satisfy `is_stale`, and the
-/// jumps to them from `parent`. A chain's name is a hash, so only the comment on the jump reveals
-/// its network: it must start with `network_comment`.
+/// Deletes a network's stale per-container chains from the `nat` tables, along with the jumps to
+/// them from `parent`. `is_stale` is called with a chain's name. That name is a hash and doesn't
+/// reveal the network, so we only consider chains whose jump has a comment that starts with
+/// `network_comment`.
 pub fn gc_nat_chains(
     nft: &mut Handle,
     parent: &str,

@@ -21,7 +21,7 @@ pub fn owner_comment(call: &Call) -> String {
 /// The chains, sets and maps of one feature.
 #[derive(Debug)]
 pub struct TablePart<'a> {
-    /// Names of the fixed chains.
+    /// The chains that have a fixed name.
     pub chains: &'a [&'a str],
     /// Name prefix of all other chains.
     pub prefix: &'a str,

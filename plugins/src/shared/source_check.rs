@@ -150,7 +150,7 @@ impl<'a> PortObjects<'a> {
         self.note.as_deref().filter(|_| set == PORTS)
     }
 
-    /// Adds the objects, and the shared rules if they are missing.
+    /// Writes the port's objects to the kernel, along with the shared rules if those are missing.
     fn commit(&self, nft: &mut Handle) -> netlink::Result<()> {
         nft.commit_with_retry(TABLE, |nft, transaction| {
             table::ensure(nft, transaction)?;
@@ -217,7 +217,8 @@ impl PodSources<'_> {
         keys
     }
 
-    /// The set and key of the elements for the port itself and for the pod's source addresses.
+    /// Lists the set elements for the port itself and for the pod's source addresses, each as a set
+    /// name and a key.
     fn keys(&self, port: &str) -> Vec<(&'static str, Key)> {
         let mut keys = vec![(PORTS, Key::interface(port))];
         let macs = self.macs();

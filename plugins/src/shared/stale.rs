@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use cni::{Attachment, Call, identity};
 
-/// The attachments that a GC call lists as valid.
+/// The attachments that GC must keep. A plugin's GC only runs if the runtime passed this list.
 pub fn valid_attachments(call: &Call) -> &[Attachment] {
     call.conf.valid_attachments.as_deref().unwrap_or_default()
 }

@@ -110,7 +110,7 @@ pub fn restore(netns: &Netns, ifname: &str, saved: &Backup) -> Result<()> {
 }
 
 impl LinkConf {
-    /// The requests that apply these settings. `None` leaves a setting as it is.
+    /// Builds the requests that apply these settings. A setting that is `None` is left unchanged.
     fn requests(&self, index: u32) -> Vec<Request> {
         [
             self.mtu.map(|mtu| link::set_mtu(index, mtu)),

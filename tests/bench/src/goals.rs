@@ -57,8 +57,8 @@ const ABSOLUTE_LIMITS: [(&str, f64); 1] = [("egress.failover", 3000.0)];
 /// The highest ratio to the previous release, for all rows of `packet` and for [`SINGLE_ADDS`].
 const REGRESSION_LIMIT: f64 = 1.02;
 const SINGLE_ADDS: [&str; 4] = ["pod.add.v4", "pod.add.dual", "pod.add.masq", "chain.add"];
-/// The highest ratio to the previous release for [`OTHER_CALLS`], which vary more, and for the rows
-/// that measure encrypted traffic between pods.
+/// The highest allowed ratio between this build's result and the previous release's, for two groups
+/// of rows: [`OTHER_CALLS`], whose times vary more, and encrypted traffic between pods.
 const WIDER_REGRESSION_LIMIT: f64 = 1.03;
 const OTHER_CALLS: [&str; 6] = [
     "pod.del.v4",

@@ -1,11 +1,11 @@
 //! `make bench`: compares Heddle with the reference plugins, with flanneld, and with the minimum
 //! that the kernel needs.
 //!
-//! `BENCH=pod,chain` selects sections, `BENCH=quick` the most important ones with fewer rounds. A
-//! complete run stores its results in `docs/develop/benchmarks`, and so do selected sections with
-//! `KEEP=1`. `BENCH=pages` measures nothing, and writes the pages from the stored results. With
-//! `PEER=release`, the sections `pod`, `packet` and `encryption` compare Heddle only with the
-//! release in the directory `HEDDLE_BEFORE`.
+//! `BENCH=pod,chain` selects sections. `BENCH=quick` runs the most important sections with fewer
+//! rounds. A complete run stores its results in `docs/develop/benchmarks`; a run of selected
+//! sections does so only with `KEEP=1`. `BENCH=pages` measures nothing, and writes the pages from
+//! the stored results. With `PEER=release`, the sections `pod`, `packet` and `encryption` compare
+//! Heddle only with the release in the directory that `HEDDLE_BEFORE` names.
 //!
 //! # Layout
 //!

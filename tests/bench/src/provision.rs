@@ -1,5 +1,5 @@
-//! Measures a `heddle provision` run that has nothing to change, for ten hosts and for one, over
-//! links with added latency.
+//! Measures how long `heddle provision` takes when it has nothing to change. It runs against ten
+//! hosts and against a single host, over links with added latency.
 mod lines;
 
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub fn run() -> Result<Findings> {
         return Ok(Findings::skipped(format!("provision: {why}")));
     }
     progress(&format!("provision: {} hosts", HOSTS + 1));
-    // The last host is a cluster of its own.
+    // The extra host forms the single-host cluster.
     let site = Site::new(HOSTS + 1)?;
     let names: Vec<_> = (1..=HOSTS + 1).map(|it| format!("host{it}")).collect();
     let clusters = <[_; 2]>::from(names.split_at(HOSTS.into()));

@@ -14,11 +14,11 @@ use crate::{Command, Daemon, Node, Processes, Result, find};
 /// Holds the image, a bundle for each container, and the volumes that kubelet would create.
 const POD_DIR: &str = "/run/pod";
 
-/// What kubelet would read from the API server.
+/// The pod's spec and the contents of its volumes, which kubelet would read from the API server.
 #[derive(Debug)]
 pub struct PodTemplate {
     spec: Value,
-    /// Paths in [`POD_DIR`], with their content.
+    /// The files to create, each as a path relative to [`POD_DIR`] and its content.
     files: [(&'static str, String); 4],
 }
 
@@ -82,7 +82,7 @@ impl PodTemplate {
         Ok(())
     }
 
-    /// A container's configuration according to the OCI runtime specification.
+    /// Builds a container's `config.json`, as defined by the OCI runtime specification.
     fn runtime_config(&self, container: &Value, node: &str) -> Value {
         let security = &container["securityContext"];
         let added = items(&security["capabilities"]["add"]);
@@ -153,7 +153,8 @@ pub struct DaemonPod {
 }
 
 impl DaemonPod {
-    /// `heddle` with these arguments in the daemon's container, as with `kubectl exec`.
+    /// Builds a command that runs `heddle` with these arguments in the daemon's container, as
+    /// `kubectl exec` would.
     pub fn heddle(&self, words: &str) -> Command {
         let mut command = self.processes.command(&self.runc);
         command.args(["exec", "heddle", "/heddle"]);

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Runs runc, and passes the lab's trusted networks on to the container, however it was installed. A pod's own value wins.
+# Wraps runc to add the lab's HEDDLE_TRUSTED_NETWORKS to each container's environment, so that it applies however Heddle was installed.
+# If a pod sets the variable itself, its value wins.
 option='' spec=''
 for word; do
     case $option in

@@ -226,7 +226,7 @@ impl Worker {
         self.kubelet_service = Some(words);
     }
 
-    /// Applies to the node and its pods from the next boot on.
+    /// Sets the [`Trust`] of the node and its pods. It takes effect at the next boot.
     pub fn set_trust(&mut self, trust: Trust) {
         self.trust = trust;
     }

@@ -13,7 +13,7 @@ use crate::{Fabric, Result, Trust};
 #[derive(Debug)]
 pub struct Internet {
     pub fabric: Fabric,
-    /// Applies to the hosts that are added after it is set.
+    /// The [`Trust`] for new hosts. Changing it does not affect existing hosts.
     pub trust: Trust,
 }
 

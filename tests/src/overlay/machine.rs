@@ -56,7 +56,7 @@ impl Machine {
         }
     }
 
-    /// Applies from the next boot on.
+    /// Sets the machine's [`Trust`]. It takes effect at the next boot.
     pub fn set_trust(&mut self, trust: Trust) {
         self.trust = trust;
     }

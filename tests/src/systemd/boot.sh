@@ -8,7 +8,7 @@ cd "$2/root"
 echo "$3" >etc/hostname
 echo "127.0.0.1 localhost $3" >etc/hosts
 
-# The lab's trusted networks, if it has set them, for services, SSH logins and sudo.
+# If the lab has set HEDDLE_TRUSTED_NETWORKS, pass it on to services, SSH logins and sudo.
 trust=${HEDDLE_TRUSTED_NETWORKS:+HEDDLE_TRUSTED_NETWORKS=$HEDDLE_TRUSTED_NETWORKS}
 mkdir -p etc/systemd/system.conf.d
 printf '[Manager]\nDefaultEnvironment=%s\n' "$trust" >etc/systemd/system.conf.d/lab.conf

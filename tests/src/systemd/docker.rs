@@ -1,11 +1,11 @@
-//! Docker on a machine.
+//! Sets up Docker and a test image on a machine.
 use super::Machine;
 use crate::{Fabric, Result};
 
 /// A script that creates the containers' root directory.
 pub const IMAGE: &str = "mkdir -p /root/image/bin /root/image/www; cp /bin/busybox /root/image/bin; ln -s busybox /root/image/bin/sh";
-/// A script that starts Docker and imports the image. It selects the vfs and cgroupfs drivers,
-/// because a machine's files are on an overlayfs, and it has no cgroup controllers.
+/// A script that starts Docker and imports the image. A machine keeps its files on an overlayfs and
+/// has no cgroup controllers, so the script selects the vfs and cgroupfs drivers.
 pub const DOCKER: &str = r#"
 echo '{"storage-driver": "vfs", "exec-opts": ["native.cgroupdriver=cgroupfs"]}' >/etc/docker/daemon.json
 systemctl enable --now docker
@@ -17,7 +17,7 @@ systemctl enable --now dbus.socket systemd-resolved
 ln -s busybox /root/image/bin/wget
 echo "127.0.1.1 $(hostname)" >>/etc/hosts"#;
 
-/// A machine as the tutorial for hosts expects it.
+/// Boots a machine with Docker, set up as the tutorial for hosts expects.
 pub fn docker_machine(
     system: &str,
     fabric: &Fabric,

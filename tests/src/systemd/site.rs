@@ -8,8 +8,8 @@ use super::{Machine, TIMEOUT};
 use crate::releases::Programs;
 use crate::{Fabric, Need, Output, Result, Trust, inspect, wait};
 
-/// The environment variable that names the machines' root directory, which `tests/fresh.sh ssh`
-/// creates.
+/// The environment variable that holds the path of the machines' root file system.
+/// `tests/fresh.sh ssh` creates that directory.
 const SYSTEM: &str = "HEDDLE_SSH";
 pub const NEEDS: [Need; 2] = [Need::Variable(SYSTEM), Need::Link("vxlan")];
 /// Generous, because `heddle provision` uploads and installs unoptimised binaries on several hosts.
@@ -29,7 +29,8 @@ useradd --create-home --shell /bin/bash ops
 echo 'ops ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ops
 echo 'AuthorizedKeysFile /etc/ssh/operator' >/etc/ssh/sshd_config.d/operator.conf
 systemctl restart ssh";
-/// Runs $1 on a terminal, and types each further argument at the next prompt for a password.
+/// Runs the command `$1` on a terminal, and types one of the remaining arguments at each password
+/// prompt.
 const TERMINAL: &str = r#"
 rm -f keys screen; mkfifo keys
 script --quiet --return --command "$1" /dev/null <keys >screen &
@@ -101,7 +102,8 @@ impl Site {
         command.args(arguments).deadline(RUN_LIMIT).output()
     }
 
-    /// Runs a command on a terminal, types at each password prompt, and returns the screen.
+    /// Runs a command on a terminal, types the next of `keys` at each password prompt, and returns
+    /// the terminal's output.
     pub fn type_into(&self, command: &str, keys: &[&str]) -> Result<Output> {
         self.run(TERMINAL, &[&[command], keys].concat())
     }
@@ -137,7 +139,8 @@ impl Site {
         Ok(errors[0].to_owned())
     }
 
-    /// A snapshot of each host that changes after a reinstallation, a restart or a new token.
+    /// Takes a snapshot of each host. The snapshot changes if Heddle is reinstalled or restarted,
+    /// or if a token is created.
     pub fn states(&self) -> Result<Vec<String>> {
         let script = "systemctl show -p InvocationID heddle heddle-docker
             find /etc/heddle /etc/systemd/system /opt/cni /usr/local ! -type d -printf '%p %i %T@\\n' || true
@@ -171,7 +174,8 @@ impl Site {
         Ok(())
     }
 
-    /// Reboots all machines with the fabric's public addresses, and with Heddle's default trust.
+    /// Reboots all machines, so that they use the fabric's public addresses and Heddle's default
+    /// `trusted_networks`.
     pub fn make_public(&mut self) -> Result {
         self.laptop.set_trust(Trust::AsConfigured)?;
         for (host, number) in self.hosts.iter_mut().zip(1..) {

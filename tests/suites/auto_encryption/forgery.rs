@@ -1,4 +1,4 @@
-//! Unencrypted packets that an outsider forges with the source address of another node's pod.
+//! Plays an outsider who sends unencrypted packets that claim to come from a pod on another node.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::time::Duration;
 
@@ -17,11 +17,12 @@ const VXLAN_HEADER: &[u8] = b"\x08\0\0\0\0\0\x01\0";
 const VXLAN_PORT: u16 = 8472;
 const SOURCE_PORT: u16 = 50_000;
 const HOP_LIMIT: u8 = 63;
-/// Can be short, because the kernel usually delivers a frame before `send` returns.
+/// How long to wait for a forged packet. This can be short, because the kernel usually delivers a
+/// frame before `send` returns.
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Injects one packet of each of the [`KINDS`] into the uplink of `to`'s node, with the source
-/// addresses of `from` and its node. Returns how many reach the pod `to`.
+/// Injects one forged packet of each of the [`KINDS`] into the uplink of the node that runs the pod
+/// `to`. The packets claim to come from the pod `from` and its node. Returns how many reach `to`.
 pub fn count_admitted(fabric: &Fabric, from: &Placed, to: &Placed) -> Result<usize> {
     let (sender, receiver) = (from.pod.node().space(), to.pod.node().space());
     let socket = to.pod.run(|| UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)))?;

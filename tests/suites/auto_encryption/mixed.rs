@@ -1,4 +1,5 @@
-//! Two hosts in a routed LAN, a server, and a host behind NAT, without any setting.
+//! A cluster with default settings and mixed addresses: two hosts in a routed LAN, a public server,
+//! and a host behind NAT.
 use std::net::IpAddr;
 
 use anyhow::{Context, ensure};
@@ -22,7 +23,8 @@ const LAN_SWITCH: u8 = 3;
 
 type Fault = fn(&mut World, usize) -> Result;
 
-/// Setting up the hosts takes most of the time in an emulated machine, so one case has all faults.
+/// Setting up the hosts takes most of the time in an emulated machine, so this one case tests all
+/// the faults.
 pub fn only_the_lan_is_plain_whatever_fails() -> Result {
     let mut world = World::new()?;
     world.expect_plain_only_in_the_lan(|world| world.expect_repair())?;
@@ -107,7 +109,8 @@ impl World {
         Ok(world)
     }
 
-    /// Joins the next host with a token of `issuer`, and adds its pod.
+    /// Joins the next host to the cluster with a token from the host `issuer`, and adds a pod to
+    /// the new host.
     fn join(&mut self, issuer: usize) -> Result {
         let (members, others) = self.hosts.split_at_mut(self.pods.len());
         let host = others[0].member_mut()?;
@@ -120,7 +123,7 @@ impl World {
         self.hosts[host].member()
     }
 
-    /// Datagrams from each pod and each host to all pods.
+    /// Prepares datagrams from every pod and every host to all pods.
     fn chatter(&self) -> Result<Chatter> {
         let pods = self.pods.iter().map(|placed| &placed.pod);
         let senders = pods.flat_map(|pod| [pod.space(), pod.node().space()]);
@@ -173,8 +176,8 @@ impl World {
         Ok(())
     }
 
-    /// `host` is lan1 or the server, and must drop forged packets that claim to come from the
-    /// other.
+    /// Checks that `host`, which is lan1 or the server, drops forged packets that claim to come
+    /// from the other of the two.
     fn expect_no_forgery(&self, host: usize) -> Result {
         let peer = if host == SERVER { LAN1 } else { SERVER };
         let admitted = count_admitted(&self.fabric, &self.pods[peer], &self.pods[host])?;
@@ -196,8 +199,8 @@ impl World {
         self.hosts[host].member_mut()?.start()
     }
 
-    /// Reboots the host, which sends to the other hosts' pods as soon as the command of
-    /// `heddle-early.service` has run, before the daemon starts.
+    /// Reboots the host and runs the command of `heddle-early.service`. The host then starts
+    /// sending to the other hosts' pods before its daemon is up.
     fn reboot(&mut self, host: usize) -> Result {
         self.hosts[host].power_off()?;
         self.hosts[host].boot()?;
@@ -213,7 +216,8 @@ impl World {
         })
     }
 
-    /// lan2 gets a public address. Until lan1 learns that, it may send plain packets in the LAN.
+    /// Moves lan2 to a public address. Until lan1 learns of the move, lan1 may still send plain
+    /// packets within the LAN.
     fn leave_the_lan(&mut self) -> Result {
         let capture = Capture::start(self.fabric.space(), Some("sw1"))?;
         let place = Place {

@@ -17,7 +17,7 @@ use super::witness::{Chatter, plain_packets};
 use super::{LAB_RANGES, wait_for_paths};
 use lab::releases::Programs;
 
-/// The paths of n1 in a plain cluster.
+/// n1's path to each peer in an unencrypted cluster.
 const PLAIN_PATHS: [(&str, &str); 2] = [("n2", "direct"), ("n3", "vxlan")];
 
 pub fn private_cluster_has_no_trace_of_wireguard() -> Result {
@@ -71,7 +71,7 @@ pub fn untrusted_peers_without_keys_have_no_path() -> Result {
     Ok(())
 }
 
-/// Only n1 is upgraded.
+/// All three nodes start on the previous release, and only n1 is upgraded.
 pub fn previous_pairs_outlast_a_reboot_but_not_a_move() -> Result {
     let fabric = Fabric::new()?;
     let mut hosts = previous_hosts(&fabric)?;

@@ -1,5 +1,5 @@
-//! A cluster of the previous release on public addresses. n1 and n2 route directly, and reach n3
-//! through VXLAN.
+//! Upgrades a cluster with public addresses from the previous release. n1 and n2 route directly to
+//! each other, and reach n3 through VXLAN.
 use anyhow::ensure;
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member, Placed, gossip_config, ping_all};
@@ -103,9 +103,9 @@ fn wait_until_closed(cluster: &Cluster, pods: &[Placed]) -> Result {
     })
 }
 
-/// Checks that an encrypted pair never falls back to plain packets. n3 is downgraded without first
-/// setting `encryption = "preferred"`, so it has no key. n1 then restarts without its WireGuard
-/// device, which erases its handshakes.
+/// Checks that a pair of nodes never falls back to plain packets once it has been encrypted. n3 is
+/// downgraded without first setting `encryption = "preferred"`, so it has no key. Then n1's
+/// WireGuard device is deleted, which erases the record of its handshakes, and n1 restarts.
 fn expect_no_return(cluster: &mut Cluster, pods: &[Placed]) -> Result {
     let n1 = pods[0].pod.node().space();
     let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;

@@ -13,7 +13,7 @@ use crate::encryption::clear_packets;
 const INTERVAL: Duration = Duration::from_millis(200);
 const DISCARD_PORT: u16 = 9;
 
-/// Datagrams from each sender to each address, whether or not there is a path.
+/// Sends datagrams from each sender to each address, whether or not there is a path.
 pub struct Chatter {
     sockets: Vec<UdpSocket>,
     addresses: Vec<IpAddr>,
@@ -45,7 +45,7 @@ impl Chatter {
         }
     }
 
-    /// Sends before, during and after `body`.
+    /// Keeps sending datagrams before, during and after `body`.
     pub fn during(&self, body: impl FnOnce() -> Result) -> Result {
         let step = || {
             self.send();
@@ -58,8 +58,8 @@ impl Chatter {
     }
 }
 
-/// Stops a capture, and returns the source and destination of each plain packet of the overlay,
-/// apart from the test's forgeries. For VXLAN, these are the inner addresses.
+/// Stops a capture, and returns the source and destination of each unencrypted overlay packet,
+/// except those that the test forged. For a VXLAN packet, it returns the inner addresses.
 pub fn plain_packets(capture: Capture) -> Result<Vec<(IpAddr, IpAddr)>> {
     let frames = capture.frames()?;
     ensure!(!frames.is_empty(), "nothing was captured");

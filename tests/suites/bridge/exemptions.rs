@@ -177,7 +177,8 @@ pub fn exempt_pods_reach_other_nodes_and_dropped_pods_are_reported() -> Result {
     Ok(())
 }
 
-/// A new pod must be guarded even if the table was flushed, or has other rules and lacks sets.
+/// A new pod must get a working source check even if the table is damaged: either flushed, or with
+/// different rules and missing sets.
 pub fn add_completes_a_damaged_table() -> Result {
     const FLUSH: &str = "nft flush chain bridge heddle_cni sources";
     const OTHER_RULES: &str = "

@@ -41,8 +41,8 @@ pub fn recorded_files_are_valid() -> Result {
     })
 }
 
-/// On each recorded file, `heddle config set` changes one key and keeps the comments, and the
-/// previous release can read the result.
+/// Changes one key in each recorded file with `heddle config set`. The comments must survive, and
+/// the previous release must be able to read the result.
 pub fn recorded_files_can_be_edited() -> Result {
     let (node, programs) = (Node::new("n1")?, Programs::current()?);
     let previous = Programs::of_release(releases::PREVIOUS)?;

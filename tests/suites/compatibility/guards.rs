@@ -71,8 +71,8 @@ fn run_daemon(member: &mut Member) -> Result {
     let block = "nft add element inet heddle blocked4 '{ 10.32.1.6 timeout 1h }'
                  nft add element inet heddle blocked6 '{ fd32:0:0:1::6 timeout 1h }'";
     sh(member.node.space(), block)?;
-    // Disable the chain `leaving`, which the previous release lacks: it drops some packets before
-    // the guards under comparison see them.
+    // Disable the `leaving` chain. The previous release doesn't have it, and it would drop some
+    // packets before they reach the guards that we are comparing.
     sh(
         member.node.space(),
         "nft flush chain inet heddle leaving 2>/dev/null || true",

@@ -1,5 +1,5 @@
-//! Upgrades a cluster node by node, after creating it with the previous release's `heddle init` and
-//! `heddle join`.
+//! Creates a cluster with the previous release's `heddle init` and `heddle join`, and then upgrades
+//! it node by node.
 
 use std::net::TcpStream;
 use std::time::Duration;

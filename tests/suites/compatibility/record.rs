@@ -58,8 +58,8 @@ pub fn wireguard_files() -> Result {
     Ok(())
 }
 
-/// Records `upgrade.json`. `heddle upgrade` leaves that file behind here, because it cannot restart
-/// a daemon that runs outside the systemd unit.
+/// Records `upgrade.json`. In this test the daemon runs outside its systemd unit, so
+/// `heddle upgrade` cannot restart it and leaves that file behind.
 pub fn unfinished_upgrade() -> Result {
     let (programs, release) = programs_and_release()?;
     let mut testbed = Testbed::new("gossip", &programs)?;

@@ -111,8 +111,8 @@ impl Testbed {
         let testbed = Self::new(setup, &Programs::current()?)?;
         release.restore(folder, &testbed.first.node)?;
         if setup == "services" {
-            // Set `external_ip_ranges`, as the changelog requires of a cluster that uses
-            // `externalIPs`.
+            // Set `external_ip_ranges`, as the changelog tells clusters that use `externalIPs` to
+            // do.
             let script = format!(
                 "cd /etc/heddle; grep -q ^external_ip_ranges heddle.toml || \
                  sed -i '1i external_ip_ranges = [\"{CONTESTED_ADDRESS}/32\"]' heddle.toml"
@@ -126,9 +126,9 @@ impl Testbed {
         Ok(testbed)
     }
 
-    /// The daemon ignores the obsolete files in which older releases cached the API server's
-    /// objects. Copy in the previous release's journals, which hold the same objects, to stand in
-    /// for the server's answers.
+    /// Copies the previous release's journals into the state directory, to stand in for the API
+    /// server's answers. Older releases cached the same objects in other files, which the daemon
+    /// ignores.
     fn supply_journals(&self) -> Result {
         let recorded = Release::previous().path(self.setup).join("var/lib/heddle");
         let script = format!(

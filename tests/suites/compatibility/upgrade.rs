@@ -1,4 +1,4 @@
-//! The programs of the previous release together with today's.
+//! Runs the previous release's binaries together with the current build.
 use std::fs;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn expect_flows_of_all_nodes(members: &[Member]) -> Result {
         .try_for_each(|member| expect_nodes(member, &["n1", "n2", "n3"]).map(drop))
 }
 
-/// n1 has a route to the transit address of each peer.
+/// Checks that n1 has a route to the transit address of each peer.
 fn expect_transit_routes(members: &[Member]) -> Result {
     let routes = sh(
         members[0].node.space(),

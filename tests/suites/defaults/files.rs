@@ -1,4 +1,4 @@
-//! What the commands disclose and delete.
+//! Checks that Heddle's commands neither disclose secrets nor delete the operator's files.
 
 use anyhow::ensure;
 use lab::Result;

@@ -14,7 +14,7 @@ use crate::host::{single_node, single_node_with_names};
 use crate::networks::cluster;
 use crate::networks::containers::{Containers, SILENCE};
 
-/// Covers both containers that the previous release has started and new ones.
+/// Covers containers that were started under the previous release, as well as new ones.
 pub fn idle_containers_are_not_overheard() -> Result {
     let mut cluster = single_node("source_exemptions = [{macs = true}]")?;
     start_previous(&mut cluster)?;
@@ -56,8 +56,8 @@ pub fn idle_containers_are_not_overheard() -> Result {
     Ok(())
 }
 
-/// `app` opens connections from its first interface, which is in `back`, and must still receive the
-/// replies there.
+/// The container `app` is in two networks, and its first interface is in `back`. Its own
+/// connections use that interface's address, so replies to that address must still get through.
 pub fn address_is_closed_to_the_other_networks_of_its_container() -> Result {
     let cluster = cluster("")?;
     for (member, front) in [(0, "front"), (1, "front"), (1, "heddle")] {

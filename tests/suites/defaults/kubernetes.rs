@@ -1,4 +1,5 @@
-//! Daemons outside the DaemonSet, with a fake API server.
+//! Tests the defaults on Kubernetes, with a fake API server and daemons that run outside the
+//! DaemonSet.
 
 use anyhow::ensure;
 use lab::inspect::{ruleset, sh};

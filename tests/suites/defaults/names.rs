@@ -10,14 +10,15 @@ pub fn short_names_stay_in_their_nomad_namespace() -> Result {
     let mut cluster = single_node_with_names()?;
     start_previous(&mut cluster)?;
     let (member, mut all) = (&mut cluster.members[0], Containers::default());
-    // A job started under the previous release, where it could use other namespaces' short names.
+    // Start a job under the previous release, which let jobs resolve the short names of other
+    // namespaces.
     let args = ";K8S_POD_NAME=*;NOMAD_JOB_ID=report;NOMAD_NAMESPACE=tools";
     all.connect_with(member, "tools-report", "heddle", args, "{}")?;
     upgrade(member, "")?;
     for namespace in ["default", "prod", "staging"] {
         for job in ["app", "db"] {
-            // Override `K8S_POD_NAME` with an invalid DNS name, so that only the job gives the
-            // container a name. The last value of a repeated argument wins.
+            // Override `K8S_POD_NAME` with an invalid DNS name, so that the container's only names
+            // come from its Nomad job. If an argument is repeated, the last value wins.
             let args = format!(";K8S_POD_NAME=*;NOMAD_JOB_ID={job};NOMAD_NAMESPACE={namespace}");
             all.connect_with(member, &format!("{namespace}-{job}"), "heddle", &args, "{}")?;
         }
@@ -42,8 +43,8 @@ pub fn short_names_stay_in_their_nomad_namespace() -> Result {
     Ok(())
 }
 
-/// A name that was added for an IP address outlives the container, and so does a name that the
-/// previous release has stored.
+/// A name that is added for a container disappears with that container. There are two exceptions: a
+/// name that was added for an IP address, and a name that the previous release stored.
 pub fn name_for_a_container_ends_with_it() -> Result {
     let mut cluster = single_node_with_names()?;
     start_previous(&mut cluster)?;

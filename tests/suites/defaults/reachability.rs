@@ -1,4 +1,4 @@
-//! Who reaches the containers, and on which path.
+//! Checks who can reach the containers by default, and over which path.
 
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
@@ -56,8 +56,8 @@ pub fn outsiders_are_announced_refused_and_admitted_again() -> Result {
     Ok(())
 }
 
-/// The peer stays on VXLAN through the upgrade, a restart, and the loss of the kernel's state as in
-/// a reboot.
+/// The path to the peer must stay VXLAN after the upgrade, after a restart, and after the kernel's
+/// state is lost, as it would be in a reboot.
 pub fn filtered_direct_path_is_not_tried_again() -> Result {
     let mut cluster = Cluster::new("membership = \"static\"")?;
     cluster.members.truncate(2);

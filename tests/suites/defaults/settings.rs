@@ -1,5 +1,6 @@
-//! Omitting a setting is never less safe than the value that `heddle init` or the manifests write.
-//! This also covers the Helm chart, which renders the same settings as the manifests.
+//! Checks that each setting's default is at least as safe as the value that `heddle init` or the
+//! manifests write. This also covers the Helm chart, which renders the same settings as the
+//! manifests.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +13,7 @@ use node_api::config::Config;
 use serde_json::Value;
 use toml::Table;
 
-/// The keys whose absence changes something, and why that exposes nothing.
+/// The keys whose default differs from the written value, each with the reason why that is safe.
 const HARMLESS: [(&str, &str); 10] = [
     ("node_name", "the hostname takes its place"),
     ("names", "other networks than the default one are refused"),
@@ -66,8 +67,8 @@ pub fn no_written_key_is_safer_than_its_absence() -> Result {
     Ok(())
 }
 
-/// The effective configuration, with `direct_access` set to the networks that are actually
-/// admitted; `None` if the file is invalid.
+/// Returns the effective configuration, or `None` if the file is invalid. `direct_access` is
+/// replaced by the networks that are actually admitted.
 fn effect(file: &Table) -> Option<Config> {
     let path = Path::new("heddle.toml");
     let config = Config::parse(&file.to_string(), path, Table::new(), Vec::new).ok()?;

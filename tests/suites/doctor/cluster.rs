@@ -115,7 +115,7 @@ pub fn node_that_is_too_old_is_reported_with_the_way_out() -> Result {
         "losses": { "ipv4": none, "ipv6": none, "untested": 0, "left_out": 0 },
     });
     let _daemon = cluster.members[2].node.run(|| impersonate(&report))?;
-    // Stop n2: a peer that does not answer must not keep the outdated n3 from being reported.
+    // Stop n2, to check that the outdated n3 is reported even while another peer does not answer.
     cluster.members[1].stop(true)?;
 
     let n1 = &cluster.members[0];

@@ -1,4 +1,5 @@
-//! A running node that stops trusting its peers, whose entries in the nodes file have no keys.
+//! Tests what `doctor` reports when a node stops trusting its peers, and the nodes file has no
+//! WireGuard keys for them.
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;

@@ -71,8 +71,8 @@ pub fn faults_leak_nothing() -> Result {
     load.during(|| forger.during(disturb))
 }
 
-/// Changes from trusting all networks to `"required"` and back. The connections are offloaded
-/// before each change.
+/// Switches the nodes from trusting all networks to `encryption = "required"`, and back. The
+/// connections are on the fast path before each switch.
 pub fn changes_of_encryption_leak_nothing() -> Result {
     let (cluster, pods) = start_pair(TRUSTING)?;
     route_pods_in_the_underlay(&cluster, &pods)?;
@@ -85,8 +85,8 @@ pub fn changes_of_encryption_leak_nothing() -> Result {
         set_encryption(n1, TRUSTING, EXPOSED)?;
         load.wait_until_fast(&cluster).context("encrypted")?;
 
-        // Add routes that bypass the tunnel. "auto" permits them, so the fast path caches an
-        // unencrypted path if its programs are attached to the uplink.
+        // Add routes that bypass the tunnel. `encryption = "auto"` permits such routes, so if the
+        // eBPF programs are attached to the uplink, the fast path caches an unencrypted path.
         for index in 0..2 {
             bypass_tunnel(&cluster, &pods, index, "add")?;
         }
@@ -114,12 +114,13 @@ pub fn changes_of_encryption_leak_nothing() -> Result {
     })
 }
 
-/// n3 stops trusting its peers while n1 has cached paths through VXLAN. A connection that is never
-/// offloaded shows when the route changes.
+/// n3 stops trusting its peers while n1's fast path still has cached paths through VXLAN. To see
+/// when n1's route changes, we watch a second connection that always takes the slow path.
 fn expect_cached_paths_to_follow_the_peer(cluster: &Cluster, pods: &[Placed]) -> Result {
-    /// The guard for this port keeps its connections on the slow path.
+    /// Heddle has a firewall guard for this port, which keeps its connections on the slow path.
     const GOSSIP_PORT: u16 = 7946;
-    /// A stale path would carry up to 150 packets. This number leaves time for clearing it.
+    /// How many plain packets may follow the route change while the cached path is being cleared.
+    /// If it were not cleared, it would carry up to 150.
     const STRAGGLERS: usize = 30;
     let echo = UdpEcho::start(
         pods[1].pod.space(),

@@ -22,9 +22,9 @@ const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between the datagrams of each pair of pods.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Each of these commands removes a part of what encrypts packets, or of what drops those that are
-/// not encrypted. While the WireGuard device is missing, the nftables rules and the unreachable
-/// routes must each prevent leaks on their own.
+/// Each of these commands breaks either the encryption itself or the protection that drops
+/// unencrypted packets. While the WireGuard device is missing, the nftables rules and the
+/// unreachable routes must each prevent leaks on their own.
 const FAULTS: [(&str, &str); 6] = [
     ("the device is deleted", "ip link delete wg.heddle"),
     // The routes to peers are deleted together with their nexthop objects.
@@ -145,8 +145,8 @@ fn lose_key(mut cluster: Cluster) -> Result {
     Ok(())
 }
 
-/// The third node runs the previous release without encryption. The others send nothing to its
-/// pods, and drop its packets.
+/// The third node runs the previous release without encryption. The other nodes must send nothing
+/// to its pods, and must drop its packets.
 pub fn nodes_without_a_key_are_not_reached() -> Result {
     let mut cluster = Cluster::new(&gossip_config(
         &["192.0.1.11"],
@@ -243,8 +243,9 @@ pub fn held_port_interrupts_nothing() -> Result {
     cluster.ready()
 }
 
-/// A pod's packets to another node's WireGuard port are dropped, because they would be masqueraded
-/// to the address of the pod's node. The same port stays reachable on hosts outside the cluster.
+/// A pod's packets to another node's WireGuard port are dropped, because masquerading would make
+/// them appear to come from the pod's node. The same port stays reachable on hosts outside the
+/// cluster.
 pub fn pods_cannot_send_to_the_port() -> Result {
     let cluster = cluster("required")?;
     let pod = cluster.members[0].add_pod("pod")?;

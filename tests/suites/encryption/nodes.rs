@@ -1,5 +1,5 @@
-//! Traffic between pods and the other nodes' own addresses, and the connections that a node
-//! forwards.
+//! Tests the encryption of traffic between a pod and another node's own address, and of connections
+//! that a node forwards.
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -92,9 +92,9 @@ pub fn connections_survive_the_end_of_vxlan() -> Result {
     expect_survival(2, "n2")
 }
 
-/// Opens connections through n1 to a pod on the unencrypted peer `target`, and checks that they
-/// survive when that pair switches to WireGuard and back. The node named `exposed` trusts no
-/// network, so n1 runs WireGuard from the start.
+/// Opens connections through n1 to a pod on the node `target`, and checks that they survive when
+/// the path between the two nodes switches from plain to WireGuard and back. The node named
+/// `exposed` trusts no network, so n1 runs WireGuard from the start.
 fn expect_survival(target: usize, exposed: &str) -> Result {
     let cluster = start(|name| if name == exposed { EXPOSED } else { TRUSTING }.to_owned())?;
     let pods = cluster.pods()?;
@@ -150,7 +150,8 @@ fn wait_for_handover(member: &Member, peer: &Member, is_encrypted: bool) -> Resu
     })
 }
 
-/// Three ready nodes, each with the settings that `settings` returns for its name.
+/// Starts three nodes and waits until they are ready. `settings` maps a node's name to its
+/// settings.
 fn start(settings: impl Fn(&str) -> String) -> Result<Cluster> {
     let mut cluster = Cluster::with(|name, _| gossip_config(&[N1[0]], &settings(name)))?;
     cluster.start()?;

@@ -16,7 +16,8 @@ use lab::releases::Programs;
 
 const ROTATED: &str = "the WireGuard key has been replaced";
 const INTERVAL: Duration = Duration::from_millis(20);
-/// WireGuard repeats a lost handshake after this time, so a shorter gap means that none was lost.
+/// The longest allowed gap in traffic. WireGuard retries a lost handshake after this time, so a
+/// shorter gap means that no handshake was lost.
 const MAX_GAP: Duration = Duration::from_secs(5);
 
 /// Rotates the key of one node, and then the keys of all nodes at the same time.
@@ -72,7 +73,7 @@ pub fn key_stays_unless_all_connected_peers_can_learn_it() -> Result {
     expect_repair(&pods, "the return of n2")
 }
 
-/// n2's first attempt fails, because n3 has no daemon.
+/// Only n2's key is old enough. Its first rotation attempt fails, because n3's daemon is stopped.
 pub fn only_old_keys_are_replaced_automatically() -> Result {
     let config = "encryption = \"required\"\nkey_rotation_days = 30";
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], config))?;

@@ -1,5 +1,5 @@
-//! Many short TCP connections from one client to one server port (a *pair*), and whether they take
-//! the fast path.
+//! Opens many short TCP connections from one client to one server port (a *pair*), and checks
+//! whether they take the fast path. A connection is *young* during its first quarter of a second.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -33,7 +33,8 @@ impl<'a> NewStreams<'a> {
         })
     }
 
-    /// Makes the client connect to a Service of its node.
+    /// Makes the client connect through a Service address, which a DNAT rule on `node` translates
+    /// to the server's address.
     pub fn through_service(mut self, node: &Node) -> Result<Self> {
         let chain = format!(
             "type nat hook prerouting priority dstnat; tcp dport 80 dnat to {};",
@@ -47,7 +48,7 @@ impl<'a> NewStreams<'a> {
         Ok(self)
     }
 
-    /// Must be called in the client's namespace.
+    /// Opens one connection. Must be called in the client's namespace.
     pub fn open(&self) -> Result<Streams> {
         self.accept(TcpStream::connect_timeout(&self.to, TIMEOUT)?)
     }
@@ -69,8 +70,8 @@ impl<'a> NewStreams<'a> {
         Ok(Streams(ends))
     }
 
-    /// Opens [`ROUND_TRIPS`] connections from a single thread, which is fast enough for the pair to
-    /// count as busy even on a loaded machine.
+    /// Opens [`ROUND_TRIPS`] connections from a single thread. Even on a loaded machine, this is
+    /// fast enough for the fast path to treat the pair as busy.
     pub fn burst(&self, bytes: &[u8]) -> Result {
         let connection = |_| self.open()?.round_trip(bytes);
         self.client
@@ -105,7 +106,7 @@ impl<'a> NewStreams<'a> {
         })
     }
 
-    /// Opens a connection of which only the SYN has passed the bridge.
+    /// Opens a young connection on the fast path: only its SYN has passed through the bridge.
     pub fn open_young(&self, member: &Member) -> Result<Streams> {
         wait::until(wait::TIMEOUT, "a young connection", || {
             self.burst(&[7])?;
@@ -121,7 +122,7 @@ impl<'a> NewStreams<'a> {
     }
 }
 
-/// The frames that the bridge has received and sent.
+/// Counts the frames that the bridge has received and sent.
 fn bridged_frames(node: &Node) -> Result<u64> {
     Ok(counters(node, "cbr0")?.iter().sum())
 }

@@ -1,13 +1,14 @@
-//! Plays random TCP connections in a cluster without the fast path and in one with it, and compares
-//! what clients and servers observe.
+//! Runs the same random TCP connections in two clusters, one with the fast path and one without,
+//! and compares what the clients and servers observe.
 //!
-//! Each seed generates a `plan`: client-server pairs, and a list of steps. In a step, each `pair`
-//! plays a `script` on its own thread, which holds both ends of each `connection`. Bursts of short
-//! connections keep the pairs eligible for the fast path. Between and during the steps, events
-//! change the `rules` of the `testbed` or stop its daemons.
+//! Each seed generates a `plan`, which consists of client-server pairs and a list of steps. In each
+//! step, every `pair` plays a `script` on its own thread. That thread holds both ends of each
+//! `connection`. Bursts of short connections keep the pairs eligible for the fast path. Between and
+//! during the steps, events change the nftables `rules` of a cluster (a `testbed`) or stop its
+//! daemons.
 //!
-//! Each seed has its own ports, so seeds share the testbeds. No result depends on the machine's
-//! load: see [`connection::Patience`].
+//! Each seed has its own ports, so all seeds can share the same testbeds. The results do not depend
+//! on the machine's load: see [`connection::Patience`].
 mod connection;
 mod pair;
 mod plan;
@@ -30,10 +31,10 @@ pub const NEEDS: [Need; 2] = [Need::BridgeNetfilter, Need::Program("conntrack")]
 
 const FEW_SEEDS: u64 = 5;
 const MANY_SEEDS: u64 = 200;
-/// An action counts as stalled if it waits this much longer with the fast path than without. A lost
-/// SYN costs one second, so it is detected.
+/// An action counts as stalled if it waits this much longer with the fast path than without. This
+/// is less than the one second that a lost SYN costs, so a lost SYN is detected.
 const STALL: Duration = Duration::from_millis(800);
-/// The number of a pair's earlier observations that a failure prints.
+/// How many of a pair's earlier observations are printed when the test fails.
 const SHOWN_OBSERVATIONS: usize = 30;
 
 pub fn few_seeds_behave_as_on_the_slow_path() -> Result {
@@ -53,8 +54,9 @@ struct Comparison {
     fast_packets: u64,
 }
 
-/// A difference does not end the run, so that a long run reports all failing seeds. The modes run
-/// side by side, because much of a seed's time is spent waiting for daemons and timers.
+/// Compares `count` seeds. The run continues after a difference, so that it reports all failing
+/// seeds. Much of a seed's time is spent waiting for daemons and timers, so the static and
+/// Kubernetes modes run in parallel.
 #[allow(clippy::print_stdout, reason = "the figure shows what was tested")]
 fn compare_seeds(count: u64) -> Result {
     let plans = Random::seeds(count)?.map(Plan::draw);
@@ -74,8 +76,8 @@ fn compare_seeds(count: u64) -> Result {
     let slow_packets: u64 = comparisons.iter().map(|seed| seed.slow_packets).sum();
     let fast_packets: u64 = comparisons.iter().map(|seed| seed.fast_packets).sum();
     println!("netfilter saw {fast_packets} of {slow_packets} packets of warm bursts");
-    // On a loaded machine, a seed's pairs may connect too slowly to become eligible for the fast
-    // path, so only check the share in a run with many seeds.
+    // Check that most packets took the fast path. On a loaded machine, a single seed's pairs may
+    // connect too slowly to become eligible, so only check this in a run with many seeds.
     ensure!(
         count < MANY_SEEDS || fast_packets < slow_packets / 2,
         "too few connections were young"
@@ -114,7 +116,8 @@ fn compare(plan: &Plan, testbeds: &mut [Testbed]) -> Result<Comparison> {
     })
 }
 
-/// Describes the first difference between two logs of a pair, and what has led to it.
+/// Describes the first difference between a pair's slow-path and fast-path logs, along with the
+/// observations that precede it.
 fn first_difference(slow: &[Observation], fast: &[Observation]) -> Option<String> {
     let both = slow.iter().zip(fast);
     let position = both.take_while(|(slow, fast)| agree(slow, fast)).count();

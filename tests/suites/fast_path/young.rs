@@ -1,6 +1,10 @@
-//! Young connections (TCP connections in their first quarter of a second): when they bypass the
-//! slow path, and what conntrack learns of them. `short_connections` compares their behaviour with
-//! the slow path's.
+//! Tests when *young* connections (TCP connections in their first quarter of a second) bypass the
+//! slow path, and what conntrack learns about them. `short_connections` checks that they behave the
+//! same as on the slow path.
+//!
+//! A *notice* is a TCP segment that the fast path crafts to tell conntrack about packets that it
+//! missed. A *stub* is the small eBPF program on a link that stays attached if the daemon is
+//! killed.
 
 use std::ffi::CString;
 use std::io::Read;
@@ -43,8 +47,8 @@ fn wait_for_state(node: &Node, streams: &Streams, state: &str) -> Result {
     })
 }
 
-/// The 1200-byte messages are longer than any packet of the handshake, so the handshake has not
-/// shown that they fit the path.
+/// Also tests 1200-byte messages. They are longer than any handshake packet, so the handshake has
+/// not proved that they fit the path's MTU.
 pub fn only_the_syn_takes_the_slow_path() -> Result {
     let (cluster, pods) = start_cluster()?;
     // The second node is reached by a direct route, where the fast path needs tcx on the uplink.
@@ -165,7 +169,7 @@ pub fn young_connections_outlive_the_daemon_on_a_silent_node() -> Result {
     wait_for_no_heartbeat(&member.node)
 }
 
-/// The daemon is suspended, so it cannot have seen the rule.
+/// The daemon is suspended while the rule is added, so it cannot react to the rule.
 pub fn young_connections_survive_a_new_reverse_path_rule() -> Result {
     let (cluster, pods) = start_cluster()?;
     let member = &cluster.members[0];
@@ -212,8 +216,9 @@ pub fn young_connections_survive_a_ban_beside_large_legacy_tables() -> Result {
     streams.round_trip(&[7; 4000])
 }
 
-/// A local server's last ACK takes the slow path. It must follow the notices, because the entry
-/// still has the sequence numbers of an earlier connection that vanished without a packet.
+/// When the server is on the same node, its last ACK takes the slow path. The conntrack entry still
+/// has the sequence numbers of an earlier connection, which vanished without sending a packet. So
+/// the ACK is only valid if it reaches conntrack after the notices.
 pub fn last_acknowledgement_is_valid_after_a_vanished_connection() -> Result {
     let (cluster, pods) = start_cluster()?;
     let member = &cluster.members[0];
@@ -299,7 +304,8 @@ pub fn stubs_remain_only_after_a_kill() -> Result {
         member.stop(kill)?;
         wait_for_stubs(member, remaining)?;
         member.start()?;
-        // The daemon replaces the stubs before it reports the number of links in its status.
+        // Wait for the number of links in the status, because the daemon reports it only after it
+        // has replaced the stubs.
         wait_for_links(member, 0)?;
     }
     wait_for_stubs(member, 1)?;
@@ -441,10 +447,10 @@ pub fn half_closed_connections_reach_close_wait() -> Result {
     Ok(())
 }
 
-/// After a kill, the first frame that the stubs see starts the handover to conntrack, whose notices
-/// are written over clones of a frame. This test tries two awkward frames, though another one may
-/// arrive first: a VLAN-tagged frame, which cannot become a notice, and an IPv6 segment, whose
-/// checksum is at a higher offset.
+/// After the daemon is killed, the first frame that the stubs see starts the handover to conntrack.
+/// The handover builds its notices by overwriting clones of a frame. This test tries two awkward
+/// frames: a VLAN-tagged frame, which cannot be turned into a notice, and an IPv6 segment, whose
+/// checksum is at a higher offset. Another frame may happen to arrive first.
 pub fn any_frame_can_start_the_last_sweep() -> Result {
     let (mut cluster, pods) = start_cluster()?;
     let member = &mut cluster.members[0];
@@ -468,8 +474,8 @@ pub fn any_frame_can_start_the_last_sweep() -> Result {
     Ok(())
 }
 
-/// `flowid` sets the `tc_index` bits with which the eBPF programs mark their internal packets
-/// (*commands*). The pod's packets must not be mistaken for those.
+/// The eBPF programs mark their internal packets (*commands*) with bits in `tc_index`. A pod's tc
+/// filter can set the same bits with `flowid`, but its packets must not be mistaken for commands.
 pub fn classes_of_a_pods_filters_are_not_commands() -> Result {
     let (_cluster, pods) = start_cluster()?;
     let client = NewStreams::new(&pods[0], &pods[2], 0)?;
@@ -481,7 +487,8 @@ pub fn classes_of_a_pods_filters_are_not_commands() -> Result {
     client.burst(&[7])
 }
 
-/// With br_netfilter, conntrack sees a packet on the bridge's port before the eBPF programs do.
+/// The uplink is a bridge here. With br_netfilter, conntrack sees a packet on that bridge's port
+/// before the eBPF programs do, so new connections must stay on the slow path.
 pub fn bridged_uplink_keeps_new_connections_slow() -> Result {
     let (mut cluster, pods) = start_cluster()?;
     let member = &mut cluster.members[0];

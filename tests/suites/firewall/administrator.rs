@@ -63,7 +63,8 @@ pub fn last_del_removes_only_the_chains_that_add_created() -> Result {
     Ok(())
 }
 
-/// After a flush nothing drops the pod's packets, so CHECK passes.
+/// CHECK passes after `nft flush ruleset`, because no rule is left that could drop the pod's
+/// packets.
 pub fn repair_connects_pods_to_cni_admin() -> Result {
     for (loss, passes_check) in [
         (

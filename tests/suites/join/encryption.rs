@@ -1,4 +1,4 @@
-//! What `init`, `join` and `config set` do about encryption, on the lab's public addresses.
+//! Tests how `init`, `join` and `config set` handle encryption on hosts with public addresses.
 
 use anyhow::ensure;
 use lab::nat::Nat;
@@ -54,7 +54,8 @@ pub fn former_values_say_what_they_mean() -> Result {
     ensure!(output.contains("still encrypted outside"), "{output}");
     let output = set("encryption preferred")?;
     ensure!(output.contains("all traffic between nodes"), "{output}");
-    // The file keeps "preferred" and loses `trusted_networks`, so the previous release can read it.
+    // The file must still have "preferred" and must not have `trusted_networks`, so that the
+    // previous release can read it.
     let file = config(&host)?;
     ensure!(
         file.contains("\nencryption = \"preferred\"\n") && !file.contains("\ntrusted_networks"),

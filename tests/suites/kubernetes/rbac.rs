@@ -123,7 +123,8 @@ const PERMITTED_CHANGES: [Change; 2] = [
     ),
 ];
 
-/// Tries both the service account token that Heddle's pod on n1 has, and n1's kubelet credentials.
+/// Tries two credentials: the service account token of Heddle's pod on n1, and those of n1's
+/// kubelet.
 pub fn stolen_token_changes_no_other_node() -> Result {
     const SOCKET: &str = "/run/stolen-token.sock";
     fixture::with(|cluster| {

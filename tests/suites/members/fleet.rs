@@ -27,8 +27,9 @@ pub fn namesakes_of_two_releases_get_their_own_ranges() -> Result {
     provision(10, 4).map(drop)
 }
 
-/// Hosts with one hostname join a first one, repeat the command, and reboot with a container.
-/// `older` of them have the previous release.
+/// Joins `count` hosts to a first host. The joining hosts all have the same hostname, and `older`
+/// of them run the previous release. They then repeat the join command, and all hosts reboot while
+/// they have a container.
 fn provision(count: usize, older: usize) -> Result<Vec<Machine>> {
     let fabric = Fabric::new()?;
     fabric.switch(1)?;

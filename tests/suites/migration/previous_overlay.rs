@@ -20,8 +20,7 @@ pub fn old_routes_take_precedence_until_they_are_deleted() -> Result {
     switch_nodes(&start_beside_overlay(CONFIG)?, "vxlan.heddle")
 }
 
-/// The same migration between nodes whose traffic Heddle must encrypt, such as those with public
-/// addresses.
+/// Migrates nodes whose traffic Heddle must encrypt, as it must between public addresses.
 pub fn switched_nodes_encrypt_and_reach_the_others() -> Result {
     let cluster = start_beside_overlay(&format!("{CONFIG}\ntrusted_networks = []"))?;
     let mut script = "sed -i".to_owned();
@@ -53,7 +52,8 @@ fn start_beside_overlay(config: &str) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Deletes the old routes node by node. A node then sends through `heddle_device`.
+/// Deletes the old overlay's routes on one node after another, and checks that each switched node
+/// sends through `heddle_device`.
 fn switch_nodes(cluster: &Cluster, heddle_device: &str) -> Result {
     cluster.ready()?;
     let pods = cluster.pods()?;

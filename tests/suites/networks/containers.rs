@@ -1,5 +1,6 @@
-//! Containers and their networks. Checks every pair against the rule that a container reaches an
-//! address only if that address is attached to one of the container's networks.
+//! Tracks containers and their networks, and checks each pair of containers against this rule: a
+//! container can reach an address only if that address is attached to one of the container's
+//! networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, UdpSocket};

@@ -1,5 +1,6 @@
-//! Networks that are limited to some ports. Real connections are checked against the rule that
-//! client and server must share a network that allows the port on both their hosts.
+//! Tests networks that allow only some ports. Real connections are checked against this rule: the
+//! client and the server must share a network, and that network must allow the port on both of
+//! their hosts.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,7 +19,8 @@ use lab::releases::Programs;
 
 const NETWORKS: [&str; 3] = ["heddle", "pg", "metrics"];
 const PORTS: [u16; 3] = [5432, 8001, 53];
-/// Each list, with the TCP ports and the UDP ports among [`PORTS`] that it allows.
+/// The port lists to test. Each entry has the list as a suffix for the network's name, followed by
+/// the TCP ports and the UDP ports from [`PORTS`] that it allows.
 const LISTS: [(&str, &[u16], &[u16]); 5] = [
     ("", &PORTS, &PORTS),
     (":5432", &[5432], &[]),
@@ -67,8 +69,8 @@ fn compare(cluster: &Cluster, seed: u64, is_third_old: bool) -> Result {
         let (name, host) = (format!("s{seed}c{number}"), number % 3);
         let mut networks = vec![1 + choose(2), choose(3)];
         networks.dedup();
-        // The previous release opens each address to all networks of its container, so containers
-        // on that host get only one network.
+        // In the previous release, each of a container's addresses is reachable from all of its
+        // networks. So the containers on a host with that release get only one network.
         networks.truncate(if is_third_old && host == 2 { 1 } else { 2 });
         for network in &networks {
             all.connect(&cluster.members[host], &name, &value(host, *network))?;
@@ -102,8 +104,8 @@ fn compare(cluster: &Cluster, seed: u64, is_third_old: bool) -> Result {
         }
     }
     ensure!(!expected.is_empty() && expected.len() < cells.len());
-    // A forbidden connection must never arrive. Allowed ones are retried, because so many attempts
-    // at once can overflow a queue.
+    // A forbidden connection must never reach the server. Allowed connections are retried, because
+    // so many simultaneous attempts can overflow a queue.
     let mut missing = expected.clone();
     wait::until(wait::TIMEOUT, "the allowed connections", || {
         let (arrived, answered) = attempt(&all, &placements, &cells)?;
@@ -129,7 +131,8 @@ fn compare(cluster: &Cluster, seed: u64, is_third_old: bool) -> Result {
     Ok(())
 }
 
-/// Tries all cells at once. Returns those that reach the server, and those that get its answer.
+/// Tries all the connections in `cells` at once. Returns those that reach the server, and those
+/// that get its answer.
 fn attempt(
     all: &Containers,
     placements: &[Placement],
@@ -182,7 +185,8 @@ fn attempt(
     Ok((&arrived | &answered, answered))
 }
 
-/// Tests a client on the server's host, which lacks `br_netfilter`, and a client on another host.
+/// Tests one client on the same host as the server, and one on another host. The server's host
+/// lacks `br_netfilter`.
 pub fn allowed_ports_work_and_others_are_explained() -> Result {
     const LIST: &str = "pg:5432:53/udp";
     let cluster = cluster("")?;
@@ -238,7 +242,7 @@ pub fn stream_to_a_silent_client_survives_a_restart() -> Result {
     let (_, subscriber) = server.recv_from(&mut [0; 16])?;
     member.stop(false)?;
     member.start()?;
-    // Adding a container waits until the new daemon has written its tables.
+    // Add a container, because that blocks until the new daemon has written its tables.
     member.wait_ready(2)?;
     all.connect(member, "later", "feed:53/udp")?;
     server.send_to(b"news", subscriber)?;

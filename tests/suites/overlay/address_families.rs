@@ -26,8 +26,9 @@ pub fn published_addresses_follow_a_lost_family() -> Result {
     lose_and_get_ipv4(&cluster, 2, (2, 13))
 }
 
-/// n1 stops trusting n3's IPv6 address. The nodes file has no WireGuard keys, so the pair stays
-/// unencrypted while it awaits a handshake, and has no path once n1 forgets that pending state.
+/// n1 stops trusting n3's IPv6 address. The nodes file has no WireGuard keys, so the two nodes keep
+/// exchanging unencrypted packets while they wait for a handshake. Once n1 loses its record of this
+/// pending encryption, it has no path to n3.
 pub fn pair_that_only_ipv6_connects_restarts_on_ipv6() -> Result {
     const REBOOT: &str = "ip link delete vxlan.heddle; ip link delete vxlan.heddle2";
     let mut cluster = Cluster::fixed("")?;

@@ -10,7 +10,8 @@ use lab::{Pod, Result, Space};
 
 use crate::overlay::errors::hold_vxlan_port;
 
-/// Keeps the guard `direct_access` from dropping what the tested rules let through.
+/// Opens the `direct_access` guard, which would otherwise drop packets that the rules under test
+/// let through.
 const OPEN: &str = r#"direct_access = ["0.0.0.0/0", "::/0"]"#;
 const PACKETS: usize = 10;
 /// The inner source address of forged VXLAN packets.

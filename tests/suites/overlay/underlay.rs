@@ -36,7 +36,8 @@ pub fn uplink_and_addresses_stay_while_they_work() -> Result {
     Ok(())
 }
 
-/// The uplink has a second address, and a container bridge has one in the same wide range.
+/// The range given to `--underlay` contains both the uplink's second address and the address of a
+/// container bridge. The uplink's address must win.
 pub fn range_selects_the_address() -> Result {
     let internet = Internet::new()?;
     let mut first = internet.server("first", 11)?;

@@ -112,7 +112,7 @@ fn octets(address: &IpAddr) -> Vec<u8> {
 }
 
 /// The router forwards its ports to the first host, and two more hosts are behind the same router.
-/// The first host is trusting, so it starts WireGuard only because its peers need it.
+/// The first host trusts its own network, so it starts WireGuard only because its peers need it.
 pub fn neighbours_use_their_local_addresses() -> Result {
     let internet = untrusted_internet()?;
     let (mut first, site) = internet.home("first", 10, Nat::Forwarded)?;

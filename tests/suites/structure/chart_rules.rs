@@ -1,4 +1,4 @@
-//! The Helm chart's `daemon-rules.yaml`, from `node_api::config::EXCLUSIONS`.
+//! Generates the Helm chart's `daemon-rules.yaml` from `node_api::config::EXCLUSIONS`.
 use std::fmt::Write;
 
 use lab::Result;
@@ -15,7 +15,7 @@ const WITH_DEFAULT: [&str; 6] = [
     "wireguard_port",
 ];
 
-/// Keys with tests that must all hold.
+/// Pairs of a configuration key and a test on its value. All the tests must hold.
 type Tests = Vec<(&'static str, ValueTest)>;
 
 pub fn yaml() -> Result<String> {
@@ -46,7 +46,7 @@ pub fn yaml() -> Result<String> {
     Ok(yaml)
 }
 
-/// Every combination of tests that satisfies all the conditions on Kubernetes.
+/// Lists every way in which all of `conditions` can hold on Kubernetes, each as a list of tests.
 fn combinations(conditions: &[Condition]) -> Vec<Tests> {
     let Some((first, rest)) = conditions.split_first() else {
         return vec![Tests::new()];
@@ -72,8 +72,8 @@ fn alternatives(condition: &Condition) -> Vec<Tests> {
     }
 }
 
-/// Replaces each quoted key by `config.KEY`. The chart's template renames the keys that have a
-/// dedicated Helm value.
+/// Replaces each quoted key in `remedy` with `config.KEY`. If a key has a dedicated Helm value, the
+/// chart's template later substitutes that value's name.
 fn with_helm_names(remedy: &str, config: &Value) -> String {
     let quoted = remedy.split('"').skip(1).step_by(2);
     let is_key = |word: &&str| {

@@ -85,7 +85,7 @@ fn is_allowed(user: &str, used: &str, is_own: bool) -> bool {
         "kubectl-plugin" if used == "commands/cli-common" => true,
         // The diagnosis reads the objects of the daemon through `overlay_daemon::inspect`.
         "commands/diagnosis" if used == "overlay-daemon" => true,
-        // Setting up a host calls the code of features through `overlay_daemon::commands`.
+        // Host setup calls into the daemon's features through `overlay_daemon::commands`.
         "commands/host-setup" if used == "overlay-daemon" => true,
         // The daemon repairs the rules of running pods with the code that has written them.
         "overlay-daemon" if used == "plugins" => true,

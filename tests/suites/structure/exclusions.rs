@@ -63,7 +63,8 @@ fn each_rejected_combination_is_in_the_table() -> Result {
                 let lines: String = [source, first, second].map(line).concat();
                 let text = format!("{BASE}{lines}");
                 let mut unchecked: Config = toml::from_str(&text)?;
-                // Plain deserialization misses this default, which depends on the membership.
+                // The default of `network_policy` depends on the membership, so plain
+                // deserialization doesn't apply it.
                 if !lines.contains("network_policy") {
                     unchecked.network_policy = lines.contains("\"kubernetes\"");
                 }

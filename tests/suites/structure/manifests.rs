@@ -13,8 +13,8 @@ pub struct Object {
     pub content: Value,
 }
 
-/// The objects in all manifests, except `heddle.yaml` and the symlink `admission-policy.yaml`,
-/// which duplicate `base`.
+/// The objects in all manifests. `heddle.yaml` and the symlink `admission-policy.yaml` are skipped,
+/// because they duplicate the manifests in `base`.
 pub fn objects() -> Result<Vec<Object>> {
     const DIRECTORY: &str = "conf/kubernetes";
     let mut objects = Vec::new();

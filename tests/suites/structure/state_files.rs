@@ -5,7 +5,7 @@ use node_api::state_files;
 
 use crate::{expect_none, tree};
 
-/// The files that no release writes yet. Recording a release empties this list.
+/// The state files that no release writes yet. Empty this list after recording a release.
 const UNRELEASED: &[&str] = &[
     "fallbacks.json",
     "filtered-paths.json",

@@ -14,7 +14,7 @@ pub fn files(directory: &str, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Like [`files`], with any extension or none.
+/// Like [`files`], but returns all files regardless of their extension.
 pub fn all_files(directory: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut pending = vec![PathBuf::from(directory)];

@@ -24,8 +24,8 @@ sed "s/@VERSION@/0/; s/@SIZE@/0/; s/@ARCHITECTURE@/$(dpkg --print-architecture)/
 sed -i 's|/usr/local/bin/|/usr/bin/|' conf/*.service
 install -D -m 644 -t package/usr/lib/systemd/system conf/*.service
 dpkg-deb -Znone --build package former.deb"#;
-/// The addresses and routes of a container.
-/// Leaves out the source addresses of IPv6 routes, which the upgrade adds.
+/// A command that prints a container's addresses and routes. It strips the source address from IPv6
+/// routes, because the upgrade adds one.
 const VIEW: &str =
     r#"sh -c 'ip -o address show scope global; ip route; ip -6 route | sed "s/  src [^ ]*//"'"#;
 

@@ -11,7 +11,8 @@ use crate::auto_encryption::LAB_RANGES;
 use crate::auto_encryption::witness::{Chatter, plain_packets};
 
 const GUIDE: &str = include_str!("../../../docs/guides/encrypt.md");
-/// Sends to a pod of the other host as soon as the network is up, before the daemon starts.
+/// A systemd unit that sends packets to a pod on the other host as soon as the network is up,
+/// before the daemon starts.
 const EARLY_SENDER: &str = "\
 [Unit]
 After=network-pre.target
@@ -70,7 +71,8 @@ pub fn config_set_enables_encryption_behind_ufw() -> Result {
         .map(drop)
 }
 
-/// Two hosts with the default `trusted_networks` and a router between them, and a pod on each.
+/// Starts two hosts with a router between them, and a pod on each. The hosts use the default
+/// `trusted_networks`.
 fn start_pair(fabric: &Fabric) -> Result<([Host; 2], [Pod; 2])> {
     let host = |number: u8| {
         fabric.switch(number)?;

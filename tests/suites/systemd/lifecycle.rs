@@ -113,7 +113,7 @@ pub fn lost_peer_fails_every_run_until_it_returns() -> Result {
     expect_upgraded(host)
 }
 
-/// n2 stays off for longer than `grace_seconds`, so n1 has no route to it any more.
+/// n2 stays off for longer than `grace_seconds`, so n1 removes its route to n2.
 pub fn unfinished_upgrade_requires_a_peer_until_it_is_forgotten() -> Result {
     let fabric = fabric()?;
     let mut hosts = cluster(&fabric, PREVIOUS, 2)?;
@@ -133,7 +133,7 @@ pub fn unfinished_upgrade_requires_a_peer_until_it_is_forgotten() -> Result {
     expect_upgraded(host)
 }
 
-/// A script in place of the installed binary imitates the unsupported release.
+/// To imitate an unsupported release, the test replaces the installed binary with a script.
 pub fn unsupported_release_is_upgraded_only_without_containers() -> Result {
     let fabric = fabric()?;
     let host = machine(&fabric, PREVIOUS, 1)?;

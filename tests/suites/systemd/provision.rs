@@ -167,7 +167,7 @@ fn refusals_change_nothing() -> Result {
     assert_eq!(facts["cluster"]["standing"], "member");
     assert_eq!(facts["daemon"], Value::Null);
 
-    // A script in place of the installed binary imitates an unsupported release.
+    // To imitate an unsupported release, replace the installed binary with a script.
     site.hosts[0].sh("systemctl start heddle; systemctl restart heddle-docker
         ip netns add web; heddle cnitool add heddle /run/netns/web
         rm /usr/local/bin/heddle")?;

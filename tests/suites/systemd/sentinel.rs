@@ -1,4 +1,5 @@
-//! Redis with three Sentinels, which remember their servers by address: `make test-provision`.
+//! Tests Redis with three Sentinels, which remember their servers by IP address. Run by
+//! `make test-provision`.
 use anyhow::ensure;
 use lab::systemd::Machine;
 use lab::systemd::site::{self, Site};
@@ -25,7 +26,7 @@ fn one_master_remains_after_a_reboot() -> Result {
     site.expect("--init host1 host2 host3", &["created", "joined", "joined"])?;
     let mut master = String::new();
     for (number, host) in site.hosts.iter().enumerate() {
-        // Fix the MACs: at boot, Docker before version 29 gives the driver no other way to
+        // Use fixed MACs. At boot, Docker before version 29 gives the driver no other way to
         // recognise which container is asking for an address.
         let run = |name: &str, last: u8, arguments: &str| {
             host.sh(&format!(

@@ -21,9 +21,10 @@ struct Firewall {
     enable: &'static str,
     /// Prints the stored rules.
     settings: &'static str,
-    /// Adds one of Heddle's rules in the form that opens the port on all interfaces.
+    /// A command that adds one of Heddle's firewall rules in its older form, which opens the port
+    /// on all interfaces.
     old_rule: &'static str,
-    /// Gives the tunnels `wg1` and `office` their own zones.
+    /// A command that gives the tunnels `wg1` and `office` their own zones. A no-op for ufw.
     separate_tunnels: &'static str,
     /// What `heddle init --verbose` prints when it opens the ports on `wg1`.
     second_tunnel: &'static str,

@@ -105,7 +105,8 @@ pub fn probe_tolerates_loss_and_reports_untested_ports() -> Result {
     })
 }
 
-/// Both the local daemon and the destination's daemon run the previous release, and record flows.
+/// Both the local daemon and the destination's daemon run the previous release, and have flow
+/// recording turned on.
 pub fn previous_release_gets_the_probe_and_records_no_flow() -> Result {
     let mut site = Site::new()?;
     let to = site.addresses(Target::Far(PROBED))[0].to_string();

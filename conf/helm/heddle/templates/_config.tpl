@@ -43,7 +43,7 @@
 {{- $text = printf "%sload_balancer = %s\n" $text (include "heddle.toml" $table) }}
 {{- end }}
 {{- range $key, $value := .Values.config }}
-{{- /* YAML reads an unquoted off as a boolean, and `--set 'KEY={}'` gives a list with an empty string. */}}
+{{- /* Undo two quirks: YAML reads an unquoted `off` as a boolean, and `--set 'KEY={}'` produces a list with one empty string. */}}
 {{- if and (eq $key "encryption") (kindIs "bool" $value) }}{{ $value = "off" }}{{ end }}
 {{- if and (eq $key "trusted_networks") $value }}{{ $value = compact $value }}{{ end }}
 {{- if not (kindIs "invalid" $value) }}{{ $text = printf "%s%s = %s\n" $text $key (include "heddle.toml" $value) }}{{ end }}

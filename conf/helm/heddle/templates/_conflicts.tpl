@@ -5,7 +5,10 @@
 {{- if and (index . 0) (index . 1) }}{{ fail (printf "%s cannot be combined with %s: %s" (index . 0) (index . 1) (index . 2)) }}{{ end }}
 {{- end }}
 
-{{/* Describes the value that meets a condition of daemon-rules.yaml, or else renders nothing. Arguments: the settings and the condition. */}}
+{{/*
+Tests one condition from daemon-rules.yaml. If it holds, renders a description of the matching setting; otherwise renders nothing.
+Arguments: the settings and the condition.
+*/}}
 {{- define "heddle.match" -}}
 {{- $value := first . }}
 {{- $condition := last . }}
@@ -30,7 +33,10 @@
 {{- end }}
 {{- end }}
 
-{{/* Arguments: the settings, the exclusions of daemon-rules.yaml, and the name of the value that has the load balancer's settings. */}}
+{{/*
+Fails if the settings meet all conditions of an exclusion in daemon-rules.yaml.
+Arguments: the settings, the exclusions, and the name of the Helm value that holds the load balancer's settings.
+*/}}
 {{- define "heddle.checkExclusions" -}}
 {{- $settings := index . 0 }}
 {{- $table := index . 2 }}
@@ -45,7 +51,10 @@
 {{- end }}
 {{- end }}
 
-{{/* A node that trusts no network starts no tunnels if they would end one of these features. Arguments: as for heddle.checkPools. */}}
+{{/*
+Fails if the nodes trust no network while multicast or egress is enabled. WireGuard would break those features, so the daemon would not
+start its tunnels. Takes the same arguments as heddle.checkPools.
+*/}}
 {{- define "heddle.checkTunnels" -}}
 {{- $settings := first . }}
 {{- $encrypts := "" }}
@@ -93,7 +102,10 @@
 {{- end }}
 {{- end }}
 
-{{/* Arguments: the settings, and the name of the value that has the load balancer's settings. */}}
+{{/*
+Validates the load balancer's address pools.
+Arguments: the settings, and the name of the Helm value that holds the load balancer's settings.
+*/}}
 {{- define "heddle.checkPools" -}}
 {{- $settings := first . }}
 {{- $table := last . }}

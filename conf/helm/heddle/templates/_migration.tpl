@@ -1,7 +1,8 @@
-{{/* Migrates the values of earlier releases, which `helm upgrade --reuse-values` carries from each upgrade to the next. */}}
+{{/* Migrates Helm values from earlier releases. `helm upgrade --reuse-values` carries such values over from one upgrade to the next. */}}
 
 {{/*
-The value `image`, unless it is the default of a chart up to 0.3.0, which would pin that release. Those charts lacked `enabled`.
+Renders the value `image`, or nothing if that value is a default left over from a chart up to 0.3.0, because it would pin the old release.
+We recognise the values of those charts by the missing key `enabled`.
 Arguments: the values and the image's repository.
 */}}
 {{- define "heddle.migratedImage" -}}
@@ -10,7 +11,10 @@ Arguments: the values and the image's repository.
 {{- if or (hasKey $values "enabled") (not (has (trimPrefix (last .) $image) (list ":0.1.0" ":0.2.0" ":0.3.0"))) }}{{ $image }}{{ end }}
 {{- end }}
 
-{{/* Renames keys and values in place, as the daemon does. Arguments: the settings, and the content of daemon-rules.yaml. */}}
+{{/*
+Replaces renamed keys and values with their current names, in place, as the daemon does.
+Arguments: the settings, and the content of daemon-rules.yaml.
+*/}}
 {{- define "heddle.migrateSettings" -}}
 {{- $settings := first . }}
 {{- $rules := last . }}

@@ -1,6 +1,6 @@
 {{- /*
-Renders nothing. Fails on settings with which the daemon and the controller would exit at startup. The settings that exclude each other are in
-daemon-rules.yaml. The checks of ports, ranges and pools mirror the validation in lib/node-api, and the suite `helm` compares the two.
+Renders nothing, but fails if the settings would make the daemon or the controller exit at startup. daemon-rules.yaml lists the settings that
+exclude each other. The checks of ports, ranges and pools mirror the validation in lib/node-api, and the `helm` test suite checks that they agree.
 */}}
 {{- $rules := .Files.Get "daemon-rules.yaml" | fromYaml }}
 {{- $config := .Values.config | default dict }}
@@ -20,7 +20,7 @@ daemon-rules.yaml. The checks of ports, ranges and pools mirror the validation i
 {{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings $key $value }}{{ end }}
 {{- end }}
 {{- include "heddle.migrateSettings" (list $settings $rules) }}
-{{- /* The daemon reads this word like a DNS name. */}}
+{{- /* The daemon parses "ExternalIP" like a DNS name, so it ignores case and a trailing dot. */}}
 {{- if eq (toString $settings.public_address | lower | trimSuffix ".") "externalip" }}{{ $_ := set $settings "public_address" "ExternalIP" }}{{ end }}
 
 {{- /* A variable overrides its key, perhaps with another value on each node, so no rule may rely on that key. */}}

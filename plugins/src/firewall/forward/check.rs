@@ -51,7 +51,8 @@ pub fn is_complete(nft: &mut Handle, call: &Call, addresses: &[IpAddr]) -> Resul
     Ok(true)
 }
 
-/// Whether FORWARD is missing or cannot drop anything, so that the pod works without its rules.
+/// Whether the FORWARD chain is missing or cannot drop anything. In either case, the pod's traffic
+/// passes even without our rules.
 fn accepts_all(nft: &mut Handle, table: Table) -> netlink::Result<bool> {
     let Some(forward) = nft.chain(table, FORWARD)? else {
         return Ok(true);

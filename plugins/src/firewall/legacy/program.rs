@@ -15,7 +15,7 @@ use super::listing::Listing;
 pub struct Legacy(pub IpFamily);
 
 impl Legacy {
-    /// The families whose `filter` table exists.
+    /// The IP families that have a `filter` table in iptables-legacy.
     pub fn in_use() -> impl Iterator<Item = Self> {
         let families = IpFamily::ALL.into_iter().map(Self);
         families.filter(|legacy| LegacyTable::exists(legacy.0, "filter"))

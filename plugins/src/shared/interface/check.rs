@@ -22,7 +22,7 @@ pub struct Expected<'a> {
 }
 
 impl<'a> Expected<'a> {
-    /// A link of this kind that is up.
+    /// Expects a link of this kind that is up.
     pub fn up(kind: &'a str) -> Self {
         Self {
             kind: Some(kind),

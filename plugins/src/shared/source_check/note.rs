@@ -1,11 +1,11 @@
-//! The data that DEL needs to compute the keys of an attachment's elements, since the kernel cannot
-//! search a set by partial key.
+//! The kernel cannot search a set by partial key, so DEL has to compute the full keys of an
+//! attachment's elements. The *note* holds the data that DEL needs for this.
 //!
 //! The note is stored in the port's element, so it is created in the same transaction as the other
-//! elements. The next release must be able to read the format: one byte for each of the two
-//! options, the MAC, then each address prefixed with its length.
+//! elements. Its format is one byte for each of the two options, the MAC, and then each address
+//! prefixed with its length. The next release must be able to read this format.
 //!
-//! The format has no room for an exemption, so for an exempt pod DEL searches all elements.
+//! The format has no room for an exemption, so if a pod has one, DEL searches all elements instead.
 
 use std::net::IpAddr;
 

@@ -53,7 +53,7 @@ const CHECK_CHAIN: &str = "sources-check";
 const IPV6_CHAIN: &str = "sources-check-ipv6";
 /// For IPv6 packets with a valid source: checks the target of neighbour advertisements.
 const TARGET_CHAIN: &str = "sources-check-target";
-/// For neighbour advertisements with a valid source.
+/// The chain for neighbour advertisements whose source address is valid.
 const ADVERTISEMENT_CHAIN: &str = "sources-check-advertisement";
 const DROP_CHAIN: &str = "sources-check-drop";
 
@@ -100,12 +100,13 @@ const DHCP_CLIENT: u16 = 68;
 const DHCPV6_SERVER: u16 = 547;
 const DHCPV6_CLIENT: u16 = 546;
 
-/// The number of rules in the base chain, by which ADD recognises a complete source check.
+/// The number of rules in the base chain. ADD uses this count to tell whether the shared rules are
+/// complete.
 const BASE_RULES: usize = 3;
 
-/// Adds the shared sets and rules to the transaction, unless the table has them. A base chain with
-/// the wrong number of rules, for example after `nft flush table`, may let everything pass, so it
-/// is rewritten.
+/// Adds the shared sets and rules to the transaction, unless the table already has them. If the
+/// base chain has the wrong number of rules, as after `nft flush table`, it may let everything
+/// pass, so we rewrite it.
 pub fn ensure(nft: &mut Handle, transaction: &mut Transaction) -> netlink::Result<()> {
     if is_complete(nft)? {
         return Ok(());

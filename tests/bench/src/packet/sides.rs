@@ -67,8 +67,8 @@ impl Settings {
 pub enum Destination {
     SameNode,
     OtherNode,
-    /// At an extra address of the other node, so the connection is masqueraded and bypasses the
-    /// tunnel.
+    /// The server listens on an extra address of the other node, so the connection is masqueraded
+    /// and bypasses the tunnel.
     Outside,
 }
 
@@ -225,8 +225,8 @@ pub struct Contest {
 }
 
 impl Contest {
-    /// Normally a single contest against flannel. With `PEER=release`, one contest against that
-    /// release for each of `settings`.
+    /// Returns the contests to run. Normally this is a single contest against flannel. With
+    /// `PEER=release`, there is one contest against the previous release for each of `settings`.
     pub fn requested(backend: Backend, settings: &[Settings]) -> Result<Vec<Self>> {
         if !release::is_only_peer() {
             return Ok(vec![Self::with_flannel(backend, settings)?]);

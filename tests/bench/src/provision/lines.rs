@@ -1,5 +1,5 @@
 //! Delays the frames between hosts and their switches. Not every kernel has netem, so a thread
-//! passes them from one tap device to another.
+//! copies the frames from one tap device to another, holding each one back.
 use std::collections::VecDeque;
 use std::os::fd::AsFd;
 use std::sync::Arc;

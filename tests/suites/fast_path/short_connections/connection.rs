@@ -16,11 +16,12 @@ use crate::fast_path::history::pattern;
 /// The fabric and the hosts drop packets with this DSCP.
 pub const LOST_DSCP: u32 = 63;
 const SYN_RETRANSMISSION: Duration = Duration::from_secs(1);
-/// The content of each stream, repeated. Its length is a multiple of the pattern's period.
+/// The data that each stream sends over and over. Its length is a multiple of the pattern's period.
 static CONTENT: LazyLock<Vec<u8>> = LazyLock::new(|| pattern(251 * 256));
 
-/// Measures a wait as the sum of the requested sleeps, not by the clock. The kernel delivers and
-/// retransmits packets while a thread waits for a CPU, so machine load never increases this sum.
+/// Tracks how long an action has waited, by adding up the requested sleeps instead of reading the
+/// clock. The kernel keeps delivering and retransmitting packets while our thread waits for a CPU,
+/// so machine load never increases this sum.
 pub struct Patience {
     pub waited: Duration,
     limit: Duration,
@@ -90,8 +91,9 @@ impl Endpoint {
         })
     }
 
-    /// Aborts the connection with a RST, or silently in repair mode. Closing the socket would not
-    /// suffice: a child process that another thread is starting holds a copy of each descriptor.
+    /// Aborts the connection with a RST, or silently if the socket is in TCP repair mode. Closing
+    /// the socket is not enough: another thread may be spawning a child process, which holds a copy
+    /// of every descriptor until it calls exec.
     fn disconnect(&self) -> io::Result<()> {
         let unspecified = SockaddrIn::from(sockaddr_in {
             sin_family: AF_UNSPEC as u16,
@@ -104,7 +106,7 @@ impl Endpoint {
         self.0.peer_addr().is_ok()
     }
 
-    /// Fails if the connection was reset.
+    /// Whether the connection has ended. Fails if it was reset.
     fn is_closed(&self) -> io::Result<bool> {
         if self.is_connected() {
             return Ok(false);
@@ -152,7 +154,7 @@ struct Stream {
 pub struct Connection {
     /// Indexed by [`Side`]. An end is `None` after its `Reset` or `Vanish` operation.
     pub ends: [Option<Endpoint>; 2],
-    /// Indexed by the sender.
+    /// The two directions, indexed by the sending side.
     streams: [Stream; 2],
     loss_start: Instant,
 }
@@ -166,9 +168,9 @@ impl Connection {
         }
     }
 
-    /// Fails with `InvalidData` for wrong bytes, and with `UnexpectedEof` for an early EOF. `Write`
-    /// and `Shutdown` leave it to the next read to report a reset, so that the result does not
-    /// depend on when the RST arrives.
+    /// Performs one operation. Fails with `InvalidData` if the wrong bytes arrive, and with
+    /// `UnexpectedEof` on an early EOF. `Write` and `Shutdown` never report a reset; the next read
+    /// does. This keeps the result independent of when the RST arrives.
     pub fn perform(&mut self, operation: Operation, patience: &mut Patience) -> io::Result<()> {
         match operation {
             Operation::Write(side, bytes) => {
@@ -211,8 +213,8 @@ impl Connection {
                     .iter()
                     .flatten()
                     .try_for_each(Endpoint::stop_loss)?;
-                // Machine load can prolong the loss, and the sender backs off by as much, so wait
-                // that long again for the retransmission.
+                // Machine load can lengthen the period of loss, and the sender's retransmission
+                // backoff grows with it. So wait for as long as the loss lasted.
                 sleep(self.loss_start.elapsed());
             }
             Operation::Pause(time) => sleep(time),

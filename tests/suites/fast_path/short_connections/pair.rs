@@ -18,18 +18,21 @@ use super::plan::{Host, Pair};
 use super::script::{Action, Course, Opening, Route, Slot};
 use super::testbed::Hosts;
 
-/// Long enough for the first retransmission of a SYN, but not for the second.
+/// How long an action may wait: long enough for the first retransmission of a SYN, but not for the
+/// second.
 const TIMEOUT: Duration = Duration::from_millis(1500);
-/// The connections in one burst. A pair needs 64 per second to be eligible for the fast path.
+/// The number of connections in one burst. A pair needs 64 connections per second to be eligible
+/// for the fast path.
 const BURST_LENGTH: usize = 48;
 const BURST_GAP: Duration = Duration::from_millis(3);
 const KEEP_WARM_INTERVAL: Duration = Duration::from_millis(15);
 const FIRST_BURST_PORT: u16 = 33_000;
-/// The number of keep-warm connections depends on timing, so they have their own port range.
+/// The connections of `keep_warm` have their own port range, because their number depends on
+/// timing.
 const FIRST_KEEP_WARM_PORT: u16 = 50_000;
 
-/// The result of an action. It omits the client's port, which NAT chooses randomly after a
-/// collision.
+/// The result of an action. It omits the client's port, because NAT picks a random one if ports
+/// collide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
@@ -47,12 +50,12 @@ pub enum Outcome {
 pub struct Observation {
     step: usize,
     action: Action,
-    /// Each outcome with the number of times that it occurred in a row, which exceeds 1 only in a
+    /// The outcomes, run-length encoded as a count and an outcome. The count exceeds 1 only in a
     /// burst.
     pub outcome: Vec<(usize, Outcome)>,
-    /// A lower bound of the time for which the network has delayed the action.
+    /// A lower bound on how long the network delayed the action.
     pub waited: Duration,
-    /// An upper bound of that time.
+    /// An upper bound on the same delay.
     pub elapsed: Duration,
 }
 
@@ -96,7 +99,8 @@ impl<'a> Player<'a> {
         Ok(player)
     }
 
-    /// Skips the rest of the script after a timeout, to bound the duration of a step.
+    /// Plays the script for one step. After a timeout, the rest of the script is skipped, to limit
+    /// how long a step can take.
     pub fn play(&mut self, step: usize, script: &[Action]) -> Result {
         for &action in script {
             let start = Instant::now();
@@ -125,15 +129,15 @@ impl<'a> Player<'a> {
         Ok(())
     }
 
-    /// Keeps the pair eligible for the fast path until `deadline`, with connections whose outcomes
-    /// are not compared. The last round starts after the deadline.
+    /// Keeps the pair eligible for the fast path by opening connections until `deadline`. Their
+    /// outcomes are not compared. The last round of connections starts after the deadline.
     pub fn keep_warm(&mut self, deadline: Instant) -> Result {
         loop {
             let is_last_round = Instant::now() >= deadline;
             for &route in &self.pair.routes {
                 self.next_keep_warm_port += 1;
                 let mut patience = Patience::new(KEEP_WARM_INTERVAL);
-                // Any failure is legitimate while a change takes effect.
+                // Ignore the outcome: connections may fail while a change is taking effect.
                 let _ = self.short_connection(route, self.next_keep_warm_port, &mut patience);
             }
             if is_last_round {
@@ -226,7 +230,8 @@ impl<'a> Player<'a> {
         Ok(Outcome::Accepted { by, peer })
     }
 
-    /// Frees the slot's port on the host that connects next. Other hosts keep their sockets.
+    /// Frees the slot's port on `source`, the host that is about to connect, by closing the slot's
+    /// earlier sockets there. The sockets on other hosts stay open.
     fn vacate(&mut self, slot: Slot, source: Host) {
         if let Some((hosts, connection)) = self.connections.remove(&slot) {
             let ends = hosts.into_iter().zip(connection.ends);
@@ -293,7 +298,7 @@ impl<'a> Player<'a> {
     }
 }
 
-/// Converts a socket error to an outcome. Fails if the network cannot have caused the error.
+/// Converts a socket error to an outcome. Fails if the error is not one that the network can cause.
 fn classify(error: io::Error) -> Result<Outcome> {
     Ok(match error.kind() {
         ErrorKind::UnexpectedEof => Outcome::EarlyEof,

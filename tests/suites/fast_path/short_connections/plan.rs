@@ -12,12 +12,12 @@ use super::script::{Action, Course, Opening, Route, Slot};
 const PAIRS: u16 = 6;
 const FIRST_PORT: u16 = 10_000;
 const PORTS_PER_PAIR: u16 = 10;
-/// Seeds that differ by this number have the same ports.
+/// The number of port ranges. Seeds that differ by this number use the same ports.
 const PORT_RANGES: u64 = 200;
-/// The slots whose connections stay open across the events. Slots 0 and 1 continue in the first of
-/// the last two steps, and slots 2 and 3 in the second.
+/// The slots whose connections stay open across the events. The connections in slots 0 and 1 resume
+/// in the second-to-last step, and those in slots 2 and 3 in the last step.
 const HELD_SLOTS: [Slot; 4] = [0, 1, 2, 3];
-/// Every fiftieth seed leaves killed daemons down for this time.
+/// With every fiftieth seed, the daemons are killed and stay down for this long.
 const LONG_OUTAGE: Duration = Duration::from_secs(35);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -70,7 +70,7 @@ pub struct Pair {
     /// Replaces `server` behind the Service after [`Event::MoveEndpoints`].
     pub second_endpoint: Host,
     pub family: usize,
-    /// The server's port. The client ports of the slots follow it.
+    /// The server's port. The slots use the next higher ports as their client ports.
     pub port: u16,
     pub routes: Vec<Route>,
     pub is_service_masqueraded: bool,
@@ -128,8 +128,9 @@ impl Pair {
         bursts.collect::<Vec<_>>().repeat(count)
     }
 
-    /// Picks a route for a slot. Slot 0 keeps the direction of the pair's first route. No other
-    /// slot can use [`Route::Reverse`], because the client listens only on slot 0's port.
+    /// Picks a route for a slot. Slot 0 always connects in the same direction as the pair's first
+    /// route. Only slot 0 can use [`Route::Reverse`], because the client listens only on that
+    /// slot's port.
     fn draw_route(&self, random: &mut Random, slot: Slot) -> Option<Route> {
         if slot == 0 && self.routes[0] == Route::Reverse {
             return Some(Route::Reverse);
@@ -138,9 +139,9 @@ impl Pair {
         random.choose(routes.filter(|route| *route != Route::Reverse))
     }
 
-    /// Connections in both directions on the same ports. They must come first: unless the previous
-    /// connection ended with two FINs, conntrack treats a SYN in the other direction as invalid,
-    /// even without the fast path.
+    /// Generates connections in both directions on the same ports. These must come before any other
+    /// connection on those ports. Unless the previous connection ended with two FINs, conntrack
+    /// treats a SYN in the other direction as invalid, even without the fast path.
     fn draw_turns(&self, random: &mut Random) -> Vec<Action> {
         let mut script = Vec::new();
         for route in random.shuffled(self.routes.clone()) {
@@ -151,7 +152,7 @@ impl Pair {
         script
     }
 
-    /// Complete connections, one after the other on the same ports.
+    /// Generates `count` complete connections, which use the same ports one after the other.
     fn draw_connections(&self, random: &mut Random, count: usize) -> Vec<Action> {
         let mut script = Vec::new();
         for number in 0..count {
@@ -175,9 +176,9 @@ impl Pair {
         script
     }
 
-    /// A short connection that loses its SYN or SYN-ACK. It has its own slot and no other loss,
-    /// because the retransmission distorts the round-trip time, which determines how fast TCP
-    /// recovers from a further loss or a reused port.
+    /// Generates a short connection that loses its SYN or SYN-ACK. The retransmission distorts
+    /// TCP's estimate of the round-trip time, which would affect how fast TCP recovers from another
+    /// loss or from a reused port. So this connection has its own slot and loses no other packet.
     fn draw_lossy_handshake(&self, random: &mut Random) -> Vec<Action> {
         let slot = HELD_SLOTS.len() as Slot;
         let Some(route) = self.draw_route(random, slot) else {
@@ -205,7 +206,8 @@ pub enum Event {
     /// Isolates all pods in one direction, except for these ports.
     Policy(&'static str, Vec<u16>),
     MoveEndpoints,
-    /// Lowers the MTU of the last hop to this host, which senders only learn from ICMP errors.
+    /// Lowers the MTU of the last hop to this host. Senders can only learn the new MTU from ICMP
+    /// errors.
     SmallMtu(Host),
     Daemons(Outage, Vec<usize>),
     /// Resumes or starts the daemons that are down, and waits until they are ready.
@@ -220,8 +222,8 @@ pub struct Step {
     pub during: Vec<Event>,
     /// One script for each pair.
     pub scripts: Vec<Vec<Action>>,
-    /// Whether the step counts towards `burst_packets`. Such a step consists of bursts by pairs
-    /// that are already eligible for the fast path.
+    /// Whether the step's packets are counted in `burst_packets`. A counted step contains only
+    /// bursts, and its pairs are already eligible for the fast path.
     pub is_counted: bool,
 }
 
@@ -229,7 +231,8 @@ pub struct Plan {
     pub seed: u64,
     pub mode: Mode,
     pub pairs: Vec<Pair>,
-    /// The ports to which a default-drop firewall allows new connections, if the nodes have one.
+    /// If set, the nodes have a default-drop firewall that allows new connections only to these
+    /// ports.
     pub open_ports: Option<Vec<u16>>,
     pub steps: Vec<Step>,
 }
@@ -254,7 +257,7 @@ impl Plan {
         plan
     }
 
-    /// Adds the warm-up steps, and then connections during which the rules do not change.
+    /// Adds the warm-up steps, followed by connections that run while the rules stay the same.
     fn draw_quiet_steps(&mut self, random: &mut Random) {
         let mut setup = Vec::new();
         if self.mode == Mode::Kubernetes && random.one_in(2) {
@@ -286,8 +289,8 @@ impl Plan {
         }
     }
 
-    /// Adds steps that open connections, and then continue them after events. The connections are
-    /// young and idle when the first event occurs.
+    /// Adds steps that open connections and resume them after events. When the first event occurs,
+    /// the connections are idle and still young (less than a quarter of a second old).
     fn draw_eventful_steps(&mut self, random: &mut Random) {
         self.add_step(|pair| pair.bursts(2));
         let mut continuations = Vec::new();
@@ -318,7 +321,8 @@ impl Plan {
         }
     }
 
-    /// The events before and during each of the last two steps.
+    /// Picks the events for the last two steps. Each tuple holds the events before the step and
+    /// those during it.
     fn draw_events(&self, random: &mut Random) -> [(Vec<Event>, Vec<Event>); 2] {
         let before = |events: &[Event]| (events.to_vec(), Vec::new());
         let during = |events: &[Event]| (Vec::new(), events.to_vec());
@@ -356,7 +360,7 @@ impl Plan {
         }
     }
 
-    /// One firewall rule for every second pair.
+    /// Picks one firewall rule for every second pair.
     fn draw_firewall(&self, random: &mut Random) -> Event {
         let rules = self.pairs.iter().step_by(2).map(|pair| {
             let node = [pair.client, pair.server][random.below(2)].node();

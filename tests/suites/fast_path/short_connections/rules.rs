@@ -46,7 +46,8 @@ impl fmt::Display for Rule {
     }
 }
 
-/// Replaces the administrator's table. With `open_ports`, it drops all other new connections.
+/// Returns nft commands that replace the administrator's table. If `open_ports` is set, the table
+/// drops new connections to all other ports.
 pub fn firewall(open_ports: Option<&[u16]>) -> String {
     let new_connections = match open_ports {
         Some(ports) => format!(
@@ -67,7 +68,8 @@ pub fn firewall(open_ports: Option<&[u16]>) -> String {
     )
 }
 
-/// Replaces the Services of the pairs whose connections enter the cluster at `node`.
+/// Returns nft commands that replace the Services on `node`. There is a Service for each pair whose
+/// connections enter the cluster at that node.
 pub fn services(pairs: &[Pair], node: usize, endpoint: fn(&Pair) -> Host) -> String {
     let mut commands = String::from(
         "table inet services; delete table inet services
@@ -91,7 +93,8 @@ pub fn services(pairs: &[Pair], node: usize, endpoint: fn(&Pair) -> Host) -> Str
     commands
 }
 
-/// Drops the packets with [`LOST_DSCP`] in a table of `family`, also inside VXLAN.
+/// Returns a table in the nftables family `family` that drops packets marked with [`LOST_DSCP`],
+/// even inside VXLAN.
 pub fn loss(family: &str) -> String {
     // The offsets count bits from the UDP header, and select the inner EtherType and DSCP.
     format!(

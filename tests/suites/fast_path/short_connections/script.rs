@@ -3,12 +3,12 @@ use std::time::Duration;
 
 use lab::Random;
 
-/// Selects a connection's client port, so connections in the same slot reuse a port.
+/// A slot selects a connection's client port. Connections in the same slot reuse the same port.
 pub type Slot = u16;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Action {
-    /// Short connections from unused ports.
+    /// Opens a series of short connections, each from an unused port.
     Burst(Route),
     Open(Slot, Route, Opening),
     /// Skipped if the slot's connection has failed.
@@ -72,7 +72,7 @@ pub enum Operation {
     Vanish(Side),
     SetHopLimit(Side, u32),
     SetDscp(Side, u32),
-    /// Loses the packets that this side sends until `StopLoss`.
+    /// Drops the packets that this side sends, until `StopLoss`.
     StartLoss(Side, Loss),
     StopLoss,
     Pause(Duration),
@@ -82,7 +82,8 @@ use Operation::*;
 
 /// The operations of a connection after its handshake.
 pub struct Course {
-    /// The first operations. They wait for no timer, so the connection is still young afterwards.
+    /// The first operations. None of them waits for a timer, so afterwards the connection is still
+    /// young (less than a quarter of a second old).
     pub beginning: Vec<Operation>,
     pub rest: Vec<Operation>,
 }
@@ -153,7 +154,8 @@ fn draw_end(random: &mut Random) -> Vec<Operation> {
         ]
         .concat(),
         3 => [vec![Vanish(side)], late_segment].concat(),
-        // The next three leave a half-open connection, or only conntrack's entries.
+        // The next three cases leave behind either a half-open connection or just its conntrack
+        // entries.
         4 => with_loss(side, draw_loss(random), Reset(side)),
         5 => vec![Vanish(side)],
         6 => vec![Vanish(side), Vanish(peer)],
@@ -170,7 +172,7 @@ fn draw_end(random: &mut Random) -> Vec<Operation> {
     }
 }
 
-/// Ends a connection that the peer of `side` has half-closed.
+/// Generates the operations with which `side` ends a connection after its peer has half-closed it.
 fn draw_second_close(random: &mut Random, side: Side) -> Vec<Operation> {
     if random.one_in(8) {
         vec![Reset(side), ReadEnd(side.peer())]

@@ -1,4 +1,5 @@
-//! A cluster with the hosts of the pairs, which plays plans and applies their events.
+//! A *testbed* is a cluster that contains the pairs' hosts. It plays plans and applies their
+//! events.
 use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,9 +20,9 @@ use crate::network_policy::testbed::{policy, send_all_errors, wait_until_applied
 /// How long a change of the firewall or the routes may take to reach the fast path, according to
 /// the manual.
 const CHANGE_DELAY: Duration = Duration::from_secs(2);
-/// Without these sysctls, a connection's behaviour would depend on the timing of earlier ones. The
-/// default limit for sockets in TIME_WAIT is low on a machine with little memory, and beyond it, a
-/// repeated FIN gets a RST.
+/// The first two sysctls keep a connection's behaviour independent of the timing of earlier
+/// connections. The third raises the limit on TIME_WAIT sockets, whose default is low on a machine
+/// with little memory. Above that limit, a retransmitted FIN is answered with a RST.
 const HOST_SETTINGS: &str = "sysctl -qw net.ipv4.tcp_invalid_ratelimit=0 net.ipv4.tcp_no_metrics_save=1 net.ipv4.tcp_max_tw_buckets=1000000";
 /// Keeps the conntrack entries of closed connections for a whole seed. With the default of ten
 /// seconds, they could expire partway through.
@@ -40,7 +41,8 @@ pub enum Path {
 pub struct Record {
     /// One log for each pair.
     pub logs: Vec<Vec<Observation>>,
-    /// The packets after the SYN that the nodes' forward chains saw in the counted steps.
+    /// How many packets other than SYNs passed through the nodes' forward chains during the steps
+    /// that have `is_counted` set.
     pub burst_packets: u64,
 }
 
@@ -265,8 +267,9 @@ impl Nodes {
             self.change_small_mtu_routes("delete", host)?;
         }
         if let Some((objects, _)) = &self.api {
-            // Make the policy select no pod instead of deleting it: a restarted daemon would never
-            // learn the deletion's resource version, which `wait_until_applied` waits for.
+            // Don't delete the policy, but make it select no pod. `wait_until_applied` waits for
+            // the daemons to report the latest resource version, and a restarted daemon would never
+            // learn the version of a deletion.
             let selects_no_pod = json!({"podSelector": {"matchLabels": {"app": "none"}}});
             objects.set("networkpolicies", policy("ports", &selects_no_pod));
             wait_until_applied(objects, &self.cluster.members)?;

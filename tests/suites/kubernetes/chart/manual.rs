@@ -1,4 +1,5 @@
-//! Runs the manual's Helm and kubectl commands, and checks the effects that an API server can show.
+//! Runs the manual's Helm and kubectl commands, and checks those effects that are visible in the
+//! API server.
 use std::fs;
 
 use anyhow::{Context, ensure};
@@ -19,7 +20,8 @@ const STATE: &str = "kubectl -n heddle get configmap heddle -o 'jsonpath={.data.
     kubectl -n heddle get daemonset,deployment -o 'jsonpath={.items[*].spec}'
     kubectl get validatingadmissionpolicy -o name";
 
-/// The values that the manual names: an option that sets one, and the text that it adds to `STATE`.
+/// The Helm values that the manual mentions. Each entry has an option that sets the value, and the
+/// text that must then appear in the output of `STATE`.
 const VALUES: [(&str, &str); 15] = [
     (SET_EXAMPLE, r#"routing = "vxlan""#),
     (
@@ -91,8 +93,8 @@ pub fn values_are_set_and_undone() -> Result {
     })
 }
 
-/// The second half shows why the manual uses a different flag for undoing: with `--reuse-values`,
-/// setting the value to null has no effect.
+/// The second half of the test shows why the manual uses a different flag to undo a value: with
+/// `--reuse-values`, setting the value to null has no effect.
 pub fn undoing_keeps_other_values_and_needs_its_own_flag() -> Result {
     with_each_helm(|shell| {
         install(shell)?;
@@ -218,7 +220,8 @@ pub fn kube_proxy_guide_applies() -> Result {
         };
         shell.run(disable)?;
         expect_state(shell, "OnDelete")?;
-        // The daemons that have not been restarted yet still serve Services.
+        // The permission must remain, because daemons that have not been restarted yet are still
+        // serving Services.
         ensure!(may(shell, "heddle", "watch endpointslices")?);
         shell.run(finish)?;
         ensure!(!shell.run(STATE)?.contains("HEDDLE_SERVICES"));
@@ -377,7 +380,7 @@ fn cluster_wide_commands(guide: &str, heading: &str) -> Result<Vec<String>> {
     Ok(blocks)
 }
 
-/// The first block of a page's section that contains the text.
+/// Returns the first command block that contains `text`, from the section `heading` of `page`.
 fn block(page: &str, heading: &str, text: &str) -> Result<String> {
     guide::blocks(page, heading, "sh")?
         .into_iter()
@@ -385,7 +388,7 @@ fn block(page: &str, heading: &str, text: &str) -> Result<String> {
         .with_context(|| format!("{heading:?} of {page} has no command with {text:?}"))
 }
 
-/// Runs a command that a page gives within a sentence.
+/// Runs `command`, after checking that `page` quotes it as inline code.
 fn run_inline(shell: &Shell, page: &str, command: &str) -> Result<String> {
     let text = fs::read_to_string(find::workspace().join(page))?;
     ensure!(
@@ -401,7 +404,8 @@ fn expect_state(shell: &Shell, text: &str) -> Result {
     Ok(())
 }
 
-/// Whether a service account of Heddle's namespace may do this in the whole cluster.
+/// Whether `account`, a service account in Heddle's namespace, may perform `action` in all
+/// namespaces.
 fn may(shell: &Shell, account: &str, action: &str) -> Result<bool> {
     let question =
         format!("kubectl auth can-i {action} -A --as system:serviceaccount:heddle:{account}");

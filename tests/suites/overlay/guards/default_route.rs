@@ -1,4 +1,4 @@
-//! The guard `default_route`.
+//! Tests the `default_route` guard.
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use super::{TIMEOUT, bind, expect_reported, expect_traced};
 const PATIENCE: Duration = Duration::from_millis(200);
 const GUARD: &str = "default_route";
 const PORT: u16 = 514;
-/// Counts the packets for the cluster that are sent to the router, as opposed to switched.
+/// Counts the packets for cluster addresses that the nodes send to the router itself. Packets that
+/// merely cross a switch are not counted.
 const COUNT_LEAKS: &str = "
     sysctl -qew net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0
     nft 'table ip seen { chain c { type filter hook prerouting priority 0; meta pkttype host ip daddr 10.32.0.0/16 counter; }; }'
@@ -33,7 +34,8 @@ pub fn packets_for_absent_pods_stay_in_the_cluster() -> Result {
         exchange(&socket, (*peer, PORT).into(), &listener, b"log")?;
         flows.push((socket, *peer));
     }
-    // n2, on the direct path, has no bridge yet. The other addresses belong to no node.
+    // Collect addresses that no pod has. The first two belong to n2, which is on the direct path
+    // and has no bridge yet. The other two belong to no node.
     let mut absent = Vec::<IpAddr>::new();
     for address in ["10.32.2.9", "fd32:0:0:2::9", "10.32.9.9", "fd32:0:0:9::9"] {
         absent.push(address.parse()?);
@@ -81,7 +83,8 @@ pub fn host_reaches_an_overlapping_site_and_pods_need_a_route() -> Result {
     member.init("--cidr 10.32.0.0/12")?;
     let client = member.add_pod("client")?;
     let (host, router) = (member.node.space(), internet.fabric.space());
-    // The site is in the half of the range that does not contain this node's subnet.
+    // Give the outside site an address in the cluster CIDR, in the half that does not contain this
+    // node's subnet.
     let own = client.addresses[0];
     let IpAddr::V4(own_v4) = own else {
         bail!("{own} is not an IPv4 address");
@@ -102,8 +105,8 @@ pub fn host_reaches_an_overlapping_site_and_pods_need_a_route() -> Result {
     wait_for_exit(&member, "vpn")
 }
 
-/// The guests use addresses in the cluster CIDR, as pods do if their nodes are virtual machines on
-/// this host.
+/// The guests on the bridge use addresses in the cluster CIDR. This happens when the host's virtual
+/// machines are nodes that run pods.
 pub fn guests_of_a_bridged_uplink_are_not_guarded() -> Result {
     let cluster = Cluster::fixed("")?;
     let member = &cluster.members[0];

@@ -151,7 +151,8 @@ pub fn floating_address_follows_a_working_proxy() -> Result {
         expect_holder(site, second)?;
         expect_replicas(site, FLOATING, &["host1", "host2"])?;
 
-        // As after a power failure, keepalived starts with the PID files of its last run.
+        // Kill keepalived and restart it, so that it finds the PID files of its last run, as it
+        // would after a power failure.
         compose(first, "kill keepalived")?;
         compose(first, "start proxy keepalived")?;
         sh(site.fabric.space(), &format!("ip link set {second} down"))?;

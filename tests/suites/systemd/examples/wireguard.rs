@@ -16,7 +16,8 @@ pub fn laptop_reaches_only_the_chosen_networks() -> Result {
     // For wireguard-go, which wg-quick starts if the kernel lacks WireGuard.
     site.laptop
         .sh("mkdir /dev/net; mknod /dev/net/tun c 10 200")?;
-    // These hosts have no sshd, so run directly what the guide's `heddle provision` would run.
+    // The guide uses `heddle provision`, but these hosts have no sshd, so run the equivalent
+    // command on each host.
     for host in [&site.host1, &site.host2] {
         host.sh("heddle networks create office")?;
     }

@@ -69,7 +69,8 @@ pub fn one_line_creates_and_repairs_a_cluster() -> Result {
     site.expect(LINE, &["unchanged"; 3])?;
     assert_eq!(site.states()?[0], before[0]);
 
-    // Both runtimes have the same network, whose list of ports survives a reload of the firewall.
+    // Docker and podman must see the same network, and its port list must survive a firewall
+    // reload.
     second.sh(SERVER)?;
     second.sh("ufw reload")?;
     for host in &site.hosts {

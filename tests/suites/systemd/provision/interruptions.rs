@@ -1,4 +1,5 @@
-//! Runs that are killed at random moments (`HEDDLE_SEED`), and machines that vanish.
+//! Tests `heddle provision` when it is killed at a random moment (`HEDDLE_SEED`), and when a
+//! machine vanishes during a run.
 use anyhow::{Context, ensure};
 use lab::systemd::site::Site;
 use lab::{Random, Result, wait};
@@ -74,8 +75,8 @@ pub fn locks_end_with_the_workstation_and_never_block_each_other() -> Result {
         ensure!(output.status.success(), "{output:#?}");
     }
 
-    // A stopped process keeps its connections open, like a sleeping laptop. The hosts must still
-    // release its locks.
+    // Suspend `heddle provision`. Like a sleeping laptop, it keeps its connections open, but the
+    // hosts must still release the locks that it holds.
     site.rebuild()?;
     let frozen = ": >progress
         setsid dist/heddle provision --dry-run host1 host2 >/dev/null 2>progress &

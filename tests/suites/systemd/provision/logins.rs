@@ -1,4 +1,5 @@
-//! ssh's password and passphrase prompts, and host aliases that give no shell.
+//! Tests how `heddle provision` handles ssh's password and passphrase prompts, and ssh host aliases
+//! that provide no shell.
 use anyhow::ensure;
 use lab::Result;
 use lab::systemd::site::{Site, results};

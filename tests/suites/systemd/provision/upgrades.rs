@@ -1,4 +1,4 @@
-//! Upgrades from the previous release, failed upgrades, and the way back.
+//! Tests upgrades from the previous release, failed upgrades, and rollbacks.
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -21,8 +21,9 @@ ExecStartPre=+/usr/sbin/nft 'table inet cut { chain in { type filter hook input 
 ";
 const DROP_IN: &str = "/etc/systemd/system/heddle.service.d/cut.conf";
 
-/// Drop-ins for heddle.service that make a binary fail if its last bytes are "bad", each with the
-/// expected error. The first fails the start, and the second kills the daemon soon after it.
+/// Drop-ins for heddle.service that make the service fail if its binary ends in "bad". Each is
+/// paired with the expected error. The first keeps the daemon from starting, and the second kills
+/// it soon after it has started.
 const CRASHES: [(&str, &str); 2] = [
     (
         "[Service]
@@ -37,7 +38,8 @@ ExecStartPost=/bin/sh -c '! tail -c 4 /usr/local/bin/heddle | grep -qa bad || { 
     ),
 ];
 
-/// Datagrams from a container on each host to one on the next host.
+/// Sends datagrams from a container on each host to a container on the next host, and measures the
+/// loss.
 pub struct Traffic {
     meters: Vec<LossMeter>,
     _containers: Vec<(Space, UdpEcho)>,
@@ -178,7 +180,8 @@ pub fn previous_release_loses_no_packet() -> Result {
     assert!(unlisted.is_some_and(is_old), "{output:#?}");
     site.expect(HOSTS, &["unchanged", "upgraded", "upgraded"])?;
     traffic.expect_no_loss()?;
-    // A container of the previous release keeps its address, although another has started since.
+    // A container that was created under the previous release gets its address back after a
+    // restart, even if another container has started in between.
     site.hosts[0].sh(
         "address() { docker inspect -f '{{.NetworkSettings.Networks.heddle.IPAddress}}' web0; }
         before=$(address); docker stop -t 0 web0; docker run --rm --network heddle busybox sh -c :
@@ -260,8 +263,8 @@ pub fn public_hosts_need_tunnels_or_trusted_networks() -> Result {
     expect_local_obstacles(first)
 }
 
-/// Checks that `heddle facts` lists the obstacles to WireGuard that `heddle upgrade` would report
-/// on a kernel that has it.
+/// Checks that `heddle facts` lists the obstacles to starting WireGuard. On a kernel with
+/// WireGuard, `heddle upgrade` would report the same obstacles.
 fn expect_local_obstacles(host: &Machine) -> Result {
     let obstacle = || -> Result<String> {
         let facts: Value = serde_json::from_str(&host.sh("heddle facts --json")?)?;
