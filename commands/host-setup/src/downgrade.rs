@@ -68,7 +68,13 @@ impl Downgrade {
             print(&format!("adapted {path} to the older release"))?;
         }
         let wait = format!("--wait={}", self.wait);
-        let mut has_succeeded = run(&self.binary, &["upgrade", "--force", &wait])?;
+        let mut has_succeeded = match run(&self.binary, &["upgrade", "--force", &wait]) {
+            Ok(has_succeeded) => has_succeeded,
+            Err(failure) => {
+                old_text.write_keeping_permissions()?;
+                return Err(failure);
+            }
+        };
         if is_this_binary(&installed) {
             old_text.write_keeping_permissions()?;
         } else if !has_succeeded && client::daemon_version(&config.run_dir).await.is_err() {
