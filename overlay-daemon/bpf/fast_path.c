@@ -9,9 +9,9 @@
 // including NAT. The next packet takes the slow path again, so that changed routes and rules take
 // effect and the conntrack entry does not expire.
 //
-// Short TCP connections never become busy. If a client opens many to one server's port, they are
-// forwarded from the start, while they are *young* (young.h), along the paths that were cached from
-// an earlier connection.
+// Short TCP connections never become busy. So if a client opens many connections to the same server
+// port, we forward each one from its handshake on, using the paths cached from an earlier
+// connection. A connection that is forwarded in this way is called *young* (young.h).
 //
 // The daemon can also enable a shortcut (tunnel.h) through the `permit` variable. Packets of all
 // connections then bypass the VXLAN devices, using outer headers that are cached per peer, also for
@@ -28,20 +28,21 @@
 // with SYN, FIN, RST or URG (unless the connection is young), and protocols other than TCP and UDP
 // take the slow path.
 //
-// The programs on the links are stubs. They tail-call the real programs through a map that the
-// kernel empties when the daemon exits. The stubs then hand the young connections over to conntrack
-// (hand_over.h), and all packets take the slow path. Pod links have the stubs as tc filters. tcx is
-// faster, but requires Linux 6.6, and the kernel waits for an RCU grace period for each link,
-// blocking changes to all other links meanwhile. So only the uplink and the overlay devices use it.
+// The programs attached to the links are stubs. They tail-call the real programs through a map,
+// which the kernel empties when the daemon exits. The stubs then hand the young connections over to
+// conntrack (hand_over.h), and all packets take the slow path. On pod links, the stubs are attached
+// as tc filters. tcx is faster, but it requires Linux 6.6, and each attachment blocks changes to
+// all links for an RCU grace period. So we use tcx only on the uplink and the overlay devices.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers
 // (`allow_ptr_leaks` in kernel/bpf/verifier.c). That rules out direct packet access, so we copy
 // headers with helpers instead. The verifier also follows mispredicted branches, so a pointer may
 // only be used after its first null check. The code assumes a little-endian machine.
 //
-// `make fast-path` compiles this file twice: with FORWARDS_YOUNG set to 1, and set to 0 for older
-// kernels. A variable would not do, because Linux 5.11 rejects a compare-and-swap instruction even
-// in dead code. The objects are committed, so that building Heddle does not require a BPF compiler.
+// `make fast-path` compiles this file twice: once with FORWARDS_YOUNG set to 1, and once with it
+// set to 0 for older kernels. It cannot be a load-time variable, because Linux 5.11 rejects a
+// compare-and-swap instruction even in dead code. The objects are committed, so that building
+// Heddle does not require a BPF compiler.
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
@@ -133,8 +134,9 @@ struct {
 	__type(value, __u32);
 } programs SEC(".maps");
 
-// The stub for arriving packets. The code after the first tail call only runs for an internal
-// packet (a command or a circling packet, see hand_over.h), or after the daemon has exited.
+// The ingress stub. A successful tail call does not return, so the code after the first one runs in
+// only two cases: the packet is internal (a command or a circling packet, see hand_over.h), or the
+// daemon has exited.
 static __always_inline int receive(struct __sk_buff *skb, __u32 position, enum link_kind from)
 {
 	if (!FORWARDS_YOUNG || !is_internal(skb)) {
@@ -150,7 +152,7 @@ static __always_inline int receive(struct __sk_buff *skb, __u32 position, enum l
 	return TC_ACT_UNSPEC;
 }
 
-// The stub for leaving packets.
+// The egress stub. It calls the real program only for packets that we tagged on ingress.
 static __always_inline int send(struct __sk_buff *skb, __u32 position)
 {
 	if (skb->tc_index & OWN_BITS)

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Programs that send an Ethernet frame on behalf of the daemon, which runs them directly, without
-// attaching them to a link: see overlay-daemon/src/system/frames.rs.
+// Programs that send an Ethernet frame on behalf of the daemon. The daemon runs them directly,
+// without attaching them to a link: see overlay-daemon/src/system/frames.rs.
 //
 // `make fast-path` compiles this file. The object is committed, so that building Heddle does not
 // require a BPF compiler.

@@ -14,8 +14,10 @@
 //!    these packets. A connection that is idle, is closing or has an obstacle returns to the slow
 //!    path.
 //!
-//! If a client opens many TCP connections to one server's port, these are also forwarded while they
-//! are *young*, from their SYN-ACK on. Those that last longer then continue with step 1.
+//! Short connections never become busy. So if a client opens many TCP connections to the same
+//! server port (together called a *pair*), the programs forward each one from its SYN-ACK on, while
+//! it is *young*. A connection that lasts more than a quarter of a second is handed over to
+//! conntrack, and continues with step 1.
 //!
 //! Independently, a busy node can enable the *shortcut*: the programs then add and remove the VXLAN
 //! headers for all connections, so that packets skip the VXLAN devices.
@@ -23,17 +25,19 @@
 //! # Encryption
 //!
 //! A cached path can start or end at a WireGuard device, which encrypts and authenticates its
-//! packets as usual. With `encryption = "required"`, two checks keep plain packets out of the
-//! cache: a path is learned only from a packet that has passed the barriers, and the programs
-//! refuse a plain link for an address in the cluster CIDRs. With `"auto"`, the overlay clears the
-//! cache whenever a peer starts to need encryption. The shortcut is off.
+//! packets as usual. With `encryption = "required"`, two checks keep unencrypted paths out of the
+//! cache. First, a path is learned only from a packet that has passed the *barriers*, the routes
+//! and rules that drop unencrypted packets. Second, the programs never cache an unencrypted link
+//! for an address in the cluster CIDRs. With `"auto"`, the overlay clears the cache whenever a peer
+//! starts to need encryption. With encryption, the shortcut is off.
 //!
 //! # Layout
 //!
 //! - `programs`: loads the programs; `links`: the thread that attaches them
-//! - `stubs`: removes what a killed daemon has left attached
+//! - `stubs`: detaches the *stubs*, small entry programs that stay attached if the daemon is killed
 //! - `maps`, `shortcut_maps`, `layout`: the data that the daemon shares with the programs
-//! - `young`: the templates for young connections; `shared`: other features' access to both tables
+//! - `young`: the *templates*, which are the cached paths for young connections
+//! - `shared`: lets other features clear the flow table's paths and the templates
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
 //! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
 //! - `queues`, `padding`, `dns_clients`: inputs to those checks; `throttle`: limits their CPU time
@@ -176,8 +180,8 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     }
 }
 
-/// Hands the young connections over to conntrack, and detaches the tcx stubs, which would outlive
-/// the daemon. The stubs on pod links stay.
+/// Hands the young connections over to conntrack, and detaches the tcx stubs, which would otherwise
+/// outlive the daemon. The stubs on pod links stay attached.
 async fn stop(config: Config, flow_table: SharedFlowTable) {
     let stopped = spawn_blocking(move || {
         flow_table.change_templates(Templates::close);
@@ -224,9 +228,10 @@ fn start_threads(
     Ok(())
 }
 
-/// Registers a callback that clears the programs' cached paths and VXLAN headers. The overlay calls
-/// it before deleting a peer's FDB entry, since the caches may point to that peer, and after
-/// deleting a route. With tunnels, it also calls it after changing a route or the guards.
+/// Registers a callback that clears the programs' cached paths and VXLAN headers. The overlay runs
+/// the callback after deleting a route, and before deleting a peer's FDB entry, since the caches
+/// may point to that peer. If the node has WireGuard tunnels, the overlay also runs the callback
+/// after changing a route or its guard rules.
 fn clear_caches_with_routes(state: &State, flow_table: SharedFlowTable, peers: PeerCache) {
     let peers = Mutex::new(peers);
     state.shared::<RouteCache>().register(move || {

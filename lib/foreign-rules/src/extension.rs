@@ -116,7 +116,8 @@ fn dnat_destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr
     Some(SocketAddr::new(address, port))
 }
 
-/// A condition on this field that we can't evaluate.
+/// Returns the steps for a condition that we can't evaluate, but that is known to depend on
+/// `field`.
 fn depends_on(field: Field) -> Vec<Step> {
     vec![Step::Load(SCRATCH, field), Step::Test(SCRATCH)]
 }

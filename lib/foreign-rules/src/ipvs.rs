@@ -7,7 +7,7 @@ use std::{fs, io};
 use base::Protocol;
 use netlink::{Error, Result};
 
-/// World-readable, and only present while the `ip_vs` module is loaded.
+/// This file is world-readable, and exists only while the `ip_vs` module is loaded.
 const TABLE: &str = "/proc/thread-self/net/ip_vs";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +26,8 @@ pub fn read() -> Result<Vec<VirtualServer>> {
     }
 }
 
-/// Parses a line for each virtual server, followed by a line with `->` for each of its backends.
-/// Other lines, such as the headings, are skipped.
+/// Parses the contents of `/proc/net/ip_vs`. Each virtual server has one line, followed by one line
+/// starting with `->` for each of its backends. Other lines, such as the headings, are skipped.
 pub fn parse(text: &str) -> Vec<VirtualServer> {
     let mut servers: Vec<VirtualServer> = Vec::new();
     for line in text.lines() {
@@ -62,7 +62,7 @@ fn address(text: &str) -> Option<SocketAddr> {
 mod tests {
     use super::*;
 
-    /// From Linux 6.1.
+    /// Sample output from Linux 6.1.
     const LISTING: &str = "\
 IP Virtual Server version 1.2.1 (size=4096)
 Prot LocalAddress:Port Scheduler Flags

@@ -67,7 +67,7 @@ pub fn has_legacy_ebtables() -> Result<bool> {
     Ok(knows_option(socket.as_fd(), IPPROTO_IP, EBTABLES_GET_INFO))
 }
 
-/// Reads the wanted tables of both address families, if they exist.
+/// Reads the existing IPv4 and IPv6 tables whose names `is_wanted` accepts.
 pub(super) fn tables(is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable>> {
     let mut tables = Vec::new();
     for layout in &LAYOUTS {
@@ -96,8 +96,8 @@ impl LegacyTable {
         Ok(tables.pop())
     }
 
-    /// Whether a table exists, without reading it. False if the list of tables is unreadable,
-    /// because this process could then not use the table either.
+    /// Checks whether a table exists, without reading its rules. Returns false if the list of
+    /// tables is unreadable, because this process could then not use the table either.
     pub fn exists(family: IpFamily, name: &str) -> bool {
         let [ipv4, ipv6] = &LAYOUTS;
         let names = family.choose(ipv4, ipv6).table_names();
@@ -273,7 +273,8 @@ impl Layout {
                 table: table.to_owned(),
                 name: name.to_owned(),
                 hook,
-                // `NF_IP_PRI_RAW`. All other tables run after connection tracking.
+                // -300 is `NF_IP_PRI_RAW`. All other tables run after connection tracking, so their
+                // exact priority does not matter here.
                 priority: if table == "raw" { -300 } else { 0 },
                 // The policy is set below, from the last entry of the chain.
                 drops: false,

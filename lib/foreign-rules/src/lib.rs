@@ -89,7 +89,8 @@ pub enum Need {
     Counter,
     /// The rule looks up this set, whose elements have limits, quotas or counters.
     Elements(String),
-    /// The rule may refuse packets of [`Role::Notice`].
+    /// The rule may drop or reject the packets with which the fast path updates conntrack
+    /// ([`Role::Notice`]).
     Refusal,
 }
 
@@ -126,7 +127,8 @@ pub struct Ruleset {
     sets: StatefulSets,
     /// Names of the `ct timeout` objects in all tables.
     timeout_policies: Vec<String>,
-    /// The `raw` tables of iptables-legacy, and its other tables.
+    /// The `raw` tables of iptables-legacy. They are kept apart from the other tables in `legacy`,
+    /// so that they can be reread more often.
     legacy_raw: Vec<LegacyTable>,
     legacy: Vec<LegacyTable>,
 }
@@ -165,7 +167,8 @@ impl Ruleset {
     /// Reads iptables-legacy and ipset, which send no change notifications. Returns whether
     /// anything changed since the last read.
     pub fn read_legacy(&mut self) -> Result<bool> {
-        // NAT rules see only the first packet of a connection.
+        // Skip `nat`, whose rules see only the first packet of a connection. `raw` is read
+        // separately below.
         let tables = legacy::tables(|name| !matches!(name, "nat" | "raw"))?;
         let has_ipset_changed = self.sets.refresh_ipset(&mut self.socket)?;
         let has_changed = self.read_legacy_raw()? || has_ipset_changed || tables != self.legacy;

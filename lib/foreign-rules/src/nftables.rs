@@ -150,8 +150,8 @@ pub(super) fn all_rules(
     Ok(rules)
 }
 
-/// Whether any rule in the handle's namespace matches the user, group or cgroup of a packet's
-/// socket.
+/// Whether any rule in the network namespace of `nft` matches on the user, group or cgroup of a
+/// packet's socket.
 pub fn has_owner_rule(nft: &mut netlink::nft::Handle) -> Result<bool> {
     const NFTA_META_KEY: u16 = 2;
     /// `NFT_META_SKUID`, `NFT_META_SKGID` and `NFT_META_CGROUP`.

@@ -25,8 +25,8 @@ const POSTROUTING: u32 = 4;
 const INET_INGRESS: u32 = 5;
 const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
-/// The priority of the chain that drops [`Role::Notice`] packets: right after
-/// `NF_IP_PRI_CONNTRACK`.
+/// The priority of the chain that drops [`Role::Notice`] packets. The chain runs right after
+/// conntrack (`NF_IP_PRI_CONNTRACK`).
 pub const NOTICE_PRIORITY: i32 = -199;
 /// `XT_CONNTRACK_STATE_SNAT` and `XT_CONNTRACK_STATE_DNAT`; `XT_CONNTRACK_STATE_UNTRACKED`.
 const IPTABLES_NAT: u32 = 0b11 << 6;
@@ -70,8 +70,8 @@ pub enum Role {
     /// The bridge forwards the packets, and neither the IP hooks nor conntrack see them.
     Bridged,
     /// The packets are *notices*: TCP segments that the fast path generates to update conntrack.
-    /// They arrive on the bridge itself and are dropped right after conntrack, so no earlier rule
-    /// may refuse them.
+    /// They arrive on the bridge device itself, and Heddle drops them right after conntrack. A rule
+    /// that refuses them before that point would prevent the update.
     Notice,
 }
 
@@ -329,9 +329,9 @@ impl<'a> PacketFlow<'a> {
 }
 
 impl View<'_> {
-    /// Whether a rule that refuses these packets rules out the fast path. That is only so for
-    /// notices: the fast path forwards real packets only after the firewall has accepted similar
-    /// ones.
+    /// Whether the fast path is unusable if a rule refuses these packets. This is true only for
+    /// notices. Real packets need no such check, because the fast path forwards them only after the
+    /// firewall has accepted similar packets.
     pub(super) fn must_pass(&self) -> bool {
         self.flow.role == Role::Notice
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Sends an arriving packet along a cached path, or marks it so that `learn` can cache one.
+// Sends an arriving packet along a cached path, or tags it so that `learn` can cache its path.
 
 // Raises `*highest` to `number`, allowing for wraparound (RFC 9293, section 3.4). 0 means unset.
 static __always_inline void advance(__u32 *highest, __u32 number)
@@ -19,8 +19,8 @@ static __always_inline __u64 ethernet_word(struct packet *packet, int position)
 	return ((__u64 *)&packet->frame)[position];
 }
 
-// Describes the packet in `scratch->last`. Clears the ticket, so that `learn` cannot match the
-// description to a packet until `watch` issues one.
+// Saves the packet's flow and arrival details in `scratch->last`. Also clears the saved ticket, so
+// that `learn` cannot match these details to any packet until `watch` issues a new ticket.
 static __always_inline void note_arrival(struct __sk_buff *skb, struct scratch *scratch, enum link_kind from)
 {
 	struct last_packet *last = &scratch->last;
@@ -39,7 +39,7 @@ static __always_inline void note_arrival(struct __sk_buff *skb, struct scratch *
 	last->is_unencrypted = from == PLAIN_LINK;
 }
 
-// Marks the packet for `learn`, which skips all others.
+// Tags the packet with a ticket, which makes it a *watched* packet. `learn` skips all others.
 static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch, enum purpose purpose, enum link_kind from)
 {
 	note_arrival(skb, scratch, from);
@@ -53,8 +53,8 @@ static __always_inline int has_damaged_header(struct packet *packet)
 	return packet->flow.is_ipv4 && negated(sum_of(&packet->frame.headers.v4.ip, sizeof(struct iphdr)));
 }
 
-// Whether the packet, arriving on `link`, may take the cached path. The caller checks its TCP
-// flags.
+// Whether the packet, which arrived on `link`, may take the cached path. The caller must check the
+// packet's TCP flags.
 static __always_inline int is_like_recorded(struct __sk_buff *skb, struct scratch *scratch, struct way *way, __u32 link)
 {
 	struct packet *packet = &scratch->packet;
@@ -77,8 +77,8 @@ static __always_inline int make_frame(struct __sk_buff *skb, enum link_kind from
 }
 
 // The slow path detaches a packet from its socket (`skb_orphan` in `ip_rcv_core`), so that packets
-// queued in a shaper don't fill the send buffer. No helper does that, so where it matters we send a
-// clone, which has no socket.
+// queued in a traffic shaper don't fill the socket's send buffer. No BPF helper can do that. So if
+// the host has a shaper, we send a clone instead, because a clone has no socket.
 static __always_inline int transmit(struct __sk_buff *skb, struct way *way, __u32 link)
 {
 	if (!way->must_leave_socket)

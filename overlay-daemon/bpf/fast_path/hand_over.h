@@ -1,27 +1,31 @@
 // SPDX-License-Identifier: Apache-2.0
-// Hands young connections over to conntrack. None of this needs the daemon: the attached stubs do
-// it, and they stay on their links when the daemon is killed.
+// Hands young connections over to conntrack. This works without the daemon, because the code is
+// part of the stubs, which stay attached to their links if the daemon is killed.
 //
-// Each step is triggered by a *command*: a clone of an arbitrary packet that we queue on the
-// ingress of the same link, with IS_INTERNAL in `tc_index` and the task in its mark. The stub is
-// free to overwrite it. Commands and notices (notices.h) share the CPU's backlog queue, so they
-// keep their order. Until the handover is complete, the connection's packets *circle*: we keep
-// requeuing them, and count their rounds in the TICKET bits. A *sweep* is a chain of commands that
-// scans all slots for connections to hand over.
+// Each step is triggered by a *command*. A command is a clone of an arbitrary packet, queued on the
+// ingress of that packet's link, with IS_INTERNAL in `tc_index` and a task in its mark. The stub
+// may overwrite the clone's contents. Commands and notices (notices.h) go through the same per-CPU
+// backlog queue, so they stay in order.
+//
+// Until the handover is complete, the connection's packets *circle*: we keep requeuing them, and
+// count each packet's rounds in its TICKET bits.
+//
+// A *sweep* is a chain of commands that scans all slots (young_maps.h) for connections to hand
+// over.
 
-// A command's mark consists of this byte, a byte for the task, and the position of a client's slot.
-// The first byte identifies it: another program's filter may set the same bits in `tc_index`, but
-// is unlikely to set this mark too.
+// A command's mark consists of this top byte, a byte for the task, and the index of a client's
+// slot. The top byte distinguishes commands from other packets: another program's filter may set
+// the same bits in `tc_index`, but is unlikely to set this mark too.
 #define COMMAND_MARK 0xed000000
 
 // overlay-daemon/src/fast_path/young/sweeper.rs mirrors the values of SWEEP_OLD and SWEEP_ALL.
 enum task {
 	// Send the notices.
 	NOTIFY = 1,
-	// The notices have been handled: vacate the slots.
+	// Conntrack has processed the notices, so free the slots.
 	RELEASE,
-	// Sweep the slots from the command's position on. SWEEP_OLD hands over the connections that
-	// are no longer young, and SWEEP_ALL hands over every connection.
+	// Sweep the slots, starting at the index in the command. SWEEP_OLD hands over the
+	// connections that are older than TCP_YOUTH, and SWEEP_ALL hands over every connection.
 	SWEEP_OLD,
 	SWEEP_ALL,
 };
@@ -32,15 +36,17 @@ enum task {
 // How long notices may take to reach conntrack before they count as lost. Must exceed two ticks of
 // the coarse clock.
 #define NOTICE_TIME (SECOND / 40)
-// How long a slot stays reserved after its handover, so that the daemon can still find the
-// connection if a new rule has dropped the notices (overlay-daemon/src/fast_path/young/rescue.rs).
-// On a busy node, the daemon checks the rules every second.
+// How long a slot stays reserved after its handover. If a new firewall rule has dropped the
+// notices, the daemon needs the slot to find the connection and repair its conntrack entry
+// (overlay-daemon/src/fast_path/young/rescue.rs). On a busy node, the daemon checks the rules every
+// second.
 #define RESCUE_TIME (SECOND * 3 / 2)
-// How long a due sweep waits to be started by a young connection's packet or by the daemon. After
-// that, any packet may start it.
+// Normally, a sweep is started by a packet of a young connection, or by the daemon. Once a sweep is
+// overdue by this much, any packet may start it.
 #define SWEEP_PATIENCE (3 * SECOND)
-// The most slots that one command of a sweep examines. A real loop would overwhelm the verifier of
-// Linux 6.12, which also follows mispredicted iterations.
+// The maximum number of slots that one sweep command examines. The loop over them is unrolled: a
+// real loop is too complex for the verifier of Linux 6.12, which also follows mispredicted
+// branches.
 #define SWEEP_STEP 16
 
 static __always_inline int is_internal(struct __sk_buff *skb)
@@ -74,7 +80,7 @@ static __always_inline int continue_with(struct __sk_buff *skb, __u32 command)
 	return requeue(skb);
 }
 
-// Queues the packet again. It is dropped once the counter of its rounds overflows.
+// Requeues the packet for another round, or drops it if its round counter would overflow.
 static __always_inline int circle(struct __sk_buff *skb)
 {
 	__u32 rounds = is_internal(skb) ? skb->tc_index & TICKET : 0;
@@ -92,8 +98,8 @@ static __always_inline void vacate(struct slot *client, struct slot *server, __u
 	move(client, TAKEN, VACANT);
 }
 
-// Starts the handover of a connection, or repeats it if a command or notice was lost. `position` is
-// that of the client's slot.
+// Starts the handover of a connection, or repeats the handover if a command or notice was lost.
+// `position` is the index of the client's slot.
 static __always_inline void start_handover(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, __u32 position)
 {
 	if (client->state == OPEN) {
@@ -105,15 +111,17 @@ static __always_inline void start_handover(struct __sk_buff *skb, struct scratch
 	} else {
 		return;
 	}
-	// A packet that `parse` rejected may be unfit for notices, and only a sweep checks that. So
-	// expire the connection, and let a sweep hand it over.
+	// If `parse` rejected this packet, it may be impossible to turn its clone into notices.
+	// Only a sweep checks for that (`fit_for_notices`), so expire the connection and let a
+	// sweep hand it over.
 	if (!is_ordinary(&scratch->packet))
 		client->way.expires = 0;
 	send_command(skb, is_ordinary(&scratch->packet) ? COMMAND(NOTIFY, position % SLOTS) : COMMAND(SWEEP_OLD, 0));
 }
 
-// Handles a packet of a young connection that cannot be forwarded. Returns whether it may take the
-// slow path now. Otherwise it has to circle.
+// Takes a young connection off the fast path, because one of its packets cannot be forwarded.
+// Returns true if the packet may take the slow path at once, and false if it has to circle until
+// the handover is complete.
 static __always_inline int leave(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, struct slot *opposite)
 {
 	struct slot *client = slot->is_server ? opposite : slot, *server = slot->is_server ? slot : opposite;
@@ -126,7 +134,7 @@ static __always_inline int leave(struct __sk_buff *skb, struct scratch *scratch,
 	return slot->state == VACANT;
 }
 
-// Whether a side has sent a RST, or each has acknowledged the other's FIN.
+// Whether either side has sent a RST, or both sides have acknowledged each other's FIN.
 static __always_inline int has_ended(struct way *one, struct way *other)
 {
 	return (one->ends | other->ends) & RST ||
@@ -161,8 +169,8 @@ static __always_inline int notify_open(struct __sk_buff *skb, struct scratch *sc
 		return -1;
 	if (notify_progress(skb, scratch, server, server->way.ends & FIN))
 		return -1;
-	// If the client has acknowledged the server's FIN, replay that ACK too: it moves the entry
-	// to CLOSE_WAIT, which has a different timeout.
+	// If the client has acknowledged the server's FIN, send a notice for that ACK too. It moves
+	// the conntrack entry to CLOSE_WAIT, which has a different timeout.
 	int is_half_closed = server->way.ends & ~client->way.ends & FIN && client->way.acknowledged == server->way.sent;
 	return is_half_closed && notify_progress(skb, scratch, client, 0);
 }
@@ -186,8 +194,8 @@ static __always_inline int notify(struct __sk_buff *skb, struct scratch *scratch
 	return continue_with(skb, COMMAND(RELEASE, server->opposite % SLOTS));
 }
 
-// Sets `scratch->cursor` to the first occupied client slot among the SWEEP_STEP slots from `start`
-// on. If there is none, sets it to the last slot of that range.
+// Searches SWEEP_STEP slots, beginning at `start`, and sets `scratch->cursor` to the first one that
+// a client occupies. If there is none, sets the cursor to the last slot of the range.
 static __always_inline void find_client(struct scratch *scratch, __u32 start)
 {
 	scratch->cursor = start + SWEEP_STEP - 1;
@@ -204,8 +212,8 @@ static __always_inline int sweep(struct __sk_buff *skb, struct scratch *scratch,
 {
 	if (!start) {
 		if (!fit_for_notices(skb, from)) {
-			// This packet cannot be turned into notices, so let the next one start the
-			// sweep.
+			// This packet cannot be turned into notices, so let the next packet start
+			// the sweep.
 			sweeps.due = 1;
 			sweeps.is_final = 0;
 			return TC_ACT_SHOT;
@@ -252,10 +260,11 @@ static __always_inline int obey(struct __sk_buff *skb, struct scratch *scratch, 
 	return client->state == LEAVING ? notify(skb, scratch, client, server, from) : TC_ACT_SHOT;
 }
 
-// Starts a sweep if one has been due for `delay`. An idle connection has no packet to trigger its
-// handover, so other connections' packets start sweeps. We prefer the links of young connections,
-// which are known to have no filters that the commands could disturb. Callers on other links
-// therefore pass SWEEP_PATIENCE as `delay`.
+// Starts a sweep if one is overdue by at least `delay`. An idle connection has no packets that
+// could trigger its handover, so sweeps are started by the packets of other connections. We prefer
+// packets of young connections, because the daemon has checked that their links have no other tc
+// filters, which our commands could disturb. For all other packets, callers pass SWEEP_PATIENCE as
+// `delay`.
 static __always_inline void start_due_sweep(struct __sk_buff *skb, struct scratch *scratch, __u64 delay)
 {
 	if (!sweeps.due || scratch->now < sweeps.due + delay)
@@ -264,9 +273,9 @@ static __always_inline void start_due_sweep(struct __sk_buff *skb, struct scratc
 	send_command(skb, COMMAND(SWEEP_OLD, 0));
 }
 
-// Handles commands, circling packets and, once the daemon has gone, all packets. Returns
-// TC_ACT_UNSPEC if the packet does not belong to a young connection, or that connection's handover
-// is complete.
+// Handles commands and circling packets. After the daemon has exited, it handles all arriving
+// packets. Returns TC_ACT_UNSPEC if the packet does not belong to a young connection, or if the
+// handover of its connection is complete.
 static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
 {
 	struct scratch *scratch = own_scratch();
@@ -290,8 +299,8 @@ static __always_inline int hand_over(struct __sk_buff *skb, enum link_kind from)
 	if (!slot || !is_same_flow(&slot->arriving, &packet->flow))
 		return TC_ACT_UNSPEC;
 	if (slot->state == VACANT) {
-		// The notices of an ended connection may still be queued. One more round puts this
-		// packet behind them.
+		// The connection has ended, but its notices may still be in the backlog queue.
+		// Requeue this packet once more, so that it reaches conntrack after them.
 		int must_wait = scratch->now < slot->deadline;
 		slot->deadline = 0;
 		return must_wait ? circle(skb) : TC_ACT_UNSPEC;

@@ -113,8 +113,8 @@ static __always_inline void learn(struct __sk_buff *skb, struct scratch *scratch
 	}
 	if (is_last && last->purpose == REPORT)
 		report_busy(skb, scratch, IS_BUSY, to);
-	// The table is keyed by flows before NAT, but this packet has been translated. So find the
-	// replies' entry first, and get from there to the packet's own entry.
+	// The table is keyed by flows before NAT, but this packet has already been translated. So
+	// look up the entry for the replies first, and use that entry to find the packet's own.
 	struct way *opposite = way_of_replies(scratch, &packet->flow);
 	if (!opposite)
 		return;

@@ -170,8 +170,7 @@ struct way {
 	// Set by the daemon: whether packets to or from this flow's source address must not use a
 	// plain link.
 	__u8 needs_encryption;
-	// Set by the daemon: the length of the longest packet that may use the path; 0 for no
-	// limit.
+	// Set by the daemon: longer packets must take the slow path. 0 means no limit.
 	__u16 length_limit;
 	// Set by the daemon: the flow after NAT.
 	struct flow leaving;
@@ -213,7 +212,7 @@ struct report {
 	__u32 from, to;
 	__u16 is_from_pod, is_to_pod;
 	__u16 reason;
-	// Whether the packet was only bridged.
+	// Whether the packet was bridged, without routing or NAT.
 	__u16 is_bridged;
 };
 
@@ -265,7 +264,7 @@ struct last_packet {
 enum purpose {
 	// Update the flow's entry in the flow table, if it has one.
 	OBSERVE,
-	// The same, and report the flow as busy.
+	// Like OBSERVE, but also report the flow as busy.
 	REPORT,
 	// The packet is a SYN, which may open a young connection.
 	OPEN_YOUNG,
@@ -274,9 +273,9 @@ enum purpose {
 	TEACH_SERVER,
 };
 
-// The key of a template. A *pair* stands for all TCP connections from one client to one server port
-// that have the same NAT and links. This describes one of its directions, with the client's port
-// set to 0 in both flows.
+// The key of a template (templates.h). A *pair* is the set of all TCP connections from one client
+// address to one server address and port that share the same NAT and links. This structure
+// describes one direction of a pair. The client's port is 0 in both flows.
 struct pair {
 	struct flow arriving, leaving;
 	__u32 from, to;
@@ -294,8 +293,8 @@ union notice {
 	struct {
 		struct iphdr ip;
 		struct segment segment;
-		// Optional padding of the TCP options, which makes the notice as long as one for
-		// IPv6.
+		// Optional padding after the TCP option. It makes an IPv4 notice as long as an IPv6
+		// notice.
 		__u32 padding[5];
 	} v4;
 	struct {
@@ -327,10 +326,11 @@ struct scratch {
 	__u32 position;
 	// The slot position that the current sweep has reached.
 	__u32 cursor;
-	// The `opposite` of the slot whose packet is being forwarded.
+	// A copy of `slot->opposite`, with which `forward_young` detects that another CPU has
+	// reused the slot.
 	__u32 opposite;
-	// For a decapsulated packet: its VXLAN device, and whether the program on that device must
-	// see it.
+	// For a decapsulated packet: the index of its VXLAN device, and whether the program on that
+	// device must inspect the packet.
 	__u32 device_index;
 	__u32 is_known;
 	// The remaining fields persist from one packet to the next.

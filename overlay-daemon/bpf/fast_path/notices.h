@@ -2,19 +2,20 @@
 // Brings a young connection's conntrack entry from SYN_SENT to the state that it would have if
 // conntrack had seen all packets.
 //
-// A notice is a TCP segment that we craft to stand in for those that conntrack missed. It arrives
-// on the bridge, passes conntrack, and is dropped by the rule in
-// overlay-daemon/src/overlay/firewall/notices.rs, which recognises its source MAC address of zero.
-// Should that rule be missing, its broadcast destination keeps the kernel from forwarding or
-// delivering it.
+// A *notice* is a TCP segment that we craft to stand in for the segments that conntrack missed. We
+// inject it on the bridge's ingress. After it has passed conntrack, the rule in
+// overlay-daemon/src/overlay/firewall/notices.rs recognises it by its all-zero source MAC address
+// and drops it. If that rule is missing, the kernel still neither forwards nor delivers the notice,
+// because its destination MAC address is broadcast.
 //
-// A notice is written over a clone of another packet. If that packet's checksum is left to the
-// network card, the checksum field has to lie within the notice, or the IP stack drops it
-// (`pskb_trim_rcsum_slow` in net/core/skbuff.c). The field does lie there in a packet of the same
-// connection that `parse` accepts, and in any packet that `fit_for_notices` accepts.
+// We build a notice by overwriting a clone of another packet. If that packet uses checksum offload,
+// the offset of its checksum field must lie within the notice, or the IP stack drops the notice
+// (`pskb_trim_rcsum_slow` in net/core/skbuff.c). Two kinds of packets meet this condition: packets
+// of the same connection if `parse` accepts them, and any packet if `fit_for_notices` accepts it.
 
-// The window scale option with the largest shift (RFC 7323, section 2.2), after a NOP. Conntrack
-// only reads it in the SYN-ACK, and ignores it unless the client has offered scaling.
+// A NOP, followed by the window scale option with the largest shift (RFC 7323, section 2.2). Every
+// notice carries the option, but conntrack reads it only in the SYN-ACK, and only if the client has
+// offered window scaling.
 #define LARGEST_WINDOW_SCALE 0x0103030e
 #define NOTICE_HOP_LIMIT 64
 // `LOOPBACK_IFINDEX` in include/net/flow.h.
@@ -28,7 +29,7 @@ static __always_inline int fit_for_notices(struct __sk_buff *skb, enum link_kind
 	return !skb->vlan_present && !bpf_skb_change_tail(skb, network_offset(from) + sizeof(union notice), 0);
 }
 
-// `length` includes any padding.
+// Fills in a notice's TCP header. `length` is the header's length, including any padding.
 static __always_inline void fill_segment(struct segment *segment, __u32 length, struct flow *flow, __u8 flags, __u32 sequence, __u32 acknowledgement)
 {
 	segment->transport.ports = flow->ports;
@@ -43,7 +44,8 @@ static __always_inline void fill_segment(struct segment *segment, __u32 length, 
 	segment->check = negated(pseudo_header + sum_of(segment, sizeof(*segment)));
 }
 
-// Overwrites the packet from its IP header on with a segment of `flow`. Returns 0 on success.
+// Overwrites the packet, starting at its IP header, with a TCP segment of `flow`. Returns 0 on
+// success.
 static __always_inline int write_notice(struct __sk_buff *skb, struct scratch *scratch, struct flow *flow, __u8 flags, __u32 sequence,
 					__u32 acknowledgement)
 {
@@ -79,8 +81,8 @@ static __always_inline int write_notice(struct __sk_buff *skb, struct scratch *s
 	return bpf_skb_store_bytes(skb, ETH_HLEN, notice, sizeof(notice->v6), BPF_F_RECOMPUTE_CSUM);
 }
 
-// Gives the packet the length and the Ethernet header of a notice. The IP stack trims what follows
-// the segment. Returns 0 on success.
+// Extends the packet if it is too short for a notice, and writes a notice's Ethernet header. A
+// longer packet needs no trimming, because the IP stack removes the excess. Returns 0 on success.
 static __always_inline int prepare_notices(struct __sk_buff *skb, struct scratch *scratch, struct flow *flow)
 {
 	__u32 length = ETH_HLEN + network_length(flow->is_ipv4) + sizeof(struct segment);
@@ -104,9 +106,9 @@ static __always_inline int send_notice(struct __sk_buff *skb)
 	return send_notice_on(skb, youth.bridge);
 }
 
-// Sends a notice that stands in for the server's SYN-ACK. It claims that the server's data starts
-// at `start`, because conntrack rejects an acknowledgement of data that it has not seen. Returns 0
-// on success.
+// Sends a notice that stands in for the server's SYN-ACK. The notice claims that the server's data
+// starts at the sequence number `start`. Callers use this to skip the data that conntrack missed,
+// because conntrack rejects an ACK for data that it has not seen. Returns 0 on success.
 static __always_inline int notify_answer(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server, __u32 start)
 {
 	return write_notice(skb, scratch, &server->arriving, SYN, start - 1, client->first) || send_notice(skb);
@@ -119,11 +121,12 @@ static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch
 	return write_notice(skb, scratch, &slot->arriving, fin, slot->way.sent - fin, slot->way.acknowledged) || send_notice(skb);
 }
 
-// Establishes an open connection's entry with notices on the loopback interface, which reverse-path
-// checks exempt (`rpfilter_is_loopback` in net/ipv4/netfilter/ipt_rpfilter.c). They cover for the
-// notices on the bridge if a rule has been added that the daemon has not seen yet. They carry no
-// FIN, because conntrack would count it twice. The daemon does not examine the rules for this
-// interface, so they may be lost as well.
+// Sends extra notices on the loopback interface to establish the conntrack entry of an open
+// connection. They are a fallback in case a new rule, which the daemon has not seen yet, drops the
+// notices on the bridge. We use the loopback interface because it is exempt from reverse-path
+// checks (`rpfilter_is_loopback` in net/ipv4/netfilter/ipt_rpfilter.c). The extra notices carry no
+// FIN, because conntrack would count the FIN twice. They can be dropped too, since the daemon does
+// not examine the rules for this interface.
 static __always_inline void notify_by_loopback(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server)
 {
 	if (write_notice(skb, scratch, &server->arriving, SYN, client->way.acknowledged - 1, client->first) || send_notice_on(skb, LOOPBACK))

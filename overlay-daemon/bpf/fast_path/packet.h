@@ -25,8 +25,8 @@
 // and spill them to the stack, where each costs a speculation barrier.
 #define FINISH(value) asm volatile("" : "+r"(value)::"memory")
 
-// Makes the compiler forget what it has derived from a pointer, such as the addresses of fields.
-// It would otherwise keep them on the stack for later.
+// Makes the compiler forget the values that it has derived from a pointer, such as the addresses of
+// fields. Otherwise the compiler would spill those values to the stack for later use.
 #define OPAQUE(pointer) FINISH(pointer)
 
 // `total` is the packet length according to the IP header.
@@ -140,8 +140,8 @@ static __always_inline int parse(struct __sk_buff *skb, __u32 start, __be16 ethe
 	return parse_transport(skb, start, sizeof(*ip), sizeof(*ip) + bpf_ntohs(ip->payload_len), &packet->frame.headers.v6.transport, packet);
 }
 
-// Whether `parse` accepted the packet. Only valid if `parse` at least identified the flow: it sets
-// `has_flow` only when it fails.
+// Whether `parse` accepted the packet. `parse` sets `has_flow` only if it rejects a packet but can
+// still identify the flow. So the result is meaningless for a packet whose flow is unknown.
 static __always_inline int is_ordinary(struct packet *packet)
 {
 	return !packet->has_flow;
@@ -194,8 +194,8 @@ static __always_inline void reverse(struct flow *to, struct flow *from)
 	to->is_ipv4 = from->is_ipv4;
 }
 
-// Looks up the flow table entry for the replies to packets that leave with the flow `leaving`.
-// Leaves that entry's key in `scratch->key`.
+// Given a packet's flow after NAT (`leaving`), looks up the flow table entry for the replies.
+// Stores that entry's key in `scratch->key`.
 static __always_inline struct way *way_of_replies(struct scratch *scratch, struct flow *leaving)
 {
 	reverse(&scratch->key, leaving);

@@ -2,9 +2,10 @@
 // Records what the slow path did with a watched packet, either in a cached path or in a report to
 // the daemon.
 
-// Whether this path carries unencrypted packets that the barriers should block. We can see such a
-// path while the barriers are missing, or if a delayed packet has the same ticket as a forged one.
-// `opposite` tells us about the destination after NAT, which is the source of the replies.
+// Whether this path carries unencrypted packets that the barriers (see fast_path.c) should block.
+// Such a path can appear while the barriers are missing, or if a delayed packet has the same ticket
+// as a forged one. `needs_encryption` refers to a flow's source address, so we check the
+// destination through `opposite`, the entry for the replies.
 static __always_inline int evades_encryption(struct last_packet *last, struct way *way, struct way *opposite, enum link_kind to)
 {
 	return (last->is_unencrypted && way->needs_encryption) || (to == PLAIN_LINK && opposite->needs_encryption);
@@ -22,15 +23,16 @@ static __always_inline int is_repeatable(struct scratch *scratch, struct way *wa
 	return !evades_encryption(last, way, opposite, to) && hops_of(scratch) <= 1 && scratch->packet.dscp == last->arrival.dscp;
 }
 
-// The longest packet length that is known to fit the path that `packet` has just taken, capped at
-// the daemon's limit.
+// Returns the greatest packet length that is known to fit the path, given that `packet` has just
+// taken it. The result is capped at `way->length_limit`.
 static __always_inline __u32 proven_length(struct packet *packet, struct way *way)
 {
 	__u32 longest = packet->length > MIN_PATH_MTU ? packet->length : MIN_PATH_MTU;
 	return way->length_limit && longest > way->length_limit ? way->length_limit : longest;
 }
 
-// Stores how the packet leaves. Returns 0 if its Ethernet header cannot be read.
+// Stores the packet's output link, mark, priority and Ethernet header in `way`. Returns 0 if the
+// header cannot be read.
 static __always_inline int record_departure(struct __sk_buff *skb, struct scratch *scratch, struct way *way, enum link_kind to)
 {
 	way->is_routed = hops_of(scratch);

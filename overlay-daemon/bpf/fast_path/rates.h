@@ -11,9 +11,9 @@ static __always_inline __u32 add_packet(struct rate *rate, __u64 now, __u64 wind
 	return ++rate->packets;
 }
 
-// Counts a packet under `scratch->hash`. Returns true if `threshold` packets arrived within
-// `window` and a report is due. `pause` is the minimum time until the next report; pass 0 to check
-// without sending a report.
+// Counts a packet in the `rates` entry for `scratch->hash`. Returns true if `threshold` packets
+// have arrived within `window` and a report is due. `pause` is the minimum time until the next
+// report. A caller that is not going to send a report passes 0, which leaves the report due.
 static __always_inline int exceeds(struct scratch *scratch, __u32 threshold, __u64 window, __u64 pause)
 {
 	scratch->position = scratch->hash % RATES;

@@ -29,7 +29,7 @@ static __always_inline int leave_to_device(struct __sk_buff *skb, struct scratch
 	return TC_ACT_UNSPEC;
 }
 
-// Whether an earlier packet of this flow that we decapsulated may still be in the backlog queue.
+// Whether the backlog queue may still hold an earlier, already decapsulated packet of this flow.
 static __always_inline int is_in_backlog(struct scratch *scratch)
 {
 	return (scratch->backlog.flows & flow_bit(scratch)) != 0;
@@ -79,8 +79,9 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 	}
 	if (bpf_skb_store_bytes(skb, 0, packet->frame.ethernet, ETH_HLEN, 0))
 		return TC_ACT_SHOT;
-	// The program on the VXLAN device only needs to see new connections, flows that are in one
-	// of our tables, and busy flows, which it reports. Mark all other packets as done.
+	// The program on the VXLAN device only needs to see three kinds of packets: SYNs, packets
+	// of flows in our tables, and packets of busy flows (in order to report them). Tag all
+	// other packets as done.
 	if (!scratch->is_known && !count(scratch, 0))
 		change_bits(skb, 0, IS_DONE);
 	enter(skb, scratch, &scratch->backlog, flow_bit(scratch));

@@ -3,13 +3,14 @@
 // pairs, records their templates, and makes new connections young.
 //
 // A *template* is the cached path for one direction of a pair (`struct pair`), and is valid for a
-// second. A connection without valid templates *teaches*: it stays on the slow path, and we record
-// the paths of its SYN-ACK and of the client's ACK as the new templates.
+// second. If a pair has no valid templates, its next connection *teaches* them: the connection
+// stays on the slow path, and we record the paths of the SYN-ACK and of the client's ACK as the new
+// templates.
 
-// A pair is busy once it opens this many connections within a second. At that rate, the CPU time
-// saved outweighs the daemon's examination of the pair, which is repeated every second.
+// A pair is busy once its client opens this many connections within a second. At that rate, the
+// fast path saves more CPU time than the daemon spends on examining the pair every second.
 #define BUSY_PAIR 64
-// The time between two reports of a pair.
+// The minimum time between two reports of the same pair.
 #define PAIR_REPORT_PAUSE (SECOND / 8)
 // The bits of `flow.ports` that hold the source port.
 #define SOURCE_PORT 0xffff
@@ -28,7 +29,8 @@ static __always_inline struct template *own_template(struct scratch *scratch, __
 	return bpf_map_lookup_elem(&templates, pair);
 }
 
-// Looks up the template for the direction opposite to the one that was looked up last.
+// Reverses `scratch->pair`, the key of the previous lookup, and looks up the template for that
+// opposite direction.
 static __always_inline struct template *opposite_template(struct scratch *scratch)
 {
 	struct pair *pair = &scratch->pair;
@@ -64,8 +66,8 @@ static __always_inline void teach(struct __sk_buff *skb, struct scratch *scratch
 	struct way *way = &template->way;
 	if (!way->is_permitted || !is_repeatable(scratch, way, &opposite->way, to))
 		return;
-	// While the template is valid, only raise its length limit. The limit starts afresh with
-	// the next template, since the path MTU can shrink.
+	// While the template is valid, `longest` can only grow. It is reset when the template is
+	// renewed, because the path MTU may have shrunk.
 	__u32 longest = proven_length(&scratch->packet, way);
 	if (is_current(scratch, template)) {
 		if (longest > way->longest)
@@ -80,7 +82,7 @@ static __always_inline void teach(struct __sk_buff *skb, struct scratch *scratch
 		way->expires = scratch->now + LIFETIME;
 }
 
-// Reports the pair of the watched SYN if it is busy. `scratch->pair` must be set.
+// Counts the watched SYN, and reports its pair if the pair is busy. `scratch->pair` must be set.
 static __always_inline void count_opening(struct __sk_buff *skb, struct scratch *scratch, enum link_kind to)
 {
 	scratch->hash = hash_of(&scratch->pair.arriving) + 2 * hash_of(&scratch->pair.leaving) + skb->ifindex;
@@ -105,16 +107,17 @@ static __always_inline int leaves_alike(struct scratch *scratch, struct way *way
 	return to == WIREGUARD_LINK || mac_at(scratch->packet.frame.ethernet) == mac_at(way->ethernet);
 }
 
-// Whether the slot is still reserved for an earlier connection (`kept_until`). An earlier
-// connection with the same `opposite` had the same ports, so it must have ended and needs no
-// reservation.
+// Whether the slot is still reserved for an earlier connection (`kept_until`). If the slot has the
+// same `opposite` as the new connection, both connections use the same ports. The earlier one must
+// then have ended, so we ignore its reservation.
 static __always_inline int is_kept(struct scratch *scratch, struct slot *slot, __u32 opposite)
 {
 	return scratch->now < slot->kept_until && slot->opposite != opposite;
 }
 
-// Claims the two slots for the watched SYN's connection. The connection becomes young if
-// `may_be_fast` is set and both templates are valid. If a template is not, the connection teaches.
+// Claims the two slots for the connection that the watched SYN opens. If `may_be_fast` is set and
+// both templates are valid, the connection becomes young. If either template is invalid, the
+// connection stays on the slow path and teaches new templates.
 static __always_inline void take_slots(struct scratch *scratch, struct template *outward, int may_be_fast)
 {
 	struct template *homeward = opposite_template(scratch);
@@ -141,7 +144,8 @@ static __always_inline void take_slots(struct scratch *scratch, struct template 
 	client->kept_until = server->kept_until = 0;
 	int has_templates = is_current(scratch, outward) && is_current(scratch, homeward);
 	client->teaches = server->teaches = !has_templates;
-	// Also stay slow if the flow table still has the server's flow from an earlier connection.
+	// The connection also stays on the slow path if an earlier connection has left an entry for
+	// the server's flow in the flow table.
 	if (!has_templates || !may_be_fast || bpf_map_lookup_elem(&ways, &scratch->key)) {
 		vacate(client, server, 0);
 		return;
@@ -173,15 +177,16 @@ static __always_inline void open_young(struct __sk_buff *skb, struct scratch *sc
 		take_slots(scratch, outward, leaves_alike(scratch, &outward->way, to));
 }
 
-// Makes an untracked connection young as its SYN arrives. Call `note_arrival` first.
+// Makes an untracked connection (one that conntrack does not see) young as soon as its SYN arrives.
+// Call `note_arrival` first.
 static __always_inline void open_untracked(struct __sk_buff *skb, struct scratch *scratch)
 {
 	struct template *outward = own_template(scratch, SOURCE_PORT, 0);
 	if (!outward)
 		return;
 	outward = own_template(scratch, SOURCE_PORT, outward->way.link);
-	// If an examination is due, leave the SYN to the slow path: only there is the pair
-	// reported.
+	// If the daemon has to examine the pair again, let the SYN take the slow path, because
+	// pairs are only reported from there.
 	if (!outward || !outward->is_untracked || needs_examination(scratch, outward) || !is_current(scratch, outward))
 		return;
 	if (is_like_recorded(skb, scratch, &outward->way, skb->ifindex))

@@ -1,16 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 // Forwards the packets of a TCP connection from its SYN-ACK on, while the connection is *young*.
 //
-// The SYN takes the slow path, so the host's rules decide on each connection, and conntrack chooses
-// its NAT. The later packets follow the templates of the connection's pair (templates.h). Conntrack
-// misses those packets, and would consider the next one that it sees invalid. So we hand the
-// connection over to conntrack (hand_over.h) when it ends, grows old, or has a packet that the
-// template does not cover.
+// The SYN takes the slow path, so the host's rules accept or refuse each connection, and conntrack
+// sets up its NAT. Later packets follow the cached paths in the templates (templates.h). Conntrack
+// misses those packets, so it would treat the next packet that it sees as invalid. We therefore
+// hand the connection over to conntrack (hand_over.h) when the connection ends, when it is older
+// than TCP_YOUTH, or when one of its packets does not match the template.
 //
-// A connection that conntrack would not see anyway is forwarded from its SYN on.
+// A connection is *untracked* if conntrack would not see it even on the slow path. For such a
+// connection, we forward the SYN too.
 
-// The number of bytes that each side may send while the connection is young. Conntrack only accepts
-// the notices if they lie within one unscaled TCP window.
+// The number of bytes that each side may send while the connection is young. Conntrack accepts the
+// notices (notices.h) only if their sequence numbers lie within one unscaled TCP window.
 #define YOUNG_BYTES 60000
 // Returned for a packet that is not part of a young connection. Differs from all TC_ACT_* verdicts.
 #define NOT_YOUNG -2
@@ -37,7 +38,7 @@ static __always_inline int admit_answer(struct packet *packet, struct slot *serv
 }
 
 // Records a segment's sequence numbers and its FIN or RST. Returns 0 if the segment must not be
-// forwarded, for example because its numbers lie outside what the two sides can have sent.
+// forwarded, for example because it acknowledges data that the other side has not sent.
 static __always_inline int note_segment(struct packet *packet, struct slot *slot, struct slot *opposite)
 {
 	struct way *way = &slot->way;
@@ -74,15 +75,16 @@ static __always_inline int admit(struct __sk_buff *skb, struct scratch *scratch,
 		return slot->is_untracked && slot->state == OPENING && !packet->data && packet->sequence + 1 == slot->first;
 	if (packet->unusual_flags == SYN_ACK)
 		return slot->is_server && admit_answer(packet, slot, opposite);
-	// Only the client's slot can be OPEN, and it may be either of the two.
+	// The connection's state is kept in the client's slot, which can be `slot` or `opposite`.
 	if ((slot->state != OPEN && opposite->state != OPEN) || !note_segment(packet, slot, opposite))
 		return 0;
-	// Check the state again, behind the memory barrier in `move`. A handover on another CPU
-	// then either sees the new sequence numbers, or keeps this packet from being forwarded.
+	// Check the state again with `move`, which is a memory barrier. If another CPU is starting
+	// a handover, then either that CPU sees the new sequence numbers, or we see the new state
+	// and don't forward the packet.
 	return move(slot->is_server ? opposite : slot, OPEN, OPEN);
 }
 
-// Frees the slots of a connection that has ended.
+// Frees the slots of a connection that has ended. A tracked connection is handed over first.
 static __always_inline void end_young(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server)
 {
 	if (!client->is_untracked)
@@ -98,9 +100,10 @@ static __always_inline int forward_young(struct __sk_buff *skb, struct scratch *
 		start_due_sweep(skb, scratch, 0);
 	if (has_ended(&slot->way, &opposite->way)) {
 		end_young(skb, scratch, slot->is_server ? opposite : slot, slot->is_server ? slot : opposite);
-		// The notices run on the server's CPU, possibly before its socket has entered TIME_WAIT.
-		// A local client that got the last ACK first could reuse its port during that time, and
-		// the socket would drop the SYN. So the ACK waits behind the notices.
+		// The notices are processed on the server's CPU, possibly before the server's
+		// socket has entered TIME_WAIT. If a local client received the last ACK first, it
+		// could reuse its port during that time, and the server's socket would drop the new
+		// SYN. So queue the ACK behind the notices.
 		if (from == POD_LINK && slot->is_server && slot->way.is_to_pod && !slot->is_untracked && !scratch->packet.unusual_flags)
 			return circle(skb);
 	}
@@ -118,21 +121,21 @@ static __always_inline int forward_young(struct __sk_buff *skb, struct scratch *
 		return TC_ACT_SHOT;
 	if (verdict != TC_ACT_REDIRECT || !slot->enters_pod)
 		return verdict;
-	// `bpf_redirect_peer` skips the veth pair, so reset the fields that crossing it would
-	// reset.
+	// Crossing a veth pair resets these fields. `bpf_redirect_peer` skips the crossing, so
+	// reset them here.
 	skb->mark = skb->priority = 0;
 	if (from == POD_LINK)
 		bpf_skb_change_type(skb, PACKET_HOST);
 	return bpf_redirect_peer(slot->way.link, 0);
 }
 
-// Handles a packet whose flow is still recorded in a vacant slot: its connection has been handed
-// over, or never became young.
+// Handles a packet whose flow is still recorded in a vacant slot. This means that the packet's
+// connection has been handed over, or never became young.
 static __always_inline int follow_up(struct __sk_buff *skb, struct scratch *scratch, struct slot *slot, enum link_kind from)
 {
 	struct packet *packet = &scratch->packet;
-	// Delay a new SYN while notices of the previous connection with these ports may be queued.
-	// They would close the new connection's conntrack entry.
+	// Notices for the previous connection with these ports may still be queued. Delay the SYN,
+	// or those notices would close the new connection's conntrack entry.
 	if (packet->unusual_flags == PURE_SYN)
 		return scratch->now < slot->deadline ? circle(skb) : NOT_YOUNG;
 	int is_established = !packet->unusual_flags || (packet->unusual_flags == SYN_ACK && slot->is_server);

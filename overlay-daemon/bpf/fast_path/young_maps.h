@@ -11,19 +11,20 @@ struct youth {
 	__u32 generation;
 	// The interface index of the pods' bridge.
 	__u32 bridge;
-	// Whether a template of an untracked pair has ever been written.
+	// Whether the daemon has ever written a template for an untracked pair (see young.h).
 	__u32 has_untracked;
 } youth SEC(".data");
 
 struct sweeps {
-	// When the next sweep starts; 0 if the last one has found all slots vacant.
+	// When the next sweep is due; 0 if the previous sweep found all slots vacant.
 	__u64 due;
 	// Whether a connection has ever been young.
 	__u64 is_in_use;
 	// Whether a slot may still be occupied when the current sweep ends, so that another sweep
 	// is needed.
 	__u32 has_remainder;
-	// Whether the daemon has gone, and the sweep of all connections has been started.
+	// Whether the final sweep has started. It hands over all connections after the daemon has
+	// exited.
 	__u32 is_final;
 } sweeps SEC(".data.sweeps");
 
@@ -31,12 +32,13 @@ struct sweeps {
 // untracked pair is looked up before its output link is known, so the daemon adds a third template
 // for it, with `pair.to` set to 0 and the output link in `way.link`.
 struct template {
-	// Set by the daemon: when its examination of the pair expires.
+	// Set by the daemon: the time at which its verdict on the pair expires.
 	__u64 examined_until;
 	__u32 generation;
 	// Set by the daemon: whether the connections have no conntrack entries.
 	__u16 is_untracked;
-	// Set by the daemon: whether packets may skip the host's end of the destination pod's link.
+	// Set by the daemon: whether packets may be redirected straight into the destination pod,
+	// skipping the host's end of the veth pair.
 	__u16 enters_pod;
 	// `is_permitted` is the daemon's verdict. `leaving` is unused.
 	struct way way;
@@ -50,23 +52,26 @@ struct {
 	__type(value, struct template);
 } templates SEC(".maps");
 
-// The server's slot is only ever VACANT or TAKEN. The client's has the state of the connection.
+// The state of a slot. The server's slot is only ever VACANT or TAKEN. The other states describe
+// the whole connection, and are kept in the client's slot.
 enum state {
 	VACANT,
-	// One CPU is writing to the slot, or it is the server's slot of a young connection.
+	// Either a CPU is writing to the slot, or this is the server's slot of a young connection.
 	TAKEN,
 	// Conntrack has seen the SYN, and no packet has been forwarded.
 	OPENING,
-	// Conntrack has missed packets, so none may take the slow path.
+	// Conntrack has missed packets, so no packet may take the slow path before the handover.
 	OPEN,
 	// The notices are on their way to conntrack, and packets have to wait for them.
 	LEAVING,
 };
 
-// One direction of a young connection. A vacant slot keeps its flow until it is taken again.
+// A slot holds one direction of a young connection. A vacant slot keeps its last flow until the
+// slot is reused.
 struct slot {
-	// `way.sent` counts a FIN, and `way.expires` is when the connection stops being young. This
-	// is the first field, so that a pointer to it needs no extra register.
+	// In a slot, `way.sent` includes the FIN's sequence number, and `way.expires` is when the
+	// connection stops being young. `way` is the first field, so that a pointer to it needs no
+	// extra register.
 	struct way way;
 	__u64 state;
 	struct flow arriving;
@@ -83,15 +88,15 @@ struct slot {
 	// While LEAVING: the time at which the notices count as lost. While VACANT: the time until
 	// which the notices may still be queued.
 	__u64 deadline;
-	// Whether the next packet of this flow on the slow path is to be recorded in the template.
+	// Whether to record the path of this flow's next slow path packet in the template.
 	__u64 teaches;
-	// Reserves the slot until this time, see RESCUE_TIME. Only set in the client's slot of a
-	// connection that was still open at its handover; otherwise 0.
+	// The slot is reserved until this time (see RESCUE_TIME). The field is 0, except in the
+	// client's slot of a connection that was still open when it was handed over.
 	__u64 kept_until;
 };
 
-// Indexed by the hash of the arriving flow. A connection stays on the slow path if another one
-// occupies either of its slots.
+// Indexed by the hash of the arriving flow. If either slot of a new connection is occupied, that
+// connection stays on the slow path.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, SLOTS);
@@ -105,14 +110,15 @@ static __always_inline struct slot *slot_at(struct scratch *scratch, __u32 posit
 	return bpf_map_lookup_elem(&slots, &scratch->position);
 }
 
-// Whether `opposite` belongs to the same connection as the packet with `scratch->hash`. This can be
-// false while another CPU is filling the packet's slot.
+// Whether the slot `opposite` belongs to the current packet's connection. `scratch->hash` must be
+// set. The result can be false while another CPU is filling the packet's own slot.
 static __always_inline int is_linked(struct scratch *scratch, struct slot *opposite)
 {
 	return opposite->opposite == scratch->hash;
 }
 
-// Changes the state if it is `from`. This is also a full memory barrier.
+// Atomically changes the slot's state from `from` to `to`, and returns whether that succeeded. This
+// is also a full memory barrier.
 static __always_inline int move(struct slot *slot, enum state from, enum state to)
 {
 	return __sync_val_compare_and_swap(&slot->state, from, to) == from;

@@ -11,11 +11,13 @@
 //! examines busy pairs, runs the checks that are due, and publishes the counters. All access to the
 //! kernel and the clock goes through [`ConnectionKernel`].
 //!
-//! A fast connection is checked every second. A TCP connection is tracked until its conntrack entry
-//! is closed: once the entry has missed packets, it needs a correction whenever there is a reset or
-//! the peer goes silent, and the programs report both. A UDP connection is tracked only while it is
-//! fast, and so is an *untracked* one: a bridged connection on a host without br_netfilter, which
-//! has no conntrack entry.
+//! A fast connection is checked every second. A TCP connection stays in the flow table until its
+//! conntrack entry is closed. That is because an entry that has missed packets needs a correction
+//! whenever the connection is reset or the peer goes silent. The programs report both events.
+//!
+//! UDP connections and *untracked* connections stay in the flow table only while they are fast. A
+//! connection is untracked if it is bridged on a host without br_netfilter, and therefore has no
+//! conntrack entry.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -82,15 +84,17 @@ pub trait ConnectionKernel: Conntrack {
     /// cannot be refreshed yet.
     fn refresh_rules(&mut self) -> bool;
 
-    /// Returns the young connections whose conntrack entries [`Self::refresh_rules`] had to update
-    /// itself, because a new rule drops the programs' notices.
+    /// Returns the young connections that were *rescued* since the last call. If a new rule drops
+    /// the packets with which the programs update conntrack, [`Self::refresh_rules`] rescues the
+    /// affected connections by updating their entries through netlink.
     fn take_rescued(&mut self) -> Vec<Connection>;
 
-    /// Whether conntrack misses this connection's packets if they are bridged.
+    /// Whether this connection's packets bypass conntrack when they are bridged.
     fn is_untracked(&self, connection: &Connection) -> bool;
 
-    /// Looks for something that must see each packet of a connection. `entry` is `None` if the
-    /// connection is untracked. A valid `earlier` result saves most of the work.
+    /// Looks for a rule or setting that must see each packet of a connection. `entry` is `None` if
+    /// the connection is untracked. If the `earlier` verdict is still valid, most of the work is
+    /// skipped.
     fn examine_connection(
         &mut self,
         connection: &Connection,
@@ -99,7 +103,8 @@ pub trait ConnectionKernel: Conntrack {
         earlier: Option<OffloadVerdict>,
     ) -> Result<OffloadVerdict, Obstacle>;
 
-    /// Examines the pair of a connection, and writes its templates. Returns the obstacle, if any.
+    /// Examines the pair to which a connection belongs, and writes the pair's templates. Returns
+    /// the obstacle, if any.
     fn examine_pair(
         &mut self,
         connection: &Connection,
@@ -170,9 +175,9 @@ struct Budget {
 /// The work that one round's reports call for.
 #[derive(Default)]
 struct Demands {
-    /// A packet of each busy flow.
+    /// One sample packet for each flow that was reported as busy.
     candidates: Vec<Sample>,
-    /// A SYN of each busy pair.
+    /// One sample SYN for each pair that was reported as busy.
     pairs: Vec<Sample>,
     is_node_busy: bool,
 }
@@ -258,8 +263,8 @@ impl<K: ConnectionKernel> Connections<K> {
         self.kernel.sleep(ROUND_PAUSE);
     }
 
-    /// The time of the next check, of the next pair's expiry, or at which an obstacle leaves the
-    /// status, whichever is first.
+    /// When the next round is due: the earliest time at which a connection needs a check, a pair
+    /// expires, or an obstacle must be removed from the status.
     fn next_deadline(&self) -> Option<Instant> {
         let next_check = self.checks.first().map(|(time, _)| *time);
         let expiries = self
@@ -327,7 +332,8 @@ impl<K: ConnectionKernel> Connections<K> {
             .update(|state| state.shortcut_obstacle = obstacle);
     }
 
-    /// Finds the connection of a packet, and its conntrack entry unless it is untracked.
+    /// Finds the connection to which a packet belongs, along with its conntrack entry. The entry is
+    /// `None` for an untracked connection.
     fn identify(
         &mut self,
         sample: &Sample,
@@ -348,8 +354,8 @@ impl<K: ConnectionKernel> Connections<K> {
         Ok(is_untracked.then_some((connection, None)))
     }
 
-    /// Decides whether the programs may forward new connections of this SYN's pair while they are
-    /// young.
+    /// Examines the pair to which this SYN belongs, to decide whether the programs may forward the
+    /// pair's connections while they are young.
     fn examine_pair(&mut self, syn: &Sample) -> Result<(), Error> {
         let Some((connection, entry)) = self.identify(syn)? else {
             return Ok(());
@@ -368,7 +374,7 @@ impl<K: ConnectionKernel> Connections<K> {
     }
 
     /// Moves a busy flow's connection to the fast path, if it is established and has no obstacle.
-    /// The sample may be of either direction.
+    /// The sample may come from either direction of the connection.
     fn offload(&mut self, sample: &Sample) -> Result<(), Error> {
         let Sample { flow, ends, .. } = *sample;
         let known = self.followed.get(&self.key_of(&flow));

@@ -30,10 +30,11 @@ pub struct FastPathKernel {
     heartbeats: Heartbeats,
     obstacles: ObstacleFinder,
     sysctls: Tree<PathBuf>,
-    /// The revision of the rules on which the templates rest.
+    /// The revision of the host's rules against which the pairs were examined.
     revision: u64,
     slots: Slots,
-    /// Whether a tracked pair has been admitted since the templates were last withdrawn.
+    /// Whether any pair with conntrack entries has been permitted since the templates were last
+    /// withdrawn.
     has_tracked_pairs: bool,
     rescued: Vec<Connection>,
 }
@@ -69,8 +70,9 @@ impl FastPathKernel {
         pairs.unwrap_or_default()
     }
 
-    /// Hands all young connections over after a change of the rules. `has_current_rules` is false
-    /// if we have not read the new ones yet.
+    /// Withdraws the templates and hands all young connections over to conntrack, because the
+    /// host's rules have changed. `has_current_rules` is false if we have not read the new rules
+    /// yet.
     fn withdraw_pairs(&mut self, has_current_rules: bool) {
         let needs_rescue = mem::take(&mut self.has_tracked_pairs) && {
             let connections: Vec<_> = self.pairs().iter().map(|pair| pair.connection).collect();
@@ -149,7 +151,7 @@ impl ConnectionKernel for FastPathKernel {
     }
 
     fn remove_flows(&mut self, flows: &[Flow; 2]) {
-        // This fails only without a table.
+        // This fails only if the programs are not loaded, and then there is nothing to remove.
         let _ = self.flow_table.with(|tables| {
             tables.flows.remove(flows);
             Ok(())

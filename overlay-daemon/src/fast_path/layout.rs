@@ -2,8 +2,8 @@
 //! `young_maps.h`. The headers assert all of them, except the offsets of first fields and of a
 //! flow's second port, which need no assertion.
 
-/// The handle that identifies our `tc` filters: "hedl". They have no name, because aya's probe for
-/// name support requires CAP_PERFMON.
+/// The handle that identifies our `tc` filters: "hedl" in ASCII. The filters have no name, because
+/// aya needs CAP_PERFMON to detect whether the kernel supports names.
 pub const FILTER_HANDLE: u32 = 0x6865_646c;
 
 /// The size of `struct peer`.
@@ -46,7 +46,7 @@ pub mod pair {
     pub const TO: usize = 84;
 }
 
-/// `struct template`.
+/// `struct template`: the cached path for one direction of a pair.
 pub mod template {
     pub const SIZE: usize = 176;
     pub const IS_UNTRACKED: usize = 12;
@@ -62,7 +62,7 @@ pub mod slot {
     pub const KEPT_UNTIL: usize = 240;
 }
 
-/// `struct youth`.
+/// `struct youth`: the variables that apply to all young connections.
 pub mod youth {
     pub const SIZE: usize = 12;
     pub const BRIDGE: usize = 4;

@@ -285,7 +285,8 @@ impl Links {
         for link in self.links.values() {
             let name = &link.name;
             match (link.kind, &link.stage) {
-                // The VXLAN device is down while all peers are encrypted, so it is no obstacle.
+                // The VXLAN device is down while all peers use encryption. It then carries no
+                // traffic, so don't report it.
                 (LinkKind::Vxlan, _) if !link.is_up => {}
                 (_, AttachStage::Skipped(reason)) => obstacles.push(format!("{name} {reason}")),
                 (LinkKind::Wireguard, AttachStage::Failed(cause)) => {

@@ -48,7 +48,7 @@ impl Flow {
         Self(bytes)
     }
 
-    /// The flow at an offset of another structure.
+    /// Reads the flow that is embedded in another structure at `offset`.
     pub fn at(bytes: &[u8], offset: usize) -> Self {
         Self(field(bytes, offset))
     }
@@ -116,13 +116,13 @@ impl Ends {
     }
 }
 
-/// A packet that has passed the slow path.
+/// A packet that the programs saw on the slow path and described in a report.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     /// The flow before NAT.
     pub flow: Flow,
     pub ends: Ends,
-    /// Whether the packet went from one pod's port to another's without routing or NAT.
+    /// Whether the packet went from one pod's bridge port to another's, without routing or NAT.
     pub is_bridged: bool,
 }
 
@@ -131,7 +131,7 @@ pub struct Sample {
 pub enum ProgramReport {
     /// Many of the flow's packets are taking the slow path.
     Busy(Sample),
-    /// This SYN's pair opens many connections.
+    /// A client is opening many connections to the same server port. The sample is one of the SYNs.
     PairIsBusy(Sample),
     /// A dormant connection has stalled or is closing, or a connection was reset.
     Changed(Flow),
@@ -141,7 +141,7 @@ pub enum ProgramReport {
 
 impl ProgramReport {
     pub fn parse(bytes: &[u8]) -> Self {
-        // The values of `enum reason`. The last one is `NODE_IS_BUSY`.
+        // The values of `enum reason`, except for `NODE_IS_BUSY`, which the wildcard arm matches.
         const IS_BUSY: u16 = 0;
         const HAS_CHANGED: u16 = 1;
         const PAIR_IS_BUSY: u16 = 2;
@@ -342,9 +342,9 @@ impl FlowTable {
         }
     }
 
-    /// Removes the cached paths that `is_refused` selects. It is given the protocol number, and the
-    /// addresses and ports as seen by the `forward` hook. Even if removal fails, a path expires
-    /// within a second.
+    /// Expires each cached path for which `is_refused` returns true. `is_refused` receives the
+    /// protocol number, and the addresses and ports as the `forward` hook sees them. If an update
+    /// fails, the path still expires by itself within a second.
     pub fn remove_paths(&mut self, mut is_refused: impl FnMut(u8, &Tuple) -> bool) {
         for (arriving, leaving) in self.translations() {
             let forwarded = arriving.packets().routed(&leaving.packets());

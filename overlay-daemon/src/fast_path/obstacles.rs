@@ -37,7 +37,8 @@ use crate::system::tcx::{TcxHook, tcx_programs};
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a poll, as a multiple of its CPU time, so that large rulesets don't hog the CPU.
 const POLL_PAUSE: u32 = 200;
-/// Like [`POLL_PAUSE`], but for reading nftables or the `raw` tables, and examining the shortcut.
+/// Like [`POLL_PAUSE`], but applies after reading nftables, reading the `raw` tables, or examining
+/// the shortcut.
 const SHORT_PAUSE: u32 = 20;
 /// The minimum time between two examinations of the shortcut.
 const MIN_SHORTCUT_INTERVAL: Duration = Duration::from_millis(400);
@@ -87,8 +88,8 @@ pub enum Obstacle {
     NoHeartbeat(IpAddr),
     #[error("the sysctl {0} is set")]
     Sysctl(String),
-    /// An obstacle that only keeps a pair's connections from being forwarded while they are young.
-    /// They can still be offloaded once they are busy.
+    /// An obstacle that applies only while a pair's connections are young. Each connection can
+    /// still be offloaded once it is busy.
     #[error("for new connections, {0}")]
     OfPair(Box<Self>),
     #[error("{0}")]
@@ -220,8 +221,9 @@ impl ObstacleFinder {
         true
     }
 
-    /// Rereads the `raw` tables of iptables-legacy. If its other tables are large,
-    /// [`Self::refresh`] polls too rarely to rescue young connections from a new `raw` rule.
+    /// Rereads only the `raw` tables of iptables-legacy. If the other tables are large,
+    /// [`Self::refresh`] polls rarely, and would find a new `raw` rule too late to rescue the young
+    /// connections.
     pub fn refresh_raw_tables(&mut self) {
         let Some(start) = self.raw_throttle.start() else {
             return;
@@ -321,9 +323,10 @@ impl ObstacleFinder {
         Some(shortcut)
     }
 
-    /// Looks for something that must see each packet of a connection. `ends` follows the direction
-    /// of `connection`, which may be the reverse of its conntrack entry's. `entry` is `None` if the
-    /// connection is untracked. The rule check is skipped if `earlier` is still valid.
+    /// Looks for a rule or setting that must see each packet of a connection. `ends` has the links
+    /// for `connection.original` first, even if the conntrack entry has the directions the other
+    /// way round. `entry` is `None` if the connection is untracked. If `earlier` is still valid,
+    /// the rules are not checked again.
     pub fn examine_connection(
         &mut self,
         connection: &Connection,
@@ -418,7 +421,7 @@ impl ObstacleFinder {
         Ok(())
     }
 
-    /// Fails if one of our own rules reads all packets to or from a port of the connection.
+    /// Fails if the connection uses a port on which one of our own rules must inspect every packet.
     fn check_ports(&self, connection: &Connection) -> Result<(), Obstacle> {
         let Connection {
             protocol,
@@ -534,7 +537,8 @@ impl ObstacleFinder {
     }
 }
 
-/// Whether br_netfilter ignores the frames on this bridge that have the family of `address`.
+/// Whether br_netfilter ignores this bridge's frames, so that they bypass conntrack. `address`
+/// selects IPv4 or IPv6.
 fn is_untracked(bridge: &str, address: IpAddr) -> bool {
     let is_off = match sysctl::get(bridge_netfilter(address)) {
         Ok(value) => value == "0",

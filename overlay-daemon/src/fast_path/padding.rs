@@ -13,8 +13,8 @@ use node_api::names::{NODE_MARK, TUNNELS};
 
 const BLOCK: u32 = 16;
 
-/// The length of the longest packet that the programs may send to `destination` on the link `to`,
-/// or `None` if every packet that fits the route is safe.
+/// The length of the longest packet that the programs may send to `destination` on the link `to`.
+/// Returns `None` if padding cannot make a packet exceed the route's MTU.
 pub(super) fn length_limit(
     handle: &mut Handle,
     to: &Interface,

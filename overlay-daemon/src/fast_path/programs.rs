@@ -83,10 +83,11 @@ const HANDLE: TcHandle = TcHandle::new((FILTER_HANDLE >> u16::BITS) as u16, FILT
 /// The names of the two programs for one direction of a link.
 #[derive(Clone, Copy, Debug)]
 struct ProgramPair {
-    /// The stub that is attached to the link, and tail-calls `called`. The stub outlives the
-    /// daemon, but the tail call then has no effect.
+    /// The stub that is attached to the link and tail-calls `called`. The stub stays attached after
+    /// the daemon has exited, but its tail call then fails.
     caller: &'static str,
-    /// The program that does the work. For leaving packets, tcx attaches it directly.
+    /// The program that does the work. On a tcx egress hook, it is attached directly, without the
+    /// stub.
     called: &'static str,
 }
 
@@ -143,8 +144,8 @@ struct TcxStub {
 
 impl Drop for TcxStub {
     fn drop(&mut self) {
-        // Without the stub, young connections' packets take the slow path, so hand them over to
-        // conntrack first.
+        // Once the stub is detached, the packets of young connections take the slow path. So hand
+        // those connections over to conntrack first.
         self.flow_table.change_templates(Templates::withdraw);
         if let Err(error) = tcx::detach_ingress(self.link, self.id) {
             debug!(%error, link = self.link, "cannot detach a program of the fast path");
@@ -171,15 +172,16 @@ impl Programs {
         if let Err(problem) = stubs::detach(config, Some(&sweeper)) {
             warn!(%problem, "cannot remove the previous daemon's programs");
         }
-        // Young connections need Linux 6.1. Before that, conntrack treats the notices differently,
-        // and not all architectures support the atomic eBPF instructions.
+        // Young connections need Linux 6.1. In older kernels, conntrack reacts differently to the
+        // notices (`bpf/fast_path/notices.h`), and some architectures lack the atomic eBPF
+        // instructions.
         let object = if kernel_is_at_least(6, 1) {
             OBJECT
         } else {
             OBJECT_WITHOUT_YOUNG
         };
         let vxlan_port = config.vxlan_port.to_be();
-        // The programs take the ports as a range, which starts at `wireguard_port`.
+        // The programs expect the WireGuard ports as a range: the first port and a count.
         let last_port = config.relayed_port().or(config.tunnel_port());
         let wireguard_ports = last_port.map_or(0, |last| last - config.wireguard_port + 1);
         let mut loader = EbpfLoader::new();
@@ -251,8 +253,8 @@ impl Programs {
             LinkKind::Vxlan | LinkKind::Uplink => (FROM_PEER, TO_PEER),
             LinkKind::Wireguard => (FROM_WIREGUARD, TO_WIREGUARD),
         };
-        // Attach the ingress stub first: the egress program makes connections young, and their
-        // arriving packets need the stub.
+        // Attach the ingress stub first. The egress program can make a connection young at once,
+        // and that connection's next packets must then pass the ingress stub.
         let (ingress, egress) = match hook {
             Hook::Tcx => {
                 let _stub = self.attach_tcx_stub(ingress.caller, link)?;
@@ -293,7 +295,7 @@ impl Programs {
         })
     }
 
-    /// Attaches a program by calling `attach`. Dropping the result detaches it.
+    /// Calls `attach` with the named program. Dropping the returned link detaches the program.
     fn attach_link(
         &mut self,
         name: &str,
@@ -398,8 +400,8 @@ mod tests {
     const ATOMIC: u8 = 0xc3;
     const SIZE_BITS: u8 = 0x18;
 
-    /// Whether the object has an atomic operation other than the plain addition, which has no
-    /// immediate operand and is the only one before Linux 5.12.
+    /// Whether the object contains an atomic instruction that requires Linux 5.12. Older kernels
+    /// only have the plain atomic addition, whose immediate operand is 0.
     fn has_newer_atomics(object: &[u8]) -> bool {
         let file = File::parse(object).unwrap();
         let code = file.section_by_name("classifier").unwrap().data().unwrap();

@@ -14,7 +14,8 @@ const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
 pub struct Qdiscs {
     /// The indexes of the links that have a queueing discipline, even if it only holds filters.
     links: HashSet<u32>,
-    /// The indexes of the links that have a real queue.
+    /// The indexes of the links whose queueing discipline queues packets, rather than only holding
+    /// filters.
     queued_links: HashSet<u32>,
     /// Whether any link has a queue other than the kernel's default.
     pub has_shaper: bool,

@@ -16,7 +16,7 @@ pub(super) struct Tables {
     pub templates: Templates,
 }
 
-/// The flow table and the templates, shared by all clones. They do not exist until the programs are
+/// A shared handle to the flow table and the templates. The handle is empty until the programs are
 /// loaded.
 #[derive(Clone, Debug, Default)]
 pub struct SharedFlowTable(Arc<Mutex<Option<Tables>>>);
@@ -40,7 +40,8 @@ impl SharedFlowTable {
         access(self.0.lock().as_mut().ok_or(MapError::KeyNotFound)?)
     }
 
-    /// Makes the next packet of each connection take the slow path, and so pass the source check.
+    /// Makes the next packet of each connection take the slow path, where its source address is
+    /// checked again.
     pub fn clear(&self) {
         self.remove_refused(&mut |_, _| true);
     }
@@ -59,8 +60,8 @@ impl SharedFlowTable {
 }
 
 impl Bypass for SharedFlowTable {
-    /// Young connections are handed over whether or not they are refused, since only the programs
-    /// know them.
+    /// Hands all young connections over to conntrack, whether or not they are refused. The daemon
+    /// does not track them individually, so it cannot pass them to `is_refused`.
     fn remove_refused(&self, is_refused: &mut dyn FnMut(u8, &Tuple) -> bool) {
         if let Some(tables) = self.0.lock().as_mut() {
             tables.templates.void();

@@ -1,8 +1,8 @@
-//! Removes the stubs that a daemon has attached by tcx.
+//! Detaches the stubs (see `bpf/fast_path.c`) that this or an earlier daemon attached with tcx.
 //!
-//! They stay on the uplink and the overlay's devices if the daemon is killed, because they hand its
-//! young connections over to conntrack. Without CAP_SYS_ADMIN, we cannot distinguish them from
-//! other programs, so the daemon records their ids in `run_dir`.
+//! If the daemon is killed, these stubs stay on the uplink and the overlay devices, so that they
+//! can hand the young connections over to conntrack. Without CAP_SYS_ADMIN, we cannot tell our
+//! stubs from other eBPF programs, so the daemon records their program ids in `run_dir`.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -42,9 +42,9 @@ pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
         .map_err(|error| problem(&path, &error))
 }
 
-/// Detaches the recorded stubs from all links, stops the pods' heartbeats, and returns whether
-/// there were any stubs. With a `sweeper`, the stubs first hand their remaining young connections
-/// over to conntrack.
+/// Detaches the recorded stubs from all links, and stops the pods' [`Heartbeats`]. Returns whether
+/// any stub was attached. If a `sweeper` is given, it first tells the stubs to hand their remaining
+/// young connections over to conntrack.
 pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Problem> {
     read(config)?.map_or(Ok(false), |record| {
         detach_recorded(config, &record, sweeper)
@@ -86,8 +86,8 @@ fn detach_recorded(
 }
 
 /// Detaches the recorded stubs, unless they belong to the running daemon, whose process id is
-/// `daemon`. Releases before 0.7.0 mistake the stubs for another program's, and would not use the
-/// fast path on those links.
+/// `daemon`. This matters after a downgrade: releases before 0.7.0 take the stubs for third-party
+/// programs, and would not use the fast path on those links.
 ///
 /// # Errors
 /// If the record or the links cannot be read, or a program cannot be detached.
@@ -98,7 +98,7 @@ pub fn detach_abandoned_stubs(config: &Config, daemon: Option<u32>) -> Result<()
     Ok(())
 }
 
-/// The record of this boot, if there is one.
+/// Reads the record of the stubs. Returns `None` if it is missing or from an earlier boot.
 fn read(config: &Config) -> Result<Option<Record>, Problem> {
     let path = path(config);
     let record: Record = match fs::read(&path) {

@@ -1,10 +1,13 @@
 //! The daemon's part in forwarding *young* connections: TCP connections during their first quarter
 //! of a second. `bpf/fast_path/young.h` describes the rest.
 //!
-//! A *pair* stands for all connections from one client address to one server address and port that
-//! have the same NAT and links. When the programs report a pair as busy, the daemon looks for
-//! obstacles, and writes its verdict to the pair's two *templates*, the cached paths for its two
-//! directions. It normally does nothing for individual connections.
+//! A *pair* is the set of all connections from one client address to one server address and port
+//! that share the same NAT and links. Each direction of a pair has a *template*, which holds its
+//! cached path. When the programs report a pair as busy, the daemon looks for obstacles, and writes
+//! its verdict to both templates. The daemon normally does nothing for individual connections.
+//!
+//! When a connection ends or stops being young, the programs *hand it over* to conntrack. They do
+//! so with *notices*: crafted TCP segments that bring the conntrack entry up to date.
 //!
 //! - `pairs`: which pairs have templates, and for how long
 //! - `templates`: the maps; `sweeper`: tells the programs to hand connections over to conntrack

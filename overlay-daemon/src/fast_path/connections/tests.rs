@@ -63,7 +63,7 @@ struct FakeKernel {
     mode_writes: usize,
     has_current_rules: bool,
     has_bridge_netfilter: bool,
-    /// The connection of each examined pair.
+    /// The `connection` argument of each call to `examine_pair`.
     pairs: Vec<Connection>,
     rescued: Vec<Connection>,
     obstacle: Option<Obstacle>,

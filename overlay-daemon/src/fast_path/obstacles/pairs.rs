@@ -1,6 +1,7 @@
-//! Finds the additional obstacles for a pair's young connections. These need stricter checks,
-//! because their handshake and teardown also bypass the slow path, and their conntrack entries are
-//! updated late.
+//! Finds the obstacles that apply only to young connections. Young connections need stricter checks
+//! than offloaded ones, because their handshake and teardown also bypass the slow path. Their
+//! conntrack entries are only updated afterwards, by *notices*: TCP segments that the programs
+//! craft and inject on the bridge (`bpf/fast_path/notices.h`).
 
 use std::fs;
 use std::net::IpAddr;
@@ -25,16 +26,18 @@ pub struct PairVerdict {
     pub offload: OffloadVerdict,
     /// Whether the connections have no conntrack entries.
     pub is_untracked: bool,
-    /// For the client's and the server's packets: whether they may be redirected straight into the
-    /// destination pod, skipping the host's end of its veth pair.
+    /// Whether packets may be redirected straight into the destination pod, skipping the host's end
+    /// of the veth pair. The first element is for the client's packets, and the second for the
+    /// server's.
     pub enters_pod: [bool; 2],
     /// The index of the bridge, on which the notices arrive.
     pub bridge: u32,
 }
 
 impl ObstacleFinder {
-    /// Examines all connections that differ from `connection` only in the client's port. `entry` is
-    /// `None` if they are untracked, and `ends` are the links of the client's packets.
+    /// Examines a pair: all connections that differ from `connection` only in the client's port.
+    /// `entry` is `None` if the connections are untracked. `ends` holds the links on which the
+    /// client's packets arrive and leave.
     pub fn examine_pair(
         &mut self,
         connection: &Connection,
@@ -58,8 +61,9 @@ impl ObstacleFinder {
             }
             self.check_bridge_accepts(connection)?;
         }
-        // Check the notices for untracked pairs too: their connections also get notices when they
-        // stop being young, in case br_netfilter has been loaded meanwhile.
+        // Check the notices for untracked pairs too. The programs also send notices when an
+        // untracked connection stops being young, in case br_netfilter has been loaded in the
+        // meantime.
         if earlier != Some(offload) {
             self.check_notices(connection)?;
         }
@@ -71,17 +75,16 @@ impl ObstacleFinder {
         })
     }
 
-    /// Whether the current rules let notices reach conntrack for the pair of each of these
-    /// connections.
+    /// Whether the current rules let the notices of all these connections' pairs reach conntrack.
     pub fn notices_pass(&mut self, connections: &[Connection]) -> bool {
         let mut connections = connections.iter();
         self.from_nftables.is_none()
             && connections.all(|connection| self.check_notices(connection).is_ok())
     }
 
-    /// Fails if another program would see the commands and requeued packets of a handover
-    /// (`bpf/fast_path/hand_over.h`) on this link. Returns whether packets may skip the link's
-    /// egress, and enter its pod directly.
+    /// Fails if this link has another program's ingress filter or tcx program, which would see the
+    /// internal packets of a handover (`bpf/fast_path/hand_over.h`). Otherwise, returns whether
+    /// packets may skip the link's egress hook and be redirected straight into the pod.
     fn examine_end(&mut self, end: End) -> Result<bool, Obstacle> {
         let link = self.interface(end)?;
         if self.has_other_filters(&link, Direction::Ingress)? {
@@ -165,16 +168,16 @@ impl ObstacleFinder {
     }
 }
 
-/// Fails if it would do harm that a young connection's conntrack entry is updated late: a program
-/// listens for conntrack events, or the table is nearly full.
+/// Fails if updating the conntrack entries of young connections late would do harm. That is the
+/// case if another program listens for conntrack events, or if the conntrack table is nearly full.
 fn check_conntrack() -> Result<(), Obstacle> {
     let sockets = fs::read_to_string(NETLINK_SOCKETS)
         .map_err(|error| Obstacle::Unreadable(format!("cannot read {NETLINK_SOCKETS}: {error}")))?;
     if has_event_listener(&sockets) {
         return Err(Obstacle::EventListener);
     }
-    // A full table evicts entries that have seen no reply, which includes those of young
-    // connections (`early_drop` in net/netfilter/nf_conntrack_core.c).
+    // When the table is full, the kernel evicts entries that have seen no reply, and the entries of
+    // young connections are among those (`early_drop` in net/netfilter/nf_conntrack_core.c).
     let read = |name: &str| -> netlink::Result<u64> {
         let value = sysctl::get(&format!("net/netfilter/nf_conntrack_{name}"))?;
         Ok(value.parse().unwrap_or(0))

@@ -1,9 +1,10 @@
 //! Makes the pods of busy pairs send a packet about every half minute.
 //!
-//! If the daemon is killed, the programs hand its young connections over when the next packet
-//! arrives. On a silent node, that could be after their conntrack entries have expired. So each pod
-//! with such connections gets a managed neighbour entry on the bridge. The kernel keeps probing it
-//! without the daemon's help, and the pod's answer is the packet.
+//! If the daemon is killed, the programs hand the young connections over to conntrack, but only
+//! when the next packet arrives. On an idle node, the conntrack entries could have expired by then.
+//! So we add a managed neighbour entry on the bridge for one pod of each pair. The kernel keeps
+//! probing that pod without the daemon's help, and the pod's reply triggers the handover. We call
+//! these replies the pod's *heartbeat*.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -17,8 +18,9 @@ use node_api::names::PROTOCOL;
 use super::pairs::Pair;
 use crate::fast_path::obstacles::Obstacle;
 
-/// How much later than an entry's reachable time a probe can succeed, with the kernel's default
-/// timers: `interval_probe_time_ms`, `delay_first_probe_time`, and five seconds for retries.
+/// The longest time from the end of a neighbour entry's reachable time to the next successful
+/// probe, with the kernel's default timers. It is the sum of `interval_probe_time_ms`,
+/// `delay_first_probe_time`, and five seconds for retries.
 const PROBE_DELAY: Duration = Duration::from_secs(15);
 
 /// Adds and removes the pods' managed neighbour entries.
@@ -31,12 +33,13 @@ impl Heartbeats {
         Handle::new().map(|route| Self { route })
     }
 
-    /// Starts the heartbeat of a pair's pod unless it has one. `syn_sent_timeout` is the lifetime
-    /// of a young connection's conntrack entry, in seconds.
+    /// Starts the heartbeat of the pair's pod, unless it is already running. `syn_sent_timeout` is
+    /// the lifetime of a young connection's conntrack entry, in seconds.
     ///
     /// # Errors
-    /// If the heartbeat is too slow for that lifetime, or if the pod does not answer. Also if the
-    /// pod has a static neighbour entry, which is the administrator's and stays as it is.
+    /// If that lifetime is unknown or shorter than the time between two heartbeats, if the pod does
+    /// not answer, or if a sysctl or netlink request fails. Also if the pod has a static neighbour
+    /// entry, because we don't replace an administrator's entry.
     pub fn start(
         &mut self,
         bridge: &Interface,
@@ -65,7 +68,7 @@ impl Heartbeats {
         Ok(())
     }
 
-    /// Stops the heartbeats of all pods except those of `pairs`.
+    /// Stops the heartbeats of all pods that none of `pairs` needs.
     pub fn retain(&mut self, bridge: u32, pairs: &[Pair]) -> netlink::Result<()> {
         let pods: HashSet<IpAddr> = pairs.iter().map(Pair::pod_address).collect();
         let mut entries = self.route.managed_neighbours(bridge)?;
@@ -76,7 +79,7 @@ impl Heartbeats {
     }
 }
 
-/// The longest time between two packets of a pod with this address.
+/// The longest possible time between two heartbeats of the pod with this address.
 fn period(bridge: &str, pod: IpAddr) -> Result<Duration, Obstacle> {
     let family = IpFamily::of(pod).choose("ipv4", "ipv6");
     let key = format!("net/{family}/neigh/{bridge}/base_reachable_time_ms");

@@ -19,7 +19,8 @@ const MAX_PAIRS: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pair {
-    /// Any of the pair's connections, with 0 for the client's port before and after NAT.
+    /// The addresses and ports that the pair's connections share. The client's port is set to 0,
+    /// both before and after NAT.
     pub connection: Connection,
     /// The links of the client's packets.
     pub ends: Ends,
@@ -32,7 +33,8 @@ impl Pair {
         Self { connection, ends }
     }
 
-    /// The index of a pod's link that the pair uses. Every pair has one.
+    /// The index of the pod link at one end of the pair. At least one end is always a pod. If both
+    /// are, this is the client's link.
     pub fn pod_link(&self) -> u32 {
         let Ends { from, to } = self.ends;
         if from.is_pod { from.index } else { to.index }
@@ -79,7 +81,8 @@ impl ExaminedPairs {
         self.0.values().map(|known| known.removal).min()
     }
 
-    /// Removes and returns the pairs that can have no young connections any more.
+    /// Removes and returns the pairs whose verdict expired so long ago that none of their
+    /// connections can still be young.
     pub fn take_expired(&mut self, now: Instant) -> Vec<Pair> {
         let expired = self.0.extract_if(|_, known| known.removal <= now);
         expired.map(|(pair, _)| pair).collect()

@@ -1,10 +1,10 @@
 //! Saves young connections from a new rule that drops their notices on both the bridge and the
 //! loopback interface, such as a temporary ban of the client in the `raw` table.
 //!
-//! Without the notices, a connection's entry stays in SYN_SENT, and the client's packets are
-//! invalid even after the rule has been deleted. The rule is an obstacle for later connections. For
-//! those that are young or have just been handed over, the daemon completes the entries through
-//! netlink.
+//! Without the notices, a connection's conntrack entry stays in SYN_SENT, and conntrack treats the
+//! client's packets as invalid even after the rule has been deleted. Later connections are safe,
+//! because the rule counts as an obstacle for them. For connections that are already young or have
+//! just been handed over, the daemon sets the entries to ESTABLISHED through netlink.
 
 use aya::maps::{Array, Map, MapData, MapError};
 use netlink::conntrack::{BE_LIBERAL, Connection, TcpChange, TcpState};
@@ -14,7 +14,8 @@ use crate::fast_path::correction::Conntrack;
 use crate::fast_path::layout::slot;
 use crate::fast_path::maps::{Flow, field};
 
-/// `OPEN` of `enum state` in `bpf/fast_path/young_maps.h`. Only `LEAVING` follows it.
+/// The value of `OPEN` in `enum state` (`bpf/fast_path/young_maps.h`). The only higher state is
+/// `LEAVING`.
 const OPEN: u64 = 3;
 
 /// The map `slots`, in which the programs keep the young connections.
@@ -25,7 +26,8 @@ impl Slots {
         map.try_into().map(Self)
     }
 
-    /// The clients' flows of the connections that are young, or were open at their handover.
+    /// Returns the client's flow of each connection that may need a rescue: one that is young, or
+    /// was still open when it was handed over.
     pub fn endangered_flows(&self) -> Result<Vec<Flow>, MapError> {
         let mut flows = Vec::new();
         for bytes in self.0.iter() {
@@ -39,8 +41,9 @@ impl Slots {
     }
 }
 
-/// Completes the entries of these flows that are still in the handshake, and returns their
-/// connections. Like offloaded ones, they need corrections from then on.
+/// Sets each flow's conntrack entry to ESTABLISHED if the entry is still in the handshake, and
+/// returns the affected connections. From then on, their entries need the same corrections as those
+/// of offloaded connections.
 pub fn complete_entries(conntrack: &mut impl Conntrack, flows: &[Flow]) -> Vec<Connection> {
     let change = TcpChange {
         state: Some(TcpState::Established),

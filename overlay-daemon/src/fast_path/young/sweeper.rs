@@ -1,7 +1,8 @@
 //! Tells the programs to hand young connections over to conntrack.
 //!
-//! On a node with traffic, the programs start these sweeps themselves. The daemon starts one if
-//! traffic has stopped, or if the handover must happen at once.
+//! A *sweep* scans all young connections, and hands over those that are due. On a node with
+//! traffic, the programs start sweeps themselves. The daemon starts one if traffic has stopped, or
+//! if the handover must happen at once.
 
 use aya::EbpfError;
 use tracing::debug;
@@ -19,7 +20,7 @@ const ETHER_TYPE_OFFSET: usize = 12;
 /// upgrade the new daemon sends them to the old daemon's stubs.
 #[derive(Clone, Copy, Debug)]
 pub enum Sweep {
-    /// Hand over the connections whose youth has ended.
+    /// Hand over only the connections that are too old to stay young.
     Old = 3,
     All = 4,
 }

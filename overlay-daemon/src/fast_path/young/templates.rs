@@ -17,7 +17,7 @@ pub struct Templates {
     map: HashMap<MapData, [u8; pair::SIZE], [u8; template::SIZE]>,
     youth: Array<MapData, [u8; youth::SIZE]>,
     sweeper: Sweeper,
-    /// See [`crate::fast_path::maps::FlowTable`].
+    /// See the field of the same name in [`crate::fast_path::maps::FlowTable`].
     encrypted_cidrs: Vec<IpNetwork>,
     pub examined: ExaminedPairs,
     generation: u32,
@@ -48,8 +48,8 @@ impl Templates {
     }
 
     /// Replaces a pair's templates with new ones that have no cached paths yet. If `verdict` is
-    /// `None`, the templates permit nothing, and only keep the programs from reporting the pair
-    /// again at once.
+    /// `None`, the templates don't permit forwarding. Their only purpose is then to keep the
+    /// programs from reporting the pair again at once.
     pub fn write(&mut self, pair: Pair, verdict: Option<PairVerdict>) -> Result<(), MapError> {
         if self.is_closed {
             return Ok(());
@@ -63,7 +63,8 @@ impl Templates {
         // The programs compare this time with the same monotonic clock.
         let until = (monotonic_time() + VALIDITY).as_nanos() as u64;
         let flows = Flow::of(&pair.connection);
-        // The programs look for the client's template first, so it is written last.
+        // The programs look up the client's template first. Write it last, so that the server's
+        // template already exists by then.
         for (direction, key) in keys(&pair).iter().enumerate().rev() {
             let mut way = FlowEntry::new(
                 &flows[direction],
@@ -102,6 +103,7 @@ impl Templates {
 
     /// Invalidates the cached paths, and hands all young connections over to conntrack. Tracked
     /// pairs keep their verdicts, because each of their SYNs still goes through the host's rules.
+    /// The SYNs of untracked pairs don't, so the templates of those pairs are removed.
     pub fn void(&mut self) {
         let is_untracked = |pair: &&Pair| {
             let verdict = self.examined.verdict(pair);
@@ -117,7 +119,8 @@ impl Templates {
         self.sweep(Sweep::All, self.examined.pairs());
     }
 
-    /// Like [`Self::void`], but all pairs need a new verdict.
+    /// Like [`Self::void`], but removes the templates of all pairs, so that each pair has to be
+    /// examined again.
     pub fn withdraw(&mut self) {
         for pair in self.examined.pairs() {
             remove(&mut self.map, pair);
@@ -125,13 +128,14 @@ impl Templates {
         self.void();
     }
 
-    /// Like [`Self::withdraw`], but also ignores all later writes.
+    /// Like [`Self::withdraw`], but also makes later calls to [`Self::write`] do nothing.
     pub fn close(&mut self) {
         self.is_closed = true;
         self.withdraw();
     }
 
-    /// Starts one sweep, on the first of these pairs' links that still exists.
+    /// Starts a single sweep. Tries each pair's pod link in turn, until one link accepts the
+    /// command.
     fn sweep<'a>(&self, sweep: Sweep, pairs: impl Iterator<Item = &'a Pair>) {
         for pair in pairs {
             if self.sweeper.start(sweep, pair.pod_link()) {
@@ -166,8 +170,8 @@ fn keys(pair: &Pair) -> [[u8; pair::SIZE]; 2] {
     })
 }
 
-/// The key under which the programs look for an untracked pair when a SYN arrives. It lacks the
-/// link on which the SYN will leave.
+/// The key under which the programs look up an untracked pair when a SYN arrives. The SYN's output
+/// link is not known yet at that point, so the key has 0 in its place.
 fn key_on_arrival(pair: &Pair) -> [u8; pair::SIZE] {
     let [mut key, _] = keys(pair);
     key[pair::TO..].fill(0);
