@@ -27,25 +27,31 @@ pub fn read() -> Result<Vec<VirtualServer>> {
 }
 
 /// Parses the contents of `/proc/net/ip_vs`. Each virtual server has one line, followed by one line
-/// starting with `->` for each of its backends. Other lines, such as the headings, are skipped.
+/// starting with `->` for each of its backends. The headings are skipped, and so are
+/// servers that are selected by a firewall mark.
 pub fn parse(text: &str) -> Vec<VirtualServer> {
-    let mut servers: Vec<VirtualServer> = Vec::new();
-    for line in text.lines() {
-        let mut words = line.split_whitespace();
-        let (Some(kind), Some(address)) = (words.next(), words.next().and_then(address)) else {
-            continue;
-        };
-        if let Some(protocol) = Protocol::from_keyword(kind) {
+    let mut servers = Vec::new();
+    let mut lines = text.lines().map(first_two_words).peekable();
+    while let Some((kind, server)) = lines.next() {
+        let mut backends = Vec::new();
+        while let Some((_, backend)) = lines.next_if(|(kind, _)| *kind == "->") {
+            backends.extend(address(backend));
+        }
+        if let (Some(protocol), Some(address)) = (Protocol::from_keyword(kind), address(server)) {
             servers.push(VirtualServer {
                 protocol,
                 address,
-                backends: Vec::new(),
+                backends,
             });
-        } else if let ("->", Some(server)) = (kind, servers.last_mut()) {
-            server.backends.push(address);
         }
     }
     servers
+}
+
+fn first_two_words(line: &str) -> (&str, &str) {
+    let mut words = line.split_whitespace();
+    let first = words.next().unwrap_or_default();
+    (first, words.next().unwrap_or_default())
 }
 
 /// Parses a hexadecimal address and port, such as `0A600001:01BB` or `[fd00:0000:…:0001]:01BB`.
@@ -62,7 +68,7 @@ fn address(text: &str) -> Option<SocketAddr> {
 mod tests {
     use super::*;
 
-    /// Sample output from Linux 6.1.
+    /// In the format of Linux 6.1.
     const LISTING: &str = "\
 IP Virtual Server version 1.2.1 (size=4096)
 Prot LocalAddress:Port Scheduler Flags
@@ -74,6 +80,7 @@ UDP  [fd96:0000:0000:0000:0000:0000:0000:000a]:0035 rr
   -> [fd32:0000:0000:0003:0000:0000:0000:0002]:0035      Masq    1      0          0
 TCP  0A60000A:0050 rr
 FWM  00000001 rr
+  -> C0000202:0050      Route   1      0          0
 ";
 
     #[test]
