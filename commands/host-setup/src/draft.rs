@@ -99,8 +99,8 @@ impl Draft {
         if self.has_chosen_networks {
             values.remove(TRUSTED_NETWORKS);
         }
-        // The level `Off` is the default, so leave the key out. `encryption = "off"` in the file
-        // would be misleading, since traffic outside trusted networks is still encrypted.
+        // The level `Off` stands for the default, `encryption = "auto"`, so leave the key out.
+        // Writing "off" would be misleading: traffic outside trusted networks is still encrypted.
         if EncryptionLevel::in_settings(&values) == Some(EncryptionLevel::Off) {
             values.remove(ENCRYPTION);
             text.unset(ENCRYPTION)?;

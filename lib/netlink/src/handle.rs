@@ -199,9 +199,11 @@ impl Handle {
         address::prefer_ipv4(&mut self.0, netns, link, own)
     }
 
-    /// Sets the IPv6 address in `own` as the preferred source of the link's IPv6 routes, except the
-    /// default route. [`Self::prefer_ipv4`] deprecates that address. Without a preferred source,
-    /// the kernel would therefore pick any address that is added later, such as a virtual IP.
+    /// Sets the IPv6 address in `own` as the preferred source of the link's IPv6 routes. Skips the
+    /// default route, link-local routes, and routes that already have a preferred source.
+    ///
+    /// This is needed because [`Self::prefer_ipv4`] deprecates the address, so the kernel would
+    /// otherwise pick any address that is added later, such as a virtual IP.
     pub fn pin_ipv6_source(&mut self, index: u32, own: &[IpAddr]) -> Result<()> {
         let routes = self.routes(RouteFilter::link(index))?;
         self.execute(address::pinned_routes(routes, own))

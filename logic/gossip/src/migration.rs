@@ -1,13 +1,14 @@
 //! Upgrades a state file written by any earlier release.
 //!
-//! | written before | lacks                        | becomes                                       |
-//! |----------------|------------------------------|-----------------------------------------------|
-//! | 0.1.0 build 2  | `private_key`                | the next session generates one                |
-//! | 0.1.0 build 2  | keys of records and grants   | [`UNKNOWN`](crate::PublicKey::UNKNOWN)        |
-//! | 0.1.0 build 3  | `name`, `address`            | the next session stores the configured ones   |
-//! | 0.1.0 build 3  | `election`                   | list 0, from the configuration                |
-//! | 0.2.0          | the holders of the seats     | this node's seat is bound, the others unbound |
-//! | 0.3.0          | promises and removals        | expiring grants; tombstones without removals  |
+//! What an older file lacks, and what takes its place:
+//!
+//! - Before 0.1.0 build 2, there is no `private_key`, so the next session generates one. Records
+//!   and grants have no keys, so they get [`UNKNOWN`](crate::PublicKey::UNKNOWN).
+//! - Before 0.1.0 build 3, there is no `name` or `address`, so the next session stores the
+//!   configured ones. There is no `election` either, so list 0 is taken from the configuration.
+//! - Before 0.2.0, seats have no holders. This node's seat is bound, and the others stay unbound.
+//! - Before 0.3.0, there are no promises, so all grants can expire. There are no removals either,
+//!   so a forgotten node has only a tombstone.
 //!
 //! A missing field gets its default value, which is the same as on a new node.
 //! [`PersistentState::migrate`] makes the remaining changes. It can't supply another node's missing

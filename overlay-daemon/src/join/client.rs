@@ -69,8 +69,8 @@ pub async fn preview_admission(token: &Token) -> Result<Option<Admission>, Probl
     let session = IssuerSession::open(token, &token.candidates().await).await?;
     let connection = session.connection;
     let issuer = SocketAddr::new(connection.dialed, token.port);
-    // Use a dial-back request to get the preview: issuers of every release answer such a request
-    // without admitting the host.
+    // Passing a nonce makes this a dial-back request, which asks the issuer to test our ports.
+    // Issuers of every release answer it with the preview, and don't admit the host.
     let nobody = Introduction::default();
     let answer = session.ask(token, &nobody, Some([0; 16])).await;
     match answer.map_err(|error| failed(token, issuer, &error))? {

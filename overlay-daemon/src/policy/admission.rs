@@ -45,8 +45,9 @@ impl Admissions {
         if request.pod.is_in_kubernetes() {
             inventory.admitted.remove_others(&request.pod.addresses);
         }
-        // The namespace is empty if the runtime does not pass it. No policy can be applied without
-        // a namespace, so such a pod has to wait for the API server.
+        // A static pod may start without its mirror pod after a timeout, but only if the runtime
+        // passed its Kubernetes namespace. Without that, no policy can be applied, so the pod has
+        // to wait for the API server.
         let is_static =
             !request.namespace.is_empty() && inventory.is_static(&request.pod.uid, &request.name);
         self.waiting.push(WaitingPod {

@@ -134,7 +134,8 @@ pub fn upgrade_replaces_a_configmap_that_was_edited_by_hand() -> Result {
         }
         expect_state(shell, "network_policy = true")?;
         expect_state(shell, r#"routing = "vxlan""#)?;
-        // Neither the edit nor the restart causes another conflict.
+        // A further upgrade must succeed: neither the manual edit of the ConfigMap nor the restart
+        // of the daemons may cause another conflict.
         undo(shell, "config.routing")
     })
 }
