@@ -130,6 +130,8 @@ pub struct Ruleset {
     /// The `raw` tables of iptables-legacy. They are kept apart from the other tables in `legacy`,
     /// so that they can be reread more often.
     legacy_raw: Vec<LegacyTable>,
+    /// The sizes of those tables, from just before they were read.
+    legacy_raw_sizes: Vec<Vec<u8>>,
     legacy: Vec<LegacyTable>,
 }
 
@@ -148,6 +150,7 @@ impl Ruleset {
             sets: StatefulSets::default(),
             timeout_policies: Vec::new(),
             legacy_raw: Vec::new(),
+            legacy_raw_sizes: Vec::new(),
             legacy: Vec::new(),
         })
     }
@@ -176,11 +179,21 @@ impl Ruleset {
         Ok(has_changed)
     }
 
-    /// Like [`Self::read_legacy`], but reads only the `raw` tables, which are usually small.
-    pub fn read_legacy_raw(&mut self) -> Result<bool> {
+    /// Like [`Self::read_legacy`], but reads only the `raw` tables, and only if their sizes have
+    /// changed. So the call is usually cheap, but misses a rule that replaces one of the same size.
+    pub fn read_resized_legacy_raw(&mut self) -> Result<bool> {
+        if legacy::table_sizes("raw")? == self.legacy_raw_sizes {
+            return Ok(false);
+        }
+        self.read_legacy_raw()
+    }
+
+    fn read_legacy_raw(&mut self) -> Result<bool> {
+        let sizes = legacy::table_sizes("raw")?;
         let tables = legacy::tables(|name| name == "raw")?;
         let has_changed = tables != self.legacy_raw;
         self.legacy_raw = tables;
+        self.legacy_raw_sizes = sizes;
         Ok(has_changed)
     }
 

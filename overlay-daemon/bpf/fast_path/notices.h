@@ -125,8 +125,8 @@ static __always_inline int notify_progress(struct __sk_buff *skb, struct scratch
 // connection. They are a fallback in case a new rule, which the daemon has not seen yet, drops the
 // notices on the bridge. We use the loopback interface because it is exempt from reverse-path
 // checks (`rpfilter_is_loopback` in net/ipv4/netfilter/ipt_rpfilter.c). The extra notices carry no
-// FIN, because conntrack would count the FIN twice. They can be dropped too, since the daemon does
-// not examine the rules for this interface.
+// FIN, because conntrack would count the FIN twice. They can be dropped too, since the daemon
+// tolerates rules that drop packets on this interface.
 static __always_inline void notify_by_loopback(struct __sk_buff *skb, struct scratch *scratch, struct slot *client, struct slot *server)
 {
 	if (write_notice(skb, scratch, &server->arriving, SYN, client->way.acknowledged - 1, client->first) || send_notice_on(skb, LOOPBACK))

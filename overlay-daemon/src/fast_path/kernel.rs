@@ -231,7 +231,7 @@ impl ConnectionKernel for FastPathKernel {
         if has_removed {
             let bridge = self.obstacles.bridge().index;
             if let Err(error) = self.heartbeats.retain(bridge, &self.pairs()) {
-                debug!(%error, "cannot remove the managed neighbour entries of pods");
+                debug!(%error, "cannot release the managed neighbour entries of pods");
             }
         }
         next_removal

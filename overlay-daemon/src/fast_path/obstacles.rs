@@ -37,8 +37,7 @@ use crate::system::tcx::{TcxHook, tcx_programs};
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a poll, as a multiple of its CPU time, so that large rulesets don't hog the CPU.
 const POLL_PAUSE: u32 = 200;
-/// Like [`POLL_PAUSE`], but applies after reading nftables, reading the `raw` tables, or examining
-/// the shortcut.
+/// Like [`POLL_PAUSE`], but for reading nftables and examining the shortcut.
 const SHORT_PAUSE: u32 = 20;
 /// The minimum time between two examinations of the shortcut.
 const MIN_SHORTCUT_INTERVAL: Duration = Duration::from_millis(400);
@@ -125,7 +124,6 @@ pub struct ObstacleFinder {
     generation: Option<u32>,
     nftables_throttle: Throttle,
     poll_throttle: Throttle,
-    raw_throttle: Throttle,
     shortcut_throttle: Throttle,
     /// Incremented whenever `rules` changes.
     revision: u64,
@@ -182,7 +180,6 @@ impl ObstacleFinder {
             generation: None,
             nftables_throttle: Throttle::new(Duration::ZERO, SHORT_PAUSE),
             poll_throttle: Throttle::new(MIN_POLL_INTERVAL, POLL_PAUSE),
-            raw_throttle: Throttle::new(MIN_POLL_INTERVAL, SHORT_PAUSE),
             shortcut_throttle: Throttle::new(MIN_SHORTCUT_INTERVAL, SHORT_PAUSE),
             revision: 0,
             from_nftables: None,
@@ -225,14 +222,10 @@ impl ObstacleFinder {
     /// [`Self::refresh`] polls rarely, and would find a new `raw` rule too late to rescue the young
     /// connections.
     pub fn refresh_raw_tables(&mut self) {
-        let Some(start) = self.raw_throttle.start() else {
-            return;
-        };
-        match self.rules.read_legacy_raw() {
+        match self.rules.read_resized_legacy_raw() {
             Ok(has_changed) => self.revision += u64::from(has_changed),
             Err(error) => self.from_poll = Some(error.into()),
         }
-        self.raw_throttle.finish(start);
     }
 
     /// A number that changes whenever the rules do.

@@ -271,8 +271,10 @@ pub fn pods_without_a_heartbeat_keep_new_connections_slow() -> Result {
     sh(space, &format!("sysctl -qw {timeout}=30"))?;
     client.wait_until_slow(member, "less than 60 seconds")?;
     wait_for_no_heartbeat(&member.node)?;
-
     let pod = pods[0].addresses[0];
+    let released = sh(space, &format!("ip neighbour show {pod} dev cbr0"))?;
+    ensure!(released.contains("lladdr"), "the pod's entry: {released:?}");
+
     let mac = sh(
         client.client,
         "ip -brief link show eth0 | awk '{ print $3 }'",
@@ -342,6 +344,11 @@ pub fn rules_that_need_the_later_packets_get_them() -> Result {
             "iifname cbr0 ip saddr != 10.32.1.0/24 drop",
             "may drop the packets that update conntrack",
         ),
+        (
+            "prerouting priority raw",
+            "iifname lo ip saddr 10.32.1.0/24 log",
+            "applies \"log\"",
+        ),
     ] {
         client.wait_until_young(member, 2, &[7])?;
         let chain = format!("type filter hook {hook}; {rule};");
@@ -384,6 +391,11 @@ pub fn observers_of_connections_keep_them_slow() -> Result {
     let events = Daemon::start(space, &["conntrack", "-E", "-p", "icmp"])?;
     client.wait_until_slow(member, "collects the events")?;
     drop(events);
+
+    client.wait_until_young(member, 2, &[7])?;
+    sh(space, "sysctl -qw net.netfilter.nf_conntrack_log_invalid=6")?;
+    client.wait_until_slow(member, "nf_conntrack_log_invalid")?;
+    sh(space, "sysctl -qw net.netfilter.nf_conntrack_log_invalid=0")?;
 
     client.wait_until_young(member, 2, &[7])?;
     let port = first_port(&member.node)?;

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::neighbour::{
-    NeighbourAttribute, NeighbourExtFlags, NeighbourMessage, NeighbourState,
+    NeighbourAttribute, NeighbourExtFlags, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use nix::libc::RTM_NEWNEIGH;
 
-use super::{Solicitation, ip_of, message, object};
+use super::{ip_of, message, object};
 use crate::request::Request;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -36,10 +36,13 @@ impl ManagedNeighbour {
         Request::new(RTM_NEWNEIGH, flags, &message, "replace", object)
     }
 
-    /// Deletes the entry. Equivalent to `ip neighbour delete IP dev NAME`.
-    pub fn delete(&self) -> Request {
-        let Self { dev, ip, .. } = *self;
-        Solicitation { dev, ip }.forget()
+    /// Converts the entry to an ordinary one. It keeps its MAC and state, so no packet has to wait
+    /// for a new resolution. Equivalent to `ip neighbour change IP dev NAME use`.
+    pub fn release(&self) -> Request {
+        let mut message = message(self.dev, self.ip, NeighbourState::None);
+        message.header.flags = NeighbourFlags::Use;
+        let object = object(self.dev, self.ip);
+        Request::new(RTM_NEWNEIGH, NLM_F_REPLACE, &message, "change", object)
     }
 
     /// `None` unless the entry is managed.

@@ -6,7 +6,7 @@
 use std::fs;
 use std::net::IpAddr;
 
-use foreign_rules::{Interface, PacketFlow, Role, Scope};
+use foreign_rules::{Interface, Need, PacketFlow, PacketRule, Role, Scope};
 use netlink::conntrack::{Connection, Tracked};
 use netlink::sysctl;
 use netlink::tc::Direction;
@@ -17,8 +17,12 @@ use crate::fast_path::maps::{End, Ends};
 use crate::system::ebpf::kernel_is_at_least;
 use crate::system::tcx::TcxHook;
 
+const LOOPBACK: &str = "lo";
+const LOOPBACK_INDEX: u32 = 1;
 /// Lists the netlink sockets of this network namespace.
 const NETLINK_SOCKETS: &str = "/proc/self/net/netlink";
+/// The values of `nf_conntrack_log_invalid` for TCP and for all protocols.
+const LOGS_INVALID_TCP: [u64; 2] = [6, 255];
 
 /// The result of examining a pair that has no obstacle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +70,7 @@ impl ObstacleFinder {
         // meantime.
         if earlier != Some(offload) {
             self.check_notices(connection)?;
+            self.check_loopback_notices(connection)?;
         }
         Ok(PairVerdict {
             offload,
@@ -149,6 +154,36 @@ impl ObstacleFinder {
 
     /// Fails if a rule could keep a notice from reaching conntrack.
     fn check_notices(&mut self, connection: &Connection) -> Result<(), Obstacle> {
+        let bridge = self.bridge.clone();
+        match self.rules_for_notices(connection, &bridge)?.pop() {
+            Some(rule) => Err(Obstacle::Rule(rule)),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if a rule would log or count the extra notices on the loopback interface. A rule may
+    /// drop them, since they are only a fallback.
+    fn check_loopback_notices(&mut self, connection: &Connection) -> Result<(), Obstacle> {
+        let loopback = Interface {
+            index: LOOPBACK_INDEX,
+            name: LOOPBACK.to_owned(),
+            is_port: false,
+        };
+        let rules = self.rules_for_notices(connection, &loopback)?;
+        match rules.into_iter().find(|rule| rule.need != Need::Refusal) {
+            Some(rule) => Err(Obstacle::Rule(rule)),
+            None => Ok(()),
+        }
+    }
+
+    /// For each direction of the connection, finds the first rule that affects notices arriving on
+    /// `link`.
+    fn rules_for_notices(
+        &mut self,
+        connection: &Connection,
+        link: &Interface,
+    ) -> netlink::Result<Vec<PacketRule>> {
+        let mut rules = Vec::new();
         for (packets, is_reply) in [(connection.original, false), (connection.reply, true)] {
             let flow = PacketFlow {
                 protocol: connection.protocol,
@@ -156,20 +191,19 @@ impl ObstacleFinder {
                 is_reply,
                 role: Role::Notice,
                 scope: Scope::Pair,
-                from: &self.bridge,
-                to: &self.bridge,
+                from: link,
+                to: link,
                 bridge: &self.bridge,
             };
-            if let Some(rule) = self.rules.packet_rule(&flow)? {
-                return Err(Obstacle::Rule(rule));
-            }
+            rules.extend(self.rules.packet_rule(&flow)?);
         }
-        Ok(())
+        Ok(rules)
     }
 }
 
 /// Fails if updating the conntrack entries of young connections late would do harm. That is the
-/// case if another program listens for conntrack events, or if the conntrack table is nearly full.
+/// case if another program listens for conntrack events, if the conntrack table is nearly full, or
+/// if conntrack logs unexpected TCP packets.
 fn check_conntrack() -> Result<(), Obstacle> {
     let sockets = fs::read_to_string(NETLINK_SOCKETS)
         .map_err(|error| Obstacle::Unreadable(format!("cannot read {NETLINK_SOCKETS}: {error}")))?;
@@ -185,6 +219,11 @@ fn check_conntrack() -> Result<(), Obstacle> {
     let capacity = read("max")?;
     if capacity != 0 && read("count")? > capacity / 4 * 3 {
         return Err(Obstacle::FullTable);
+    }
+    // Conntrack would log the second of an open connection's two SYN-ACK notices.
+    if LOGS_INVALID_TCP.contains(&read("log_invalid")?) {
+        let key = "net.netfilter.nf_conntrack_log_invalid";
+        return Err(Obstacle::Sysctl(key.to_owned()));
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ use crate::fast_path::obstacles::Obstacle;
 /// `delay_first_probe_time`, and five seconds for retries.
 const PROBE_DELAY: Duration = Duration::from_secs(15);
 
-/// Adds and removes the pods' managed neighbour entries.
+/// Switches the pods' neighbour entries between managed and ordinary.
 pub struct Heartbeats {
     route: Handle,
 }
@@ -73,9 +73,9 @@ impl Heartbeats {
         let pods: HashSet<IpAddr> = pairs.iter().map(Pair::pod_address).collect();
         let mut entries = self.route.managed_neighbours(bridge)?;
         entries.retain(|entry| entry.protocol == PROTOCOL && !pods.contains(&entry.ip));
-        let deletions = entries.iter().map(ManagedNeighbour::delete).collect();
+        let releases = entries.iter().map(ManagedNeighbour::release).collect();
         self.route
-            .execute_ignoring(deletions, netlink::Error::is_not_found)
+            .execute_ignoring(releases, netlink::Error::is_not_found)
     }
 }
 
