@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use cli_common::output::{Failure, Format, Result, print, table};
+use cli_common::output::{Failure, Format, Result, print, print_error, table};
 use diagnosis::api::{call, request};
 use diagnosis::directory::Directory;
 use hyper::Method;
@@ -72,6 +72,11 @@ async fn add_to(config: &Config, name: &str, target: &str) -> Result<()> {
     let ends_with_lease = target.parse::<IpAddr>().is_err();
     for address in addresses(&directory, &own_records, target)? {
         add(config, name, address, ends_with_lease).await?;
+    }
+    if ends_with_lease && own_records.is_empty() {
+        print_error(&format!(
+            "{name} ends when {target} stops; for a name that survives a restart, start the container with --network-alias"
+        ));
     }
     Ok(())
 }

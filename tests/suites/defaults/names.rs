@@ -56,7 +56,9 @@ pub fn name_for_a_container_ends_with_it() -> Result {
     member.heddle("names add billing db").ok()?;
     upgrade(member, "")?;
     all["client"].wait_for_answer("billing", &[address])?;
-    member.heddle("names add billing db").ok()?;
+    let added = member.heddle("names add billing db").output()?;
+    let has_hint = added.stderr.contains("--network-alias");
+    assert!(added.status.success() && has_hint, "{}", added.stderr);
     member.heddle(&format!("names add fixed {address}")).ok()?;
 
     member.stop(true)?;
