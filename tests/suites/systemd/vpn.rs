@@ -15,6 +15,8 @@ const WEB_IMAGE: &str = r#"cd /root/image
 echo Welcome >www/index.html
 head -c 20000000 /dev/urandom >www/large
 tar -c . | docker import -c 'CMD ["sh", "-c", "trap exit TERM; httpd -f -h /www & wait"]' - nginx"#;
+const WEB_SERVER: &str =
+    "docker run -d --name web --network heddle --restart always -p 8080:80 nginx";
 const CLIENT: &str = "docker run --rm --network heddle busybox busybox";
 
 pub fn cases() -> Vec<Case> {
@@ -68,11 +70,11 @@ fn follow_guide(vpn: &Network) -> Result {
     let capture = Capture::start(fabric.space(), None)?;
 
     create_cluster(&first, &second, vpn)?;
-    let commands = guide::commands("vpn", "Try it")?;
-    first.sh(&commands[0])?;
-    let page = wait::until(TIMEOUT, "the page", || second.sh(&commands[1]))?;
+    first.sh(WEB_SERVER)?;
+    let fetch = format!("{CLIENT} wget -qO- http://web");
+    let page = wait::until(TIMEOUT, "the page", || second.sh(&fetch))?;
     assert_eq!(page, "Welcome\n");
-    second.sh(&commands[0].replace("web", "blog"))?;
+    second.sh(&WEB_SERVER.replace("web", "blog"))?;
     expect_cluster(&first, &second)?;
     let web = address_of(&first, "web")?;
     let blog = address_of(&second, "blog")?;
@@ -130,10 +132,10 @@ fn create_cluster(first: &Machine, second: &Machine, vpn: &Network) -> Result {
         Network::Tailscale(_) => ("tailscale0", true),
         Network::WgQuick(_) => ("wg0", false),
     };
-    let output = run(first, commands[0].replace("tailscale0", interface))?;
+    let output = run(first, commands[1].replace("tailscale0", interface))?;
     assert_eq!(output.contains("IPv4-only"), is_ipv4_only, "{output}");
     let token = tutorial::token(&output).context("no token")?;
-    let output = run(second, commands[1].replace("TOKEN", token))?;
+    let output = run(second, format!("echo {token} | sudo heddle join -"))?;
     for line in guide::blocks("docs/guides/vpn.md", "Create the cluster", "text")? {
         ensure!(
             output.contains(&line.replace("tailscale0", interface)),
