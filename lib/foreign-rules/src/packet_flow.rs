@@ -70,8 +70,8 @@ pub enum Role {
     /// The bridge forwards the packets, and neither the IP hooks nor conntrack see them.
     Bridged,
     /// The packets are *notices*: TCP segments that the fast path generates to update conntrack.
-    /// They arrive on the bridge device itself, and Heddle drops them right after conntrack. A rule
-    /// that refuses them before that point would prevent the update.
+    /// They arrive on the link `from`, which is the bridge device or the loopback interface. Heddle
+    /// drops them right after conntrack, so a rule that refuses them earlier prevents the update.
     Notice,
 }
 
@@ -149,10 +149,10 @@ impl<'a> PacketFlow<'a> {
         if self.role == Role::Notice {
             let is_passed = match (chain.family, chain.hook) {
                 (_, PREROUTING) if is_ip_chain => chain.priority <= NOTICE_PRIORITY,
-                (NFPROTO_INET, INET_INGRESS) | (NFPROTO_NETDEV, INGRESS) => is_hooked(&self.bridge),
+                (NFPROTO_INET, INET_INGRESS) | (NFPROTO_NETDEV, INGRESS) => is_hooked(&self.from),
                 _ => false,
             };
-            return Vec::from_iter(is_passed.then(|| view(Some(self.bridge), None)));
+            return Vec::from_iter(is_passed.then(|| view(Some(self.from), None)));
         }
         let is_ip_chain = is_ip_chain && self.role != Role::Bridged;
         match (chain.family, chain.hook) {
