@@ -121,7 +121,7 @@ impl Runtimes {
                 };
                 let program = runtime.to_string().to_lowercase();
                 return Err(Failure::new(format!(
-                    "{runtime}'s network {name} {difference}: choose another name, or stop its containers and run `{program} network rm {name}`"
+                    "{runtime}'s network {name} {difference}: choose another name, or remove its containers and run `{program} network rm {name}`"
                 )));
             }
         }
