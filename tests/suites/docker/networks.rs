@@ -169,6 +169,8 @@ impl Site {
         let app = self.docker.network_of("app")?;
         let inspected: serde_json::Value = serde_json::from_str(&self.docker.run("inspect app")?)?;
         let interfaces = inspected[0]["NetworkSettings"]["Networks"].to_string();
+        // Heddle knows Docker's network `my.blog` as `blog`.
+        let interfaces = interfaces.replace("my.blog", "blog");
         let local = [
             Party::new(&app, networks)?.inspected(&interfaces)?,
             Party::new(&self.docker.network_of("worker")?, "back:internal")?,
