@@ -41,14 +41,13 @@ fn default_values_encrypt_and_rotation_needs_the_api_server() -> Result {
     let mut helm = control_plane.kubectl().helm();
     helm.args(["install", "heddle"]).arg(chart).ok()?;
     let uids = create_objects(&control_plane)?;
-    let template = PodTemplate::read(&control_plane)?;
 
     let capture = Capture::start(fabric.space(), None)?;
     let mut nodes = Vec::new();
     for (name, host) in NODES {
         let node = Node::new(name)?;
         fabric.join(&node, 1, host)?;
-        let daemon = template.start(&node)?;
+        let daemon = PodTemplate::for_node(&control_plane, name)?.start(&node)?;
         nodes.push((node, daemon));
     }
     let mut pods = Vec::new();

@@ -23,13 +23,21 @@ pub struct PodTemplate {
 }
 
 impl PodTemplate {
-    /// Reads the installed DaemonSet and ConfigMap, and requests a service account token.
-    pub fn read(control_plane: &ControlPlane) -> Result<PodTemplate> {
+    /// Reads the installed DaemonSet and ConfigMap, and creates the daemon's Pod object on `node`.
+    /// The service account token is bound to that Pod, as the admission policy requires.
+    pub fn for_node(control_plane: &ControlPlane, node: &str) -> Result<PodTemplate> {
         let kubectl = control_plane.kubectl();
         let objects = kubectl.list("-n heddle daemonset/heddle configmap/heddle")?;
         let spec = objects[0]["spec"]["template"]["spec"].clone();
         let account = text(&spec["serviceAccountName"]);
-        let token = kubectl.run(&format!("-n heddle create token {account}"))?;
+        let mut pod =
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": node}, "spec": spec});
+        pod["spec"]["nodeName"] = node.into();
+        let mut create = kubectl.command("-n heddle create --validate=false -f -");
+        create.stdin(pod.to_string()).ok()?;
+        let token = kubectl.run(&format!(
+            "-n heddle create token {account} --bound-object-kind=Pod --bound-object-name={node}"
+        ))?;
         let config = text(&objects[1]["data"]["heddle.toml"]);
         let files = [
             ("config/heddle.toml", config.to_owned()),
