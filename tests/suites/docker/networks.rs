@@ -190,18 +190,19 @@ impl Site {
     }
 
     /// A container of Docker's bridge driver is masqueraded, but does not count as the host.
+    /// Without `direct_access`, it reaches not even a container of the default network.
     fn other_driver_is_reported(&self, remote: &Containers) -> Result {
         self.run_all(&[
             "network create --subnet 172.29.0.0/24 aside",
             &format!("run -d --name outsider --network aside {IMAGE} sleep 600"),
             "network connect aside app",
         ])?;
-        for (name, arrives) in [("plain", true), ("proxy", false)] {
+        for name in ["plain", "proxy"] {
             expect_datagram(
                 &self.docker.network_of("outsider")?,
                 &remote[name].ipv4().to_string(),
                 remote[name].space(),
-                arrives,
+                false,
             )?;
         }
         assert_eq!(
