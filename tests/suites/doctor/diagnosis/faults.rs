@@ -159,7 +159,7 @@ pub const FAULTS: [Fault; 37] = [
         ],
         [
             "nftables chain inet firewalld filter_FORWARD: rule 4 in filter_FORWARD drops or rejects forwarding",
-            "firewall-cmd --zone=trusted --add-source=",
+            "heddle init",
         ],
     ),
     fault(
