@@ -7,6 +7,7 @@
 //!         load_balancer/: Lans ───────┘  ├──▶ table: marks, checks and translates (`rules`)
 //!                                        ├──▶ routes: lead marked packets to the holder
 //!                                        ├──▶ connections: ends those with another source
+//!                                        │      └──▶ late_replies: drops their replies
 //!                                        └──▶ report: Events, status
 //! ```
 //!
@@ -24,6 +25,7 @@ mod encrypted_peers;
 mod event_loop;
 mod exempt_destinations;
 mod kernel;
+mod late_replies;
 mod report;
 mod routes;
 mod rules;
@@ -39,6 +41,7 @@ use node_api::config::Config;
 use node_api::status::{About, Status};
 use node_api::{Problem, state_files};
 use tokio::sync::Notify;
+use tokio::time::sleep;
 use tracing::warn;
 
 use self::event_loop::EgressLoop;
@@ -73,6 +76,13 @@ impl Feature for EgressFeature {
             if let Err(error) = remove(&config) {
                 warn!(%error, "cannot remove the rules and routes of egress addresses");
             }
+            if late_replies::has_table() {
+                context.spawn(async {
+                    sleep(late_replies::LIFETIME).await;
+                    late_replies::delete_table().await;
+                    Ok(())
+                });
+            }
             return Ok(());
         }
         let event_loop = open_event_loop(&config, &state).map_err(Problem::from)?;
@@ -88,7 +98,7 @@ impl Feature for EgressFeature {
     }
 
     fn tables(&self) -> &'static [Table] {
-        &[table::TABLE]
+        &[table::TABLE, late_replies::TABLE]
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
@@ -111,6 +121,10 @@ impl Feature for EgressFeature {
         cleanup.record(
             "routes of egress addresses, and nftables table inet heddle_egress",
             remove(config),
+        );
+        cleanup.record(
+            "nftables table inet heddle_ended",
+            nft::delete_table(late_replies::TABLE),
         );
     }
 }

@@ -21,6 +21,7 @@ pub fn cases() -> Vec<Case> {
         sources::guides_routing_rule_selects_the_second_gateway,
         changes::pods_follow_addresses_labels_and_selectors,
         changes::address_survives_a_cordon_and_the_loss_of_its_holder,
+        changes::late_reply_after_a_handover_does_not_expose_the_pods_address: [Need::Program("conntrack")],
         changes::stopped_daemon_needs_a_cordon_and_leaks_no_other_source_address,
         exclusions::listed_networks_are_reached_like_from_any_pod: [Need::Program("unshare")],
         exclusions::invalid_list_exempts_nothing_and_commands_agree,

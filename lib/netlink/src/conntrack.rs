@@ -123,6 +123,18 @@ impl Addresses {
 #[derive(Clone, Debug)]
 pub struct EntryKey(Vec<u8>);
 
+impl EntryKey {
+    /// The entry's original direction; `None` for a protocol without ports.
+    pub fn original(&self) -> Option<Tuple> {
+        NlasIterator::new(skip(&self.0, HEADER_LENGTH)).find_map(|attribute| {
+            match ConntrackAttribute::parse(&attribute.ok()?).ok()? {
+                ConntrackAttribute::CtaTupleOrig(parts) => Some(protocol_and_tuple(&parts)?.1),
+                _ => None,
+            }
+        })
+    }
+}
+
 /// A netfilter socket for the conntrack entries of one network namespace.
 #[derive(Debug)]
 pub struct Handle(Socket);

@@ -10,13 +10,15 @@ use std::future::pending;
 use std::net::IpAddr;
 
 use egress::Handling;
-use netlink::conntrack::{self, Addresses};
+use netlink::conntrack::{self, Addresses, EntryKey};
 use node_api::config::Config;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::exempt_destinations::ExemptDestinations;
+use super::late_replies;
 
 /// Each pod's new handling, or `None` if it no longer has one.
 pub(super) type ChangedPods = BTreeMap<IpAddr, Option<Handling>>;
@@ -27,7 +29,7 @@ pub(super) async fn run(
     config: Config,
     mut changes: UnboundedReceiver<(ChangedPods, ExemptDestinations)>,
 ) -> Infallible {
-    while let Some((mut pods, mut exempt)) = changes.recv().await {
+    while let Some((mut pods, mut exempt)) = next_change(&mut changes).await {
         while let Ok((later_pods, later_exempt)) = changes.try_recv() {
             pods.extend(later_pods);
             exempt = later_exempt;
@@ -40,6 +42,15 @@ pub(super) async fn run(
         }
     }
     pending().await
+}
+
+/// Waits for a change. Meanwhile, deletes the table of late replies once its elements have expired.
+async fn next_change<T>(changes: &mut UnboundedReceiver<T>) -> Option<T> {
+    if let Ok(change) = timeout(late_replies::LIFETIME, changes.recv()).await {
+        return change;
+    }
+    late_replies::delete_table().await;
+    changes.recv().await
 }
 
 pub(super) fn end_outdated(
@@ -68,6 +79,10 @@ pub(super) fn end_outdated(
         entries = outdated.len(),
         "deleting conntrack entries with an outdated source"
     );
+    let connections: Vec<_> = outdated.iter().filter_map(EntryKey::original).collect();
+    if let Err(error) = late_replies::block(&connections) {
+        warn!(%error, "cannot drop late replies to the connections that change their source");
+    }
     handle.delete_entries(outdated)
 }
 

@@ -1,11 +1,12 @@
 //! Changes of the objects, and of the holder.
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use anyhow::ensure;
-use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::{NODES, Placed};
-use lab::probe::LossMeter;
+use lab::probe::{LossMeter, ping};
+use lab::{Result, wait};
 use serde_json::json;
 
 use super::testbed::{MAIL, PORT, Pair, Recorder, SERVER, SHOP, Testbed, node_addresses, service};
@@ -112,6 +113,50 @@ pub fn address_survives_a_cordon_and_the_loss_of_its_holder() -> Result {
         bed.wait_for_source(&pods, MAIL)?;
         wait_for_echoes(&mut flows)
     })
+}
+
+/// A reply that the former holder delivers must not turn the pod's next packets into replies.
+pub fn late_reply_after_a_handover_does_not_expose_the_pods_address() -> Result {
+    let bed = Testbed::new("")?;
+    bed.add_service("mail", MAIL)?;
+    let pods = bed.add_pods("mail")?;
+    bed.wait_for_source(&pods, MAIL)?;
+    let holder = bed.holder(MAIL[0])?;
+    let successor = 1 - holder;
+    let pod = &pods[successor];
+    let mut flows = Vec::new();
+    for (family, address) in pod.addresses.iter().enumerate() {
+        let (node, server) = (node_addresses(successor)[family], at(SERVER[family], 7001));
+        sh(bed.router(), &format!("ip route add {address} via {node}"))?;
+        ping(bed.router(), *address)?;
+        let client = pod.pod.space().run(|| UdpSocket::bind((*address, 0)))?;
+        client.connect(server)?;
+        let server = bed.router().run(|| UdpSocket::bind(server))?;
+        server.set_read_timeout(Some(wait::TIMEOUT))?;
+        client.set_read_timeout(Some(wait::TIMEOUT))?;
+        flows.push((client, server, MAIL[family]));
+    }
+    let exchange = |(client, server, source): &(UdpSocket, UdpSocket, &str)| -> Result {
+        client.send(b"request")?;
+        let (_, seen) = server.recv_from(&mut [0; 8])?;
+        ensure!(seen.ip().to_string() == *source, "the source is {seen}");
+        server.send_to(b"reply", seen)?;
+        Ok(client.recv(&mut [0; 8]).map(drop)?)
+    };
+    flows.iter().try_for_each(exchange)?;
+
+    bed.set_cordon(holder, true);
+    bed.until("the end of the connections", || {
+        let entries = sh(bed.node(successor), "conntrack -L; conntrack -L -f ipv6")?;
+        ensure!(!entries.contains("dport=7001 "), "{entries}");
+        Ok(())
+    })?;
+    bed.wait_for_source(&pods, MAIL)?;
+    for flow @ (client, server, _) in &flows {
+        server.send_to(b"late", client.local_addr()?)?;
+        exchange(flow)?;
+    }
+    Ok(())
 }
 
 /// The guide's two statements about a daemon that stays down.

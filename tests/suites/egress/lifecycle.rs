@@ -257,6 +257,8 @@ pub fn drift_is_repaired_and_everything_is_removed() -> Result {
     member.stop(false)?;
     member.delete_pod(&pods[holder].pod)?;
     member.heddle("cleanup").ok()?;
+    let rules = ruleset(bed.node(holder))?;
+    ensure!(!rules.contains("heddle_ended"), "{rules}");
     expect_nothing(bed.node(holder))
 }
 

@@ -3,7 +3,7 @@
 //! A `Key` is plain bytes and does not know its `Type`: the caller must append the parts in the
 //! order of the set's type, and split them off in reverse.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use base::{IpFamily, Mac};
@@ -356,6 +356,16 @@ impl Key {
         let mut key = Self::from(address);
         key.0.extend(Self::service(protocol, port).0);
         key
+    }
+
+    /// The key of a packet in a set of the type [`Type::Ipv4Flow`] or [`Type::Ipv6Flow`].
+    pub fn flow(source: SocketAddr, destination: SocketAddr) -> Self {
+        let mut key = Self::from(source.ip());
+        for port in [source.port(), destination.port()] {
+            key.0.extend(port.to_be_bytes());
+            key.0.extend([0; 2]);
+        }
+        key.with_address(destination.ip())
     }
 
     /// Appends a number to the key. The part has the type `mark`, so it is in host byte order.

@@ -240,7 +240,7 @@ impl Transaction {
     /// Equivalent to `nft add element`.
     pub fn add_networks(&mut self, set: &str, networks: &[IpNetwork]) {
         let elements = element::intervals(networks);
-        self.push_elements(set, &elements, NEW_ELEMENT);
+        self.push_elements(set, &elements, NEW_ELEMENT, NLM_F_CREATE | NLM_F_EXCL);
     }
 
     /// Adds a data map if it does not exist. Equivalent to `nft add map`.
@@ -272,21 +272,27 @@ impl Transaction {
     /// `nft create element`.
     pub fn add_elements(&mut self, set: &str, elements: &[Element]) {
         let encoded: Vec<_> = elements.iter().map(element::encode).collect();
-        self.push_elements(set, &encoded, NEW_ELEMENT);
+        self.push_elements(set, &encoded, NEW_ELEMENT, NLM_F_CREATE | NLM_F_EXCL);
+    }
+
+    /// Adds the elements that the set lacks. Equivalent to `nft add element`.
+    pub fn add_missing_elements(&mut self, set: &str, elements: &[Element]) {
+        let encoded: Vec<_> = elements.iter().map(element::encode).collect();
+        self.push_elements(set, &encoded, NEW_ELEMENT, NLM_F_CREATE);
     }
 
     /// Adds an element with a note: bytes that only [`super::Handle::comment_and_note`] reads. A
     /// note of more than 120 bytes is not stored.
     pub fn add_element_with_note(&mut self, set: &str, element: &Element, note: Option<&[u8]>) {
         let encoded = element::encode_with_note(element, note);
-        self.push_elements(set, &[encoded], NEW_ELEMENT);
+        self.push_elements(set, &[encoded], NEW_ELEMENT, NLM_F_CREATE | NLM_F_EXCL);
     }
 
     /// Deletes elements by their keys; fails with `ENOENT` if one does not exist. Equivalent to
     /// `nft delete element`.
     pub fn delete_elements(&mut self, set: &str, elements: &[Element]) {
         let encoded: Vec<_> = elements.iter().map(element::encode).collect();
-        self.push_elements(set, &encoded, DELETE_ELEMENT);
+        self.push_elements(set, &encoded, DELETE_ELEMENT, 0);
     }
 
     /// Appends the changes that bring an existing table in line with `definitions`, a transaction
@@ -356,11 +362,7 @@ impl Transaction {
         self.last_set_id
     }
 
-    fn push_elements(&mut self, set: &str, elements: &[Vec<u8>], kind: u16) {
-        let flags = match kind {
-            NEW_ELEMENT => NLM_F_CREATE | NLM_F_EXCL,
-            _ => 0,
-        };
+    fn push_elements(&mut self, set: &str, elements: &[Vec<u8>], kind: u16, flags: u16) {
         for chunk in elements.chunks(MAX_ELEMENTS_PER_MESSAGE) {
             let attributes = element::attributes(self.table, set, chunk);
             let object = format!("elements in nftables set {set}");
