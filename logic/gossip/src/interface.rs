@@ -204,7 +204,8 @@ pub enum Input {
         from: SocketAddr,
         bytes: Vec<u8>,
     },
-    /// The process is about to exit: store the records that are not on disk yet.
+    /// The process is about to exit: withdraw a pending request for a slot, and store the records
+    /// that are not on disk yet.
     Flush,
     /// The time returned by [`crate::Machine::next_tick`] has been reached.
     Tick,

@@ -123,6 +123,12 @@ impl Machine {
             Input::Datagram { .. } => self.malformed += 1,
             Input::Tick => {}
             Input::Flush => {
+                // If `heddle join` replaces this installation, a grant that it never used would
+                // keep the host from resuming its slot.
+                let releases = self
+                    .owner
+                    .withdraw_request("the daemon exits", now.monotonic);
+                self.send_to_electors(releases, now);
                 if self.outbox.store_due().is_some() {
                     self.store(now);
                 }

@@ -377,11 +377,14 @@ impl Owner {
         self.settings.electors = electors;
         self.electors_since = now;
         self.answers.clear();
+        // A copied grant for this attempt could conflict with the slot owner's grant.
+        self.withdraw_request("the electors changed", now)
+    }
+
+    /// Abandons a pending request, and returns the release messages. A held slot is kept.
+    pub fn withdraw_request(&mut self, reason: &str, now: Duration) -> ElectorMessages {
         match self.phase {
-            // A copied grant for this attempt could conflict with the slot owner's grant.
-            OwnerPhase::Requesting { claim, .. } => {
-                self.give_up(claim, "the electors changed", now)
-            }
+            OwnerPhase::Requesting { claim, .. } => self.give_up(claim, reason, now),
             _ => ElectorMessages::new(),
         }
     }

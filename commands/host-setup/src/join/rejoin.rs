@@ -201,6 +201,12 @@ impl Repair<'_> {
             has_tunnels = need.map_err(Failure::configuration)?.is_some();
         }
         service::stop_daemon(settings, config).await?;
+        // The daemon may have resumed its subnet meanwhile. A new installation would not get it.
+        let has_returned = state == InstallationState::Lost
+            && matches!(installation_state(config), InstallationState::Member(_));
+        if has_returned {
+            return launcher.run(None, Role::Joining(1)).await.map(|_| true);
+        }
         if !is_member {
             end_installation(config)?;
         }

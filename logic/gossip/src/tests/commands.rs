@@ -161,3 +161,22 @@ fn retired_node_is_forgotten_at_once() {
     net.run(20);
     assert!((0..4).all(|node| net.nodes[&node].nodes().count() == 4));
 }
+
+#[test]
+fn exiting_node_withdraws_its_request_but_keeps_a_held_slot() {
+    let has_grant = |net: &Net| {
+        let name = &net.nodes[&3].record().node.name;
+        net.disks[&0].grants.iter().any(|it| it.owner == *name)
+    };
+    let mut net = cluster();
+    assert!(has_grant(&net));
+
+    // One elector is no majority, so the request stays pending.
+    net = Net::new();
+    [0, 3].into_iter().for_each(|node| net.start(node, &["k"]));
+    net.run(3);
+    assert!(has_grant(&net));
+    net.command(3, Input::Flush);
+    net.run(0);
+    assert!(!has_grant(&net));
+}
