@@ -35,6 +35,9 @@ pub(super) fn block(connections: &[Tuple]) -> netlink::Result<()> {
     transaction.add_table();
     transaction.add_base_chain(CHAIN, Hook::FORWARD);
     transaction.flush_chain(CHAIN);
+    // A packet to a Service or host port is no late reply, even if it has the same ports after
+    // translation, as with SIP.
+    transaction.add_rule(CHAIN, Expr::ct_status_dnat().then(Expr::accept()), None);
     for family in IpFamily::ALL {
         let set = family.choose("replies4", "replies6");
         transaction.add_dynamic_set(&DynamicSet {

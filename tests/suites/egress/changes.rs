@@ -1,5 +1,5 @@
 //! Changes of the objects, and of the holder.
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -115,6 +115,45 @@ pub fn address_survives_a_cordon_and_the_loss_of_its_holder() -> Result {
     })
 }
 
+/// A UDP flow of a pod, with sockets at both ends.
+struct Flow {
+    client: UdpSocket,
+    server: UdpSocket,
+    source: &'static str,
+}
+
+impl Flow {
+    const PORTS: [u16; 2] = [7001, 7002];
+
+    fn start(bed: &Testbed, pod: &Placed, family: usize, port: u16) -> Result<Self> {
+        let (own, server) = (pod.addresses[family], at(SERVER[family], port));
+        let flow = Self {
+            client: pod.pod.space().run(|| UdpSocket::bind((own, port)))?,
+            server: bed.router().run(|| UdpSocket::bind(server))?,
+            source: MAIL[family],
+        };
+        flow.client.connect(server)?;
+        flow.client.set_read_timeout(Some(wait::TIMEOUT))?;
+        flow.server.set_read_timeout(Some(wait::TIMEOUT))?;
+        flow.exchange()?;
+        Ok(flow)
+    }
+
+    /// Fails unless a request has the egress address, and its reply arrives.
+    fn exchange(&self) -> Result {
+        self.client.send(b"request")?;
+        let (_, seen) = self.server.recv_from(&mut [0; 8])?;
+        ensure!(seen.ip().to_string() == self.source, "the source is {seen}");
+        self.deliver_to(seen)
+    }
+
+    fn deliver_to(&self, address: SocketAddr) -> Result {
+        self.server.send_to(b"reply", address)?;
+        self.client.recv(&mut [0; 8])?;
+        Ok(())
+    }
+}
+
 /// A reply that the former holder delivers must not turn the pod's next packets into replies.
 pub fn late_reply_after_a_handover_does_not_expose_the_pods_address() -> Result {
     let bed = Testbed::new("")?;
@@ -123,40 +162,39 @@ pub fn late_reply_after_a_handover_does_not_expose_the_pods_address() -> Result 
     bed.wait_for_source(&pods, MAIL)?;
     let holder = bed.holder(MAIL[0])?;
     let successor = 1 - holder;
-    let pod = &pods[successor];
+    let (pod, node) = (&pods[successor], node_addresses(successor));
+    let [port, published_port] = Flow::PORTS;
     let mut flows = Vec::new();
     for (family, address) in pod.addresses.iter().enumerate() {
-        let (node, server) = (node_addresses(successor)[family], at(SERVER[family], 7001));
-        sh(bed.router(), &format!("ip route add {address} via {node}"))?;
+        let route = format!("ip route add {address} via {}", node[family]);
+        sh(bed.router(), &route)?;
         ping(bed.router(), *address)?;
-        let client = pod.pod.space().run(|| UdpSocket::bind((*address, 0)))?;
-        client.connect(server)?;
-        let server = bed.router().run(|| UdpSocket::bind(server))?;
-        server.set_read_timeout(Some(wait::TIMEOUT))?;
-        client.set_read_timeout(Some(wait::TIMEOUT))?;
-        flows.push((client, server, MAIL[family]));
+        flows.push(Flow::start(&bed, pod, family, port)?);
     }
-    let exchange = |(client, server, source): &(UdpSocket, UdpSocket, &str)| -> Result {
-        client.send(b"request")?;
-        let (_, seen) = server.recv_from(&mut [0; 8])?;
-        ensure!(seen.ip().to_string() == *source, "the source is {seen}");
-        server.send_to(b"reply", seen)?;
-        Ok(client.recv(&mut [0; 8]).map(drop)?)
-    };
-    flows.iter().try_for_each(exchange)?;
+    let published = Flow::start(&bed, pod, 0, published_port)?;
 
     bed.set_cordon(holder, true);
     bed.until("the end of the connections", || {
         let entries = sh(bed.node(successor), "conntrack -L; conntrack -L -f ipv6")?;
-        ensure!(!entries.contains("dport=7001 "), "{entries}");
+        let is_listed = |port| entries.contains(&format!("dport={port} "));
+        ensure!(!Flow::PORTS.into_iter().any(is_listed), "{entries}");
         Ok(())
     })?;
     bed.wait_for_source(&pods, MAIL)?;
-    for flow @ (client, server, _) in &flows {
-        server.send_to(b"late", client.local_addr()?)?;
-        exchange(flow)?;
+    for flow in &flows {
+        flow.server.send_to(b"late", flow.client.local_addr()?)?;
+        flow.exchange()?;
     }
-    Ok(())
+
+    // After its translation, this packet looks like a late reply.
+    let node_port = format!(
+        "nft 'add table ip ports
+              add chain ip ports node_port {{ type nat hook prerouting priority dstnat; }}
+              add rule ip ports node_port udp dport 30002 dnat to {}'",
+        published.client.local_addr()?
+    );
+    sh(bed.node(successor), &node_port)?;
+    published.deliver_to(at(node[0], 30002))
 }
 
 /// The guide's two statements about a daemon that stays down.
