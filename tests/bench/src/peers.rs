@@ -260,15 +260,17 @@ impl Idle {
     }
 }
 
-/// Starts a daemon with `size` peers; returns the time until all routes exist.
-pub fn start(member: &mut Member, size: u16) -> Result<Duration> {
+/// Starts a daemon; returns the time until it has this many routes.
+pub fn start(member: &mut Member, routes: u16) -> Result<Duration> {
     let start = Instant::now();
     member.start()?;
     let ours = RouteFilter {
         protocol: Some(PROTOCOL),
         ..RouteFilter::default()
     };
-    wait_for_routes(&member.node, size, |handle| Ok(handle.routes(ours)?.len()))?;
+    wait_for_routes(&member.node, routes, |handle| {
+        Ok(handle.routes(ours)?.len())
+    })?;
     Ok(start.elapsed())
 }
 

@@ -53,14 +53,17 @@ pub fn compare(sizes: &[u16], backend: Backend) -> Result<Findings> {
             nodes(&own, 101 + number, size, backend),
         )?;
         peers::remove_cluster_cidrs(&member)?;
+        let mut routes = size;
         if backend == Backend::Wireguard {
+            // An encrypted peer also has a route to its own address.
+            routes *= 2;
             let keys = format!("encryption = \"required\"\ncluster_cidrs = [\"{RANGE}\"]");
             sh(
                 member.node.space(),
                 &format!("echo '{keys}' >>/etc/heddle/heddle.toml"),
             )?;
         }
-        let empty = peers::start(&mut member, size)?;
+        let empty = peers::start(&mut member, routes)?;
         let mut ours = measure(&api_server, member.running()?, size, empty)?;
         let mut targets = vec![(api_server, member.node.clone(), peers::DEVICE)];
         let (mut theirs, mut running) = (None, Vec::new());
