@@ -9,8 +9,8 @@ TOOLS   := $(CURDIR)/target/tools
 export PATH := $(TOOLS):$(PATH):/usr/local/bin:/usr/sbin:/sbin
 # Huge pages save rustc most of its page faults.
 export MALLOC_CONF ?= thp:always,metadata_thp:always
-# The commit of the last release, 0.6.0. The tests upgrade from this release, and the benchmark compares against it.
-PREVIOUS := d0feab5c
+# The commit of the last release, 0.7.0. The tests upgrade from this release, and the benchmark compares against it.
+PREVIOUS := 32304a35
 # The checks of the machine come before the builds. Cargo itself uses all processors.
 .NOTPARALLEL:
 

@@ -50,7 +50,7 @@ spec:
         - operator: Exists
       initContainers:
         - name: cleanup
-          image: localhost/heddle:0.7.0
+          image: localhost/heddle:0.8.0
           imagePullPolicy: IfNotPresent
           args: [cleanup]
           env:
@@ -70,7 +70,7 @@ spec:
             - {name: sysctl, mountPath: /host/proc/sys/net}
       containers:
         - name: uninstall
-          image: localhost/heddle:0.7.0
+          image: localhost/heddle:0.8.0
           imagePullPolicy: IfNotPresent
           args: [install, --uninstall, --bin-dir, BIN_DIR]
           securityContext:

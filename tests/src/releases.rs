@@ -10,7 +10,7 @@ pub use self::programs::Programs;
 use crate::{Result, find};
 
 /// The last release.
-pub const PREVIOUS: &str = "d0feab5c";
+pub const PREVIOUS: &str = "32304a35";
 
 /// The directory with `heddle` and `heddle-cni` of a release, below `$HEDDLE_RELEASES` or
 /// `target/tools`.

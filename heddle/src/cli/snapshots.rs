@@ -67,7 +67,7 @@ fn peer(host: u8) -> Peer {
 fn healthy_status() -> Status {
     Status {
         node: "n1".into(),
-        version: "0.7.0".into(),
+        version: "0.8.0".into(),
         ready: true,
         pod_cidrs: peer(1).pod_cidrs,
         underlay: Some("eth0".into()),
@@ -161,7 +161,7 @@ fn cluster_status_shows_differing_versions_and_settings() {
     let mut statuses = [healthy_status(), healthy_status(), healthy_status()];
     statuses[1].shared_settings = Some([("encryption".into(), "preferred".into())].into());
     statuses[2].shared_settings = None;
-    statuses[2].version = "0.6.0".into();
+    statuses[2].version = "0.7.0".into();
     let node = |(status, number)| Node {
         name: format!("n{number}"),
         summary: Some(Summary::of(status)),

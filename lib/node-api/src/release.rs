@@ -3,8 +3,8 @@
 
 use semver::Version;
 
-/// The oldest supported release. It displays as `0.6.0`.
-pub const OLDEST_SUPPORTED: Version = Version::new(0, 6, 0);
+/// The oldest supported release. It displays as `0.7.0`.
+pub const OLDEST_SUPPORTED: Version = Version::new(0, 7, 0);
 
 /// Whether `version` is older than [`OLDEST_SUPPORTED`]. Pre-releases of that version count as
 /// older.

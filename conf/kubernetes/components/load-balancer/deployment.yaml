@@ -43,7 +43,7 @@ spec:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
       containers:
         - name: controller
-          image: localhost/heddle:0.7.0
+          image: localhost/heddle:0.8.0
           imagePullPolicy: IfNotPresent
           args: [controller, "--http=127.0.0.1:7953"]
           env:

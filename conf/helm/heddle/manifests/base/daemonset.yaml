@@ -39,7 +39,7 @@ spec:
         - operator: Exists
       initContainers:
         - name: install
-          image: localhost/heddle:0.7.0
+          image: localhost/heddle:0.8.0
           imagePullPolicy: IfNotPresent
           # Copies /heddle-cni to this directory and creates the names of its plugins. It does not replace files of other
           # programs. The directory has the same path as on the node, because it is stored in the list of installed files.
@@ -57,7 +57,7 @@ spec:
             - {name: cni-bin, mountPath: /opt/cni/bin}
       containers:
         - name: heddle
-          image: localhost/heddle:0.7.0
+          image: localhost/heddle:0.8.0
           imagePullPolicy: IfNotPresent
           args: [daemon]
           env:
